@@ -24,6 +24,7 @@ _BITS = {
 }
 # The list is short on purpose, so that ids and names of random objects collide.
 _TEXTS = ("", "a", "b", "c", "a.1", "b.2", ".", "a.x", "1", "2", "ä\x00", "sha256:a", "x@sha256:a")
+_SUBNETS = ("10.0.0.0/8", "10.0.1.0/24", "10.0.1.2/24", "10.0.1.2/33", "0.0.0.0/0", "::/0")
 _FLOATS = (0.0, -1.0, 0.5, float("inf"), float("-inf"), float("nan"), 3e38)
 
 
@@ -71,6 +72,8 @@ class ExtremeMessages:
         if field.enum_type is not None:
             known = [value.number for value in field.enum_type.values]
             return self._rng.choice([*known, 99, -1, (1 << 31) - 1])
+        if field.name in ("subnet", "address"):
+            return self._rng.choice(_SUBNETS + _TEXTS)
         if kind == FieldDescriptor.CPPTYPE_BOOL:
             return self._rng.random() < 0.5
         if kind in (FieldDescriptor.CPPTYPE_FLOAT, FieldDescriptor.CPPTYPE_DOUBLE):

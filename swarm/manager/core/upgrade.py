@@ -19,7 +19,7 @@ from swarm.manager.core.store import Draft, Ids, View, is_down, precondition
 from swarm.manager.core.store.snapshot import FEATURE_LEVEL
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
-from swarm.model.stacks import STACK_LABEL, short_name, stack_of
+from swarm.model.stacks import DEFAULT_NETWORK, STACK_LABEL, short_name, stack_of
 from swarm.model.tasks import is_desired_running
 
 _LEVEL_BEFORE_NETWORKS = 1
@@ -98,7 +98,7 @@ class Upgrade:
             waiting = [m for m in members if len(members) > 1 and self._must_move(draft, *m)]
             for service, spec in waiting[:_ROWS_PER_PASS]:
                 with self._quarantine.guard(api.TABLE_SERVICE, service.id):
-                    network = draft.get_by_name(api.Network, f"{stack}_default")
+                    network = draft.get_by_name(api.Network, f"{stack}_{DEFAULT_NETWORK}")
                     if network is None:
                         draft.create(self._build_network(draft, stack, members))
                         break
@@ -120,7 +120,9 @@ class Upgrade:
         subnet = pick_subnet(
             view, 2 * sum(1 + (s.replicated.replicas or nodes) for _, s in members)
         )
-        annotations = api.Annotations(name=f"{stack}_default", labels={STACK_LABEL: stack})
+        annotations = api.Annotations(
+            name=f"{stack}_{DEFAULT_NETWORK}", labels={STACK_LABEL: stack}
+        )
         spec = api.NetworkSpec(annotations=annotations)
         return api.Network(
             id=self._ids.new(), spec=spec, subnet=str(subnet), gateway=str(subnet[1])

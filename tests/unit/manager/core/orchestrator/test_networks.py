@@ -1,0 +1,366 @@
+"""Networks from the request to the agent: addresses, placement, removal and the upgrade."""
+
+import random
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.dispatcher.sessions import Sessions
+from swarm.manager.core.planning.explanation import explain
+from swarm.manager.core.store.snapshot import FEATURE_LEVEL
+from swarm.manager.core.validate import InvalidRequest, networks, service, stack
+from swarm.model.messages import copy_with
+from swarm.model.stacks import STACK_LABEL
+
+FULL = "network back has no free address: 5 of 5 in use"
+DNSRR = api.EndpointSpec(mode=api.ENDPOINT_MODE_DNSRR)
+PUBLISHED = api.EndpointSpec(ports=[api.PortConfig(target_port=80)])
+
+
+@pytest.fixture
+def routed(cluster):
+    """Return a cluster whose three nodes can have networks."""
+    for name in "abc":
+        report_path(cluster, name)
+    create_network(cluster, "ingress", ingress=True)
+    yield cluster
+    cluster.store.check()
+    assert not cluster.failures
+
+
+def report_path(cluster, name, **fields):
+    path = api.DataPath(**{"address": f"192.0.2.{ord(name)}", "port": 2378, "mtu": 1500} | fields)
+    cluster.change_node(name, lambda node: node.description.data_path.CopyFrom(path))
+
+
+def commit(cluster, transaction):
+    applied = cluster.apply([transaction])
+    assert applied.results[0].code == api.RESULT_OK, applied.results[0].message
+    cluster.commit(cluster.handle(applied.changes))
+
+
+def network_spec(name, **fields):
+    return api.NetworkSpec(annotations=api.Annotations(name=name), **fields)
+
+
+def create_network(cluster, name, **fields):
+    commit(cluster, networks.create(cluster.store, network_spec(name, **fields), cluster.ids, ""))
+    return cluster.store.get_by_name(api.Network, name)
+
+
+def service_spec(cluster, name, on, replicas=1, endpoint=None, **reference):
+    references = [api.NetworkReference(network_id=network, **reference) for network in on.split()]
+    spec = cluster.spec(replicas, networks=references)
+    spec.MergeFrom(api.ServiceSpec(annotations=api.Annotations(name=name), endpoint=endpoint))
+    return spec
+
+
+def create_service(cluster, name, *args, **reference):
+    spec = service_spec(cluster, name, *args, **reference)
+    commit(cluster, service.create(cluster.store, spec, cluster.ids, 0, ""))
+    return cluster.store.service_by_name(name).id
+
+
+def update_service(cluster, key, *args):
+    spec = service_spec(cluster, cluster.store.service(key).name, *args)
+    commit(cluster, service.update(cluster.store, key, 0, spec, 0, ""))
+
+
+def deploy_shop(cluster, replicas=3, **network):
+    request = api.DeployStackRequest(
+        name="shop",
+        networks=[network_spec("shop_back", **network)],
+        services=[service_spec(cluster, "shop_web", "shop_back", replicas)],
+    )
+    commit(cluster, stack.deploy(cluster.store, request, cluster.ids, 0, "")[0])
+    return cluster.store.service_by_name("shop_web").id
+
+
+def addresses_of(tasks):
+    return sorted(address.address for task in tasks for address in task.addresses)
+
+
+class Agent:
+    """Collects the nodes, networks and services that a manager sends to one node."""
+
+    def __init__(self, cluster, node_id):
+        self.nodes, self.networks, self.services = {}, {}, {}
+        self._store, self._sessions, self._now = cluster.store, Sessions(), 0.0
+        self._version = cluster.store.store_version
+        self._sessions.open_session("s", node_id, api.SessionHello(), self._now)
+        self.receive()
+
+    def receive(self):
+        """Catch up with the store, and return the number of messages that this took."""
+        self._now += 1
+        changes, self._version = self._store.changes_since(self._version), self._store.store_version
+        self._sessions.apply_changes(changes, self._store, self._now)
+        messages = self._sessions.flush(self._store, self._now).messages
+        assert not self._sessions.quarantine.pop_failures()
+        for sent in (message.full_message().assignments for message in messages):
+            self.nodes |= {node.node_id: node for node in sent.nodes}
+            self.networks |= {n.id: n.subnet for n in sent.networks if not n.spec.ingress}
+            self.services |= {entry.service_id: entry for entry in sent.ingress}
+            for key in (*sent.removed_node_ids, *sent.removed_network_ids):
+                self.nodes.pop(key, None)
+                self.networks.pop(key, None)
+        self.services = {k: s for k, s in self.services.items() if s.service_name or s.backends}
+        return len(messages)
+
+
+def test_sixth_task_on_a_29_waits_with_the_reason(routed):
+    create_network(routed, "back", subnet="10.9.0.0/29", gateway="10.9.0.3")
+    web = create_service(routed, "web", "back", 6, DNSRR)
+    assert addresses_of(routed.tasks(web)) == [f"10.9.0.{n}/29" for n in (1, 2, 4, 5, 6)]
+    assert routed.pending(web) == FULL
+    (waiting,) = explain(routed.store, api.ExplainRequest(service="web"), 0).waiting
+    assert (waiting.tasks, waiting.advice) == (1, FULL)
+    assert sum(info.total for info in routed.reconciler._scheduler.nodes) == 5
+    with pytest.raises(InvalidRequest, match=FULL):
+        create_service(routed, "db", "back")
+
+
+def test_released_virtual_address_starts_a_waiting_task(routed):
+    create_network(routed, "back", subnet="10.9.0.0/29")
+    idle = create_service(routed, "idle", "back", 0)
+    web = create_service(routed, "web", "back", 5, DNSRR)
+    assert routed.pending(web) == FULL
+    routed.remove_service(idle)
+    assert (len(addresses_of(routed.tasks(web))), routed.pending(web)) == (5, "")
+
+
+def test_down_node_keeps_addresses_until_it_is_removed(routed):
+    create_network(routed, "back", subnet="10.9.0.0/29")
+    web = create_service(routed, "web", "back", 5, DNSRR)
+    routed.obey()
+    routed.say_goodbye("a")
+    assert routed.pending(web).startswith(f"{FULL}. Tasks on node a keep theirs")
+    routed.remove_node("a")
+    routed.obey()
+    assert len(routed.running(web)) == 5
+
+
+def test_task_that_loses_a_race_for_an_address_waits(routed):
+    create_network(routed, "back", subnet="10.9.0.0/29")
+    routed.slow = True
+    web = create_service(routed, "web", "back", 5, DNSRR)
+    idle = create_service(routed, "idle", "back", 0)
+    routed.deliver()
+    held = addresses_of([*routed.tasks(web), routed.store.service(idle)])
+    assert held == [f"10.9.0.{n}/29" for n in range(2, 7)]
+    assert routed.pending(web) == FULL
+
+
+@pytest.mark.parametrize("rounds", [2, pytest.param(100, marks=pytest.mark.long)])
+def test_tasks_that_came_and_went_hold_no_address(routed, rounds):
+    create_network(routed, "back", subnet="10.9.0.0/25")
+    web = create_service(routed, "web", "back", 0, DNSRR)
+    for _ in range(rounds):
+        routed.scale(web, 100)
+        assert len(routed.store.addresses.holders_by_ip) == 100
+        routed.scale(web, 0)
+        routed.obey()
+    assert routed.store.addresses.holders_by_ip == {}
+    assert routed.store.addresses.subnets_in_use() == []
+
+
+@pytest.mark.parametrize(
+    ("on", "endpoint", "expected"),
+    [
+        ("", None, ""),
+        ("", PUBLISHED, "ingress"),
+        ("host", PUBLISHED, ""),
+        ("y x inner", PUBLISHED, "x y inner"),
+        ("inner secret", None, "secret inner"),
+        ("inner secret", PUBLISHED, "ingress secret inner"),
+    ],
+)
+def test_primary_address_is_on_a_network_with_a_way_out(routed, on, endpoint, expected):
+    report_path(routed, "a", wireguard_key=b"k" * 32)
+    for name in ("x", "y", "inner", "secret"):
+        create_network(routed, name, internal=name == "inner", encrypted=name == "secret")
+    (task,) = routed.tasks(create_service(routed, "web", on, 1, endpoint))
+    rows = [routed.store.get(api.Network, address.network_id) for address in task.addresses]
+    assert [row.spec.annotations.name for row in rows] == expected.split()
+    assert [address for address in task.addresses if address.primary] == task.addresses[:1]
+
+
+def test_node_without_networks_runs_only_implicit_members(routed):
+    report_path(routed, "a", lacks="nftables is missing")
+    create_network(routed, "back")
+    assert routed.spread(create_service(routed, "db", "back", None)) == {"b": 1, "c": 1}
+    assert routed.spread(create_service(routed, "api", "back", 4)) == {"b": 2, "c": 2}
+    web = create_service(routed, "web", "back", 3, implicit=True)
+    assert {t.node_id: len(t.addresses) for t in routed.tasks(web)} == {"a": 0, "b": 1, "c": 1}
+
+
+def test_encrypted_task_waits_for_a_node_with_wireguard(routed):
+    create_network(routed, "back", encrypted=True)
+    web = create_service(routed, "web", "back")
+    assert routed.pending(web) == "no suitable node (network not available on 3 nodes)"
+    (waiting,) = explain(routed.store, api.ExplainRequest(service="web"), 0).waiting
+    assert "no WireGuard" in waiting.refusals[0].reason
+    report_path(routed, "b", wireguard_key=b"k" * 32)
+    assert routed.spread(web) == {"b": 1}
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"address": "192.0.2.1 }; flush ruleset"},
+        {"address": "fe80::1%x }; flush ruleset"},
+        {"address": "192.0.2.1\n"},
+        {"address": "192.0.2.0/24"},
+        {"address": "::ffff:c000:201"},
+        {"address": "224.0.0.1"},
+        {"address": "example.com"},
+        {"port": 65_536},
+        {"mtu": 49},
+        {"mtu": 2**31},
+        {"wireguard_key": b"short"},
+        {"machine": 'x"\n'},
+        {"address": "; flush ruleset", "lacks": "nothing"},
+    ],
+)
+def test_hostile_data_path_never_reaches_other_nodes(routed, fields):
+    agent = Agent(routed, "b")
+    assert agent.nodes["a"].data_path.address
+    report_path(routed, "a", **fields)
+    agent.receive()
+    assert not agent.nodes["a"].HasField("data_path")
+    create_network(routed, "back")
+    assert "a" not in routed.spread(create_service(routed, "web", "back", 3))
+
+
+def test_update_keeps_virtual_addresses_and_ignores_order(routed):
+    for name in "xy":
+        create_network(routed, name)
+    web = create_service(routed, "web", "x")
+    (before,) = routed.store.service(web).addresses
+    update_service(routed, web, "y x")
+    update_service(routed, web, "x y")
+    assert routed.store.service(web).revision == 2
+    assert before in routed.store.service(web).addresses
+
+
+def test_rollback_to_a_removed_network_is_refused(routed):
+    back = create_network(routed, "back")
+    web = create_service(routed, "web", "back")
+    update_service(routed, web, "")
+    with pytest.raises(InvalidRequest, match="in use by the following service: web"):
+        networks.remove(routed.store, back.id, "")
+    routed.pass_time(10)
+    commit(routed, networks.remove(routed.store, back.id, ""))
+    with pytest.raises(InvalidRequest, match="revision 1: network back was removed"):
+        routed.roll_back(web)
+
+
+def test_removed_stack_stays_routed_while_its_tasks_stop(routed):
+    old = deploy_shop(routed)
+    routed.obey()
+    agent = Agent(routed, "a")
+    commit(routed, stack.remove(routed.store, "shop", "")[0])
+    new = deploy_shop(routed)
+    agent.receive()
+    assert sorted(agent.networks.values()) == ["10.0.0.0/24", "10.0.1.0/24"]
+    assert [backend.ready for backend in agent.services[old].backends] == [False] * 3
+    routed.obey()
+    agent.receive()
+    assert (list(agent.networks.values()), list(agent.services)) == (["10.0.1.0/24"], [new])
+
+
+def test_redeployed_subnet_skips_addresses_of_old_tasks(routed):
+    old = deploy_shop(routed, subnet="10.9.0.0/29")
+    agent = Agent(routed, "a")
+    commit(routed, stack.remove(routed.store, "shop", "")[0])
+    new = deploy_shop(routed, subnet="10.9.0.0/29")
+    held = addresses_of([*routed.store.tasks(), routed.store.service(new)])
+    assert held == [f"10.9.0.{n}/29" for n in range(2, 7)]
+    agent.receive()
+    assert len(agent.networks) == 1
+    assert old not in agent.services
+    routed.obey()
+    assert len(routed.running(new)) == 3
+
+
+def test_redeploy_may_change_attachable_but_not_encryption(routed):
+    deploy_shop(routed)
+    deploy_shop(routed, 4, attachable=True)
+    assert routed.store.get_by_name(api.Network, "shop_back").spec.attachable
+    with pytest.raises(InvalidRequest, match="network shop_back: `encrypted` can't be changed"):
+        deploy_shop(routed, encrypted=True)
+
+
+def test_service_is_sent_only_to_nodes_on_its_network(routed):
+    create_network(routed, "back")
+    routed.set_availability("c", api.NODE_AVAILABILITY_PAUSE)
+    member, stranger = Agent(routed, "a"), Agent(routed, "c")
+    web = create_service(routed, "web", "back", 2)
+    for ready in (False, True):
+        member.receive()
+        assert [backend.ready for backend in member.services[web].backends] == [ready] * 2
+        assert stranger.receive() == 0
+        routed.obey()
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_changes_add_up_to_what_a_new_session_gets(routed, seed):
+    rng = random.Random(seed)
+    for name in "xy":
+        create_network(routed, name)
+    keys = [create_service(routed, name, "") for name in ("web", "db", "api")]
+    agent = Agent(routed, "a")
+    for _ in range(60):
+        on, endpoint = rng.choice(["", "x", "y", "x y"]), rng.choice([None, DNSRR, PUBLISHED])
+        update_service(routed, rng.choice(keys), on, rng.randrange(3), endpoint)
+        routed.obey(rng.randrange(6))
+        if rng.random() < 0.6:
+            agent.receive()
+            assert agent.services == Agent(routed, "a").services
+
+
+@pytest.fixture
+def outdated(cluster):
+    """Return a cluster from before networks, in which only node c still runs the old version."""
+    cluster.propose(lambda draft: draft.replace(copy_with(draft.cluster(), feature_level=1)))
+    for name in ("shop_web", "shop_db", "shop_job", "blog_web"):
+        spec = service_spec(cluster, name, "")
+        spec.annotations.labels[STACK_LABEL] = name.partition("_")[0]
+        spec.aliases.append("extra")
+        if name == "shop_job":
+            spec.replicated_job.max_concurrent = 1
+        cluster.create_service(name, spec)
+    for name in "ab":
+        report_path(cluster, name)
+    cluster.obey()
+    return cluster
+
+
+def test_upgrade_writes_nothing_new_while_a_node_is_old(outdated):
+    assert not outdated.store.rows(api.Network)
+    assert not any(node.number for node in outdated.store.nodes())
+    with pytest.raises(InvalidRequest, match=r"Upgrade or remove these nodes: c\."):
+        create_network(outdated, "back")
+
+
+@pytest.mark.parametrize(("is_manager", "level"), [(True, 1), (False, FEATURE_LEVEL)])
+def test_upgrade_waits_for_down_managers_but_not_workers(outdated, is_manager, level):
+    if is_manager:
+        outdated.propose(lambda draft: draft.create(api.Member(id="1", raft_id=1, node_id="c")))
+    outdated.say_goodbye("c")
+    assert outdated.store.cluster().feature_level == level
+
+
+@pytest.mark.parametrize("interruption", ["deliver", "drop", "fail_over"])
+def test_upgrade_moves_stacks_onto_their_default_network(outdated, interruption):
+    outdated.slow = True
+    report_path(outdated, "c")
+    getattr(outdated, interruption)()
+    outdated.pass_time(10)
+    store = outdated.store
+    assert store.cluster().feature_level == FEATURE_LEVEL
+    assert all(node.number for node in store.nodes())
+    assert [n.spec.annotations.name for n in store.rows(api.Network)] == ["ingress", "shop_default"]
+    assert {row.name for row in store.services() if row.revision > 1} == {"shop_web", "shop_db"}
+    assert store.spec("shop_db", 2).task.networks[0].aliases == ["db", "extra"]
+    assert addresses_of(outdated.running("shop_db"))

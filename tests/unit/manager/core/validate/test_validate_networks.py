@@ -1,0 +1,143 @@
+"""Requests about networks are validated, and the store gives out no subnet or number twice."""
+
+import random
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.cluster_events import events_of
+from swarm.manager.core.store import RandomIds, Store
+from swarm.manager.core.validate import InvalidRequest, networks, objects, service
+from swarm.model.networks import fill_settings
+from swarm.model.stacks import RUN_LABEL
+
+IDS = RandomIds(random.Random(1).getrandbits)
+
+
+@pytest.fixture
+def store():
+    return Store(check_mutation=True)
+
+
+def apply(store, *transactions):
+    applied = store.apply(store.applied_index + 1, 1, api.LogPayload(transactions=transactions))
+    return [result.code for result in applied.results]
+
+
+def creation(store, name="back", **fields):
+    spec = api.NetworkSpec(annotations=api.Annotations(name=name), **fields)
+    return networks.create(store, spec, IDS, "")
+
+
+def create(store, name="back", **fields):
+    assert apply(store, creation(store, name, **fields)) == [api.RESULT_OK]
+    return store.get_by_name(api.Network, name)
+
+
+def service_creation(store, on="", aliases=(), labels=None, port=0):
+    spec = api.ServiceSpec(annotations=api.Annotations(name="web", labels=labels))
+    spec.task.container.image = "nginx"
+    for name in on.split():
+        spec.task.networks.add(network_id=name, aliases=aliases)
+    if port:
+        spec.endpoint.ports.add(target_port=port)
+    return service.create(store, spec, IDS, 0, "")
+
+
+def test_chosen_subnet_avoids_networks_and_nodes(store):
+    create(store, "wide", subnet="10.0.0.0/23")
+    for address in ("10.0.2.15", "10.0.0.0/8"):
+        apply(store, objects.create(api.Node(id=address, status={"address": address}), ""))
+    network = create(store)
+    assert (network.subnet, network.gateway) == ("10.0.3.0/24", "10.0.3.1")
+
+
+def test_address_pools_are_used_in_order_until_full(store):
+    pools = api.NetworkSettings(address_pools=["172.30.0.0/25", "10.1.0.0/26"], subnet_length=26)
+    apply(store, objects.create(api.Cluster(id="c", network=pools), ""))
+    subnets = [create(store, name).subnet for name in "abc"]
+    assert subnets == ["172.30.0.0/26", "172.30.0.64/26", "10.1.0.0/26"]
+    with pytest.raises(InvalidRequest, match="no free /26 subnet"):
+        create(store)
+
+
+def test_one_of_two_overlapping_subnets_wins(store):
+    rivals = creation(store, "a", subnet="10.1.0.0/16"), creation(store, "b", subnet="10.1.2.0/24")
+    assert apply(store, *rivals) == [api.RESULT_OK, api.RESULT_ADDRESS_TAKEN]
+    with pytest.raises(InvalidRequest, match=r"overlaps with 10\.1\.0\.0/16 of network a"):
+        create(store, "b", subnet="10.1.2.0/24")
+
+
+def test_one_of_two_nodes_with_the_same_number_wins(store):
+    rivals = [objects.create(api.Node(id=name, number=5), "") for name in "ab"]
+    assert apply(store, *rivals) == [api.RESULT_OK, api.RESULT_ADDRESS_TAKEN]
+
+
+@pytest.mark.parametrize(("order", "code"), [(1, api.RESULT_IN_USE), (-1, api.RESULT_NOT_FOUND)])
+def test_joining_and_removing_a_network_exclude_each_other(store, order, code):
+    network = create(store)
+    rivals = [service_creation(store, "back"), networks.remove(store, network.id, "")]
+    assert apply(store, *rivals[::order]) == [api.RESULT_OK, code]
+
+
+def test_ingress_is_replaced_unless_a_port_is_published(store):
+    create(store, "ingress", ingress=True)
+    replacement = create(store, "ingress", ingress=True, subnet="10.255.0.0/24")
+    assert list(store.rows(api.Network)) == [replacement]
+    apply(store, service_creation(store, port=80))
+    with pytest.raises(InvalidRequest, match="service web depends on it"):
+        create(store, "other", ingress=True)
+
+
+def test_creation_and_removal_are_events(store):
+    apply(store, networks.remove(store, create(store).id, ""))
+    events = [(e.kind, e.action) for e in events_of(store.changes_kept(), store)]
+    assert events == [("network", "create"), ("network", "remove")]
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ({"name": "host"}, "pre-defined"),
+        ({"name": "a;b"}, "is invalid"),
+        ({"subnet": "10.1.0.5/24"}, "it should be 10.1.0.0/24"),
+        ({"subnet": "fd00::/64"}, "Give an IPv4 range"),
+        ({"subnet": "10.1.0.0/31"}, "at most 30"),
+        ({"subnet": "10.213.4.0/24"}, "reserved for tasks without a network"),
+        ({"subnet": "198.19.0.0/24"}, "reserved for the nodes' routers"),
+        ({"gateway": "10.1.0.1"}, "needs a subnet"),
+        ({"subnet": "10.1.0.0/24", "gateway": "10.1.0.255"}, "from 10.1.0.1 to 10.1.0.254"),
+        ({"subnet": "10.1.0.0/24", "gateway": "x"}, "from 10.1.0.1 to 10.1.0.254"),
+        ({"ingress": True, "encrypted": True}, "ingress network can't be"),
+    ],
+)
+def test_invalid_network_is_refused(store, fields, message):
+    with pytest.raises(InvalidRequest, match=message):
+        create(store, **fields)
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ({"on": "missing"}, "network missing not found"),
+        ({"on": "back back"}, "already attached"),
+        ({"on": "back host"}, "can't be combined"),
+        ({"on": "ingress"}, "cannot be explicitly attached"),
+        ({"on": "none", "port": 80}, "can't publish ports"),
+        ({"on": "back", "aliases": ["a b"]}, "not a valid DNS name"),
+        ({"on": "back", "labels": {RUN_LABEL: "true"}}, "not manually attachable"),
+    ],
+)
+def test_invalid_reference_is_refused(store, fields, message):
+    create(store)
+    create(store, "ingress", ingress=True)
+    with pytest.raises(InvalidRequest, match=message):
+        service_creation(store, **fields)
+
+
+@pytest.mark.parametrize(
+    "fields", [{"address_pools": ["x"]}, {"subnet_length": 7}, {"data_path_port": 80}]
+)
+def test_invalid_cluster_settings_are_refused(fields):
+    with pytest.raises(InvalidRequest):
+        networks.check_settings(fill_settings(api.NetworkSettings(**fields)))
