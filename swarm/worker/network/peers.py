@@ -18,9 +18,9 @@ ANSWER_TIMEOUT_S = 0.1
 # A node counts as silent after this many unanswered pings in a row, as single packets get lost.
 ATTEMPTS = 3
 
-# An ICMP echo request with its checksum, and zeros as identifier and sequence number (RFC 792).
-_ECHO_REQUEST = bytes.fromhex("0800 f7ff 0000 0000")
-_ECHO_REPLY = bytes.fromhex("0000 ffff 0000 0000")
+# The groups are ICMP's type and code, its checksum, an identifier and a sequence number (RFC 792).
+_ECHO_REQUEST = bytes.fromhex("0800 f7fe 0001 0000")
+_ECHO_REPLY = bytes.fromhex("0000 fffe 0001 0000")
 _PACKET_BYTES_MAX = 128
 # Tasks can flood the router with ICMP, so one read of the socket takes at most this many packets.
 _PACKETS_PER_READ = 4096
