@@ -17,13 +17,13 @@ RUN python3 /src/deploy/environment.py --venv /opt/swarm
 FROM ${BASE}
 RUN apt-get update -qq \
     && apt-get install -y -qq --no-install-recommends \
-        busybox-static iproute2 nftables python3 runc tini wireguard-tools \
+        busybox-static iproute2 nftables python3 runc tini wireguard-tools wireguard-tools \
     && rm -rf /var/lib/apt/lists/* \
     && ln -s /opt/swarm/bin/swarmd /opt/swarm/bin/swarmctl /usr/local/bin/
 COPY --from=build /opt/swarm /opt/swarm
 COPY deploy/container-entrypoint /usr/local/bin/
 VOLUME /var/lib/swarm
-EXPOSE 2377 2378
+EXPOSE 2377 2378 2377/udp 2378/udp
 # A leader hands over first.
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["swarmctl", "info", "--format", "{{.ID}}"]

@@ -61,7 +61,7 @@ def parse_networks(
         name, is_external = names.of_resource(key, fields)
         if name not in used:
             continue
-        if not is_external and name not in PREDEFINED:
+        if not is_external:
             spec_by_name.setdefault(name, _parse_spec(name, fields, names.stack, notes))
         notes += fields.unread_notes({})
     return list(spec_by_name.values())

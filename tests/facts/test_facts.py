@@ -230,6 +230,14 @@ SHOWN: dict[str, tuple[str, ...]] = {
     "scheduler: failing nodes last": ("test_failing_node_ranks_last_for_five_minutes",),
     "scheduler: platforms": ("test_platforms",),
     "scheduler: host ports": ("test_a_host_port_is_waited_for_node_by_node",),
+    # Networks
+    "cluster: data path, address pools": ("test_init_and_join_send_data_path_and_pools",),
+    "networks: create, ls, inspect, rm, prune": ("test_docker_cli_manages_networks",),
+    "networks: overlay, discovery, VIP": ("test_example_script_runs_and_cleans_up",),
+    "networks: in stacks": (
+        "test_stack_creates_only_own_networks_that_it_uses",
+        "test_docker_cli_deploys_the_voting_app",
+    ),
     # Ports, secrets, configs, stacks
     "ports: picked from 30000 to 32767": (
         "test_a_port_is_picked_from_the_start_on_and_wraps_around",
@@ -254,7 +262,7 @@ SHOWN: dict[str, tuple[str, ...]] = {
 
 # Maps each behaviour that differs here to a phrase in docs/reference/differences.md.
 DIFFERENT: dict[str, str] = {
-    "cluster: data path, address pools": "networks",
+    "cluster: data path port": "| Traffic between nodes |",
     "raft: ticks": "| Electing a new leader |",
     "raft: a wedged leader hands over": "| A leader with a broken disk |",
     "CA rotation, external CA": "CA rotation",
@@ -264,7 +272,9 @@ DIFFERENT: dict[str, str] = {
     "tasks: a replacement waits a minute at most": "| A task that takes over a minute to stop |",
     "services: isolation, credential spec": "`--isolation`",
     "nodes: what may not stay is rejected": "| A task that may no longer stay on its node",
-    "networks: overlay, discovery, VIP": "networks",
+    "networks: round robin": "| Choosing a task |",
+    "networks: IPsec": "| `--opt encrypted` |",
+    "networks: connect a running container": "| `network connect`, `disconnect` |",
     "ports: protocols": "You can publish TCP and UDP ports",
     "services: images pulled by oci": "| Pulling without Docker |",
     "stacks: one request each": "| `stack deploy` |",

@@ -28,14 +28,11 @@ version: "3.8"
 services:
   api:
     image: swarm/demo
-    networks: [back]
     secrets: [password]
     deploy: {replicas: 2}
   web:
     image: swarm/demo
-    networks: {back: {aliases: [front]}}
-networks:
-  back: {}
+    networks: {default: {aliases: [front]}}
 secrets:
   password: {file: ./password}
 """
@@ -188,6 +185,7 @@ def test_a_stack_is_deployed_twice_and_removed(docker: Docker) -> None:
     docker.do("stack", "rm", "shop")
     assert not docker.lines("service", "ls", "-q")
     assert not docker.lines("secret", "ls", "-q")
+    assert not docker.lines("network", "ls", "-q", "--filter=name=shop")
 
 
 def test_the_running_tasks_of_all_nodes_are_its_containers(docker: Docker) -> None:

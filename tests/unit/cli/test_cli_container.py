@@ -32,7 +32,7 @@ FLAGS = {
     "tmpfs": [parse_tmpfs("/run:rw,noexec,size=64k,mode=700")], "ulimit": [parse_ulimit("core=0")],
     "restart": None, "shm_size": 1 << 20, "health_cmd": "true", "health_retries": 2,
     "health_interval": None, "health_timeout": None, "health_start_period": None,
-    "health_start_interval": None, "no_healthcheck": None,
+    "health_start_interval": None, "no_healthcheck": None, "network": [], "network_alias": [],
 }  # fmt: skip
 
 

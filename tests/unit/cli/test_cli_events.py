@@ -85,7 +85,7 @@ def test_formats(manager, told, swarmctl) -> None:
     kind = swarmctl("events", "--filter", "type=volume")
     assert (kind.code, kind.err) == (
         1,
-        "invalid filter 'type=volume': choose from config, node, secret, service, task\n",
+        "invalid filter 'type=volume': choose from config, network, node, secret, service, task\n",
     )
     assert swarmctl("events", "--filter", "type=task").code == 0
     assert manager.requests[-1].kinds == ["task"]

@@ -98,7 +98,8 @@ def test_network_inspect_lists_only_live_tasks(cluster, swarmctl, web):
 
 
 def test_inspect_shows_addresses_that_traefik_reads(cluster, swarmctl):
-    service, task = json.loads(swarmctl("inspect", "web", *cluster.tasks).out)
+    (service,) = json.loads(swarmctl("service", "inspect", "web").out)
+    (task,) = json.loads(swarmctl("task", "inspect", *cluster.tasks).out)
     assert service["Spec"]["EndpointSpec"] == {"Mode": "vip"}
     assert service["Endpoint"]["VirtualIPs"] == [{"NetworkID": "id-front", "Addr": "10.0.1.2/24"}]
     (attachment,) = task["NetworksAttachments"]

@@ -134,7 +134,7 @@ def test_init(manager, swarmctl, words) -> None:
             'invalid availability "foo", only active, pause and drain are supported',
         ),
         (("swarm", "ca", "--rotate"), 125, "--rotate is not supported yet"),
-        (("network", "ls"), 125, "'swarmctl network' is not supported yet"),
+        (("plugin", "ls"), 125, "'swarmctl plugin' is not supported yet"),
         (("run", "-it", "alpine"), 1, "the input device is not a TTY"),
         (
             ("run", "-it", "--detach-keys", "ctrl-+", "alpine"),

@@ -80,7 +80,7 @@ def test_a_file_that_is_not_there(manager, cluster, swarmctl) -> None:
     ("words", "message"),
     [
         (("--secret", "mode=9,source=x"), BAD_SECRET),
-        (("--network=n",), "--network is not supported yet"),
+        (("--isolation=n",), "--isolation is not supported yet"),
         (("--isolation", "x"), "--isolation is not supported yet"),
         (("--oom-score-adj", "99999999999"), BAD_SCORE),
         (

@@ -23,6 +23,9 @@ def read_stack(files, service="", networks=""):
         ("networks: [a]", "a: {name: b, driver: bridge}", ("b", False, "web"), True),
         ("networks: [a]", "a: {external: true}", ("a", False, "web"), False),
         ("networks: [a]", "a: {external: {name: host}}", ("host", False), False),
+        ("networks: [a]", "a: {external: true, name: host}", ("host", False), False),
+        # Without `external`, the stack asks to create "host", which managers refuse.
+        ("networks: [a]", "a: {name: host}", ("host", False), True),
         ("network_mode: none", "", ("none", False), False),
     ],
 )

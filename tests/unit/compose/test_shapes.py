@@ -198,7 +198,7 @@ def test_a_conference(files):
     stack = files.stack(CONFERENCE)
     (web,) = stack.services
     assert list(web.task.container.env) == ["TZ=UTC"]
-    assert list(web.aliases) == ["xmpp.meet.local"]
+    assert list(web.task.networks[0].aliases) == ["web", "xmpp.meet.local"]
     assert [(p.published_port, p.target_port) for p in web.endpoint.ports] == [
         (8000, 8000),
         (8888, 8888),

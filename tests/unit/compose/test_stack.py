@@ -336,32 +336,13 @@ def test_what_is_not_used_is_named_with_its_line(files):
         [
             "compose.yml:9: services.web.build.cache_from is ignored",
             ("compose.yml:8: services.web.ports: the address 127.0.0.1 is ignored. The port is open at every address of every node. Close it in your firewall if others must not reach it."),
-            ("compose.yml:10: networks don't isolate services yet. All services of the stack can reach each other."),
-            "compose.yml:11: services.web.networks.front.ipv4_address is ignored",
-            ("compose.yml:5: services.web.container_name is ignored: tasks get their names from the service"),
+            "compose.yml:11: services.web.networks.front.ipv4_address is ignored: the cluster chooses addresses. Use the service's name.",
             ("compose.yml:6: services.web.privileged is ignored: privileged containers are not supported. Use cap_add."),
             ("compose.yml:12: services.web.deploy.resources.reservations.devices is ignored"),
-            ("compose.yml:15: networks.front.internal is ignored: services can still connect to the outside"),
-            "compose.yml:15: networks.front.ipam is ignored",
+            "compose.yml:15: networks.front.ipam.driver is ignored: the cluster chooses addresses",
         ]
     )  # fmt: skip
-    assert list(stack.services[0].aliases) == ["www"]
-
-
-@pytest.mark.parametrize(
-    ("network", "is_named"),
-    [
-        ("{external: true, name: host}", True),
-        ("{external: {name: host}}", True),
-        ("{external: true, name: other}", False),
-        ("{name: host}", False),
-    ],
-)
-def test_the_nodes_own_network_is_named_as_not_used(files, network, is_named):
-    services = "services: {web: {image: x, networks: [outside]}}\n"
-    notes = files.stack(f"{services}networks: {{outside: {network}}}").notes
-    text = "networks.outside is ignored: every task has its own network"
-    assert any(text in str(note) for note in notes) is is_named
+    assert list(stack.services[0].task.networks[0].aliases) == ["web", "cc", "www"]
 
 
 def test_the_size_of_the_shared_memory(files):
