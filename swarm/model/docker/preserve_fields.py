@@ -25,6 +25,7 @@ def preserve_service_fields(spec: api.ServiceSpec, current: api.ServiceSpec) -> 
     for joined, known in product(spec.task.networks, current.task.networks):
         if joined.network_id in (known.network_id, known.network_name):
             joined.network_name, joined.implicit = known.network_name, known.implicit
+            joined.encrypted = known.encrypted
     if not current.HasField("endpoint") and spec.endpoint == api.EndpointSpec():
         # Responses always have an EndpointSpec, so an empty one that comes back is not a change.
         spec.ClearField("endpoint")

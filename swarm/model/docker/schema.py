@@ -142,7 +142,7 @@ LAYOUTS: Mapping[type[Message], tuple[str | Field | Constant, ...]] = {
 HIDDEN_FIELDS: Mapping[type[Message], tuple[str, ...]] = {
     api.ServiceSpec: ("depends_on", "aliases", "remove_after_ns"),
     api.ContainerSpec: ("attach_first",),
-    api.NetworkReference: ("network_name", "implicit"),
+    api.NetworkReference: ("network_name", "implicit", "encrypted"),
     api.NodeSpec: ("drain",),
     api.NodeDescription: ("images", "volumes"),
     api.EngineDescription: ("runtime", "runtime_reason"),
