@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from swarm import api
+from swarm.model.networks import ip_of
 from swarm.simulation.containers import Containers
 from swarm.simulation.files import check_row
 from swarm.simulation.invariants.files import check_given, check_held
@@ -231,6 +232,7 @@ class AgentHost(Restartable):
             raise Violation("core does not fail", f"agent {self.name}: {error!r}") from error
         check_held(self.name, core)
         check_given(self.name, core)
+        self._note_leaving_tasks(core)
         for effect in requested:
             self.cluster.note(self.name, "  agent <", effect)
             self._perform_effect(effect)
@@ -317,7 +319,7 @@ class AgentHost(Restartable):
                 if complete:
                     self.ingress.clear()
                 for service in services:
-                    if service.ports or service.names:
+                    if service.ports or service.networks or service.backends:
                         self.ingress[service.service_id] = service
                     else:
                         self.ingress.pop(service.service_id, None)
@@ -328,6 +330,8 @@ class AgentHost(Restartable):
                 self._submit_after(busy_s, events.PortsDrained(task_id))
             case effects.RoleChanged(role):
                 self.machine.role_changed(role)
+            case _ if isinstance(effect, effects.RouterEffect):
+                self.machine.router.perform_effect(effect)
             case _:
                 pass
 
@@ -339,6 +343,14 @@ class AgentHost(Restartable):
             or (port.preferred if is_free else 0)
             or self._ports_rng.randrange(40_000, 60_000)
         )
+
+    def _note_leaving_tasks(self, core: AgentCore) -> None:
+        """Start the grace period of each task that the router should no longer connect to."""
+        known = core.network.plan.topology
+        for task_id, task in known.tasks.items():
+            if not known.leaving_addresses.isdisjoint(map(ip_of, task.addresses)):
+                now = self.machine.clock.monotonic(self.cluster.loop.now)
+                self._closed_at.setdefault(task_id, now)
 
     def _check_grace(self, task_id: str, grace_s: float) -> None:
         assert self.core is not None, "it asks for this"

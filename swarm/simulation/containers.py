@@ -8,6 +8,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.simulation.files import check_task_files
@@ -26,6 +27,9 @@ from swarm.worker.runtime.port import (
     TaskRun,
 )
 from swarm.worker.runtime.volumes import node_volume
+
+if TYPE_CHECKING:
+    from swarm.simulation.routers import Router
 
 # Containers with this image always fail to start.
 BROKEN_IMAGE = "image:broken"
@@ -72,6 +76,7 @@ class Containers:
     behaviour: Behaviour
     starts: dict[str, str]
     name: str
+    router: Router
     by_task: dict[str, Container] = field(default_factory=dict[str, Container])
     # Volumes by name. They remain after their containers are removed.
     volumes: dict[str, api.NodeVolume] = field(default_factory=dict[str, api.NodeVolume])
@@ -148,6 +153,7 @@ class Containers:
             port: Endpoint("127.0.0.1", 20_000 + (self._number * 10 + offset) % 20_000)
             for offset, port in enumerate(container.run.ports)
         }
+        self.router.create_links(container.run)
         container.state = ContainerState.RUNNING
         container.started = Started(f"c{self._number}", self._number, now_ns, "", endpoints)
         container.healthy_at = self.loop.now + self.rng.uniform(0.0, 1.0)
@@ -224,6 +230,7 @@ class Containers:
             return
         container.state = ContainerState.EXITED
         container.exit = Exit(code, 0)
+        self.router.delete_links(container.run)
         tell = self._waiting.pop(task_id, None)
         if tell is not None:
             tell(events.Exited(task_id, container.exit))

@@ -16,6 +16,7 @@ from swarm.model.modes import is_job
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 from swarm.simulation.containers import JOB_IMAGE
 from swarm.simulation.invariants import files, ingress
+from swarm.simulation.invariants.routers import find_routing_problems
 from swarm.simulation.invariants.tasks import status_problem
 from swarm.simulation.trace import short_id, state
 
@@ -34,7 +35,10 @@ def why_not_converged(cluster: Cluster) -> str | None:
     leader = cluster.leader()
     if leader is None:
         return "there is no leader"
-    return _managers_problem(cluster, leader) or _tasks_problem(cluster, leader.store)
+    problem = _managers_problem(cluster, leader) or _tasks_problem(cluster, leader.store)
+    if problem or not cluster.scenario.has_networks:
+        return problem
+    return next(find_routing_problems(cluster, leader.store), None)
 
 
 def _managers_problem(cluster: Cluster, leader: ManagerHost) -> str | None:

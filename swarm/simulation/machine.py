@@ -1,4 +1,4 @@
-"""A simulated machine with a clock, an agent, containers and possibly a manager.
+"""A simulated machine with a clock, an agent, a router, containers and possibly a manager.
 
 Like a real node, it renews its certificate when its role changes and then starts or stops its
 manager.
@@ -21,6 +21,7 @@ from swarm.simulation.containers import Containers
 from swarm.simulation.disk import Disk
 from swarm.simulation.loop import Clock, Wait, spawn
 from swarm.simulation.manager_host import ManagerHost
+from swarm.simulation.routers import Router
 from swarm.simulation.specs import gpus_of
 from swarm.worker.core import events as agent_events
 
@@ -60,12 +61,14 @@ class Machine:
             platform=api.Platform(architecture="x86_64", os="linux"),
             resources=self.whole,
         )
+        self.router = Router(self)
         self.containers = Containers(
             cluster.loop,
             cluster.streams.of(f"containers/{name}"),
             cluster.behaviour,
             cluster.starts,
             name,
+            self.router,
         )
         self.agent = AgentHost(cluster, self, self.containers)
         # Neither the agent nor the manager can start while the power is off.
@@ -101,6 +104,8 @@ class Machine:
             description = deepcopy(self.description)
             description.engine.engine_version = f"1.{self.agent.epoch}"
             description.resources.CopyFrom(self.resources)
+            if self.cluster.scenario.has_networks:
+                description.data_path.CopyFrom(self.router.data_path)
             self.description = description
             self.agent.start(self.full_description())
 
@@ -121,6 +126,7 @@ class Machine:
         if self.manager is not None:
             self.manager.crash()
         self.containers.power_cut()
+        self.router.cut_power()
 
     def power_on(self) -> None:
         self.powered = True

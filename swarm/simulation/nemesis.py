@@ -17,6 +17,7 @@ from swarm.simulation.machine import Machine
 from swarm.simulation.manager_host import ManagerHost
 from swarm.simulation.network import NetworkFaults
 from swarm.simulation.new_cluster import force_new_cluster
+from swarm.simulation.router_faults import RouterFaults
 from swarm.simulation.specs import leave_zone, quarter_of
 from swarm.simulation.violation import Violation
 from swarm.simulation.workload import Client
@@ -62,6 +63,7 @@ class Nemesis:
             "promote_demote": (4.0, self._promote_demote),
             "resign": (5.0, self._resign_leader),
             **self._disks.faults,
+            **RouterFaults(cluster).faults,
             "force_new_cluster": (9.0, lambda: force_new_cluster(cluster, self._rng)),
             "hostile_worker": (3.0, hostile.act_as_worker),
             "hostile_client": (1.0, hostile.act_as_client),

@@ -55,7 +55,10 @@ FAULTS = (
 )
 # These faults are attacks by a worker or client. They can be combined with any other fault.
 HOSTILE = ("hostile_worker", "hostile_client")
-EVERY_FAULT = (*FAULTS, *HOSTILE)
+WITHOUT_NETWORKS = (*FAULTS, *HOSTILE)
+# With any of these, nodes have routers and clients use overlay networks. "networks" breaks nothing.
+NETWORK_FAULTS = ("networks", "failed_steps", "interrupted_steps", "deleted_facts", "visiting_node")
+EVERY_FAULT = (*WITHOUT_NETWORKS, *NETWORK_FAULTS)
 
 
 @dataclass(slots=True)
@@ -92,6 +95,10 @@ class Scenario:
     # If set, some tasks have a grace period of over a minute and use all of it.
     long_stops: bool = False
 
+    @property
+    def has_networks(self) -> bool:
+        return not self.faults.isdisjoint(NETWORK_FAULTS)
+
 
 def draw_scenario(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
     """Return the scenario for a seed, using only the faults in `allowed`."""
@@ -114,7 +121,7 @@ def draw_scenario(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
         seed=seed,
         managers=managers,
         workers=workers,
-        faults=faults | hostile,
+        faults=faults | hostile | _draw_network_faults(Streams(seed).of("overlays"), allowed),
         fault_period_s=fault_period_s,
         clients=clients,
         election_ticks=election_ticks,
@@ -135,8 +142,15 @@ def draw_scenario(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
 
 def _draw_hostile(rng: random.Random, allowed: set[str]) -> frozenset[str]:
     """Choose the attacks to simulate. Each has a 10% chance unless it was explicitly requested."""
-    share = 0.1 if allowed.issuperset(EVERY_FAULT) else 1.0
+    share = 0.1 if allowed.issuperset(WITHOUT_NETWORKS) else 1.0
     return frozenset(name for name in HOSTILE if rng.random() < share and name in allowed)
+
+
+def _draw_network_faults(rng: random.Random, allowed: set[str]) -> frozenset[str]:
+    """Enable networks and some of their faults in a third of the seeds, or as requested."""
+    if not allowed.issuperset(EVERY_FAULT):
+        return frozenset(allowed.intersection(NETWORK_FAULTS))
+    return frozenset(rng.sample(NETWORK_FAULTS, rng.randint(1, 3)) if rng.random() < 1 / 3 else ())
 
 
 def _draw_budget(rng: random.Random) -> Budget:

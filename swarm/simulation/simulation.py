@@ -98,6 +98,8 @@ def _run_scenario(cluster: Cluster, nemesis: Nemesis) -> None:
     settled = spawn(loop, nemesis.make_satisfiable(lambda: any(c.busy for c in clients)))
     _await_convergence(cluster, lambda: settled.done.is_set)
     _stay_quiet(cluster)
+    if scenario.has_networks:
+        _restart_idle_agent(cluster)
     _remove_poisoned(cluster)
     cluster.invariants.history.check_linearizable()
     for host in cluster.managers():
@@ -116,6 +118,19 @@ def _await_convergence(cluster: Cluster, asked: Callable[[], bool]) -> None:
     raise Violation(
         "the cluster converges", f"{problem}, {CONVERGE_WITHIN_S:g} s after the last fault"
     )
+
+
+def _restart_idle_agent(cluster: Cluster) -> None:
+    """Check that restarting an agent of a converged cluster changes no router."""
+    machines = list(cluster.machines.values())
+    before = sum(machine.router.step_count for machine in machines)
+    restarted = max(machines, key=lambda machine: len(machine.containers.running_ids()))
+    restarted.agent.crash()
+    restarted.start_agent()
+    cluster.loop.run_until(cluster.loop.now + 1.0)
+    _await_convergence(cluster, lambda: True)
+    if count := sum(machine.router.step_count for machine in machines) - before:
+        raise Violation("a restart changes no router", f"{restarted.name} caused {count} steps")
 
 
 def _remove_poisoned(cluster: Cluster) -> None:

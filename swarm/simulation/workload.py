@@ -11,7 +11,7 @@ from swarm import api
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import abandoned_volumes, node, service
 from swarm.model.modes import is_job, is_per_node
-from swarm.simulation import control, specs
+from swarm.simulation import control, overlays, specs
 from swarm.simulation.doomed import draw_doomed
 from swarm.simulation.files import ClientFiles
 from swarm.simulation.invariants.history import WRITER, IntendedWrite, writer_of
@@ -48,6 +48,9 @@ class Client:
         self._volumes_rng = cluster.streams.of(f"volumes/{number}")
         self._stops_rng = cluster.streams.of(f"stops/{number}")
         self._extras_rng = cluster.streams.of(f"extras/{number}")
+        self._networks_rng = cluster.streams.of(f"overlays/{number}")
+        # The overlay networks that existed when this client last listed them.
+        self._networks: list[api.Network] = []
         # The first client acts as the administrator and always gets the longest timeout.
         timeout_s = self._rng.choice(_TIMEOUTS_S) if number else max(_TIMEOUTS_S)
         self._caller = control.Caller(cluster, self.name, self._rng, timeout_s)
@@ -66,6 +69,8 @@ class Client:
             if loop.now >= until:
                 return
             self._busy = True
+            if self._cluster.scenario.has_networks:
+                yield from self._change_networks()
             yield from self._act_once()
             self._busy = False
 
@@ -104,6 +109,16 @@ class Client:
             yield from self._change_availability()
         else:
             yield from self._abandon_some_volume()
+
+    def _change_networks(self) -> control.Steps:
+        """Sometimes create or remove a network, and do so always while there are few."""
+        if len(self._networks) >= 2 and self._networks_rng.random() >= 0.2:
+            return
+        what, build, removes = overlays.draw_request(self._networks_rng, self._networks, self.name)
+        yield from self._write(what, build, removes=removes)
+        found = yield from self._caller.read(overlays.list_networks)
+        if isinstance(found, control.Done):
+            self._networks = found.answer
 
     def _list_services(self) -> control.Steps:
         """Return (ID, version, spec) for every service, or None if the read times out."""
@@ -157,6 +172,8 @@ class Client:
             pass  # Submitting the same spec again resumes a paused update.
         else:
             spec.task.force_update += 1
+        if self._networks and self._networks_rng.random() < 0.25:
+            overlays.draw_references(self._networks_rng, self._networks, spec)
         yield from self._replace_spec(service_id, version, spec)
 
     def _replace_spec(self, service_id: str, version: int, spec: api.ServiceSpec) -> control.Steps:
@@ -291,6 +308,7 @@ class Client:
                 if spec.replicated.replicas > _REPLICAS_AT_REST:
                     spec.replicated.replicas = _REPLICAS_AT_REST
                 specs.fix_image(spec)
+                overlays.leave_small_network(spec)
                 specs.relax_max_replicas(spec)
                 specs.fit_on_one_node(spec)
                 everywhere = specs.has_reservations(old) and is_per_node(old)
@@ -372,6 +390,8 @@ class Client:
         specs.draw_demand(self._placement_rng, spec)
         specs.draw_run(self._runs_rng, spec)
         specs.draw_volume(self._volumes_rng, spec)
+        if self._networks:
+            overlays.draw_references(self._networks_rng, self._networks, spec)
         return spec
 
 

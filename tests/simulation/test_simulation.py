@@ -13,7 +13,7 @@ from typing import NoReturn
 import pytest
 
 from swarm.simulation import runner
-from swarm.simulation.scenario import EVERY_FAULT, FAULTS, draw_scenario
+from swarm.simulation.scenario import EVERY_FAULT, FAULTS, WITHOUT_NETWORKS, draw_scenario
 from swarm.simulation.simulation import Result, simulate
 
 REGRESSIONS = Path(__file__).with_name("regressions.txt")
@@ -41,7 +41,7 @@ def run(*arguments: str, hash_seed: str = "0") -> subprocess.CompletedProcess[st
 
 @pytest.mark.parametrize("seed", regressions())
 def test_a_seed_that_failed_once(seed: int) -> None:
-    result, _ = simulate(seed)
+    result, _ = simulate(seed, WITHOUT_NETWORKS)
     assert not result.failed, why(result)
 
 

@@ -17,6 +17,7 @@ from swarm.simulation.invariants.history import History
 from swarm.simulation.invariants.jobs import ExpiryInvariants, JobInvariants
 from swarm.simulation.invariants.log import CommittedLog, TookEffect, check_entries
 from swarm.simulation.invariants.mirror import Mirror
+from swarm.simulation.invariants.networks import NetworkInvariants
 from swarm.simulation.invariants.overlap import OverlapInvariants
 from swarm.simulation.invariants.placement import KeepInPlaceInvariants, PlacementInvariants
 from swarm.simulation.invariants.raft import RaftInvariants
@@ -43,6 +44,7 @@ class Invariants:
         self.placement = PlacementInvariants(mirror)
         self.carried = KeepInPlaceInvariants(mirror)
         self.volumes = VolumeInvariants(mirror)
+        self.networks = NetworkInvariants()
         self.files = FileInvariants()
         self.updates = UpdateInvariants(mirror)
         self.jobs = JobInvariants(mirror)
@@ -113,6 +115,7 @@ class Invariants:
         self.expiry.check_entry(changes, {revision for _, revision in effects})
         for check in (self.files, self.updates, self.jobs, self.overlap, self.history, self.delays):
             check.check_entry(changes)
+        self.networks.check_entry(changes)
         self.statuses.check_entry(changes)
         self.refusals.on_applied(entry)
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core.store import Store
-from swarm.model.stacks import stack_of
+from swarm.model.tasks import is_terminal
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 
@@ -31,7 +31,7 @@ def watch_backends(cluster: Cluster) -> Generator[float]:
             if manager is None:
                 continue
             for service in agent.ingress.values():
-                for backend in service.backends:
+                for backend in (each for each in service.backends if each.ready):
                     node = manager.store.node(backend.node_id)
                     is_up = node is not None and node.status.state != api.NODE_STATE_DOWN
                     if is_up and _is_serving(manager.store.task(backend.task_id)):
@@ -50,26 +50,34 @@ def watch_backends(cluster: Cluster) -> Generator[float]:
 def table_problem(cluster: Cluster, name: str, store: Store) -> str | None:
     """Report a difference between the agent's ingress table and the running tasks."""
     table = cluster.machines[name].agent.ingress
-    expected = {service.id: service for service in store.services() if _is_reached(service, store)}
+    joined = _find_network_ids(store.tasks_of_node(name))
+    expected = {row.id: row for row in store.services() if _is_reached(row, joined, store)}
     if table.keys() != expected.keys():
-        return f"{name} forwards to {len(table)} services, {len(expected)} are published"
+        return f"{name} forwards to {len(table)} services, {len(expected)} are within its reach"
     for service in expected.values():
         listening = {
             task.id: cluster.machines[task.node_id].agent.listening.get(task.id, [])
             for task in store.tasks_of_service(service.id)
-            if _is_serving(task)
+            if _is_serving(task) and (service.ports or task.addresses)
         }
-        found = {b.task_id: list(b.endpoints) for b in table[service.id].backends}
+        found = {b.task_id: list(b.endpoints) for b in table[service.id].backends if b.ready}
         if found != listening:
             return f"{name} does not forward to where the tasks of {service.name} listen"
     return None
 
 
-def _is_reached(service: api.Service, store: Store) -> bool:
+def _is_reached(service: api.Service, network_ids: set[str], store: Store) -> bool:
+    """Return True if the service publishes a port, or if it is on one of these networks."""
     spec = store.spec(service.id, service.revision)
     assert spec is not None, "a current revision"
     is_published = any(port.publish_mode == api.PUBLISH_MODE_INGRESS for port in service.ports)
-    return is_published or bool(stack_of(spec.annotations.labels))
+    joined = {reference.network_id for reference in spec.task.networks}
+    joined |= _find_network_ids(store.tasks_of_service(service.id))
+    return is_published or not joined.isdisjoint(network_ids)
+
+
+def _find_network_ids(tasks: Iterable[api.Task]) -> set[str]:
+    return {link.network_id for task in tasks if not is_terminal(task) for link in task.addresses}
 
 
 def _is_serving(task: api.Task | None) -> bool:

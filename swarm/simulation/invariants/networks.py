@@ -1,0 +1,75 @@
+"""Checks that managers never give out a subnet, an address or a node number twice."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from ipaddress import IPv4Interface, IPv4Network
+
+from swarm import api
+from swarm.manager.core.store import StoreChange
+from swarm.model.networks import ip_of
+from swarm.model.tasks import is_terminal
+from swarm.simulation.trace import short_id
+from swarm.simulation.violation import Violation
+
+ONE_OWNER = "an address has one owner"
+
+
+class NetworkInvariants:
+    """Follows the committed changes, independently of the store's own index of addresses."""
+
+    def __init__(self) -> None:
+        # Managers have given up on these nodes at some time, so their tasks may run unnoticed.
+        self.lost_node_ids: set[str] = set()
+        self._subnet_by_network: dict[str, IPv4Network] = {}
+        self._owner_by_address: dict[str, str] = {}
+        # Removed nodes stay in this map, because a router that is cut off still has their facts.
+        self._node_id_by_number: dict[int, str] = {}
+
+    def check_entry(self, changes: Sequence[StoreChange]) -> None:
+        for change in changes:
+            match change.old, change.new:
+                case _, api.Node() as node:
+                    self._check_node(node)
+                case None, api.Network() as network:
+                    self._check_subnet(network)
+                case api.Network() as network, None:
+                    self._subnet_by_network.pop(network.id, None)
+                case old, new if _list_held(old) != _list_held(new):
+                    for link in _list_held(old):
+                        del self._owner_by_address[ip_of(link)]
+                    for link in _list_held(new):
+                        self._check_address(link, change.row.id)
+                case _:
+                    pass
+
+    def _check_node(self, node: api.Node) -> None:
+        if node.status.state == api.NODE_STATE_DOWN:
+            self.lost_node_ids.add(node.id)
+        owner = self._node_id_by_number.setdefault(node.number, node.id)
+        if node.number and owner != node.id:
+            raise Violation(
+                "a node's number isn't reused soon", f"{node.id} gets {node.number} after {owner}"
+            )
+
+    def _check_subnet(self, network: api.Network) -> None:
+        subnet = IPv4Network(network.subnet)
+        for other in self._subnet_by_network.values():
+            if subnet.overlaps(other):
+                raise Violation("subnets don't overlap", f"{subnet} overlaps {other}")
+        self._subnet_by_network[network.id] = subnet
+
+    def _check_address(self, link: api.NetworkAddress, row_id: str) -> None:
+        address = IPv4Interface(link.address)
+        if not address.network[1] < address.ip < address.network[-1]:
+            raise Violation(ONE_OWNER, f"{short_id(row_id)} gets the reserved address {address}")
+        owner = self._owner_by_address.setdefault(ip_of(link), row_id)
+        if owner != row_id:
+            raise Violation(ONE_OWNER, f"{short_id(row_id)} and {short_id(owner)} have {address}")
+
+
+def _list_held(row: object) -> list[api.NetworkAddress]:
+    """Return the addresses of a service, or of a task that hasn't ended."""
+    if isinstance(row, api.Service) or (isinstance(row, api.Task) and not is_terminal(row)):
+        return list(row.addresses)
+    return []

@@ -1,0 +1,200 @@
+"""Checks of the routers' facts, both while they change and when the cluster has converged."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING, NamedTuple
+
+from swarm import api
+from swarm.manager.core.store import Store
+from swarm.model.networks import LOCAL_SUBNET, ip_of
+from swarm.model.tasks import is_terminal
+from swarm.simulation.invariants.networks import ONE_OWNER
+from swarm.simulation.trace import short_id
+from swarm.simulation.violation import Violation
+from swarm.worker.core.network import facts
+from swarm.worker.core.network.facts import Element, Fact, Route, Step, link_device, strip_prefix
+from swarm.worker.core.network.walk import (
+    OUTSIDE_ADDRESS,
+    Outcome,
+    RouterFacts,
+    Routers,
+    walk_from_outside,
+    walk_from_task,
+)
+from swarm.worker.runtime.port import TaskRun
+
+if TYPE_CHECKING:
+    from swarm.simulation.cluster import Cluster
+    from swarm.simulation.routers import Router
+
+
+def check_start(router: Router, run: TaskRun) -> None:
+    """Check that a starting container can send packets, and that no other has its address."""
+    cluster, name = router.machine.cluster, f"task {short_id(run.task_id)} on {router.machine.name}"
+    lost = cluster.invariants.networks.lost_node_ids
+    for network in run.networks:
+        address = strip_prefix(network.address)
+        own = Element("own", (link_device(run.task_id, network.network_id), address))
+        if router.damaged_at is None and facts.identify_fact(own) not in router.facts_by_key:
+            raise Violation("a task starts after its router is ready", name)
+        for other in _list_links(cluster):
+            if other.address != address or other.task_id == run.task_id:
+                continue
+            if network.network_id == facts.LOCAL_NETWORK.id:
+                is_allowed = other.node_id != router.machine.name
+            else:
+                is_allowed = other.node_id in lost or router.machine.name in lost
+            if not is_allowed:
+                raise Violation(ONE_OWNER, f"{name} starts with the address of {other}")
+
+
+def check_link_removal(router: Router, device: str) -> None:
+    """Check that a link that the agent deletes belongs to no task that should keep running."""
+    task_id, core = router.task_id_by_link.get(device, ""), router.machine.agent.core
+    if core is not None and task_id in core.tasks:
+        raise Violation(
+            "a running task keeps its links", f"task {short_id(task_id)} on {router.machine.name}"
+        )
+
+
+def check_order(router: Router, step: Step) -> None:
+    """Check that a step has left no task of another node in the maps without a route."""
+    addresses = _find_targets(step.added)
+    if unrouted := {strip_prefix(f.destination) for f in step.removed if isinstance(f, Route)}:
+        addresses |= unrouted & _find_targets(router.facts_by_key.values())
+    for address in sorted(addresses):
+        # The route to a task of this node disappears by itself when its container ends.
+        needed = Route(f"{address}/32", "", ""), Element("selves", (address, address))
+        if not any(facts.identify_fact(fact) in router.facts_by_key for fact in needed):
+            raise Violation(
+                "connections go only to tasks with a route", f"{address} on {router.machine.name}"
+            )
+
+
+def _find_targets(found: Iterable[Fact]) -> set[str]:
+    """Return the addresses of the tasks that these facts send new connections to."""
+    return {
+        str(fact.value[0])
+        for fact in found
+        if isinstance(fact, Element) and fact.map in ("slots", "port_slots")
+    }
+
+
+class _Link(NamedTuple):
+    """An interface of a running container."""
+
+    node_id: str
+    task_id: str
+    network_id: str
+    address: str
+    primary: bool
+
+    def __str__(self) -> str:
+        return f"task {short_id(self.task_id)} ({self.address} on {self.node_id})"
+
+    @property
+    def arrival(self) -> Outcome:
+        """The outcome of a walk that reaches this interface."""
+        return Outcome(self.node_id, link_device(self.task_id, self.network_id), self.address)
+
+
+def _list_links(cluster: Cluster) -> list[_Link]:
+    return [
+        _Link(name, task_id, network.network_id, strip_prefix(network.address), network.primary)
+        for name, machine in cluster.machines.items()
+        for task_id in machine.containers.running_ids()
+        for network in machine.containers.by_task[task_id].run.networks
+    ]
+
+
+def find_routing_problems(cluster: Cluster, store: Store) -> Iterator[str]:
+    """Yield the ways in which the routers of an otherwise converged cluster are wrong."""
+    routers: dict[str, RouterFacts] = {}
+    links = _list_links(cluster)
+    for name, machine in cluster.machines.items():
+        router, core = machine.router, machine.agent.core
+        assert core is not None, "all agents run in a converged cluster"
+        for fact in sorted(router.facts ^ set(core.network.plan.facts), key=repr):
+            yield f"the plan and the kernel of {name} differ in {fact}"
+        node = api.PeerNode(
+            node_id=name, hostname=name, number=router.node_number, data_path=router.data_path
+        )
+        routers[name] = RouterFacts(node, router.facts)
+    yield from _find_leftovers(routers, links, store)
+    for link in links:
+        yield from _walk_to_tasks(routers, link, links, store)
+    for service in store.services():
+        yield from _walk_to_service(routers, service, links, store)
+
+
+def _find_leftovers(routers: Routers, links: list[_Link], store: Store) -> Iterator[str]:
+    """Report facts about tasks, services, networks and nodes that no longer exist."""
+    addresses = {link.address for link in links}
+    addresses |= {
+        ip_of(link) for task in store.tasks() if not is_terminal(task) for link in task.addresses
+    }
+    addresses |= {ip_of(link) for service in store.services() for link in service.addresses}
+    addresses |= {facts.inner_address(node.number) for node in store.nodes()}
+    subnets = {LOCAL_SUBNET, "0.0.0.0/0", *(row.subnet for row in store.rows(api.Network))}
+    ports = {port.published_port for service in store.services() for port in service.ports}
+    for name, router in routers.items():
+        for fact in sorted(router.facts, key=repr):
+            match fact:
+                case Route(destination):
+                    is_needed = destination in subnets or strip_prefix(destination) in addresses
+                case Element("vips" | "selves", key):
+                    is_needed = key[0] in addresses
+                case Element("published", key):
+                    is_needed = key[1] in ports
+                case Element("leaving"):
+                    is_needed = False
+                case _:
+                    continue
+            if not is_needed:
+                yield f"{name} still has {fact}"
+
+
+def _walk_to_tasks(
+    routers: Routers, source: _Link, links: list[_Link], store: Store
+) -> Iterator[str]:
+    """Report if a task can't reach a task on its network, or can reach anything that it mustn't."""
+    network = store.get(api.Network, source.network_id) or facts.LOCAL_NETWORK
+    for target in links:
+        is_allowed = target.network_id == network.id and not network.spec.ingress
+        if network is facts.LOCAL_NETWORK and target.node_id != source.node_id:
+            is_allowed = False
+        outcomes = walk_from_task(routers, source.node_id, source.address, target.address)
+        if (outcomes == [target.arrival]) != is_allowed:
+            yield f"a packet from {source} to {target} ends as {outcomes}"
+        device = routers[source.node_id].find_route(target.address).device
+        if is_allowed and network.spec.encrypted and device == facts.VXLAN:
+            yield f"a packet from {source} to {target} isn't encrypted"
+    (outcome,) = walk_from_task(routers, source.node_id, source.address, OUTSIDE_ADDRESS)
+    if (outcome.device == facts.UPLINK) == network.spec.internal:
+        yield f"a packet from {source} to the outside ends as {outcome}"
+
+
+def _walk_to_service(
+    routers: Routers, service: api.Service, links: list[_Link], store: Store
+) -> Iterator[str]:
+    """Report a virtual address or published port that doesn't lead to exactly the running tasks."""
+    task_ids = {task.id for task in store.tasks_of_service(service.id)}
+    backends = [link for link in links if link.task_id in task_ids]
+    for virtual in service.addresses:
+        expected = sorted(b.arrival for b in backends if b.network_id == virtual.network_id)
+        for source in links:
+            if source.network_id == virtual.network_id:
+                found = walk_from_task(routers, source.node_id, source.address, ip_of(virtual))
+                if sorted(each for each in found if expected or not each.fault) != expected:
+                    yield f"packets from {source} to {service.name} end as {found}"
+    primaries = [link for link in backends if link.primary]
+    # A paused update can leave tasks that are older than the port. The proxy then serves the port.
+    rows = [store.get(api.Network, link.network_id) for link in primaries]
+    uses_proxy = any(row is None or row.spec.encrypted for row in rows)
+    expected = [] if uses_proxy else sorted(link.arrival for link in primaries)
+    for port in service.ports:
+        for name in routers:
+            found = walk_from_outside(routers, name, "tcp", port.published_port)
+            if sorted(found) != expected:
+                yield f"packets to the port of {service.name} on {name} end as {found}"

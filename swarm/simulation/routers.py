@@ -1,0 +1,186 @@
+"""A simulated kernel for a node's router, which holds a set of facts.
+
+Like a real router, it survives a crash of the agent but not a power cut. Steps take time, so a
+crash can leave a change half done.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Sequence
+from typing import TYPE_CHECKING
+
+from swarm import api
+from swarm.model.networks import DEFAULT_DATA_PATH_PORT
+from swarm.simulation.invariants import routers as invariants
+from swarm.simulation.loop import Process, Signal, spawn
+from swarm.worker.core import effects, events
+from swarm.worker.core.network.facts import (
+    LINK_PREFIX,
+    Fact,
+    Port,
+    Route,
+    Step,
+    identify_fact,
+    link_device,
+    strip_prefix,
+)
+from swarm.worker.runtime.port import TaskRun
+
+if TYPE_CHECKING:
+    from swarm.simulation.machine import Machine
+
+_PING_PERIOD_S = 0.5
+
+
+class Router:
+    """The router of one node. It carries out the agent's router effects."""
+
+    def __init__(self, machine: Machine) -> None:
+        self.machine = machine
+        self.node_number = 0
+        self.facts_by_key: dict[Hashable, Fact] = {}
+        self.task_id_by_link: dict[str, str] = {}
+        self.step_count = 0
+        # The probability that the kernel rejects a step or a read.
+        self.failure_rate = 0.0
+        # The time at which a step last failed or another program last deleted facts.
+        self.damaged_at: float | None = None
+        self._read_at = 0.0
+        self._cluster = machine.cluster
+        self._rng = self._cluster.streams.of(f"router/{machine.name}")
+        self._next_step = Signal(self._cluster.loop)
+        self._watched_numbers: Sequence[int] = ()
+        self._pinging_epoch = 0
+        # Some nodes report the same machine, as those of `swarmctl local` do.
+        host = 1 if self._rng.random() < 0.25 else len(self._cluster.machines) + 1
+        self.data_path = api.DataPath(
+            address=f"192.0.2.{host}",
+            port=DEFAULT_DATA_PATH_PORT,
+            mtu=self._rng.choice((1400, 1500)),
+            wireguard_key=self._rng.randbytes(32),
+            machine=f"machine-{host}",
+        )
+
+    @property
+    def facts(self) -> set[Fact]:
+        return set(self.facts_by_key.values())
+
+    def perform_effect(self, effect: effects.RouterEffect) -> None:
+        agent = self.machine.agent
+        match effect:
+            case effects.ReadRouter(number):
+                self.node_number = number or self.node_number
+                self._run_in_agent(self._read_facts())
+            case effects.ChangeRouter(steps):
+                self._run_in_agent(self._perform_steps(steps))
+            case effects.WatchPeers(numbers):
+                self._watched_numbers = numbers
+                if self._pinging_epoch != agent.epoch:
+                    self._pinging_epoch = agent.epoch
+                    self._run_in_agent(self._ping_peers())
+            case effects.WaitUntilQuiet(task_id, timeout_s=timeout_s):
+                busy_s = self._rng.uniform(0.0, min(timeout_s, 0.5))
+                agent.call_later(busy_s, agent.submit, events.TaskQuiet(task_id))
+            case effects.ForgetConnections():
+                pass  # The simulator has no open connections.
+
+    def create_links(self, run: TaskRun) -> None:
+        """Connect a container that is starting, as its runtime would."""
+        invariants.check_start(self, run)
+        for network in run.networks:
+            device = link_device(run.task_id, network.network_id)
+            self.task_id_by_link[device] = run.task_id
+            self._add_fact(Port(device))
+            self._add_fact(Route(f"{strip_prefix(network.address)}/32", "", device))
+
+    def delete_links(self, run: TaskRun) -> None:
+        """Disconnect a container that has ended."""
+        for network in run.networks:
+            self._delete_link(link_device(run.task_id, network.network_id))
+
+    def cut_power(self) -> None:
+        """Lose all facts and the WireGuard key, which exist only in the kernel."""
+        self.facts_by_key.clear()
+        self.task_id_by_link.clear()
+        self.node_number = 0
+        self.data_path.wireguard_key = self._rng.randbytes(32)
+
+    def delete_random_facts(self) -> None:
+        """Delete some facts as another program might, and notify the agent if it is running."""
+        share = self._rng.choice((0.05, 0.3, 1.0))
+        for key, fact in list(self.facts_by_key.items()):
+            if not isinstance(fact, Port) and self._rng.random() < share:
+                del self.facts_by_key[key]
+        self.damaged_at = self._cluster.loop.now
+        agent = self.machine.agent
+        agent.call_later(self._rng.uniform(0.001, 0.05), agent.submit, events.RouterDisturbed())
+
+    def watch_next_step(self) -> Signal:
+        """Return a signal that is set when the next step has been performed."""
+        if self._next_step.is_set:
+            self._next_step = Signal(self._cluster.loop)
+        return self._next_step
+
+    def _run_in_agent(self, process: Process) -> None:
+        """Start a process that ends if the agent crashes."""
+        agent, epoch = self.machine.agent, self.machine.agent.epoch
+        spawn(self._cluster.loop, process, alive=lambda: agent.epoch == epoch)
+
+    def _read_facts(self) -> Process:
+        result: events.Event = events.RouterFailed("interrupted dump")
+        if self._rng.random() >= self.failure_rate:
+            result, self._read_at = events.RouterRead(self.facts), self._cluster.loop.now
+        yield self._rng.uniform(0.001, 0.2)
+        self.machine.agent.submit(result)
+
+    def _perform_steps(self, steps: Sequence[Step]) -> Process:
+        result: events.Event = events.RouterChanged()
+        for step in steps:
+            yield self._rng.uniform(0.0002, 0.005)
+            if self._rng.random() < self.failure_rate:
+                self.damaged_at = self._cluster.loop.now
+                result = events.RouterFailed("no buffer space available")
+            else:
+                self._perform_step(step)
+        self.machine.agent.submit(result)
+
+    def _perform_step(self, step: Step) -> None:
+        for fact in step.removed:
+            if isinstance(fact, Port):
+                invariants.check_link_removal(self, fact.device)
+                self._delete_link(fact.device)
+            elif self.facts_by_key.get(identify_fact(fact)) == fact:
+                del self.facts_by_key[identify_fact(fact)]
+        for fact in step.added:
+            self._add_fact(fact)
+        self.step_count += 1
+        self._next_step.set()
+        # The agent can keep a safe order only if it knows which facts the kernel has.
+        if self.damaged_at is None or self.damaged_at < self._read_at:
+            invariants.check_order(self, step)
+
+    def _add_fact(self, fact: Fact) -> None:
+        """Add or replace a fact, unless it needs a task's link that doesn't exist."""
+        device = fact.device if isinstance(fact, Port | Route) else ""
+        if not device.startswith(LINK_PREFIX) or device in self.task_id_by_link:
+            self.facts_by_key[identify_fact(fact)] = fact
+
+    def _delete_link(self, device: str) -> None:
+        if self.task_id_by_link.pop(device, None):
+            for key, fact in list(self.facts_by_key.items()):
+                if isinstance(fact, Port | Route) and fact.device == device:
+                    del self.facts_by_key[key]
+
+    def _ping_peers(self) -> Process:
+        name, is_cut = self.machine.name, self._cluster.network.is_cut
+        reported: set[int] = set()
+        while True:
+            yield _PING_PERIOD_S
+            silent = set(self._watched_numbers) - {
+                other.router.node_number
+                for other in self._cluster.machines.values()
+                if not is_cut(name, other.name) and not is_cut(other.name, name)
+            }
+            if silent != reported:
+                reported = silent
+                self.machine.agent.submit(events.PeersSilent(silent))
