@@ -207,6 +207,23 @@ async def test_traffic_crosses_machines_and_keeps_its_sender(site: Site) -> None
     await first.repair()
 
 
+async def test_one_client_port_reaches_a_task_through_two_nodes(site: Site) -> None:
+    nodes = [await site.add_node() for _ in range(3)]
+    _, server = await site.start_pair(nodes[0], nodes[2])
+    client = site.client.open_socket(socket.SOCK_DGRAM)
+    for node in nodes * 2:
+        client.sendto(b"x", (node.address, 8080))
+        data, sender = server.udp.recvfrom(1)
+        server.udp.sendto(data, sender)
+        assert sender[0] == CLIENT
+        assert client.recvfrom(1) == (b"x", (node.address, 8080))
+
+    list_flows = f"nsenter --net={nodes[2].router.namespace_path} conntrack -L -p udp -s {CLIENT}"
+    assert len(site.client.run(list_flows).splitlines()) == 3
+    await nodes[2].router.forget_udp(["10.0.1.12"])
+    assert not site.client.run(list_flows)
+
+
 async def test_traffic_crosses_an_ipv6_underlay(site: Site) -> None:
     first, second = await site.add_node(ipv6=True), await site.add_node(ipv6=True)
     caller, server = await site.start_pair(first, second)

@@ -39,6 +39,13 @@ table ip swarm {
   # These subnets belong to encrypted networks.
   set secret { type ipv4_addr; flags interval; }
 
+  # A client that uses one source port towards two nodes can reach the same task twice. The two
+  # connections look alike, so each node gets its own zone in connection tracking. The kernel then
+  # changes the second one's source port. The zone is the node's number, at the end of its MAC.
+  chain separate_nodes {
+    type filter hook prerouting priority raw;
+    iifname { "vx0", "vxl" } ct original zone set @ll,80,16
+  }
   # Tasks see the client's own address, so answers need a mark to return through the right node.
   chain way_back {
     type filter hook prerouting priority mangle;

@@ -68,6 +68,7 @@ def _delete_entries(
         conntrack = cast("Any", NFCTSocket())
         with conntrack:
             for entry in list(filter(matches, conntrack.dump(**kernel_filter))):
-                key = NFCTAttrTuple.from_netlink(socket.AF_INET, entry.get("CTA_TUPLE_ORIG"))
+                # Only the reply direction of an entry is always in the default conntrack zone.
+                key = NFCTAttrTuple.from_netlink(socket.AF_INET, entry.get("CTA_TUPLE_REPLY"))
                 with netlink_errors("conntrack del", ignore=MISSING):
-                    conntrack.entry("del", tuple_orig=key)
+                    conntrack.entry("del", tuple_reply=key)
