@@ -113,7 +113,7 @@ def change_web_during_crashes(cluster: Cluster) -> None:
 
 
 def kill_task(cluster: Cluster) -> tuple[float, float]:
-    """Kill one of the 8 tasks of `web`. Return when it died, and when its router stopped using it."""
+    """Kill one of the 8 tasks of `web`. Return when it died and when its node noticed."""
     task = random.choice(cluster.wait_for_tasks("web", 8))
     killed_at = time.time()
     task.kill()
