@@ -144,6 +144,10 @@ class Networks(Collection[api.Network]):
         """Create an overlay network. The result has the subnet that the cluster chose."""
         return self._call("CreateNetwork", spec=spec).network
 
+    def diagnose(self, service: str = "") -> Sequence[api.NetworkFault]:
+        """Test the paths between all nodes. Return all faults, or those that affect `service`."""
+        return self._call("DiagnoseNetworks", service=service).faults
+
 
 class Tasks(_Calls):
     def get(self, reference: str) -> api.TaskView:

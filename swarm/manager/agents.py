@@ -11,10 +11,14 @@ from typing import TypeVar
 import grpc.aio
 
 from swarm import api
+from swarm.api.v1.network_pb2_grpc import NetworkNodeStub
 from swarm.api.v1.usage_pb2_grpc import TaskNodeStub
 from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
 from swarm.daemon.background import Background
 from swarm.manager.manager import Manager
+from swarm.model.limits import FROM_NODE
+from swarm.model.message_limits import clamp_message
+from swarm.model.networks import has_networks
 
 log = logging.getLogger(__name__)
 
@@ -30,6 +34,8 @@ _USAGE_TIMEOUT_S = 2.0
 _CONCURRENT_USAGE_CALLS = 100
 # Volume calls time out quickly because a user is waiting. Slow nodes finish in the background.
 _VOLUME_TIMEOUT_S = 4.0
+# An agent needs up to 10 s to examine a broken network, and clients wait for 30 s.
+_EXAMINE_TIMEOUT_S = 20.0
 
 
 class Agents:
@@ -168,3 +174,19 @@ class NodeVolumes:
         addresses = {key: at for key, at in self._agents.addresses().items() if key in names}
         answers = await self._agents.ask(addresses, ask, _VOLUME_TIMEOUT_S)
         return [removal for removals in answers.values() for removal in removals]
+
+
+async def examine_networks(
+    agents: Agents, nodes: Iterable[api.Node]
+) -> dict[str, api.ExamineNetworkResponse]:
+    """Let the nodes that have routers test each other. Return their reports by node id."""
+    routed = {node.id for node in nodes if has_networks(node.description.data_path)}
+    addresses = {key: address for key, address in agents.addresses().items() if key in routed}
+    request = api.ExamineNetworkRequest(node_ids=addresses)
+
+    async def ask(channel: grpc.aio.Channel, _node_id: str) -> api.ExamineNetworkResponse:
+        report = await NetworkNodeStub(channel).Examine(request, timeout=_EXAMINE_TIMEOUT_S)
+        clamp_message(report, FROM_NODE)
+        return report
+
+    return await agents.ask(addresses, ask, _EXAMINE_TIMEOUT_S)

@@ -153,6 +153,7 @@ FROM_NODE = FieldLimits(
     message_bytes={
         "NodeDescription": NODE_DESCRIPTION_BYTES_MAX,
         "TaskStatus": TASK_STATUS_BYTES_MAX,
+        "ExamineNetworkResponse": 128 << 10,
     },
 )
 

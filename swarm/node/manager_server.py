@@ -97,6 +97,7 @@ class ManagerServer:
             logs=self._logs,
             attached=self._attached,
             image_nodes=self._image_nodes,
+            agents=agents,
             usages=Usages(agents),
             node_volumes=NodeVolumes(agents),
         )

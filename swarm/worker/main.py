@@ -45,6 +45,7 @@ from swarm.worker.core.state_machine import TASK, AgentConfig, AgentCore
 from swarm.worker.database import Database, DatabaseError
 from swarm.worker.images.layout import Layout
 from swarm.worker.images.node import NodeImages
+from swarm.worker.network.doctor import Doctor
 from swarm.worker.network.router import Router, remove_router
 from swarm.worker.network.startup import open_router
 from swarm.worker.runtime.port import Identity, Runtime, RuntimeConfig, RuntimeFailed
@@ -219,6 +220,7 @@ class Process:
             lambda: self._bundle,
             self._images_changed,
             lambda: self._deliver_event(events.VolumesRemoved()),
+            Doctor(self._router, core.network.plan, self._request_repair) if self._router else None,
         )
         images.managers = lambda: core.managers
         await images.start(config.listen_host, config.advertise_host)
@@ -262,6 +264,9 @@ class Process:
 
     def _images_changed(self) -> None:
         self._deliver_event(events.Described(self._describe_node()))
+
+    def _request_repair(self) -> None:
+        self._deliver_event(events.RouterDisturbed())
 
     def _deliver_event(self, event: events.Event) -> None:
         if self._agent is not None:

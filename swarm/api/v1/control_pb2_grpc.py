@@ -192,6 +192,11 @@ class ControlStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveNetworkRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveNetworkResponse.FromString,
                 _registered_method=True)
+        self.DiagnoseNetworks = channel.unary_unary(
+                '/swarm.api.v1.Control/DiagnoseNetworks',
+                request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.DiagnoseNetworksRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.DiagnoseNetworksResponse.FromString,
+                _registered_method=True)
         self.DeployStack = channel.unary_unary(
                 '/swarm.api.v1.Control/DeployStack',
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.DeployStackRequest.SerializeToString,
@@ -503,6 +508,12 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def DiagnoseNetworks(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def DeployStack(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -809,6 +820,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.RemoveNetwork,
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveNetworkRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveNetworkResponse.SerializeToString,
+            ),
+            'DiagnoseNetworks': grpc.unary_unary_rpc_method_handler(
+                    servicer.DiagnoseNetworks,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.DiagnoseNetworksRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.DiagnoseNetworksResponse.SerializeToString,
             ),
             'DeployStack': grpc.unary_unary_rpc_method_handler(
                     servicer.DeployStack,
@@ -1768,6 +1784,33 @@ class Control:
             '/swarm.api.v1.Control/RemoveNetwork',
             swarm_dot_api_dot_v1_dot_control__pb2.RemoveNetworkRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_control__pb2.RemoveNetworkResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DiagnoseNetworks(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/DiagnoseNetworks',
+            swarm_dot_api_dot_v1_dot_control__pb2.DiagnoseNetworksRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_control__pb2.DiagnoseNetworksResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -291,15 +291,11 @@ class IngressService(_message.Message):
     SERVICE_NAME_FIELD_NUMBER: _builtins.int
     PORTS_FIELD_NUMBER: _builtins.int
     BACKENDS_FIELD_NUMBER: _builtins.int
-    STACK_FIELD_NUMBER: _builtins.int
-    NAMES_FIELD_NUMBER: _builtins.int
     EACH_TASK_FIELD_NUMBER: _builtins.int
     ADDRESSES_FIELD_NUMBER: _builtins.int
     NETWORKS_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     service_name: _builtins.str
-    stack: _builtins.str
-    """The service's stack and its DNS names in that stack. Both are empty outside a stack."""
     each_task: _builtins.bool
     """If set, names resolve to each task's address (dnsrr mode) instead of one virtual address."""
     @_builtins.property
@@ -308,8 +304,6 @@ class IngressService(_message.Message):
 
     @_builtins.property
     def backends(self) -> _containers.RepeatedCompositeFieldContainer[Global___IngressBackend]: ...
-    @_builtins.property
-    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def addresses(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.NetworkAddress]:
         """The service's virtual addresses."""
@@ -325,15 +319,13 @@ class IngressService(_message.Message):
         service_name: _builtins.str = ...,
         ports: _abc.Iterable[_types_pb2.PortConfig] | None = ...,
         backends: _abc.Iterable[Global___IngressBackend] | None = ...,
-        stack: _builtins.str = ...,
-        names: _abc.Iterable[_builtins.str] | None = ...,
         each_task: _builtins.bool = ...,
         addresses: _abc.Iterable[_network_pb2.NetworkAddress] | None = ...,
         networks: _abc.Iterable[_network_pb2.NetworkReference] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "backends", b"backends", "each_task", b"each_task", "names", b"names", "networks", b"networks", "ports", b"ports", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "backends", b"backends", "each_task", b"each_task", "networks", b"networks", "ports", b"ports", "service_id", b"service_id", "service_name", b"service_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

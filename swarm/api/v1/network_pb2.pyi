@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from swarm.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
 import sys
@@ -18,6 +19,25 @@ else:
     from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class _PathSymptom:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _PathSymptomEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_PathSymptom.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    PATH_SYMPTOM_NO_ANSWER: _PathSymptom.ValueType  # 0
+    PATH_SYMPTOM_NO_ENCRYPTED_ANSWER: _PathSymptom.ValueType  # 1
+    PATH_SYMPTOM_LARGE_PACKETS_LOST: _PathSymptom.ValueType  # 2
+    PATH_SYMPTOM_TCP_LOST: _PathSymptom.ValueType  # 3
+
+class PathSymptom(_PathSymptom, metaclass=_PathSymptomEnumTypeWrapper): ...
+
+PATH_SYMPTOM_NO_ANSWER: PathSymptom.ValueType  # 0
+PATH_SYMPTOM_NO_ENCRYPTED_ANSWER: PathSymptom.ValueType  # 1
+PATH_SYMPTOM_LARGE_PACKETS_LOST: PathSymptom.ValueType  # 2
+PATH_SYMPTOM_TCP_LOST: PathSymptom.ValueType  # 3
+Global___PathSymptom: _TypeAlias = PathSymptom  # noqa: Y015
 
 @_typing.final
 class NetworkSpec(_message.Message):
@@ -297,3 +317,110 @@ class NetworkSettings(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___NetworkSettings: _TypeAlias = NetworkSettings  # noqa: Y015
+
+@_typing.final
+class NetworkFault(_message.Message):
+    """A finding of `network doctor`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HOSTNAME_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    COMMAND_FIELD_NUMBER: _builtins.int
+    hostname: _builtins.str
+    problem: _builtins.str
+    command: _builtins.str
+    """A command to run as root on that node. It is empty if no single command is known to help."""
+    def __init__(
+        self,
+        *,
+        hostname: _builtins.str = ...,
+        problem: _builtins.str = ...,
+        command: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "hostname", b"hostname", "problem", b"problem"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NetworkFault: _TypeAlias = NetworkFault  # noqa: Y015
+
+@_typing.final
+class PathFailure(_message.Message):
+    """The nodes to which an agent's test packets failed in the same way. Either end may be the cause."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SYMPTOM_FIELD_NUMBER: _builtins.int
+    NODE_IDS_FIELD_NUMBER: _builtins.int
+    FAULT_FIELD_NUMBER: _builtins.int
+    symptom: Global___PathSymptom.ValueType
+    @_builtins.property
+    def node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def fault(self) -> Global___NetworkFault:
+        """This fault is shown if the cause seems to be at the reporting node."""
+
+    def __init__(
+        self,
+        *,
+        symptom: Global___PathSymptom.ValueType = ...,
+        node_ids: _abc.Iterable[_builtins.str] | None = ...,
+        fault: Global___NetworkFault | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["fault", b"fault"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fault", b"fault", "node_ids", b"node_ids", "symptom", b"symptom"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PathFailure: _TypeAlias = PathFailure  # noqa: Y015
+
+@_typing.final
+class ExamineNetworkRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_IDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The agent sends test packets to these nodes."""
+
+    def __init__(
+        self,
+        *,
+        node_ids: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_ids", b"node_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ExamineNetworkRequest: _TypeAlias = ExamineNetworkRequest  # noqa: Y015
+
+@_typing.final
+class ExamineNetworkResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FAULTS_FIELD_NUMBER: _builtins.int
+    FAILURES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def faults(self) -> _containers.RepeatedCompositeFieldContainer[Global___NetworkFault]:
+        """The faults of the node's own router and firewall."""
+
+    @_builtins.property
+    def failures(self) -> _containers.RepeatedCompositeFieldContainer[Global___PathFailure]: ...
+    def __init__(
+        self,
+        *,
+        faults: _abc.Iterable[Global___NetworkFault] | None = ...,
+        failures: _abc.Iterable[Global___PathFailure] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failures", b"failures", "faults", b"faults"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ExamineNetworkResponse: _TypeAlias = ExamineNetworkResponse  # noqa: Y015

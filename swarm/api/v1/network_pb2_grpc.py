@@ -3,6 +3,7 @@
 import grpc
 import warnings
 
+from swarm.api.v1 import network_pb2 as swarm_dot_api_dot_v1_dot_network__pb2
 
 GRPC_GENERATED_VERSION = '1.85.1'
 GRPC_VERSION = grpc.__version__
@@ -22,3 +23,78 @@ if _version_not_supported:
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
+
+
+class NetworkNodeStub:
+    """Agents serve this to managers.
+    """
+
+    def __init__(self, channel):
+        """Constructor.
+
+        Args:
+            channel: A grpc.Channel.
+        """
+        self.Examine = channel.unary_unary(
+                '/swarm.api.v1.NetworkNode/Examine',
+                request_serializer=swarm_dot_api_dot_v1_dot_network__pb2.ExamineNetworkRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_network__pb2.ExamineNetworkResponse.FromString,
+                _registered_method=True)
+
+
+class NetworkNodeServicer:
+    """Agents serve this to managers.
+    """
+
+    def Examine(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+
+def add_NetworkNodeServicer_to_server(servicer, server):
+    rpc_method_handlers = {
+            'Examine': grpc.unary_unary_rpc_method_handler(
+                    servicer.Examine,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_network__pb2.ExamineNetworkRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_network__pb2.ExamineNetworkResponse.SerializeToString,
+            ),
+    }
+    generic_handler = grpc.method_handlers_generic_handler(
+            'swarm.api.v1.NetworkNode', rpc_method_handlers)
+    server.add_generic_rpc_handlers((generic_handler,))
+    server.add_registered_method_handlers('swarm.api.v1.NetworkNode', rpc_method_handlers)
+
+
+ # This class is part of an EXPERIMENTAL API.
+class NetworkNode:
+    """Agents serve this to managers.
+    """
+
+    @staticmethod
+    def Examine(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.NetworkNode/Examine',
+            swarm_dot_api_dot_v1_dot_network__pb2.ExamineNetworkRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_network__pb2.ExamineNetworkResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)

@@ -5,9 +5,16 @@ Overlay networks, and the addresses that services, tasks and nodes have on them.
 
 from collections import abc as _abc
 from grpc import aio as _aio
+from swarm.api.v1 import network_pb2 as _network_pb2
 import abc as _abc_1
 import grpc as _grpc
+import sys
 import typing as _typing
+
+if sys.version_info >= (3, 11):
+    from typing import Self as _Self
+else:
+    from typing_extensions import Self as _Self
 
 _T = _typing.TypeVar("_T")
 
@@ -18,3 +25,31 @@ class _ServicerContext(_grpc.ServicerContext, _aio.ServicerContext):  # type: ig
 
 GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
+
+class NetworkNodeStub:
+    """Agents serve this to managers."""
+
+    @_typing.overload
+    def __new__(cls, channel: _grpc.Channel) -> _Self: ...
+    @_typing.overload
+    def __new__(cls, channel: _aio.Channel) -> NetworkNodeAsyncStub: ...
+    Examine: _grpc.UnaryUnaryMultiCallable[_network_pb2.ExamineNetworkRequest, _network_pb2.ExamineNetworkResponse]
+
+@_typing.type_check_only
+class NetworkNodeAsyncStub(NetworkNodeStub):
+    """Agents serve this to managers."""
+
+    def __init__(self, channel: _aio.Channel) -> None: ...
+    Examine: _aio.UnaryUnaryMultiCallable[_network_pb2.ExamineNetworkRequest, _network_pb2.ExamineNetworkResponse]  # type: ignore[assignment]
+
+class NetworkNodeServicer(metaclass=_abc_1.ABCMeta):
+    """Agents serve this to managers."""
+
+    @_abc_1.abstractmethod
+    def Examine(
+        self,
+        request: _network_pb2.ExamineNetworkRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_network_pb2.ExamineNetworkResponse, _abc.Awaitable[_network_pb2.ExamineNetworkResponse]]: ...
+
+def add_NetworkNodeServicer_to_server(servicer: NetworkNodeServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -73,16 +73,11 @@ class PortEndpoint(_message.Message):
     PROTOCOL_FIELD_NUMBER: _builtins.int
     HOST_FIELD_NUMBER: _builtins.int
     PORT_FIELD_NUMBER: _builtins.int
-    KEY_FIELD_NUMBER: _builtins.int
     target_port: _builtins.int
     protocol: _types_pb2.Protocol.ValueType
     host: _builtins.str
     """The node's address, and a port on which its agent listens only for this task."""
     port: _builtins.int
-    key: _builtins.bytes
-    """If target_port is 0, a peer that sends this key first may connect to any port of the task. Only
-    the cluster's agents receive the key.
-    """
     def __init__(
         self,
         *,
@@ -90,11 +85,10 @@ class PortEndpoint(_message.Message):
         protocol: _types_pb2.Protocol.ValueType = ...,
         host: _builtins.str = ...,
         port: _builtins.int = ...,
-        key: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["host", b"host", "key", b"key", "port", b"port", "protocol", b"protocol", "target_port", b"target_port"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["host", b"host", "port", b"port", "protocol", b"protocol", "target_port", b"target_port"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

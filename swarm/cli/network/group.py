@@ -13,6 +13,7 @@ from swarm.cli.framework.flags import LIST, STRING, docker_bool_option, metavar
 from swarm.cli.framework.pruning import confirm_prune, prune_filter, prune_flags
 from swarm.cli.framework.session import Session
 from swarm.cli.network.connect import connect, disconnect
+from swarm.cli.network.doctor import doctor
 from swarm.cli.network.list import find_networks, inspect, ls
 from swarm.cli.service.values import to_map
 from swarm.client import Client, NotFoundError
@@ -20,7 +21,7 @@ from swarm.model.docker.json_values import ApiError
 from swarm.model.docker.network import ENCRYPTED_OPTION, check_driver
 
 network = DockerGroup(
-    "network", commands=[connect, disconnect, inspect, ls], help="Manage networks"
+    "network", commands=[connect, disconnect, doctor, inspect, ls], help="Manage networks"
 )
 
 

@@ -1,13 +1,20 @@
 """Control API methods for networks."""
 
+from dataclasses import dataclass
+
 from swarm import api
+from swarm.manager.agents import Agents, examine_networks
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests, on_leader
-from swarm.manager.core.validate import networks
+from swarm.manager.core.network_diagnosis import list_faults
+from swarm.manager.core.validate import networks, resolve
 from swarm.model.networks import PREDEFINED
 
 
+@dataclass
 class NetworkMethods(ControlRequests):
+    agents: Agents
+
     @on_leader
     async def CreateNetwork(
         self, request: api.CreateNetworkRequest, who: str
@@ -40,3 +47,20 @@ class NetworkMethods(ControlRequests):
         key = networks.find_network(self.store, request.reference).id
         await self.commit(request.request_id, lambda: networks.remove(self.store, key, who))
         return api.RemoveNetworkResponse(network_id=key)
+
+    async def DiagnoseNetworks(
+        self, request: api.DiagnoseNetworksRequest, context: Context
+    ) -> api.DiagnoseNetworksResponse:
+        await self.read(context)
+        nodes = list(self.store.nodes())
+        focus = {node.id for node in nodes}
+        if request.service:
+            service = resolve.service(self.store, request.service)
+            # A service with an ingress port depends on every node.
+            if not any(port.publish_mode == api.PUBLISH_MODE_INGRESS for port in service.ports):
+                tasks = self.store.tasks_of_service(service.id)
+                placed = {t.node_id for t in tasks if t.desired_state <= api.TASK_STATE_RUNNING}
+                # A task without a node may be waiting because of a fault on any node.
+                focus = focus if "" in placed else placed
+        reports = await examine_networks(self.agents, nodes)
+        return api.DiagnoseNetworksResponse(faults=list_faults(nodes, reports, focus))

@@ -19,6 +19,7 @@ from swarm.worker.images.layout import ImageDamaged, Layout
 from swarm.worker.images.registry import can_pull, pull
 from swarm.worker.images.serving import ImageServer
 from swarm.worker.images.store import ImageStore
+from swarm.worker.network.doctor import Doctor
 from swarm.worker.runtime.builtin_images.demo import is_demo
 from swarm.worker.runtime.port import Images, Runtime, RuntimeFailed, RuntimeRefused, TaskRun
 
@@ -41,7 +42,7 @@ class NodeImages:
     """Provides images for this node's tasks, and keeps the spare copies that managers ask for.
 
     `changed` is called when the node has news about its images to report. `volumes_removed` is
-    called after a user has removed volumes.
+    called after a user has removed volumes. Managers reach `doctor` through the images' server.
     """
 
     def __init__(
@@ -53,6 +54,7 @@ class NodeImages:
         bundle: Callable[[], NodeBundle],
         changed: Callable[[], None],
         volumes_removed: Callable[[], None] = lambda: None,
+        doctor: Doctor | None = None,
     ) -> None:
         self.managers: Callable[[], list[str]] = list
         self.store = ImageStore(layout, changed, lambda: self.keep(self._to_keep, ()))
@@ -66,7 +68,7 @@ class NodeImages:
             lambda address, node: node_channel(address, node, bundle()),
         )
         self._server = ImageServer(
-            self.store, self._fetcher, runtime, cluster_id, bundle, volumes_removed
+            self.store, self._fetcher, runtime, cluster_id, bundle, volumes_removed, doctor
         )
         self._address = ""
         self._keeping: dict[str, asyncio.Task[None]] = {}

@@ -17,6 +17,7 @@ import grpc.aio
 
 from swarm import api
 from swarm.api.v1 import image_pb2_grpc
+from swarm.api.v1.network_pb2_grpc import add_NetworkNodeServicer_to_server
 from swarm.api.v1.usage_pb2_grpc import add_TaskNodeServicer_to_server
 from swarm.api.v1.volume_pb2_grpc import add_VolumeNodeServicer_to_server
 from swarm.daemon.keepalive import SERVER_KEEPALIVE
@@ -35,6 +36,7 @@ from swarm.worker.images.pieces import is_piece, read_piece
 from swarm.worker.images.registry import pull
 from swarm.worker.images.store import ImageStore
 from swarm.worker.measuring import TaskNode
+from swarm.worker.network.doctor import Doctor, NetworkNode
 from swarm.worker.runtime.builtin_images.demo import is_demo, write_demo_image
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes import VolumeNode
@@ -52,11 +54,12 @@ _ALLOWED: Final = {
         f"/swarm.api.v1.ImageNode/{name}": frozenset({Role.MANAGER})
         for name in ("Load", "Save", "Pull", "Build", "Config", "Prune")
     },
+    "/swarm.api.v1.NetworkNode/Examine": frozenset({Role.MANAGER}),
     "/swarm.api.v1.TaskNode/Measure": frozenset({Role.MANAGER}),
     **{f"/swarm.api.v1.VolumeNode/{n}": frozenset({Role.MANAGER}) for n in ("List", "Remove")},
 }
 # Managers on other nodes may call these RPCs. Other management RPCs must come from this node.
-_OF_ANY_MANAGER: Final = frozenset({"Prune", "Measure", "List", "Remove"})
+_OF_ANY_MANAGER: Final = frozenset({"Prune", "Measure", "Examine", "List", "Remove"})
 _OPTIONS = (
     ("grpc.max_receive_message_length", 8 << 20),
     ("grpc.so_reuseport", 0),
@@ -75,6 +78,7 @@ class ImageServer:
         cluster_id: str,
         bundle: Callable[[], NodeBundle],
         volumes_removed: Callable[[], None] = lambda: None,
+        doctor: Doctor | None = None,
     ) -> None:
         guard = _Guard(cluster_id, bundle)
         self._server = grpc.aio.server(options=_OPTIONS)
@@ -82,6 +86,8 @@ class ImageServer:
         add_TaskNodeServicer_to_server(TaskNode(runtime, guard), self._server)
         volumes = VolumeNode(runtime, guard, volumes_removed)
         add_VolumeNodeServicer_to_server(volumes, self._server)
+        if doctor is not None:
+            add_NetworkNodeServicer_to_server(NetworkNode(doctor, guard), self._server)
         image_pb2_grpc.add_ImageNodeServicer_to_server(
             _Node(store, fetcher, runtime, guard), self._server
         )

@@ -143,6 +143,6 @@ def _list_names(
             yield name, [address]
             reverse_name = ".".join(reversed(address.split("."))) + REVERSE_DOMAIN
             yield reverse_name, [f"{name}.{network.network_name}"]
-    for name in (service.service_name, *service.names, *network.aliases):
+    for name in (service.service_name, *network.aliases):
         yield name, task_addresses if service.each_task else pick_addresses(service.addresses)
         yield f"tasks.{name}", task_addresses

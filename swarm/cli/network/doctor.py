@@ -1,0 +1,26 @@
+"""The command `swarmctl network doctor`."""
+
+from __future__ import annotations
+
+import click
+
+from swarm.cli.framework.command import DockerCommand
+from swarm.cli.framework.errors import EXIT_ERROR
+from swarm.cli.framework.session import Session
+
+
+@click.command(
+    "doctor",
+    cls=DockerCommand,
+    help="Find network faults between nodes, and show how to repair them",
+)
+@click.argument("service", metavar="SERVICE", required=False, default="")
+@click.pass_obj
+def doctor(session: Session, service: str) -> None:
+    faults = session.client.networks.diagnose(service)
+    for fault in faults:
+        repair = f" Run on {fault.hostname}: {fault.command}" if fault.command else ""
+        click.echo(f"{fault.hostname}: {fault.problem}{repair}")
+    if faults:
+        raise click.exceptions.Exit(EXIT_ERROR)
+    click.echo("No network faults found.")

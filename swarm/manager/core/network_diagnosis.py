@@ -1,0 +1,99 @@
+"""Combines the agents' reports into the findings of `network doctor`.
+
+One broken node makes every other node report a failure too. Each failed path is therefore blamed
+on the end that has more failures, or on both ends if they look alike.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence, Set
+
+from swarm import api
+from swarm.model.networks import has_networks
+
+_NAMES_SHOWN = 5
+
+Reports = Mapping[str, api.ExamineNetworkResponse]
+
+
+def list_faults(
+    nodes: Sequence[api.Node], reports: Reports, focus: Set[str]
+) -> list[api.NetworkFault]:
+    """Return the faults that affect the nodes whose ids are in `focus`, sorted by hostname.
+
+    `reports` has the answer of each agent that gave one, by node id.
+    """
+    hostnames = {node.id: node.description.hostname or node.id for node in nodes}
+    faults = [
+        _build_fault(hostnames[node.id], fault.problem, fault.command)
+        for node in nodes
+        if node.id in focus
+        for fault in (reports[node.id].faults if node.id in reports else [_explain_silence(node)])
+    ]
+    faults += _find_mixed_families([node for node in nodes if node.id in reports])
+    for symptom in api.PathSymptom.values():
+        for node_id, peer_ids, fault in _blame_nodes(reports, symptom):
+            if node_id in focus or peer_ids & focus:
+                peers = _join_names(sorted(hostnames[key] for key in peer_ids))
+                problem = f"Tests with {peers} failed. {fault.problem}"
+                faults.append(_build_fault(hostnames[node_id], problem, fault.command))
+    return sorted(faults, key=lambda fault: fault.hostname)
+
+
+def _explain_silence(node: api.Node) -> api.NetworkFault:
+    path = node.description.data_path
+    if node.status.state != api.NODE_STATE_READY:
+        return api.NetworkFault(problem="The node is down.", command="systemctl start swarmd")
+    if not has_networks(path):
+        reason = path.lacks.rstrip(".") or "its version of swarmd is too old"
+        return api.NetworkFault(problem=f"The node can't have networks: {reason}.")
+    return api.NetworkFault(
+        problem="The node wasn't examined, because its agent didn't answer in time at the TCP "
+        f"address {node.description.images.address}."
+    )
+
+
+def _find_mixed_families(nodes: Sequence[api.Node]) -> Iterator[api.NetworkFault]:
+    """Yield a fault for each node that uses IPv6 while most nodes use IPv4, or the reverse."""
+    ipv6 = [node for node in nodes if ":" in node.description.data_path.address]
+    ipv4 = [node for node in nodes if ":" not in node.description.data_path.address]
+    minority, family = (ipv6, "IPv4") if len(ipv6) <= len(ipv4) else (ipv4, "IPv6")
+    for node in minority:
+        problem = (
+            f"Other nodes use {family} for overlay traffic, so this node can't reach them. "
+            f"Give it an {family} address with --data-path-addr."
+        )
+        yield _build_fault(node.description.hostname, problem, "")
+
+
+def _blame_nodes(
+    reports: Reports, symptom: api.PathSymptom.ValueType
+) -> Iterator[tuple[str, set[str], api.NetworkFault]]:
+    """Yield each node that probably causes a symptom, with the peers affected and its fault."""
+    failures = {
+        node_id: failure
+        for node_id, report in reports.items()
+        for failure in report.failures
+        if failure.symptom == symptom
+    }
+    peers = {key: reports.keys() & failure.node_ids for key, failure in failures.items()}
+    if symptom == api.PATH_SYMPTOM_NO_ENCRYPTED_ANSWER:
+        # A node that needs no tunnel to a peer doesn't answer that peer, and reports no failure.
+        peers = {key: {p for p in peers[key] if key in peers.get(p, ())} for key in peers}
+    suspicion = {key: (len(peers[key]), bool(failures[key].fault.command)) for key in peers}
+    for node_id, peer_ids in peers.items():
+        if any(suspicion.get(peer, (0, False)) <= suspicion[node_id] for peer in peer_ids):
+            yield node_id, peer_ids, failures[node_id].fault
+
+
+def _join_names(names: Sequence[str]) -> str:
+    more = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""
+    return ", ".join(names[:_NAMES_SHOWN]) + more
+
+
+def _build_fault(hostname: str, problem: str, command: str) -> api.NetworkFault:
+    """Build a fault without control characters, with which a node could forge others' lines."""
+    hostname, problem, command = (
+        "".join(filter(str.isprintable, text)) for text in (hostname, problem, command)
+    )
+    return api.NetworkFault(hostname=hostname, problem=problem, command=command)

@@ -1,0 +1,157 @@
+"""An agent's part of `network doctor`. It examines its router, its firewall and its tunnels."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Set
+from contextlib import closing
+
+from swarm import api
+from swarm.api.v1.network_pb2_grpc import NetworkNodeServicer
+from swarm.worker.core.network import facts
+from swarm.worker.core.network.facts import Fact, Peer, Port, Route
+from swarm.worker.core.network.plan import Plan
+from swarm.worker.core.network.ruleset import find_forward_faults, suggest_opening
+from swarm.worker.measuring import Context, Guard
+from swarm.worker.network.kernel.programs import run_program
+from swarm.worker.network.probes import Prober
+from swarm.worker.network.router import Router
+
+# A difference between the router and the store is a fault only if it outlasts this much repair.
+REPAIR_WAIT_S = 2.0
+_RESTART = "systemctl restart swarmd"
+
+
+class Doctor:
+    """Looks for faults. `request_repair` makes the agent compare its router with `plan`."""
+
+    def __init__(self, router: Router, plan: Plan, request_repair: Callable[[], None]) -> None:
+        self._router = router
+        self._plan = plan
+        self._request_repair = request_repair
+
+    async def examine_node(self, peer_ids: Iterable[str]) -> api.ExamineNetworkResponse:
+        """Examine this node, and its paths to the given nodes."""
+        report = api.ExamineNetworkResponse()
+        try:
+            report.faults.extend(await self._examine_router())
+            listing = ("nft", "--terse", "--stateless", "list", "ruleset")
+            ruleset = await asyncio.to_thread(run_program, *listing)
+            report.faults.extend(find_forward_faults(ruleset, self._router.machine_device))
+            report.failures.extend(await self._examine_paths(peer_ids, ruleset))
+        except OSError as error:
+            report.faults.add(problem=f"The node couldn't be examined completely: {error}.")
+        return report
+
+    async def _examine_router(self) -> list[api.NetworkFault]:
+        wrong = await self._find_wrong_facts()
+        if wrong:
+            self._request_repair()
+            await asyncio.sleep(REPAIR_WAIT_S)
+            wrong &= await self._find_wrong_facts()
+        faults = list(self._find_lost_links(wrong))
+        # A task's link is also missing while the task waits for its image, which is no fault.
+        if others := [fact for fact in wrong if not _is_about_link(fact)]:
+            problem = (
+                "The router differs from the cluster's state, for example in "
+                f"{min(map(repr, others))}. The node's log says why it can't be repaired."
+            )
+            faults.append(api.NetworkFault(problem=problem))
+        return faults
+
+    async def _find_wrong_facts(self) -> set[Fact]:
+        return await self._router.read_facts() ^ self._plan.facts
+
+    def _find_lost_links(self, wrong: Set[Fact]) -> Iterator[api.NetworkFault]:
+        topology = self._plan.topology
+        for service in topology.services.values():
+            if any(
+                Port(facts.link_device(task.task_id, link.network_id)) in wrong
+                for task in service.backends
+                if task.ready and task.node_id == topology.node_id
+                for link in task.addresses
+            ):
+                yield api.NetworkFault(
+                    problem=f"A task of {service.service_name} has lost its network interface. "
+                    f"Replace it with `swarmctl service update --force {service.service_name}`."
+                )
+
+    async def _examine_paths(self, peer_ids: Iterable[str], ruleset: str) -> list[api.PathFailure]:
+        topology, own = self._plan.topology, self._router.data_path
+        encrypted = {fact.address for fact in self._plan.facts if isinstance(fact, Peer)}
+        node_ids_by_symptom: defaultdict[api.PathSymptom.ValueType, list[str]] = defaultdict(list)
+        underlay_mtus = [own.mtu]
+
+        async def probe_node(prober: Prober, node: api.PeerNode) -> None:
+            address, tunnel = facts.inner_address(node.number), facts.wireguard_address(node.number)
+            if tunnel in encrypted and not await prober.ping_address(tunnel):
+                node_ids_by_symptom[api.PATH_SYMPTOM_NO_ENCRYPTED_ANSWER].append(node.node_id)
+            if not await prober.ping_address(address):
+                node_ids_by_symptom[api.PATH_SYMPTOM_NO_ANSWER].append(node.node_id)
+                return
+            if not await prober.send_segment(address):
+                node_ids_by_symptom[api.PATH_SYMPTOM_TCP_LOST].append(node.node_id)
+            expected = min(facts.overlay_mtu(own), facts.overlay_mtu(node.data_path))
+            if excess_bytes := expected - await prober.measure_mtu(address, expected):
+                node_ids_by_symptom[api.PATH_SYMPTOM_LARGE_PACKETS_LOST].append(node.node_id)
+                underlay_mtus.append(min(own.mtu, node.data_path.mtu) - excess_bytes)
+
+        nodes = [topology.nodes[key] for key in peer_ids if topology.choose_device(key)]
+        with closing(Prober(self._router.create_socket)) as prober:
+            await asyncio.gather(*(probe_node(prober, node) for node in nodes))
+        return [
+            api.PathFailure(
+                symptom=symptom,
+                node_ids=node_ids,
+                fault=await self._explain_symptom(symptom, ruleset, min(underlay_mtus)),
+            )
+            for symptom, node_ids in node_ids_by_symptom.items()
+        ]
+
+    async def _explain_symptom(
+        self, symptom: api.PathSymptom.ValueType, ruleset: str, working_mtu: int
+    ) -> api.NetworkFault:
+        own = self._router.data_path
+        if symptom == api.PATH_SYMPTOM_LARGE_PACKETS_LOST:
+            return api.NetworkFault(
+                problem=f"Packets above {working_mtu} bytes get lost, but the MTU is {own.mtu}.",
+                command=f"ip link set {await self._name_interface()} mtu {working_mtu} && {_RESTART}",
+            )
+        if symptom == api.PATH_SYMPTOM_TCP_LOST:
+            return api.NetworkFault(
+                problem="Pings get through but TCP doesn't. A network card's checksum offload is "
+                "the usual cause.",
+                command=f"ethtool -K {await self._name_interface()} tx off",
+            )
+        is_plain = symptom == api.PATH_SYMPTOM_NO_ANSWER
+        port = own.port if is_plain else facts.wireguard_port(own.port)
+        problem = f"{'Overlay' if is_plain else 'Encrypted'} traffic on UDP port {port} gets lost."
+        command = suggest_opening(ruleset, port, ipv6=":" in own.address)
+        if not command:
+            problem += " Open this port in all firewalls and security groups between the nodes."
+        return api.NetworkFault(problem=problem, command=command)
+
+    async def _name_interface(self) -> str:
+        """Return the interface with the data path address, or a placeholder if NAT hides it."""
+        command = ("ip", "-oneline", "address", "show", "to", self._router.data_path.address)
+        words = (await asyncio.to_thread(run_program, *command)).split()
+        return words[1] if words else "INTERFACE"
+
+
+def _is_about_link(fact: Fact) -> bool:
+    return isinstance(fact, Port | Route) and fact.device.startswith(facts.LINK_PREFIX)
+
+
+class NetworkNode(NetworkNodeServicer):
+    """The gRPC service through which managers call the doctor."""
+
+    def __init__(self, doctor: Doctor, guard: Guard) -> None:
+        self._doctor = doctor
+        self._guard = guard
+
+    async def Examine(  # type: ignore[override]
+        self, request: api.ExamineNetworkRequest, context: Context
+    ) -> api.ExamineNetworkResponse:
+        async with self._guard(context, "NetworkNode", "Examine"):
+            return await self._doctor.examine_node(request.node_ids)

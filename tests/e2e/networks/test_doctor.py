@@ -1,0 +1,99 @@
+"""Plant faults in a real cluster, and repair them with the commands of `network doctor`."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator
+
+import pytest
+
+from tests.e2e.networks.cluster import WAIT_S, Cluster, Machine, start_cluster
+from tests.local_clusters import until
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces and mounts need root"),
+]
+
+HEALTHY = "No network faults found.\n"
+
+
+@pytest.fixture(scope="module")
+def patient() -> Iterator[Cluster]:
+    """Yield three nodes that no other module uses, because the faults leave traces."""
+    with start_cluster(managers=1, workers=2) as cluster:
+        cluster.swarmctl("network create --opt encrypted safe")
+        cluster.create_service("web", "--mode global --network safe -p 8080:80")
+        cluster.create_service("alone", "--constraint node.hostname==n1")
+        cluster.wait_for_tasks("web", 3)
+        wait_until_healthy(cluster)
+        yield cluster
+
+
+def wait_until_healthy(cluster: Cluster) -> None:
+    until(lambda: not cluster.client.networks.diagnose(), WAIT_S, "the doctor finds no fault")
+
+
+def find_repair(cluster: Cluster, node: Machine, problem: str) -> str:
+    """Check that the doctor fails with one line, about this node, and return its command."""
+    output = cluster.swarmctl("network doctor; test $? = 1")
+    found = re.fullmatch(rf"{node.name}: .*{problem}.*?(?: Run on {node.name}: (.*))?\n", output)
+    assert found, output
+    return found[1]
+
+
+@pytest.mark.parametrize(("port", "traffic"), [(2378, "Overlay"), (2377, "Encrypted")])
+def test_blocked_udp_port_is_found_and_opened(patient: Cluster, port: int, traffic: str):
+    node = patient.nodes[1]
+    node.shell(f"iptables -A INPUT -p udp --dport {port} -j DROP")
+    node.shell(find_repair(patient, node, f"n1, n3 failed. {traffic} traffic on UDP port {port}"))
+    wait_until_healthy(patient)
+
+
+def test_forward_policy_of_nftables_is_found_and_opened(patient: Cluster):
+    node = patient.nodes[2]
+    chain = "chain through { type filter hook forward priority 0; policy drop; }"
+    node.shell(f"nft 'table inet office {{ {chain}; }}'")
+    assert not patient.outside.try_asking(node.address, 8080)
+    assert patient.client.networks.diagnose("web")
+    assert patient.swarmctl("network doctor alone") == HEALTHY
+    node.shell(find_repair(patient, node, '"inet office through" drops forwarded packets'))
+    assert patient.outside.ask(node.address, 8080)
+    assert not patient.client.networks.diagnose()
+
+
+def test_forward_policy_of_iptables_needs_no_repair(patient: Cluster):
+    node = patient.nodes[1]
+    node.shell("iptables --policy FORWARD DROP")
+    assert not patient.client.networks.diagnose()
+    assert patient.outside.ask(node.address, 8080)
+
+
+def test_loss_of_tcp_data_points_to_the_offloads(patient: Cluster):
+    """A rule stands in for a broken network card. It lets TCP segments without data pass."""
+    node = patient.nodes[1]
+    for chain in ("INPUT", "OUTPUT"):
+        node.run_in_router(f"iptables -A {chain} -p tcp -m length --length 200: -j DROP")
+    command = find_repair(patient, node, "Pings get through but TCP doesn't")
+    node.run_in_router("iptables --flush")
+    assert command == "ethtool -K eth0 tx off"
+    node.shell(command)
+
+
+def test_deleted_task_interface_is_found_and_replaced(patient: Cluster):
+    task = patient.wait_for_tasks("web", 3)[0]
+    task.run("ip link delete eth0")
+    find_repair(patient, task.node, "A task of web has lost its network interface")
+    task.kill()
+    wait_until_healthy(patient)
+
+
+def test_small_mtu_on_the_way_is_measured_and_adopted(patient: Cluster):
+    node = patient.nodes[2]
+    # Like a switch with a smaller MTU, this rule drops large packets without telling the sender.
+    node.shell("iptables -A INPUT -p udp -m length --length 1401: -j DROP")
+    command = find_repair(patient, node, "Packets above 1400 bytes get lost")
+    node.shell(command.removesuffix(" && systemctl restart swarmd"))
+    node.signal_processes("swarm.worker.main", "TERM")  # The machine has no systemd.
+    wait_until_healthy(patient)
