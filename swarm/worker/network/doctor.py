@@ -112,17 +112,17 @@ class Doctor:
     async def _explain_symptom(
         self, symptom: api.PathSymptom.ValueType, ruleset: str, working_mtu: int
     ) -> api.NetworkFault:
-        own = self._router.data_path
+        own, interface = self._router.data_path, await self._name_interface()
         if symptom == api.PATH_SYMPTOM_LARGE_PACKETS_LOST:
             return api.NetworkFault(
                 problem=f"Packets above {working_mtu} bytes get lost, but the MTU is {own.mtu}.",
-                command=f"ip link set {await self._name_interface()} mtu {working_mtu} && {_RESTART}",
+                command=f"ip link set {interface} mtu {working_mtu} && {_RESTART}",
             )
         if symptom == api.PATH_SYMPTOM_TCP_LOST:
             return api.NetworkFault(
                 problem="Pings get through but TCP doesn't. A network card's checksum offload is "
                 "the usual cause.",
-                command=f"ethtool -K {await self._name_interface()} tx off",
+                command=f"ethtool -K {interface} tx off",
             )
         is_plain = symptom == api.PATH_SYMPTOM_NO_ANSWER
         port = own.port if is_plain else facts.wireguard_port(own.port)

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from swarm.worker.core.network.facts import inner_address
 from tests.e2e.networks.cluster import WAIT_S, Cluster, Machine, start_cluster
 from tests.local_clusters import until
 
@@ -72,11 +73,14 @@ def test_forward_policy_of_iptables_needs_no_repair(patient: Cluster):
 
 def test_loss_of_tcp_data_points_to_the_offloads(patient: Cluster):
     """A rule stands in for a broken network card. It lets TCP segments without data pass."""
-    node = patient.nodes[1]
-    for chain in ("INPUT", "OUTPUT"):
-        node.run_in_router(f"iptables -A {chain} -p tcp -m length --length 200: -j DROP")
+    node, *others = patient.nodes
+    sender = inner_address(patient.client.nodes.get(node.name).node.number)
+    rule = f"INPUT -s {sender} -p tcp -m length --length 200: -j DROP"
+    for other in others:
+        other.run_in_router(f"iptables -A {rule}")
     command = find_repair(patient, node, "Pings get through but TCP doesn't")
-    node.run_in_router("iptables --flush")
+    for other in others:
+        other.run_in_router(f"iptables -D {rule}")
     assert command == "ethtool -K eth0 tx off"
     node.shell(command)
 

@@ -116,4 +116,4 @@ class StoredNetwork:
 
 
 def _is_removed(service: api.IngressService) -> bool:
-    return not (service.ports or service.names or service.addresses or service.backends)
+    return not (service.ports or service.networks or service.addresses or service.backends)
