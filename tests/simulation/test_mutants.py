@@ -10,6 +10,7 @@ import sys
 
 import pytest
 from simulation.cluster_searches import CLUSTER_SEARCHES, IN_USE
+from simulation.network_searches import CONVERGES, NETWORK_SEARCHES
 from simulation.search import Search
 
 from swarm.simulation import runner
@@ -170,6 +171,7 @@ SEARCHES = {
     "secret-kept": Search(FAULTS, 20, ("a node holds what its tasks need",)),
     "secret-in-use-goes": Search(FAULTS, 40, IN_USE),
     **CLUSTER_SEARCHES,
+    **NETWORK_SEARCHES,
 }
 
 
@@ -177,13 +179,14 @@ def test_every_mutant_is_searched_for() -> None:
     assert set(SEARCHES) == set(MUTANTS)
 
 
-# These bugs take 20 to 40 seconds each to find, because their simulations run for a long time.
+# These bugs take up to 40 seconds each to find, because their simulations run for a long time.
 SLOW = (
     "abandoned-volume-binds",
     "excess-stays",
     "ingress-of-old-snapshot",
     "secrets-of-paused-update",
     "stop-awaited-a-minute",
+    *(name for name, search in NETWORK_SEARCHES.items() if CONVERGES[0] in search.invariants),
 )
 
 

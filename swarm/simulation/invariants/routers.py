@@ -61,7 +61,8 @@ def check_link_removal(router: Router, device: str) -> None:
 def check_order(router: Router, step: Step) -> None:
     """Check that a step has left no task of another node in the maps without a route."""
     addresses = _find_targets(step.added)
-    if unrouted := {strip_prefix(f.destination) for f in step.removed if isinstance(f, Route)}:
+    unrouted = {strip_prefix(fact.destination) for fact in step.removed if isinstance(fact, Route)}
+    if unrouted and not step.added:
         addresses |= unrouted & _find_targets(router.facts_by_key.values())
     for address in sorted(addresses):
         # The route to a task of this node disappears by itself when its container ends.
