@@ -30,6 +30,7 @@ WAIT_S = 90.0
 # These modules appear in the command lines of swarmd and of its agent.
 SWARMD, AGENT = "swarm.node.main", "swarm.worker.main"
 
+_NAME_SERVER = SERVER.with_name("name_server.py")
 _SOCKET = "/run/swarm/swarmd.sock"
 _SWARMCTL = f"{sys.executable} -m swarm.cli"
 _CUT_OFF = """table ip cut {
@@ -245,8 +246,7 @@ def start_cluster(
     """
     names = [f"n{number + 1}" for number in range(managers + workers)]
     with _start_machines([*names, "outside"]) as (*nodes, outside):
-        outside.path("/etc/dnsd.conf").write_text(f"{OUTSIDE_NAME} {outside.address}\n")
-        outside.spawn("dnsd", "busybox dnsd")
+        outside.spawn("dns", f"{sys.executable} {_NAME_SERVER} {OUTSIDE_NAME} {outside.address}")
         outside.spawn("server", f"env TASK_ID=outside {sys.executable} {SERVER}")
         for node in nodes:
             node.shell(
