@@ -87,7 +87,9 @@ def _host_config(run: TaskRun) -> dict[str, Any]:
         "NetworkMode": run.predefined_network,
         "Dns": list(dns.nameservers),
         "DnsSearch": list(dns.search),
-        "DnsOptions": list(dns.options),
+        # If ndots is given, Docker's resolver doesn't forward names without a dot, such as "web",
+        # to the node's DNS server. Otherwise Docker sets ndots:0 itself and forwards them.
+        "DnsOptions": [o for o in dns.options if not (run.networks and o.startswith("ndots:"))],
     }
     config: dict[str, Any] = {"AutoRemove": False, "RestartPolicy": {"Name": ""}}
     config.update({key: value for key, value in optional.items() if value})
