@@ -1,6 +1,6 @@
 #!/bin/sh
 # A proxy in one stack reaches an application in another. Tutorials for Traefik use this layout.
-# Here, the web server of busybox takes Traefik's place.
+# Here, netcat takes Traefik's place.
 set -eu
 
 swarmctl network create --driver overlay traefik-public
@@ -20,18 +20,14 @@ services:
   proxy:
     image: swarm/demo
     init: true
-    command: httpd -f -p 80 -c /routes
-    configs: [routes]
+    command: nc -ll -p 80 -e nc shop_web 8000
     ports: ["8080:80"]
     networks: [traefik-public]
-configs:
-  routes:
-    content: "P:/shop:shop_web:8000/"
 networks:
   traefik-public: {external: true}
 END
 
-curl -fsS --retry 5 --retry-all-errors http://127.0.0.1:8080/shop
+curl -fsS --retry 5 --retry-all-errors http://127.0.0.1:8080/
 
 swarmctl stack rm proxy shop
 swarmctl network rm traefik-public

@@ -4,8 +4,8 @@ set -eu
 
 swarmctl stack deploy --detach=false -c "$(dirname "$0")/voting-app.yaml" voting
 
-curl -fsS http://127.0.0.1:5000/
-curl -fsS http://127.0.0.1:5001/
+curl -fsS --retry 5 --retry-all-errors http://127.0.0.1:5000/
+curl -fsS --retry 5 --retry-all-errors http://127.0.0.1:5001/
 swarmctl exec voting_worker.1 wget -qO- http://redis:6379/
 swarmctl exec voting_worker.1 wget -qO- http://db:5432/
 swarmctl exec voting_vote.1 wget -qO- http://db:5432/ || echo "vote can't reach the database"

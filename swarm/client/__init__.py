@@ -2,9 +2,9 @@
 
 from typing import TYPE_CHECKING
 
-from swarm.client.errors import AmbiguousError, NotFoundError, OutdatedError, SwarmError
+from swarm.client.errors import AmbiguousError, InUseError, NotFoundError, OutdatedError, SwarmError
 
-__all__ = ["AmbiguousError", "Client", "NotFoundError", "OutdatedError", "SwarmError"]
+__all__ = ["AmbiguousError", "Client", "InUseError", "NotFoundError", "OutdatedError", "SwarmError"]
 
 if TYPE_CHECKING:
     from swarm.client.client import Client

@@ -22,6 +22,7 @@ from swarm.api.v1.daemon_pb2_grpc import DaemonStub
 from swarm.client.endpoints import Certificates, Endpoint
 from swarm.client.errors import (
     AmbiguousError,
+    InUseError,
     NotFoundError,
     OutdatedError,
     SwarmError,
@@ -48,6 +49,7 @@ _ROUND_PAUSE_S = 0.1
 _UNREACHABLE_ROUNDS = 3
 """If no manager has ever answered, give up after trying every address this many times."""
 _CHANGE_ATTEMPTS = 10
+_IN_USE = "is in use by the following"
 _TOO_LARGE = "message larger than max"
 _AMBIGUOUS = " is ambiguous ("
 _NOT_A_MANAGER = "This node is not a swarm manager"
@@ -377,6 +379,8 @@ def from_rpc_error(error: grpc.RpcError) -> SwarmError:
             return NotFoundError(f"Error: {_no_such(details)}")
         case grpc.StatusCode.INVALID_ARGUMENT if _AMBIGUOUS in details:
             return AmbiguousError(f"Error response from daemon: {details}")
+        case grpc.StatusCode.FAILED_PRECONDITION if _IN_USE in details:
+            return InUseError(f"Error response from daemon: {details}")
         case grpc.StatusCode.ABORTED:
             return OutdatedError(f"Error response from daemon: {details}")
         case grpc.StatusCode.UNIMPLEMENTED:

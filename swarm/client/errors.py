@@ -23,6 +23,10 @@ class OutdatedError(SwarmError):
     """The object changed after it was read. Read it again and repeat the update."""
 
 
+class InUseError(SwarmError):
+    """A network, secret or config can't be removed, because a service still needs it."""
+
+
 class InvalidHostError(SwarmError):
     """A manager's address can't be parsed."""
 

@@ -132,6 +132,8 @@ swarmctl network connect front tools
 swarmctl network ls
 # Show a network's subnet, and the addresses of its services and tasks
 swarmctl network inspect --verbose front
+# Find out why tasks can't reach each other, and how to repair it
+swarmctl network doctor
 # Take a container off a network
 swarmctl network disconnect front tools
 swarmctl rm --force tools

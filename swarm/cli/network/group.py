@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 
 import click
 
@@ -16,7 +17,7 @@ from swarm.cli.network.connect import connect, disconnect
 from swarm.cli.network.doctor import doctor
 from swarm.cli.network.list import find_networks, inspect, ls
 from swarm.cli.service.values import to_map
-from swarm.client import Client, NotFoundError
+from swarm.client import Client, InUseError, NotFoundError
 from swarm.model.docker.json_values import ApiError
 from swarm.model.docker.network import ENCRYPTED_OPTION, check_driver
 
@@ -128,6 +129,8 @@ def prune_networks(
     names: list[str] = []
     for unused in find_networks(client, {"dangling": ["true"]}):
         if should_prune(unused.meta.created_at_ns, unused.spec.annotations.labels):
-            client.networks.remove(unused.id)
-            names.append(unused.spec.annotations.name)
+            # A service still needs its previous network while it is being updated.
+            with suppress(InUseError, NotFoundError):
+                client.networks.remove(unused.id)
+                names.append(unused.spec.annotations.name)
     return names

@@ -86,7 +86,8 @@ def test_docker_cli_manages_networks(cluster: Cluster, manager: Machine) -> None
     docker("service update -d --network-add back --network-rm front web")
     assert "Networks: back" in docker("service inspect --pretty web")
     until(lambda: "back" in cluster.wait_for_tasks("web", 1)[0].address_by_network, WAIT_S)
-    assert docker("network prune --force") == "Deleted Networks:\nfront"
+    # The old network stays in use until the update is complete, and prune must skip it until then.
+    assert until(lambda: docker("network prune --force"), WAIT_S) == "Deleted Networks:\nfront"
     docker("service rm web")
 
     cluster.swarmctl("run -d --name tools swarm/demo")
