@@ -224,6 +224,28 @@ async def test_one_client_port_reaches_a_task_through_two_nodes(site: Site) -> N
     assert not site.client.run(list_flows)
 
 
+async def test_large_datagram_reaches_a_published_port(site: Site) -> None:
+    _, server = await site.start_pair(await site.add_node(), await site.add_node())
+    for node in site.nodes:
+        client = site.client.open_socket(socket.SOCK_DGRAM)
+        client.sendto(bytes(4000), (node.address, 8080))
+        server.udp.sendto(*server.udp.recvfrom(5000))
+        assert client.recv(5000) == bytes(4000)
+
+
+async def test_lost_task_resets_clients_of_all_nodes(site: Site) -> None:
+    first, second = await site.add_node(), await site.add_node()
+    _, server = await site.start_pair(first, second)
+    clients = {node.address: site.client.open_socket(socket.SOCK_STREAM) for node in site.nodes}
+    for address, client in clients.items():
+        client.connect((address, 8080))
+    await second.router.delete_link(facts.link_device(server.name, "front"))
+    for client in clients.values():
+        client.send(b"x")
+        with pytest.raises(ConnectionResetError):
+            client.recv(1)
+
+
 async def test_traffic_crosses_an_ipv6_underlay(site: Site) -> None:
     first, second = await site.add_node(ipv6=True), await site.add_node(ipv6=True)
     caller, server = await site.start_pair(first, second)

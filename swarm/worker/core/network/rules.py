@@ -52,6 +52,11 @@ table ip swarm {
     iifname { "vx0", "vxl" } ct state new ct mark set ether saddr map @nodes
     iifname "t-*" ct direction reply ct mark != 0 meta mark set ct mark
   }
+  # The router's own resets and ICMP errors must also return through the node that the client used.
+  chain way_back_of_errors {
+    type route hook output priority mangle;
+    ct direction reply ct mark != 0 meta mark set ct mark
+  }
   # A tunnel's outer packet would inherit the mark and be routed by it.
   chain unmark {
     type filter hook postrouting priority mangle;

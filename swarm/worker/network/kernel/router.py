@@ -128,9 +128,10 @@ class KernelRouter:
                 "mtu": network.mtu,
                 "net_ns_fd": namespace.descriptor,
             }
-            # A veth silently drops packets above its other end's MTU, so ours is never smaller.
-            mtu = max(self._underlay.mtu, network.mtu)
-            self._router.request("link", "add", kind="veth", ifname=device, mtu=mtu, peer=other_end)
+            # A veth silently drops packets above its other end's MTU, so both need the same.
+            self._router.request(
+                "link", "add", kind="veth", ifname=device, mtu=network.mtu, peer=other_end
+            )
         # The router answers ARP requests for all other tasks, without the usual random delay.
         self.namespace.set_sysctls(
             {f"ipv4/conf/{device}/proxy_arp": 1, f"ipv4/neigh/{device}/proxy_delay": 0}
