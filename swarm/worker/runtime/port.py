@@ -391,10 +391,6 @@ class Runtime(Protocol):
         """Get ready for tasks that have `networks`. Return why that is impossible, or else ""."""
         return f"the {self.name} runtime can't connect tasks to networks"
 
-    async def bridge(self) -> str:
-        """Return the name of the tasks' bridge interface, or "" if there is none."""
-        return ""
-
     async def prepare(self, run: TaskRun) -> Sequence[str]:
         """Create the task's container unless it exists, and return the names of its volumes.
 

@@ -15,6 +15,8 @@ from swarm.worker.runtime.task_files import MountedFile
 NANOSECONDS = 1_000_000_000
 # This label holds the IP address at which a container on several networks gets published ports.
 ADDRESS_LABEL = "swarm.task.address"
+# This label lists a task's ports, because Podman reports exposed ports only on its own networks.
+PORTS_LABEL = "swarm.task.ports"
 
 # Docker names some settings differently for services and for containers. These tables map the
 # service's names to the container's.
@@ -51,6 +53,7 @@ def container_config(
     for path, target in files:
         spec.mounts.add(type=api.MOUNT_TYPE_BIND, source=str(path), target=target, read_only=True)
     spec_json = to_json(spec)
+    ports = [f"{port.target}/{port.protocol}" for port in run.ports]
     return _rename_keys(spec_json, _CONFIG_KEYS) | {
         "Image": image,
         "Entrypoint": list(spec.command) or None,
@@ -61,12 +64,13 @@ def container_config(
             NODE_LABEL: identity.node_id,
             TASK_LABEL: run.task_id,
             **({ADDRESS_LABEL: run.address} if run.networks else {}),
+            **({PORTS_LABEL: " ".join(ports)} if ports else {}),
         },
         "StdinOnce": spec.open_stdin and spec.attach_first,
         # Docker stores this flag, so a restarted agent can tell that a client is about to attach.
         "AttachStdout": spec.attach_first,
         "StopTimeout": -(-spec.stop_grace_period_ns // NANOSECONDS),
-        "ExposedPorts": {f"{port.target}/{port.protocol}": {} for port in run.ports},
+        "ExposedPorts": {port: {} for port in ports},
         "HostConfig": _rename_keys(spec_json, _HOST_CONFIG_KEYS) | _host_config(run),
     }
 

@@ -64,6 +64,8 @@ class DockerNetworks:
         if not run.networks:
             return
         if not self._driver.is_serving:
+            if not self._namespaces.path_of(run.task_id).exists():
+                await self._namespaces.create(run.task_id)
             config["HostConfig"]["NetworkMode"] = f"ns:{self._namespaces.path_of(run.task_id)}"
             return
         names = self._names_by_task[run.task_id] = list(map(self._name_of, run.networks))
@@ -81,6 +83,7 @@ class DockerNetworks:
     async def connect_container(self, run: TaskRun, container_id: str) -> None:
         """Connect a container that hasn't started to the networks that it still lacks."""
         if run.networks and not self._driver.is_serving:
+            # The namespace is recreated, because a crashed agent may have left it half configured.
             await self._namespaces.create(run.task_id)
             await self._namespaces.connect(run.task_id, run.networks, self._driver.links)
             return

@@ -150,7 +150,8 @@ class DockerRuntime(port.Runtime):
         try:
             container = await self._docker.containers.create(config, name=run.name)
         except DockerError as error:
-            if error.status != 409:
+            # Podman reports a name conflict with the status 500.
+            if error.status != 409 and "name is already in use" not in describe_error(error):
                 raise
             await self._adopt_container(run)
             return names

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from swarm.model.networks import HOST
-from swarm.worker.runtime.docker.container_config import ADDRESS_LABEL
+from swarm.worker.runtime.docker.container_config import ADDRESS_LABEL, PORTS_LABEL
 from swarm.worker.runtime.docker.logs import unix_ns
 from swarm.worker.runtime.port import (
     LOOPBACK,
@@ -33,7 +33,8 @@ def parse_started(shown: dict[str, Any]) -> Started:
     address = labels.get(ADDRESS_LABEL) or _ip_address(shown)
     on_host = shown.get("HostConfig", {}).get("NetworkMode") == HOST
     host = LOOPBACK if on_host else address
-    ports: dict[str, Any] = shown["Config"].get("ExposedPorts") or {}
+    exposed: dict[str, Any] = shown["Config"].get("ExposedPorts") or {}
+    ports = [*exposed, *labels.get(PORTS_LABEL, "").split()]
     endpoints = {port: Endpoint(host, port.target) for port in map(Port.parse, ports) if host}
     return Started(
         container_id=shown["Id"],

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -10,6 +11,8 @@ from swarm.worker.runtime.namespaces import TaskNamespaces
 from swarm.worker.runtime.oci.bridge import Bridge
 from swarm.worker.runtime.oci.container import capabilities_of
 from swarm.worker.runtime.port import LOOPBACK, Identity, TaskLinks, TaskRun
+
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,8 +45,10 @@ class OciNetworks:
                 await self._namespaces.connect(task_id, run.networks, self.links)
             machine = self.links.machine_address if self.links else LOOPBACK
             return ContainerNetwork(str(self._namespaces.path_of(task_id)), run.address, machine)
-        # Without CAP_NET_ADMIN, a container is reachable only if it shares the machine's network.
-        if run.predefined_network == HOST or not self._may_configure:
+        if run.predefined_network == HOST:
+            return ContainerNetwork()
+        if not self._may_configure:
+            log.warning("%s shares the machine's network, as swarmd lacks CAP_NET_ADMIN.", run.name)
             return ContainerNetwork()
         address = await self.bridge.attach(task_id)
         return ContainerNetwork(self.bridge.netns_path(task_id), address, self.bridge.gateway)
