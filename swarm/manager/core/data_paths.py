@@ -9,7 +9,9 @@ from functools import lru_cache
 from ipaddress import IPv6Address, ip_address
 
 from swarm import api
+from swarm.manager.core.store import View
 from swarm.model.limits import PORT_MAX
+from swarm.model.networks import fill_settings
 
 # IPv4 needs 576 bytes, and the headers of VXLAN in WireGuard over IPv6 take 130 more.
 _MTU_MIN = 706
@@ -29,7 +31,12 @@ def why_no_networks(node: api.Node) -> str:
     return "" if node.number else "the cluster's upgrade isn't finished"
 
 
-def describe_peer(node: api.Node) -> api.PeerNode | None:
+def data_path_port(view: View) -> int:
+    """Return the UDP port on which all of the cluster's nodes receive VXLAN packets."""
+    return fill_settings((view.cluster() or api.Cluster()).network).data_path_port
+
+
+def describe_peer(node: api.Node, view: View) -> api.PeerNode | None:
     """Return the node as agents may see it, or None if it has no number or reports no data path.
 
     The result has no data path if the node can't have networks.
@@ -40,6 +47,8 @@ def describe_peer(node: api.Node) -> api.PeerNode | None:
     peer = api.PeerNode(node_id=node.id, number=node.number, hostname=hostname)
     if not why_no_networks(node):
         peer.data_path.CopyFrom(node.description.data_path)
+        # An agent that has just started doesn't know the port yet, and reports 0.
+        peer.data_path.port = data_path_port(view)
         peer.DiscardUnknownFields()
     return peer
 

@@ -64,7 +64,7 @@ class ReachTable:
 
     def _node_changed(self, node_id: str, change: StoreChange, view: View) -> None:
         old, new = (row if isinstance(row, api.Node) else None for row in (change.old, change.new))
-        peer_changed = (old and describe_peer(old)) != (new and describe_peer(new))
+        peer_changed = (old and describe_peer(old, view)) != (new and describe_peer(new, view))
         if peer_changed:
             self._dirty_nodes[node_id] = None
         if peer_changed or is_down(old) != is_down(new):
@@ -83,7 +83,7 @@ class ReachTable:
         """
         for node_id in self._dirty_nodes:
             with self._quarantine.guard(api.TABLE_NODE, node_id):
-                peer = describe_peer(view.node(node_id) or api.Node())
+                peer = describe_peer(view.node(node_id) or api.Node(), view)
                 entry = _serialize(api.Assignments(nodes=[peer])) if peer else b""
                 self._publish_entry((api.TABLE_NODE, node_id), entry)
         self._dirty_nodes.clear()

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
+from swarm.manager.core.data_paths import data_path_port
 from swarm.manager.core.dispatcher.liveness import DEFAULT_PERIOD_NS
 from swarm.manager.core.dispatcher.reach import ReachTable
 from swarm.manager.core.dispatcher.reports import Reports
@@ -21,7 +22,6 @@ from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.quarantine import Quarantine, subject_of
 from swarm.manager.core.reverse_index import ReverseIndex
 from swarm.manager.core.store import RowKey, StoreChange, View
-from swarm.model.networks import fill_settings
 from swarm.model.tasks import is_terminal
 
 # Changes for an agent are batched for this many seconds, as in SwarmKit's dispatcher.go.
@@ -437,7 +437,7 @@ class Sessions:
             removed_config_ids=configs,
             removed_login_ids=logins,
             removed_service_ids=services,
-            data_path_port=_data_path_port(view) if complete else 0,
+            data_path_port=data_path_port(view) if complete else 0,
         )
 
 
@@ -478,10 +478,6 @@ def _is_news(old: api.Task | None, new: api.Task | None) -> bool:
 def _incarnation_of(view: View) -> int:
     cluster = view.cluster()
     return cluster.incarnation if cluster is not None else 0
-
-
-def _data_path_port(view: View) -> int:
-    return fill_settings((view.cluster() or api.Cluster()).network).data_path_port
 
 
 def _affects_session_info(old: object, new: object) -> bool:

@@ -364,3 +364,10 @@ def test_upgrade_moves_stacks_onto_their_default_network(outdated, interruption)
     assert {row.name for row in store.services() if row.revision > 1} == {"shop_web", "shop_db"}
     assert store.spec("shop_db", 2).task.networks[0].aliases == ["db", "extra"]
     assert addresses_of(outdated.running("shop_db"))
+
+
+def test_restarted_agent_keeps_its_port_for_other_nodes(routed):
+    agent = Agent(routed, "b")
+    report_path(routed, "a", port=0)
+    agent.receive()
+    assert agent.nodes["a"].data_path.port == 2378
