@@ -19,9 +19,14 @@ from swarm.simulation.simulation import Result, simulate
 REGRESSIONS = Path(__file__).with_name("regressions.txt")
 
 
-def regressions() -> list[int]:
+def regressions() -> dict[int, tuple[str, ...]]:
+    """Return the seeds that failed once, each with the faults that it may draw from."""
     lines = REGRESSIONS.read_text().splitlines()
-    return [int(line.split()[0]) for line in lines if line and not line.startswith("#")]
+    return {
+        int(line.split()[0]): EVERY_FAULT if line.endswith("(with networks)") else WITHOUT_NETWORKS
+        for line in lines
+        if line and not line.startswith("#")
+    }
 
 
 def why(result: Result) -> str:
@@ -41,7 +46,7 @@ def run(*arguments: str, hash_seed: str = "0") -> subprocess.CompletedProcess[st
 
 @pytest.mark.parametrize("seed", regressions())
 def test_a_seed_that_failed_once(seed: int) -> None:
-    result, _ = simulate(seed, WITHOUT_NETWORKS)
+    result, _ = simulate(seed, regressions()[seed])
     assert not result.failed, why(result)
 
 

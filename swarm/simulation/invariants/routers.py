@@ -12,9 +12,7 @@ from swarm.model.tasks import is_terminal
 from swarm.simulation.invariants.networks import ONE_OWNER
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
-from swarm.worker.core.network import facts
-from swarm.worker.core.network.facts import Element, Fact, Route, Step, link_device, strip_prefix
-from swarm.worker.core.network.walk import (
+from swarm.simulation.walk import (
     OUTSIDE_ADDRESS,
     Outcome,
     RouterFacts,
@@ -22,6 +20,8 @@ from swarm.worker.core.network.walk import (
     walk_from_outside,
     walk_from_task,
 )
+from swarm.worker.core.network import facts
+from swarm.worker.core.network.facts import Element, Fact, Route, Step, link_device, strip_prefix
 from swarm.worker.runtime.port import TaskRun
 
 if TYPE_CHECKING:

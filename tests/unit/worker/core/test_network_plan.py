@@ -8,17 +8,17 @@ from collections.abc import Iterator
 import pytest
 
 from swarm import api
-from swarm.worker.core.network import facts
-from swarm.worker.core.network.facts import Chain, Element, Fact, Route, Step, link_device, steps
-from swarm.worker.core.network.plan import Plan
-from swarm.worker.core.network.topology import Topology
-from swarm.worker.core.network.walk import (
+from swarm.simulation.walk import (
     OUTSIDE_ADDRESS,
     Outcome,
     RouterFacts,
     walk_from_outside,
     walk_from_task,
 )
+from swarm.worker.core.network import facts
+from swarm.worker.core.network.facts import Chain, Element, Fact, Route, Step, link_device, steps
+from swarm.worker.core.network.plan import Plan
+from swarm.worker.core.network.topology import Topology
 
 PORT = api.PortConfig(published_port=8080, target_port=80)
 

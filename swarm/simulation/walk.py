@@ -1,6 +1,6 @@
 """Follows the first packet of a connection through the facts of all routers.
 
-This is a model of what the kernel does with the facts and with the tables in `rules`. A router
+This is a model of what the kernel does with the facts and with its nftables rules. A router
 chooses among a service's tasks at random, so a walk returns one outcome for each possible choice.
 """
 
