@@ -14,14 +14,13 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
 from swarm.worker.attach import attach, execute
 from swarm.worker.core import effects, events
-from swarm.worker.core.network.names import NameTable
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database, DatabaseError
 from swarm.worker.images.node import NodeImages
@@ -73,8 +72,6 @@ class AgentDependencies:
     images: NodeImages | None = None
     # The router is None if this node can't have networks. The caller must close it.
     router: Router | None = None
-    # The agent keeps this table up to date for the router's DNS server.
-    names: NameTable = field(default_factory=NameTable)
 
 
 class Agent:
@@ -96,7 +93,7 @@ class Agent:
         ports = NodePorts(
             self._node_id, dependencies.listen_host, dependencies.advertise_host, self._send_warning
         )
-        self._network = NodeNetwork(ports, dependencies.names, dependencies.router, self.deliver)
+        self._network = NodeNetwork(ports, dependencies.router, self.deliver)
         self._inbox: deque[events.Event] = deque()
         self._delivering = False
         self._timer: asyncio.TimerHandle | None = None

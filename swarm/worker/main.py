@@ -40,14 +40,13 @@ from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel
 from swarm.worker.agent import Agent, AgentDependencies, NodeNotice, Stopping
 from swarm.worker.core import effects, events
-from swarm.worker.core.network.names import NameTable
 from swarm.worker.core.state_machine import TASK, AgentConfig, AgentCore
 from swarm.worker.database import Database, DatabaseError
 from swarm.worker.images.layout import Layout
 from swarm.worker.images.node import NodeImages
 from swarm.worker.network.doctor import Doctor
+from swarm.worker.network.node import open_router
 from swarm.worker.network.router import Router, remove_router
-from swarm.worker.network.startup import open_router
 from swarm.worker.runtime.port import Identity, Runtime, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import Choice, choose_runtime, explain_choice
 
@@ -152,7 +151,6 @@ class Process:
         self._agent: Agent | None = None
         self._images: NodeImages | None = None
         self._identity = Identity(config.cluster_id, config.node_id)
-        self._names = NameTable()
         self._router: Router | None = None
         self._no_router_reason = ""
         self._has_left_cluster = False
@@ -187,9 +185,9 @@ class Process:
         """Open the node's router until `stack` closes, or record why the node can't have one."""
         config = self._config
         host = config.data_path_host or config.advertise_host
-        opening = open_router(self._identity, runtime, self._names, host, config.listen_host)
         try:
-            self._router = await stack.enter_async_context(opening)
+            self._router = await open_router(self._identity, runtime, host, config.listen_host)
+            stack.push_async_callback(self._router.close)
         except OSError as error:
             self._no_router_reason = str(error)
             if runtime.capabilities.runs_containers:
@@ -238,7 +236,6 @@ class Process:
             ),
             images=images,
             router=self._router,
-            names=self._names,
         )
         agent = self._agent = Agent(core, dependencies, self._on_notice)
         description = self._describe_node()

@@ -7,19 +7,39 @@ import logging
 import socket
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.names import NameTable
 from swarm.worker.network.kernel.open_requests import has_open_requests
 from swarm.worker.network.peers import PeerWatcher
 from swarm.worker.network.ports import NodePorts, PortError
-from swarm.worker.network.router import Router
+from swarm.worker.network.router import Router, RouterError
+from swarm.worker.runtime.port import Identity, Runtime
+
+if TYPE_CHECKING:
+    from swarm.worker.network.dns_server import DnsServer
 
 log = logging.getLogger(__name__)
 
 # A stopping task counts as idle if none of its connections has had a packet for this long.
 QUIET_S = 0.1
+
+
+async def open_router(
+    identity: Identity, runtime: Runtime, data_path_host: str, listen_host: str
+) -> Router:
+    """Create or adopt the node's router, and hand it to the runtime.
+
+    Raise RouterError with the reason if this node can't have networks.
+    """
+    if not runtime.capabilities.runs_containers:
+        raise RouterError(f"the {runtime.name} runtime can't connect tasks to networks")
+    router = await Router.open(identity, data_path_host, listen_host)
+    if lacks := await runtime.use_router(router):
+        await router.remove()
+        raise RouterError(lacks)
+    return router
 
 
 class NodeNetwork:
@@ -31,12 +51,12 @@ class NodeNetwork:
     def __init__(
         self,
         ports: NodePorts,
-        names: NameTable,
         router: Router | None,
         deliver: Callable[[events.Event], None],
     ) -> None:
         self._ports = ports
-        self._names = names
+        self._names = NameTable()
+        self._dns: DnsServer | None = None
         self._router = router
         self._deliver = deliver
         self._peers: PeerWatcher | None = None
@@ -74,6 +94,8 @@ class NodeNetwork:
         await asyncio.gather(*self._running, return_exceptions=True)
         if self._peers is not None:
             self._peers.close()
+        if self._dns is not None:
+            await self._dns.close()
         await self._ports.close()
 
     def _perform_on_router(self, router: Router, effect: effects.RouterEffect) -> None:
@@ -122,6 +144,8 @@ class NodeNetwork:
             self._deliver(events.DataPathChanged(self._data_path))
 
     async def _read_router(self, router: Router, effect: effects.ReadRouter) -> events.RouterRead:
+        # A DNS server that started before the agent had loaded its database would deny all names.
+        self._dns = self._dns or await _start_dns_server(router, self._names)
         await router.configure(effect.number, effect.port)
         if router.inner_address != self._inner_address:
             self._ports.set_router(router.namespace_path, router.inner_address)
@@ -153,6 +177,15 @@ class NodeNetwork:
                     await _wait_for_clients(router, effect)
         finally:
             self._deliver(events.TaskQuiet(effect.task_id))
+
+
+async def _start_dns_server(router: Router, names: NameTable) -> DnsServer:
+    # dnspython is slow to import, and nodes without a router don't need it.
+    from swarm.worker.network.dns_server import DnsServer
+
+    server = DnsServer(names)
+    await server.start(router.create_socket)
+    return server
 
 
 async def _change_router(router: Router, effect: effects.ChangeRouter) -> events.RouterChanged:

@@ -179,6 +179,27 @@ def test_restarts_of_agent_and_leader_change_no_kernel(cluster: Cluster) -> None
     assert changes_by_scaling
 
 
+@runs_on("oci")
+def test_agent_restart_without_managers_fails_no_request(cluster: Cluster) -> None:
+    _, published = start_web(cluster)
+    task = cluster.wait_for_tasks("web", 5)[-1]
+    read_settled_state(task.node)
+
+    with ExitStack() as stack:
+        for node in cluster.managers:
+            node.signal_processes("swarm.node.main", "STOP")
+            stack.callback(node.signal_processes, "swarm.node.main", "CONT")
+        changes = stack.enter_context(record_changes(task.node))
+        targets = [Target(task, "web"), published[-1]]
+        outcomes = stack.enter_context(send_traffic(targets, REQUESTS_PER_S))
+        task.node.signal_processes(AGENT)
+        until(lambda: task.try_asking("web"), WAIT_S, "the new agent resolves names")
+        wait_for_more(outcomes, 2 * REQUESTS_PER_S)
+
+    assert not list_failures(outcomes)
+    assert not changes
+
+
 @contextmanager
 def record_changes(node: Machine) -> Generator[list[bytes]]:
     """Yield a list that, after the block, holds the kernel's reports of changes in the router."""

@@ -112,6 +112,11 @@ table ip swarm {
     oifname "void" ct state new meta l4proto tcp reject with tcp reset
     oifname "vx0" ip daddr @secret drop
   }
+  # While the agent restarts, no DNS server listens. Without the refusal, resolvers try again.
+  chain hide_restart {
+    type filter hook output priority filter;
+    ip saddr 198.18.0.1 icmp type destination-unreachable ct original ip daddr 198.18.0.1 drop
+  }
   chain outside {
     type nat hook postrouting priority srcnat;
     oifname "up" masquerade

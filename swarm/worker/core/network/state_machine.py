@@ -51,6 +51,9 @@ class NetworkCore:
         self._links_by_task: dict[str, _Links] = {}
         # Maps each task that waits for its facts to the round of steps that adds them.
         self._round_by_waiting_task: dict[str, int] = {}
+        # A manager can send a task a moment before the services on its networks. The tasks with
+        # these ids wait for those services, because their first DNS lookup would otherwise fail.
+        self._early_task_ids: set[str] = set()
         # Each of these effects is held back until the round with its number has ended.
         self._deferred: deque[tuple[int, effects.Effect]] = deque()
         self._leaving_addresses: set[str] = set()
@@ -153,6 +156,9 @@ class NetworkCore:
         if not self.has_router:
             return
         self.plan.apply_assignments(news)
+        if self._early_task_ids:
+            listed = (backend.task_id for service in news.ingress for backend in service.backends)
+            self._early_task_ids.difference_update(listed)
         watched = {node.number: node.node_id for node in self.plan.list_balanced_nodes()}
         if watched != self._watched_id_by_number:
             self._watched_id_by_number = watched
@@ -165,6 +171,9 @@ class NetworkCore:
             self._leaving_addresses.discard(address)
             self._leaving_ends.set(address, None)
         self._round_by_waiting_task[task.id] = self._sync.next_round
+        is_new = task.status.state < api.TASK_STATE_PREPARING
+        if is_new and task.addresses and spec.task.networks and not self._stored.lists_task(task):
+            self._early_task_ids.add(task.id)
         nameservers = tuple(spec.task.container.dns.nameservers)
         self._out.append(effects.SetLocalTask(task.id, links.addresses, nameservers))
         return links
@@ -191,6 +200,7 @@ class NetworkCore:
         if links is None:
             return
         self._round_by_waiting_task.pop(task_id, None)
+        self._early_task_ids.discard(task_id)
         self.plan.remove_task(task_id)
         in_use = {ip_of(link) for each in self._links_by_task.values() for link in each.addresses}
         for address in map(ip_of, links.addresses):
@@ -204,7 +214,7 @@ class NetworkCore:
 
     def _release_waiting_tasks(self) -> Iterator[Connected]:
         for task_id, round_number in list(self._round_by_waiting_task.items()):
-            if round_number > self._sync.ended_round:
+            if round_number > self._sync.ended_round or task_id in self._early_task_ids:
                 continue
             addresses = self._links_by_task[task_id].addresses
             if any(self._is_link_doubtful(task_id, link) for link in addresses):

@@ -84,15 +84,20 @@ class StoredNetwork:
 
     def store_assignments(self, news: api.Assignments) -> None:
         complete = news.complete
-        services = {each.service_id: each for each in news.ingress if not _is_removed(each)}
-        mentioned = [each.service_id for each in news.ingress]
-        self.services.update_rows(services, mentioned, complete=complete)
+        latest = {service.service_id: service for service in news.ingress}
+        services = {key: service for key, service in latest.items() if not _is_removed(service)}
+        self.services.update_rows(services, latest, complete=complete)
         networks = {network.id: network for network in news.networks}
         self.networks.update_rows(networks, news.removed_network_ids, complete=complete)
         nodes = {node.node_id: node for node in news.nodes}
         self.nodes.update_rows(nodes, news.removed_node_ids, complete=complete)
         if news.data_path_port:
             self._settings.put_row("", api.NetworkSettings(data_path_port=news.data_path_port))
+
+    def lists_task(self, task: api.Task) -> bool:
+        """Return True if the task is among the backends of its service."""
+        service = self.services.rows.get(task.service_id, api.IngressService())
+        return any(backend.task_id == task.id for backend in service.backends)
 
     def choose_local_address(self, task_id: str) -> api.NetworkAddress:
         """Return the task's stored address on `local`, or else a free one.

@@ -91,6 +91,19 @@ def test_task_is_created_only_after_its_facts(node: World) -> None:
     assert run.container.dns.nameservers == [DNS_ADDRESS]
 
 
+def test_task_waits_for_the_services_on_its_network(node: World) -> None:
+    spec = api.ServiceSpec()
+    spec.task.networks.add(network_id="n1")
+    task = node.assign("t2", spec, addresses=on_front("10.0.1.12"))
+    node.pass_time(1)
+    assert not node.of(effects.Prepare)
+    backend = api.IngressBackend(task_id="t2", node_id="node1", addresses=task.addresses)
+    node.manager.ingress.append(api.IngressService(service_id=task.service_id, backends=[backend]))
+    node.send_complete()
+    node.settle()
+    assert node.of(effects.Start)
+
+
 def test_task_waits_while_the_kernel_rejects_its_facts(node: World) -> None:
     node.kernel_rejects = lambda _: True
     node.assign("t2")
