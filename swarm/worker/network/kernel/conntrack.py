@@ -67,7 +67,7 @@ def _delete_entries(
     with namespace.entered(), netlink_errors("conntrack"):
         conntrack = cast("Any", NFCTSocket())
         with conntrack:
-            for entry in list(filter(matches, conntrack.dump(**kernel_filter))):
+            for entry in [each for each in conntrack.dump(**kernel_filter) if matches(each)]:
                 # Only the reply direction of an entry is always in the default conntrack zone.
                 key = NFCTAttrTuple.from_netlink(socket.AF_INET, entry.get("CTA_TUPLE_REPLY"))
                 with netlink_errors("conntrack del", ignore=MISSING):
