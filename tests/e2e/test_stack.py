@@ -99,7 +99,7 @@ def from_its_files(local: Local, folder: Path) -> None:
     assert rows == {"shop_api": "2/2", "shop_web": "1/1"}
     for node, row in local.nodes().items():
         answers = {until(lambda a=row["Address"]: page(a, 8080), saying=node) for _ in range(24)}
-        assert all(answer.startswith("shop\napi of production on ") for answer in answers)
+        assert all(answer.startswith("shop\napi of production on ") for answer in answers), answers
         # Each request goes to a random task, so 24 of them almost surely reach both.
         assert len(answers) == 2
     assert page(local.address("worker-1"), 5000).startswith("api of production on ")

@@ -20,7 +20,7 @@ from swarm.worker.core import effects, events
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database
 from swarm.worker.images.node import NodeImages
-from swarm.worker.network.proxy import IngressProxy
+from swarm.worker.network.ports import NodePorts
 from swarm.worker.runtime.port import Attachment, LogLine, RuntimeRefused, TaskRun
 from tests.fake_runtime import FakeRuntime
 from tests.task_runs import make_run
@@ -78,7 +78,7 @@ async def test_what_comes_after_a_defect_is_done_all_the_same(
     def fail(*_: object) -> None:
         raise KeyError("web")
 
-    monkeypatch.setattr(IngressProxy, "update", fail)
+    monkeypatch.setattr(NodePorts, "update_services", fail)
     core = Core(effects.UpdateIngress(True, []), effects.Save(1, [], []))
     agent = an_agent(core, tmp_path, FakeRuntime())
     agent.deliver(events.Wake())
