@@ -71,5 +71,5 @@ def test_limited_nodes_say_why_and_serve_ports(runtime: str) -> None:
             assert reason in cluster.swarmctl(f"node inspect --pretty {name}")
             cluster.create_service(name, f"--network front --constraint node.hostname=={name}")
             assert "network" in wait_for_pending_reason(cluster, name)
-            assert reason in cluster.swarmctl(f"explain {name}")
+            assert reason in cluster.swarmctl(f"explain service {name}")
             check_log(name, node.read_log())
