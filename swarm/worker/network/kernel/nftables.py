@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import functools
 import re
+import zlib
 from collections.abc import Iterator
 
 from swarm.worker.core.network.facts import Chain, Element, Fact, Fields, Step
@@ -14,6 +15,10 @@ from swarm.worker.network.kernel.namespace import Namespace
 # With this flag, listings have protocol numbers, and don't depend on the file /etc/protocols.
 _OUTPUT_NUMERIC_PROTOCOL = 1 << 7
 _PROTOCOL_BY_NUMBER: dict[str | int, str] = {6: "tcp", 17: "udp"}
+
+# This set holds a checksum of the table's fixed rules. It tells a restarted agent that they are
+# current and undamaged, so that it doesn't load them again.
+_CHECKSUM_SET = "checksum"
 
 _CHAIN = re.compile(r"^\tchain (\S+) \{\n(.*?)^\t\}", re.MULTILINE | re.DOTALL)
 _SET = re.compile(r"^\t(?:set|map) (\S+) \{\s+type (\S+)[^{}]*elements = \{([^}]*)\}", re.MULTILINE)
@@ -40,9 +45,6 @@ class Table:
         self._namespace = namespace
         self._name = name
         self._elements: set[Element] = set()
-        self._loaded_rules = ""
-        # Each version of nft prints rules differently, so we compare with its own earlier listing.
-        self._listing_by_fixed_chain: dict[str, str] = {}
         self._library = load_library()
         with namespace.entered():
             self._context = ctypes.c_void_p(self._library.nft_ctx_new(0))
@@ -57,19 +59,19 @@ class Table:
         """Load the table's definition unless it is intact, and return the table's facts."""
         listing = self._list_table()
         chains = dict(_CHAIN.findall(listing))
-        is_intact = self._listing_by_fixed_chain.items() <= chains.items()
-        if rules != self._loaded_rules or not is_intact:
-            fixed = re.findall(r"chain (\w+) \{", rules)
+        elements = set(_parse_elements(listing))
+        fixed = re.findall(r"chain (\w+) \{", rules)
+        if Element(_CHECKSUM_SET, (_compute_checksum(rules, fixed, chains),)) not in elements:
             self._load_rules(rules, [name for name in fixed if name in chains])
             listing = self._list_table()
             chains = dict(_CHAIN.findall(listing))
-            self._listing_by_fixed_chain = {name: chains.get(name, "") for name in fixed}
-            self._loaded_rules = rules
-        self._elements = set(_parse_elements(listing))
+            elements = set(_parse_elements(listing))
+            self._store_checksum(_compute_checksum(rules, fixed, chains))
+        self._elements = {element for element in elements if element.map != _CHECKSUM_SET}
         complete = (
             Chain(name)
             for name, body in chains.items()
-            if name not in self._listing_by_fixed_chain and not _is_damaged(name, body)
+            if name not in fixed and not _is_damaged(name, body)
         )
         return {*self._elements, *complete}
 
@@ -102,6 +104,14 @@ class Table:
             self.delete()
             self._run_commands(rules)
 
+    def _store_checksum(self, checksum: int) -> None:
+        name = f"{self._name} {_CHECKSUM_SET}"
+        self._run_commands(
+            f"add set {name} {{ type mark; }}",
+            f"flush set {name}",
+            f"add element {name} {{ {checksum} }}",
+        )
+
     def _list_table(self) -> str:
         try:
             return self._run_commands(f"list table {self._name}")
@@ -120,6 +130,15 @@ class Table:
             reason = ": ".join(line.strip()[:200] for line in errors.splitlines()[:2])
             raise kind(f"nftables: {reason.removeprefix('Error: ')}")
         return output
+
+
+def _compute_checksum(rules: str, fixed_chains: list[str], listing_by_chain: dict[str, str]) -> int:
+    """Return a number that changes with the wanted rules and with the kernel's listing of them.
+
+    The two texts can't be compared directly, because each version of nft prints rules differently.
+    """
+    listings = (listing_by_chain.get(name, "") for name in fixed_chains)
+    return zlib.crc32("\0".join([rules, *listings]).encode())
 
 
 def _is_damaged(chain: str, listing: str) -> bool:
