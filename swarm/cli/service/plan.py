@@ -150,7 +150,7 @@ def waiting_lines(groups: Iterable[api.WaitingTasks], margin: str) -> list[str]:
             lines.append(f"{margin}{group.service_name} has no task on these nodes:")
         indent = " " * (len(margin) + 4)
         lines += [f"{indent}{r.hostname}: {r.reason}" for r in group.refusals]
-        if not group.refusals:
+        if not group.refusals and not group.advice:
             lines.append(f"{indent}the cluster has no nodes that could run it")
         if group.advice:
             lines.append(f"{indent}{group.advice}")

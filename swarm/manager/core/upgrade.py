@@ -14,6 +14,7 @@ from swarm.manager.core.allocator.addresses import pick_node_number
 from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.allocator.subnets import default_ingress, pick_subnet
 from swarm.manager.core.data_paths import why_no_networks
+from swarm.manager.core.orchestrator.update_status import is_paused
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft, Ids, View, is_down, precondition
 from swarm.manager.core.store.snapshot import FEATURE_LEVEL
@@ -110,16 +111,15 @@ class Upgrade:
     def _must_move(self, view: View, service: api.Service, spec: api.ServiceSpec) -> bool:
         if spec.task.networks or self._quarantine.contains(api.TABLE_SERVICE, service.id):
             return False
+        if is_paused(service):
+            return False  # Another update would spread the spec that has just failed.
         # An update would run a job or a finished service again, such as a database migration.
         tasks = view.tasks_of_service(service.id)
         return not is_job(spec) and (not tasks or any(map(is_desired_running, tasks)))
 
     def _build_network(self, view: View, stack: str, members: Sequence[_Member]) -> api.Network:
-        """Return a stack's default network, with room for twice its services and replicas."""
-        nodes = len(view.nodes())
-        subnet = pick_subnet(
-            view, 2 * sum(1 + (s.replicated.replicas or nodes) for _, s in members)
-        )
+        """Return a stack's default network, with room for all its services and tasks."""
+        subnet = pick_subnet(view, (spec for _, spec in members))
         annotations = api.Annotations(
             name=f"{stack}_{DEFAULT_NETWORK}", labels={STACK_LABEL: stack}
         )

@@ -1,7 +1,7 @@
 """Choose the subnets of new networks from the cluster's address pools."""
 
 import hashlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network
 
 from swarm import api
@@ -9,6 +9,7 @@ from swarm.manager.core.allocator.addresses import AddressUnavailable
 from swarm.manager.core.store import View
 from swarm.manager.core.store.address_index import parse_subnet
 from swarm.manager.core.store.ids import id_from_number
+from swarm.model.limits import TASKS_MAX
 from swarm.model.networks import (
     INGRESS_NAME,
     INGRESS_SUBNET,
@@ -39,13 +40,16 @@ def default_ingress(cluster_id: str) -> api.Network:
     )
 
 
-def pick_subnet(view: View, addresses_min: int = 0) -> IPv4Network:
+def pick_subnet(view: View, members: Iterable[api.ServiceSpec] = ()) -> IPv4Network:
     """Return the first free subnet of the address pools, or raise AddressUnavailable.
 
-    It has the cluster's default size, unless that is too small for `addresses_min`.
+    It has the cluster's default size, unless the services in `members` need more. Their tasks count
+    twice, because old and new tasks overlap during updates and node failures.
     """
+    nodes = len(view.nodes())
+    addresses_min = sum(2 + 2 * (spec.replicated.replicas or nodes) for spec in members)
     settings = fill_settings((view.cluster() or api.Cluster()).network)
-    length = min(settings.subnet_length, 32 - addresses_min.bit_length())
+    length = min(settings.subnet_length, 32 - min(addresses_min, TASKS_MAX).bit_length())
     size = 1 << (32 - length)
     taken = sorted((int(s.network_address), int(s.broadcast_address)) for s in _taken_ranges(view))
     for pool in map(IPv4Network, settings.address_pools):

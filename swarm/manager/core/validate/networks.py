@@ -1,6 +1,7 @@
 """Transactions that create and remove networks, and validation of the references to them."""
 
 import re
+from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv4Network
 
 from swarm import api
@@ -23,9 +24,12 @@ _DATA_PATH_PORT_MIN = 1024
 _ALIAS = re.compile(r"(?=.{1,253}\Z)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
 
 
-def create(view: View, spec: api.NetworkSpec, ids: Ids, who: str) -> api.Transaction:
+def create(
+    view: View, spec: api.NetworkSpec, ids: Ids, who: str, members: Iterable[api.ServiceSpec] = ()
+) -> api.Transaction:
     """Build a transaction that creates a network with the first id from `ids`.
 
+    If the subnet is chosen here, it is large enough for the services in `members`.
     A new ingress network replaces the current one, unless a service publishes a port.
     """
     _check_spec(spec)
@@ -36,7 +40,7 @@ def create(view: View, spec: api.NetworkSpec, ids: Ids, who: str) -> api.Transac
         view = Draft(view)
         view.delete(api.TABLE_NETWORK, replaced.id)
     objects.check_name_free(view, api.Network, spec.annotations.name)
-    subnet = _choose_subnet(view, spec)
+    subnet = _choose_subnet(view, spec, members)
     gateway = spec.gateway or str(subnet[1])
     network = api.Network(id=ids.new(), spec=spec, subnet=str(subnet), gateway=gateway)
     if message := network_conflict(network, view.rows(api.Network)):
@@ -196,11 +200,13 @@ def _check_cluster(view: View) -> None:
         )
 
 
-def _choose_subnet(view: View, spec: api.NetworkSpec) -> IPv4Network:
+def _choose_subnet(
+    view: View, spec: api.NetworkSpec, members: Iterable[api.ServiceSpec]
+) -> IPv4Network:
     if spec.subnet or spec.ingress:
         return IPv4Network(spec.subnet or networks.INGRESS_SUBNET)
     try:
-        return pick_subnet(view)
+        return pick_subnet(view, members)
     except AddressUnavailable as error:
         raise InvalidRequest(str(error), ErrorCode.FAILED_PRECONDITION) from None
 

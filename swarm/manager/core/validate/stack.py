@@ -40,7 +40,7 @@ def deploy(
     # Networks with a given subnet come first, so that it isn't chosen for another network.
     for network in sorted(request.networks, key=lambda network: not network.subnet):
         with _prefix_errors(f"network {network.annotations.name}"):
-            work.deploy_network(_of_stack(network, request.name))
+            work.deploy_network(_of_stack(network, request.name), request.services)
     for secret in request.secrets:
         with _prefix_errors(f"secret {secret.annotations.name}"):
             name = work.deploy_version(api.Secret, _of_stack(secret, request.name))
@@ -142,7 +142,7 @@ class _Deployment:
     def __post_init__(self) -> None:
         self.draft = Draft(self.view)
 
-    def deploy_network(self, spec: api.NetworkSpec) -> None:
+    def deploy_network(self, spec: api.NetworkSpec, services: Sequence[api.ServiceSpec]) -> None:
         """Create a network, or update its labels and whether it is attachable."""
         name = spec.annotations.name
         if spec.ingress:
@@ -150,7 +150,9 @@ class _Deployment:
         old = self.draft.get_by_name(api.Network, name)
         if old is None:
             assert self.ids is not None, "only a deployment creates"
-            self._add_part(networks.create(self.draft, spec, self.ids, self.who))
+            # A network that the stack file doesn't mention must not limit the stack's size.
+            members = [s for s in services if _joins_implicitly(s, name)]
+            self._add_part(networks.create(self.draft, spec, self.ids, self.who, members))
             return
         self._check_ours("network", name, old.spec.annotations.labels.get(STACK_LABEL))
         if old.spec == spec:
@@ -314,6 +316,13 @@ class _Deployment:
         self, key: str, table: api.Table.ValueType, name: str, action: api.StackAction.ValueType
     ) -> None:
         self.done.append(api.StackChange(table=table, id=key, name=name, action=action))
+
+
+def _joins_implicitly(spec: api.ServiceSpec, network_name: str) -> bool:
+    return any(
+        reference.implicit and network_name in (reference.network_id, reference.network_name)
+        for reference in spec.task.networks
+    )
 
 
 def _of_stack(spec: _Spec, stack: str) -> _Spec:

@@ -66,11 +66,11 @@ def update_service(cluster, key, *args):
     commit(cluster, service.update(cluster.store, key, 0, spec, 0, ""))
 
 
-def deploy_shop(cluster, replicas=3, **network):
+def deploy_shop(cluster, replicas=3, implicit=False, **network):
     request = api.DeployStackRequest(
         name="shop",
         networks=[network_spec("shop_back", **network)],
-        services=[service_spec(cluster, "shop_web", "shop_back", replicas)],
+        services=[service_spec(cluster, "shop_web", "shop_back", replicas, implicit=implicit)],
     )
     commit(cluster, stack.deploy(cluster.store, request, cluster.ids, 0, "")[0])
     return cluster.store.service_by_name("shop_web").id
@@ -281,6 +281,11 @@ def test_redeployed_subnet_skips_addresses_of_old_tasks(routed):
     assert old not in agent.services
     routed.obey()
     assert len(routed.running(new)) == 3
+
+
+def test_implicit_network_is_large_enough_for_its_stack(routed):
+    web = deploy_shop(routed, 300, implicit=True)
+    assert len(addresses_of(routed.tasks(web))) == 300
 
 
 def test_redeploy_may_change_attachable_but_not_encryption(routed):
