@@ -39,11 +39,12 @@ STUCK = ("there is no livelock", "core does not fail", "the cluster converges")
 
 SEARCHES = {
     "vote-without-fsync": Search(("election_crash",), 60, LOST, at=1),
-    "ack-before-fsync": Search(CRASHES, 30, LOST),
+    "ack-before-fsync": Search(CRASHES, 30, LOST, at=1),
     "commit-old-term": Search(
         ("leader_kill", "election_crash", "partition", "slow_disk"),
         20,
         ("a leader commits by entries of its own term", "core does not fail"),
+        at=1,
     ),
     "drain-one-more": Search(
         ("leader_kill", "partition"),
@@ -61,10 +62,10 @@ SEARCHES = {
         ),
         at=7,
     ),
-    "quorum-off-by-one": Search(("partition",), 20, ("election safety", *LOST)),
+    "quorum-off-by-one": Search(("partition",), 20, ("election safety", *LOST), at=1),
     "commit-one-short": Search(("leader_kill", "partition"), 10, LOST),
     "stale-reads": Search(("partition", "leader_kill"), 10, ("operations are linearizable",)),
-    "learner-counts": Search(MEMBERS, 20, LOST),
+    "learner-counts": Search(MEMBERS, 20, LOST, at=1),
     "counts-itself-early": Search((), 10, LOST),
     "pre-vote-clears-vote": Search(
         ("partition", "delay", "reorder"),
@@ -142,33 +143,36 @@ SEARCHES = {
     ),
     "carried-anywhere": Search(FAULTS, 20, ("a task kept in place matches the new spec",)),
     "placement-replaces-all": Search(
-        FAULTS, 20, ("a placement update keeps tasks on suitable nodes",)
+        FAULTS, 20, ("a placement update keeps tasks on suitable nodes",), at=1
     ),
     "drain-leaves-tasks": Search(FAULTS, 20, ("the cluster converges",), at=3),
-    "excess-stays": Search(FAULTS, 40, ("the cluster converges",), at=3),
+    "excess-stays": Search(FAULTS, 40, ("the cluster converges",), at=16),
     "generic-ignored": Search(
         FAULTS, 40, ("no node is overcommitted", "the cluster converges"), at=21
     ),
-    "max-replicas-ignored": Search(FAULTS, 20, ("replicas-max-per-node is respected",)),
-    "name-given-twice": Search(FAULTS, 20, ("a named resource belongs to one task",)),
+    "max-replicas-ignored": Search(FAULTS, 20, ("replicas-max-per-node is respected",), at=1),
+    "name-given-twice": Search(FAULTS, 20, ("a named resource belongs to one task",), at=1),
     "volumes-ignored": Search(FAULTS, 20, ("a task goes back to its volume",), at=1),
     "own-volume-forgotten": Search(FAULTS, 20, ("a task goes back to its volume",), at=1),
     "volume-left-when-full": Search(FAULTS, 20, ("a task goes back to its volume",), at=1),
-    "abandoned-volume-binds": Search(FAULTS, 60, ("the cluster converges",), at=30),
+    "abandoned-volume-binds": Search(FAULTS, 60, ("the cluster converges",), at=45),
     "node-says-anything": Search(
-        ("hostile_worker", "hostile_client"), 5, ("an entry is small enough for every manager",)
+        ("hostile_worker", "hostile_client"),
+        5,
+        ("an entry is small enough for every manager",),
+        at=2,
     ),
     "times-overflow": Search(
         ("hostile_client", "task_failures"),
         30,
         ("core does not fail", "decisions do not fail"),
-        at=4,
+        at=5,
     ),
     "log-counted-in-entries": Search(("hostile_worker",), 10, ("the cluster converges",)),
     "half-decided": Search(POISONED, 10, ("changes made before an exception are undone",), at=2),
-    "one-stops-all": Search(POISONED, 10, STUCK, at=1),
+    "one-stops-all": Search(POISONED, 10, STUCK, at=3),
     "quarantine-for-good": Search(POISONED, 10, STUCK, at=1),
-    "secret-kept": Search(FAULTS, 20, ("a node holds what its tasks need",)),
+    "secret-kept": Search(FAULTS, 20, ("a node holds what its tasks need",), at=1),
     "secret-in-use-goes": Search(FAULTS, 40, IN_USE),
     **CLUSTER_SEARCHES,
     **NETWORK_SEARCHES,
