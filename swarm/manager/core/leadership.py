@@ -95,6 +95,9 @@ class Leadership:
         with self._catch_failure():
             for heartbeat in batch.nodes:
                 self._reconciler.record_heartbeat(heartbeat, now)
+                if self._changes_data_path(heartbeat):
+                    # Other nodes can't reach the node's tasks until its new path is stored.
+                    self._wake_at = now
         if batch.nodes and self._reconciler.liveness.has_news:
             self._wake_at = now
         transaction = _status_transaction()
@@ -110,6 +113,12 @@ class Leadership:
             transaction.changes.add(task_status=change)
         if transaction.changes:
             proposer.add(NOBODY, transaction)
+
+    def _changes_data_path(self, heartbeat: api.NodeHeartbeat) -> bool:
+        if not heartbeat.HasField("description"):
+            return False
+        node = self.consensus.store.node(heartbeat.node_id)
+        return node is not None and node.description.data_path != heartbeat.description.data_path
 
     def _should_store(self, update: api.TaskStatusUpdate, now: float) -> bool:
         """Return True if a task status is new and within its node's rate limit.

@@ -222,3 +222,12 @@ def test_snapshot_is_due_after_bytes_as_well(leader: Leader) -> None:
         kept = storage.size_between(storage.first_index() - 1, storage.last_index())
         assert kept < 2 * MIB
     assert small.snapshots >= 5
+
+
+def test_new_data_path_is_stored_without_waiting() -> None:
+    leader = Leader()
+    leader.run(0.5)
+    path = api.DataPath(address="192.0.2.1")
+    leader.says(api.AgentMessage(description=api.NodeDescription(data_path=path)))
+    leader.run(0.2)
+    assert (leader.core.store.node(WORKER) or api.Node()).description.data_path == path
