@@ -133,7 +133,7 @@ def _deliver_packet(routers: Routers, router: RouterFacts, source: str, target: 
 
 def _filter_packet(router: RouterFacts, source: str, target: str, device: str) -> str:
     """Return why a router doesn't forward a new connection to `device`, or "" if it does."""
-    if router.find_value("leaving", target) is not None:
+    if not device.startswith("vx") and router.find_value("leaving", target) is not None:
         return f"the task at {target} is stopping"
     if device == facts.VXLAN and any(
         router.find_by_subnet("secret", address) is not None for address in (source, target)

@@ -267,7 +267,7 @@ def start_local_cluster() -> Generator[Cluster]:
     with _start_machines(["laptop"]) as (laptop,):
         laptop.shell(f"{_SWARMCTL} local up --dir {STATE}/local --runtime oci")
         rows = json.loads(laptop.path(f"{STATE}/local/cluster.json").read_text())["nodes"]
-        nodes = [Machine(laptop.process, row["name"], row["address"], laptop.host) for row in rows]
+        nodes = [Machine(laptop.process, row["name"], row["host"], laptop.host) for row in rows]
         sockets = [laptop.path(row["socket"]) for row in rows if row["role"] == "manager"]
         yield from _prepare_cluster(Cluster("oci", nodes, laptop, sockets))
 

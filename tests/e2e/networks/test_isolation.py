@@ -162,7 +162,8 @@ def test_encrypted_task_runs_only_on_node_with_wireguard(cluster: Cluster) -> No
     if cluster.outside.run("unshare --net ip link add type wireguard && echo yes || true"):
         cluster.wait_for_tasks("db", 1)
     else:
-        until(lambda: "WireGuard" in cluster.swarmctl("explain service db"), WAIT_S)
+        until(lambda: cluster.list_rows("db"), WAIT_S, "the task exists")
+        assert "has no WireGuard" in cluster.swarmctl("explain service db")
         assert [row.node_id for row in cluster.list_rows("db")] == [""]
 
 

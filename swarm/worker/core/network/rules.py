@@ -75,7 +75,8 @@ table ip swarm {
   chain forward {
     type filter hook forward priority filter; policy drop;
     # A client that gets no answer sends its SYN again, and then reaches another task.
-    ct state new ip daddr @leaving drop
+    # If the route leads to another node, a new task there has already taken over the address.
+    ct state new oifname != "vx*" ip daddr @leaving drop
     # Encrypted networks never send or accept clear text, whatever the routes say.
     oifname "vx0" ip saddr @secret drop
     oifname "vx0" ip daddr @secret drop
@@ -108,7 +109,7 @@ table ip swarm {
   # The proxy connects from inside the router. A refusal lets it try another task immediately.
   chain proxy {
     type filter hook output priority filter;
-    ip daddr @leaving ct state new meta l4proto tcp reject with tcp reset
+    oifname != "vx*" ip daddr @leaving ct state new meta l4proto tcp reject with tcp reset
     oifname "void" ct state new meta l4proto tcp reject with tcp reset
     oifname "vx0" ip daddr @secret drop
   }

@@ -27,7 +27,8 @@ from swarm.worker.runtime.port import TaskNetwork
 
 # After a task has ended, the router drops new connections to it for this long instead of resetting
 # them. Other nodes learn of the end meanwhile, so a client's next SYN reaches another task.
-LEAVING_AFTER_END_S = 3.0
+# The time is long enough even for a busy node whose swarmd is restarting.
+LEAVING_AFTER_END_S = 10.0
 
 
 @dataclass(frozen=True, slots=True)
