@@ -15,6 +15,7 @@ from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import LIST, ignored_option
 from swarm.cli.framework.session import Session
+from swarm.cli.service.wait import wait_for_service
 from swarm.client import Client
 
 _EPILOG = "A running container is replaced, and loses the files that aren't in a volume."
@@ -76,7 +77,10 @@ def disconnect_container(client: Client, network: str, container: str) -> None:
 def _edit_container(
     client: Client, container: str, change: Callable[[api.ServiceSpec], None], suggested_flag: str
 ) -> None:
-    """Change a container's spec. For a service, raise a CliError that suggests the given flag."""
+    """Change a container's spec, and wait until the change has taken effect.
+
+    For a service, raise a CliError that suggests the given flag of `service update`.
+    """
     try:
         view = find_container(client, container)
     except IsServiceError:
@@ -88,8 +92,11 @@ def _edit_container(
 
     def edit_spec(spec: api.ServiceSpec) -> None:
         change(spec)
+        # By default, an update ends only after the new task has been watched for five seconds.
+        spec.update.monitor_ns = 0
         if has_exited:
             # A new spec starts a new task, which would run a finished job a second time.
             spec.replicated.replicas = 0
 
     client.services.edit(view.service.id, edit_spec)
+    wait_for_service(client, view.service.id, container, quiet=True)

@@ -92,9 +92,9 @@ def test_docker_cli_manages_networks(cluster: Cluster, manager: Machine) -> None
 
     cluster.swarmctl("run -d --name tools swarm/demo")
     docker("network connect back tools")
-    until(lambda: "tools.1" in docker("network inspect back"), WAIT_S)
+    assert "tools.1" in docker("network inspect back")
     docker("network disconnect back tools")
-    until(lambda: "tools.1" not in docker("network inspect back"), WAIT_S)
+    assert "tools.1" not in docker("network inspect back")
     docker("network rm back")
     assert not list_custom_networks(cluster)
 
