@@ -124,7 +124,7 @@ class NetworkCore:
         if self.has_router:
             while (address := self._leaving_ends.pop_due(now)) is not None:
                 self._leaving_addresses.discard(address)
-            if self._leaving_addresses != self.plan.topology.leaving_addresses:
+            if frozenset(self._leaving_addresses) != self.plan.topology.leaving_addresses:
                 self.plan.set_leaving(self._leaving_addresses)
             self._out += self._sync.start_round(*self._get_router_settings(), now)
             while self._deferred and self._deferred[0][0] <= self._sync.ended_round:

@@ -222,7 +222,11 @@ def test_a_task_without_its_spec_ends_the_session(world):
 
 
 @pytest.mark.parametrize(
-    "reached_by", [{"ports": [api.PortConfig(target_port=80)]}, {"names": ["db"]}]
+    "reached_by",
+    [
+        {"ports": [api.PortConfig(target_port=80)]},
+        {"networks": [api.NetworkReference(network_id="n1")]},
+    ],
 )
 def test_the_ingress_table_survives_a_restart_without_managers(world, reached_by):
     service = api.IngressService(service_id="s1", **reached_by)
