@@ -97,6 +97,9 @@ class NetworkDriver:
                 await self.delete_endpoints(endpoint_id=(await request.json())["EndpointID"])
         except (RuntimeFailed, OSError) as error:
             answer = {"Err": str(error)}
+        except json.JSONDecodeError:
+            # When Docker repeats a call that the agent's death interrupted, it omits the body.
+            answer = {"Err": "The node's agent restarted while it connected the task."}
         return web.json_response(answer)
 
     async def _create_endpoint(self, request: web.Request) -> dict[str, Any]:
