@@ -30,10 +30,12 @@ def shared_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
         pytest.skip("network namespaces and mounts need root")
     if request.param == "docker" and (missing := missing_for_engine()):
         pytest.skip(missing)
-    with (
-        start_local_cluster() if request.param == "local" else start_cluster(request.param) as made
-    ):
-        yield made
+    if request.param == "local":
+        starting = start_local_cluster()
+    else:
+        starting = start_cluster(request.param, start_node=start_node)
+    with starting as started:
+        yield started
 
 
 @pytest.fixture

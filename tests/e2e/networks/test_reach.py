@@ -140,6 +140,7 @@ def test_docker_shows_addresses_and_adds_no_gateway_bridge(cluster: Cluster) -> 
 
 @runs_on("oci")
 def test_large_transfers_pass_a_node_with_a_smaller_mtu(cluster: Cluster) -> None:
+    assert cluster.client.nodes.get("n4").node.description.data_path.mtu == 1400
     cluster.swarmctl("network create -d overlay front")
     cluster.create_service("web", "--mode global --network front -p 8080:80 -p 8007:7")
     tasks = cluster.wait_for_tasks("web", 5)
