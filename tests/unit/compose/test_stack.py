@@ -4,7 +4,7 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.validate import endpoint_spec
+from swarm.manager.core.validate import service_spec
 from swarm.manager.core.validate.errors import InvalidRequest
 
 SECOND = 1_000_000_000
@@ -207,10 +207,10 @@ def test_ports_are_published_where_managers_take_their_protocol(files):
             "are supported."
         )
     ]
-    endpoint_spec.check(web.endpoint)
+    service_spec.check(web)
     web.endpoint.ports[0].protocol = api.PROTOCOL_SCTP
     with pytest.raises(InvalidRequest, match="not supported yet"):
-        endpoint_spec.check(web.endpoint)
+        service_spec.check(web)
 
 
 def test_volumes_in_their_forms(files):
