@@ -54,7 +54,6 @@ def test_request_is_open_until_the_server_answers(pid: int, family: int) -> None
         listener = socket.create_server(("", 80), family=family, dualstack_ipv6=both)
         client = socket.create_connection(("127.0.0.1", 80))
     with listener, client, listener.accept()[0] as server:
-        assert not has_open_requests(pid)
         for _ in range(3):
             client.sendall(b"request")
             server.recv(100)
@@ -64,6 +63,14 @@ def test_request_is_open_until_the_server_answers(pid: int, family: int) -> None
             server.sendall(b"answer")
             client.recv(100)
             until(lambda: not has_open_requests(pid), 3, "the connection is idle")
+
+
+def test_new_connection_gets_time_for_its_first_request(pid: int) -> None:
+    with enter_network(pid), socket.create_server(("", 80)):
+        assert not has_open_requests(pid)
+        with socket.create_connection(("127.0.0.1", 80)):
+            assert has_open_requests(pid)
+            until(lambda: not has_open_requests(pid), 30, "the unused connection is idle")
 
 
 async def test_node_is_silent_only_while_it_does_not_answer(pid: int) -> None:

@@ -29,7 +29,7 @@ _SOCKET = struct.Struct("=xB2x2s54xI8x")  # The fields are the first three of `_
 _ATTRIBUTE = struct.Struct("=HH")  # The fields are the length and the type.
 _TCP_INFO = struct.Struct("=44xI4xII68xQ")  # The fields are the last four of `_Socket`.
 
-# If it is unclear who sent data last, a connection counts as busy for this long.
+# If it is unclear whether a client is waiting, its connection counts as busy for this long.
 _BENEFIT_OF_DOUBT_MS = 5000
 
 
@@ -46,10 +46,13 @@ class _Socket(NamedTuple):
     def owes_answer(self) -> bool:
         if self.undelivered_bytes or self.ms_since_received < self.ms_since_sent:
             return True
+        if not self.received_bytes:
+            # The client has connected, and its first request may be on the way.
+            return self.ms_since_received < _BENEFIT_OF_DOUBT_MS
         # The kernel's clock ticks only every few milliseconds, so both times can be equal. A later
         # acknowledgement from the client then shows that the task sent data last.
         is_unclear = self.ms_since_sent == self.ms_since_received == self.ms_since_acknowledged
-        return is_unclear and self.received_bytes > 0 and self.ms_since_sent < _BENEFIT_OF_DOUBT_MS
+        return is_unclear and self.ms_since_sent < _BENEFIT_OF_DOUBT_MS
 
 
 def has_open_requests(pid: int) -> bool:
