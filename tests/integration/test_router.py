@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import secrets
 import signal
@@ -23,6 +24,7 @@ from swarm.worker.network.kernel.names import RouterNames
 from swarm.worker.network.kernel.namespace import NAMESPACES, Namespace, remove_namespace
 from swarm.worker.network.router import Router, RouterError, remove_router
 from swarm.worker.runtime.port import Identity, TaskNetwork
+from tests.local_clusters import until
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
 
@@ -52,6 +54,14 @@ class Place:
         opened.settimeout(TIMEOUT_S)
         opened.bind(("", port))
         return opened
+
+    def start_connecting(self, destination: tuple[str, int]) -> socket.socket:
+        """Send a SYN, and return the socket without waiting for an answer."""
+        client = self.open_socket(socket.SOCK_STREAM)
+        client.setblocking(False)
+        assert client.connect_ex(destination) == errno.EINPROGRESS
+        client.settimeout(TIMEOUT_S)
+        return client
 
 
 class Task(Place):
@@ -244,6 +254,54 @@ async def test_lost_task_resets_clients_of_all_nodes(site: Site) -> None:
         client.send(b"x")
         with pytest.raises(ConnectionResetError):
             client.recv(1)
+
+
+@pytest.mark.parametrize("way", ["virtual address", "published port"])
+@pytest.mark.parametrize("is_leaving", [True, False])
+async def test_connection_to_ended_task_reaches_another(
+    site: Site, way: str, is_leaving: bool
+) -> None:
+    late, other = await site.add_node(), await site.add_node()
+    caller, ended = await site.start_pair(late, other)
+    spare = await site.add_task(other, "10.0.1.13")
+    other.plan.remove_task(ended.name)
+    other.plan.set_leaving(["10.0.1.12"] if is_leaving else [])
+    await other.repair()
+    place, destination = {
+        "virtual address": (caller, (VIRTUAL_ADDRESS, 80)),
+        "published port": (site.client, (late.address, 8080)),
+    }[way]
+    client = place.start_connecting(destination)
+
+    # The late node removes the route but forgets no connection, as if its agent died in between.
+    del site.service.backends[1]
+    site.service.backends[-1].ready = True
+    await site.converge()
+
+    client.sendall(b"x")
+    with spare.tcp.accept()[0] as incoming:
+        assert incoming.recv(1) == b"x"
+
+
+async def test_connection_to_last_task_waits_for_the_next(site: Site) -> None:
+    late, other = await site.add_node(), await site.add_node()
+    spare, _ = await site.start_pair(late, other)
+    other.plan.set_leaving(["10.0.1.12"])
+    await other.repair()
+    client = site.client.start_connecting((late.address, 8080))
+    del site.service.backends[1]
+    await site.converge()
+    await late.router.forget_unanswered(["10.0.1.12"])
+    site.client.run("iptables -A OUTPUT -p tcp --syn")
+    read_counter = "iptables-save -c | grep SYN"
+    until(lambda: "[0:0]" not in site.client.run(read_counter), TIMEOUT_S, "the SYN is repeated")
+
+    site.service.backends[0].ready = True
+    await site.converge()
+
+    client.sendall(b"x")
+    with spare.tcp.accept()[0] as incoming:
+        assert incoming.recv(1) == b"x"
 
 
 async def test_traffic_crosses_an_ipv6_underlay(site: Site) -> None:

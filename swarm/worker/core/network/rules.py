@@ -81,7 +81,10 @@ table ip swarm {
     oifname "vx0" ip saddr @secret drop
     oifname "vx0" ip daddr @secret drop
     iifname "vx0" ip daddr @secret drop
-    # Connections to an address that no task has fail immediately.
+    # This router or another one chose a task that has ended since. A repeated SYN chooses again.
+    oifname "void" ct state new ct status dnat drop
+    oifname "void" ct state new iifname "vx*" drop
+    # Other connections to an address that no task has fail immediately.
     oifname "void" meta l4proto tcp reject with tcp reset
     oifname "void" reject with icmp type host-unreachable
     ct state established,related accept
@@ -96,6 +99,11 @@ table ip swarm {
   chain guard {
     type filter hook input priority filter;
     udp dport 4789 iifname != "wg" drop
+  }
+  # The machine keeps sending a client's repeated SYNs here after the port has lost its last task.
+  chain wait_for_task {
+    type filter hook input priority filter;
+    iifname "up" ct state new tcp flags syn drop
   }
   # Each match in `leaving` is counted, which shows when a stopping task's clients are done.
   chain count_requests {

@@ -25,9 +25,8 @@ from swarm.worker.core.task_messages import Connected
 from swarm.worker.core.timers import Wakeups
 from swarm.worker.runtime.port import TaskNetwork
 
-# After a task has ended, the router drops new connections to it for this long instead of resetting
-# them. Other nodes learn of the end meanwhile, so a client's next SYN reaches another task.
-# The time is long enough even for a busy node whose swarmd is restarting.
+# An ended task's namespace would reset new connections until its link is deleted. The router drops
+# them for this long instead, which is enough even on a busy node.
 LEAVING_AFTER_END_S = 10.0
 
 

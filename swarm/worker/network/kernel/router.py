@@ -40,6 +40,9 @@ _SYSCTLS = {
     "ipv6/conf/default/disable_ipv6": 1,
     # A late TCP segment would otherwise skip NAT, and reset its connection (kubernetes#74839).
     "netfilter/nf_conntrack_tcp_be_liberal": 1,
+    # After this many seconds without an answer, a repeated SYN chooses a task again. The agent
+    # usually forgets such a connection sooner, but it may be restarting.
+    "netfilter/nf_conntrack_tcp_timeout_syn_sent": 2,
 }
 
 
