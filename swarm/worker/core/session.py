@@ -294,8 +294,10 @@ class Session:
                 pass
 
     def _on_info(self, info: api.SessionInfo, now: float) -> None:
-        if info.heartbeat_period_ns > 0:
-            self._heartbeat_s = info.heartbeat_period_ns / 1e9
+        period_s = info.heartbeat_period_ns / 1e9
+        if period_s > 0 and period_s != self._heartbeat_s:
+            self._heartbeat_s = period_s
+            self._heartbeat_at = min(self._heartbeat_at, now + period_s)
         if info.managers:
             self._known = tuple(manager.address for manager in info.managers)
         if not self._answered:

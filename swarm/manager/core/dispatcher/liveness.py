@@ -79,7 +79,7 @@ class Liveness:
     def start(self, view: View, now: float) -> None:
         """Start monitoring heartbeats on a new leader. Every node's timeout starts from now."""
         self.__init__(self._quarantine)
-        self._set_period(view)
+        self._set_period(view, now)
         for node in view.nodes():
             with self._quarantine.guard(api.TABLE_NODE, node.id):
                 self._watch_node(node, now)
@@ -91,7 +91,7 @@ class Liveness:
             if isinstance(row, api.Node):
                 self._node_changed(row.id, change.new, now)
             elif isinstance(row, api.Cluster):
-                self._set_period(view)
+                self._set_period(view, now)
 
     def record_heartbeat(self, node_id: str, at: float) -> None:
         """Record a heartbeat that a manager received at time `at`."""
@@ -150,18 +150,19 @@ class Liveness:
         """Seconds of silence after which a node is down."""
         return self._period * PERIODS
 
-    def _set_period(self, view: View) -> None:
+    def _set_period(self, view: View, now: float) -> None:
         cluster = view.cluster()
         period_ns = cluster.spec.heartbeat_period_ns if cluster is not None else 0
         period = (period_ns or DEFAULT_PERIOD_NS) / 1e9
         if period == self._period:
             return
         self._period = period
-        # Recompute all heartbeat deadlines, because a shorter period makes them earlier.
+        # All timeouts start again, because agents used the old period until now.
         self._heap.clear()
         for node_id, node in self._nodes.items():
             node.queued = False
             if not node.down:
+                node.last_seen, node.shift = now, self._shift
                 self._queue_deadline(node_id, node)
 
     def _watch_node(self, node: api.Node, now: float) -> None:

@@ -33,6 +33,15 @@ def test_the_heart_beats_with_the_period_the_manager_gave(world):
     assert 3 <= kinds(world).count("heartbeat") - before <= 6
 
 
+def test_shorter_period_brings_the_next_heartbeat_forward(world):
+    world.send_info(heartbeat_period_ns=60_000_000_000)
+    world.pass_time(2)
+    world.send_info(heartbeat_period_ns=1_000_000_000)
+    before = kinds(world).count("heartbeat")
+    world.pass_time(1.1)
+    assert kinds(world).count("heartbeat") == before + 1
+
+
 def test_attempts_wait_longer_and_longer_up_to_a_second(new_world):
     world = new_world(3)
     world.manager_up = False

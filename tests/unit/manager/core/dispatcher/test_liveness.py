@@ -167,6 +167,16 @@ def test_the_period_is_the_clusters(leader):
     assert leader.due(100.9) == {"e": (api.NODE_STATE_DOWN, SILENT)}
 
 
+def test_shorter_period_counts_from_its_change(leader):
+    cluster = api.Cluster()
+    cluster.CopyFrom(leader.store.cluster())
+    cluster.spec.heartbeat_period_ns = 200_000_000
+    leader.write(lambda d: d.replace(cluster), 101.0)
+    leader.hear("abcd", 101.8)
+    assert leader.due(101.8) == {}
+    assert leader.due(102.0) == {"e": (api.NODE_STATE_DOWN, SILENT)}
+
+
 def test_a_removed_node_is_forgotten(leader):
     leader.hear("abcd", 104.0)
     assert "e" in leader.due(105.0)
