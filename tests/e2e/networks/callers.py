@@ -7,7 +7,7 @@ import socket
 import subprocess
 from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
@@ -18,6 +18,7 @@ import dns.rcode
 from swarm.worker.network.kernel.namespace import Namespace
 
 TIMEOUT_S = 10.0
+QUERY_TIMEOUT_S = 5.0  # This is glibc's default.
 REQUEST = b"GET /confidential HTTP/1.1\r\n\r\n"
 
 
@@ -63,7 +64,7 @@ class Caller:
     def connect(
         self, host: str, port: int = 80, *, udp: bool = False, timeout_s: float = TIMEOUT_S
     ) -> Generator[socket.socket]:
-        address = host if host[0].isdigit() else self.resolve(host)[0]
+        address = host if host[0].isdigit() else self.resolve(host, max(timeout_s, TIMEOUT_S))[0]
         with self.entered():
             connection = socket.socket(type=socket.SOCK_DGRAM if udp else socket.SOCK_STREAM)
         with connection:
@@ -85,19 +86,22 @@ class Caller:
         except OSError:
             return None
 
-    def resolve(self, name: str) -> list[str]:
-        """Return the name's addresses. Like glibc, ask twice and wait 5 s for each answer."""
+    def resolve(self, name: str, timeout_s: float = TIMEOUT_S) -> list[str]:
+        """Return the name's addresses. Like glibc, ask again if the server is silent or fails."""
         settings = (self.process / "root/etc/resolv.conf").read_text()
         server = re.findall(r"^nameserver (\S+)", settings, re.MULTILINE)[0]
 
         def query() -> dns.message.Message:
-            with self.connect(server, 53, udp=True, timeout_s=5) as connection:
+            with self.connect(server, 53, udp=True, timeout_s=QUERY_TIMEOUT_S) as connection:
                 connection.send(dns.message.make_query(name, "A").to_wire())
                 return dns.message.from_wire(connection.recv(4096))
 
-        try:
-            response = query()
-        except (TimeoutError, ConnectionRefusedError):
+        for _ in range(int(timeout_s / QUERY_TIMEOUT_S) - 1):
+            with suppress(TimeoutError, ConnectionRefusedError):
+                # Docker's resolver can turn the silence of a restarting agent into SERVFAIL.
+                if (response := query()).rcode() != dns.rcode.SERVFAIL:
+                    break
+        else:
             response = query()
         if not response.answer:
             raise LookupFailedError(dns.rcode.to_text(response.rcode()))

@@ -31,6 +31,8 @@ REQUESTS_PER_S = 200 if FULL_SIZE else 50
 CHURN_S = 600 if FULL_SIZE else 1
 CUT_OFF_S = 20 if FULL_SIZE else 3
 FLUSHES = 50 if FULL_SIZE else 3
+# A busy machine may need this long to restart swarmd. Lookups on that node wait meanwhile.
+RESTART_S = 45.0
 
 NETLINK_NETFILTER = 12
 # These netlink groups report changes of links, IPv4 addresses, routes and rules, and of nftables.
@@ -71,14 +73,23 @@ def wait_until_healthy(cluster: Cluster) -> None:
     cluster.swarmctl("network doctor")
 
 
+@pytest.fixture
+def slow_heartbeats(cluster: Cluster) -> Generator[None]:
+    """Keep managers from replacing the tasks of a node that restarts within `RESTART_S`."""
+    cluster.swarmctl("swarm update --dispatcher-heartbeat 10s")
+    yield
+    cluster.swarmctl("swarm update --dispatcher-heartbeat 1s")
+
+
 @runs_on("oci", "docker")
+@pytest.mark.usefixtures("slow_heartbeats")
 def test_churn_fails_only_requests_to_killed_tasks(cluster: Cluster) -> None:
     empty_states = {node: read_settled_state(node) for node in cluster.nodes}
     by_name, published = start_web(cluster)
     deaths: list[tuple[float, float]] = []
     deadline = time.monotonic() + CHURN_S
 
-    with send_traffic(5 * by_name + 3 * published, REQUESTS_PER_S) as outcomes:
+    with send_traffic(5 * by_name + 3 * published, REQUESTS_PER_S, RESTART_S) as outcomes:
         while not deaths or time.monotonic() < deadline:
             change_web_during_crashes(cluster)
             wait_until_healthy(cluster)
@@ -115,10 +126,15 @@ def change_web_during_crashes(cluster: Cluster) -> None:
 def kill_task(cluster: Cluster) -> tuple[float, float]:
     """Kill one of the 8 tasks of `web`. Return when it died and when its node noticed."""
     task = random.choice(cluster.wait_for_tasks("web", 8))
+    slot = f": {task.address_by_network['front']} . 80"
+
+    def is_balanced() -> bool:
+        return slot in task.node.run_in_router("nft list map swarm port_slots")
+
+    until(is_balanced, WAIT_S, "the task gets connections")
     killed_at = time.time()
     task.kill()
-    slot = f": {task.address_by_network['front']} . 80"
-    until(lambda: slot not in task.node.run_in_router("nft list map swarm port_slots"), WAIT_S)
+    until(lambda: not is_balanced(), WAIT_S, "the node notices the task's death")
     noticed_at = time.time()
     until(lambda: task not in cluster.wait_for_tasks("web", 8), WAIT_S, "the task is replaced")
     return killed_at, noticed_at
@@ -160,6 +176,7 @@ def test_connections_avoid_a_node_that_is_cut_off(cluster: Cluster, managers: st
 
 
 @runs_on("oci")
+@pytest.mark.usefixtures("slow_heartbeats")
 def test_restarts_of_agent_and_leader_change_no_kernel(cluster: Cluster) -> None:
     start_web(cluster)
     for node in cluster.nodes:
@@ -191,7 +208,7 @@ def test_agent_restart_without_managers_fails_no_request(cluster: Cluster) -> No
             stack.callback(node.signal_processes, "swarm.node.main", "CONT")
         changes = stack.enter_context(record_changes(task.node))
         targets = [Target(task, "web"), published[-1]]
-        outcomes = stack.enter_context(send_traffic(targets, REQUESTS_PER_S))
+        outcomes = stack.enter_context(send_traffic(targets, REQUESTS_PER_S, RESTART_S))
         task.node.signal_processes(AGENT)
         until(lambda: task.try_asking("web"), WAIT_S, "the new agent resolves names")
         wait_for_more(outcomes, 2 * REQUESTS_PER_S)

@@ -10,7 +10,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from tests.e2e.networks.callers import Caller, send_request
+from tests.e2e.networks.callers import TIMEOUT_S, Caller, send_request
 from tests.e2e.networks.cluster import WAIT_S, Cluster, Task
 from tests.local_clusters import until
 
@@ -57,7 +57,9 @@ def wait_for_more(outcomes: Sequence[Outcome], count: int) -> None:
 
 
 @contextmanager
-def send_traffic(targets: Sequence[Target], per_second: int) -> Generator[list[Outcome]]:
+def send_traffic(
+    targets: Sequence[Target], per_second: int, timeout_s: float = TIMEOUT_S
+) -> Generator[list[Outcome]]:
     """Call the targets in turn during the block, and yield the growing list of outcomes.
 
     Each request has a new connection. A slow request doesn't delay the following ones.
@@ -69,7 +71,7 @@ def send_traffic(targets: Sequence[Target], per_second: int) -> Generator[list[O
     def send_one(target: Target) -> None:
         started_at, task_id, error = time.time(), "", ""
         try:
-            task_id = target.caller.ask(target.host, target.port).task_id
+            task_id = target.caller.ask(target.host, target.port, timeout_s=timeout_s).task_id
         except OSError as failure:
             error = repr(failure)
         outcomes.append(Outcome(target.host, started_at, time.time() - started_at, task_id, error))
