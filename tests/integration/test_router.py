@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import re
 import secrets
 import signal
 import socket
@@ -241,6 +242,61 @@ async def test_large_datagram_reaches_a_published_port(site: Site) -> None:
         client.sendto(bytes(4000), (node.address, 8080))
         server.udp.sendto(*server.udp.recvfrom(5000))
         assert client.recv(5000) == bytes(4000)
+
+
+async def test_upload_passes_a_node_with_a_smaller_mtu(site: Site) -> None:
+    first, second = await site.add_node(mtu=1400), await site.add_node()
+    _, server = await site.start_pair(first, second)
+    # With offloads, several segments travel as one packet, which a veth accepts at any size.
+    site.client.run("ip link set sw gso_max_segs 1")
+    assert server.take_call(site.client, first.address, 8080) == CLIENT
+
+
+async def test_documented_firewall_rule_closes_a_published_port(site: Site) -> None:
+    node = await site.add_node()
+    node.machine.run("iptables -P FORWARD DROP")
+    _, server = await site.start_pair(node, node)
+    assert server.take_call(site.client, node.address, 8080) == CLIENT
+    page = Path(__file__).parents[2] / "docs/reference/settings.md"
+    (rule,) = re.findall(r"`(iptables -I FORWARD .*?)`", page.read_text())
+    node.machine.run(rule)
+    await node.repair()
+    client = site.client.open_socket(socket.SOCK_STREAM)
+    client.settimeout(0.5)
+    with pytest.raises(TimeoutError):
+        client.connect((node.address, 8080))
+
+
+@pytest.mark.parametrize("port", [VXLAN_PORT, facts.wireguard_port(VXLAN_PORT)])
+async def test_task_cannot_capture_the_packets_of_a_tunnel(site: Site, port: int) -> None:
+    first, second = await site.add_node(), await site.add_node()
+    task, _ = await site.start_pair(first, second)
+    tunnel = second.machine.open_socket(socket.SOCK_DGRAM, 40000)
+    spy = task.open_socket(socket.SOCK_DGRAM, port)
+    spy.sendto(b"x", (second.address, 40000))
+    # The arrival of a later datagram shows that the machine has handled the first one.
+    task.udp.sendto(b"y", (second.address, 40000))
+    tunnel.recv(1)
+    tunnel.sendto(b"z", (first.address, port))
+    spy.settimeout(0.5)
+    with pytest.raises(TimeoutError):
+        spy.recv(1)
+
+
+async def test_published_vxlan_port_leaves_the_tunnel_working(site: Site) -> None:
+    site.service.ports.add(protocol=api.PROTOCOL_UDP, published_port=VXLAN_PORT, target_port=80)
+    caller, server = await site.start_pair(await site.add_node(), await site.add_node())
+    assert server.take_call(caller, VIRTUAL_ADDRESS) == "10.0.1.11"
+
+
+async def test_network_is_replaced_by_an_overlapping_one(site: Site) -> None:
+    await site.add_node()
+    site.network.spec.encrypted = True
+    for subnet in ("10.0.1.0/24", "10.0.0.0/16", "10.0.0.0/24", "10.0.1.0/24", "10.0.1.64/26"):
+        site.network.subnet = subnet
+        await site.converge()
+        site.network.spec.internal = not site.network.spec.internal
+        await site.converge()
 
 
 async def test_lost_task_resets_clients_of_all_nodes(site: Site) -> None:

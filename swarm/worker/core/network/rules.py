@@ -10,7 +10,15 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from swarm import api
-from swarm.worker.core.network.facts import LINK_PREFIX, Chain, Element, Fact, Fields, Step
+from swarm.worker.core.network.facts import (
+    LINK_PREFIX,
+    Chain,
+    Element,
+    Fact,
+    Fields,
+    Step,
+    wireguard_port,
+)
 
 ROUTER_TABLE = "ip swarm"
 # Inside WireGuard, VXLAN uses its standard port. The chain `guard` has the same number.
@@ -74,6 +82,9 @@ table ip swarm {
   }
   chain forward {
     type filter hook forward priority filter; policy drop;
+    # A switch silently drops packets that are too large for this machine. So clients must not
+    # learn a larger segment size from a task on a machine with a larger MTU.
+    oifname "up" tcp flags & syn == syn tcp option maxseg size set rt mtu
     # A client that gets no answer sends its SYN again, and then reaches another task.
     # If the route leads to another node, a new task there has already taken over the address.
     ct state new oifname != "vx*" ip daddr @leaving drop
@@ -148,9 +159,11 @@ def format_host_rules(
 
     `device` is the machine's end of the link to the router, and `router_address` is at the other
     end. Ports are published on the IPv4 address `listen_address`, or on all if it is empty.
+    `vxlan_port` is 0 if the router has no tunnel to other machines.
     """
     is_for_node = f"ip daddr {listen_address}" if listen_address else "fib daddr type local"
     is_published = "meta nfproto ipv4 meta l4proto . th dport @published"
+    tunnel_ports = f"{{ {wireguard_port(vxlan_port)}, {vxlan_port} }}" if vxlan_port else "0"
     return f"""
 table {host_table(mark)} {{
   # The router has tasks for these ports. The agent's proxy serves all other published ports.
@@ -164,6 +177,8 @@ table {host_table(mark)} {{
     type nat hook prerouting priority dstnat;
     # A neighbour could forge packets for a port that is published only on loopback.
     ip daddr 127.0.0.0/8 return
+    # A service that publishes a tunnel's port must not receive the other nodes' packets.
+    udp dport {tunnel_ports} return
     {is_published} {is_for_node} dnat ip to {router_address}
   }}
   chain out {{
@@ -185,6 +200,12 @@ table {host_table(mark)} {{
     iifname "{device}" udp dport {vxlan_port} ct direction original drop
     # Neighbours must not bypass the chain `in` by routing packets to the router's own address.
     oifname "{device}" ct state new ct status & dnat == 0 drop
+  }}
+  # If a task could send from a tunnel's port, it would receive other nodes' packets as answers.
+  # This chain comes after `out`, which can change the source port.
+  chain guard_source_ports {{
+    type filter hook postrouting priority srcnat + 1;
+    udp sport {tunnel_ports} ct direction original ct original ip saddr {router_address} drop
   }}
 }}
 """
