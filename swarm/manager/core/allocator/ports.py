@@ -4,9 +4,11 @@ The store enforces uniqueness when it applies the transaction. This module repor
 and picks ports that are unlikely to collide.
 """
 
+import re
 from collections.abc import Collection, Sequence
 
 from swarm import api
+from swarm.manager.core.data_paths import data_path_port
 from swarm.manager.core.store import View
 from swarm.manager.core.store.ports import PortKey, conflicting_service, port_key, port_taken
 from swarm.model.messages import copy_with
@@ -17,7 +19,7 @@ _COUNT = LAST - FIRST + 1
 
 
 class PortUnavailable(Exception):  # noqa: N818  # an expected outcome
-    """A published port is used by another service, or no free port is left."""
+    """A published port is used by another service or by the cluster, or no free port is left."""
 
 
 def allocate_ports(
@@ -31,11 +33,22 @@ def allocate_ports(
 
     Raise PortUnavailable on a conflict, including one between a host port and an ingress port.
     """
+    if not wanted:
+        return []
     own_id = current.id if current is not None else ""
-    taken: dict[PortKey, None] = {}
+    reserved = _find_cluster_ports(view)
+    if current is not None:
+        # A service that already has such a port can still be updated and upgraded.
+        reserved -= set(map(port_key, current.ports))
+    taken = dict.fromkeys(reserved)
     for port in wanted:
         if not port.published_port:
             continue
+        if port_key(port) in reserved:
+            raise PortUnavailable(
+                f"Port {port.published_port} carries the traffic between the cluster's nodes. "
+                "Publish another port."
+            )
         _check_free(view, port, own_id)
         taken[port_key(port)] = None
     picked_before = _picked_before(current, taken)
@@ -47,6 +60,21 @@ def allocate_ports(
             filled.published_port = number or _pick_port(view, port.protocol, start, taken)
             taken[port_key(filled)] = None
         ports.append(filled)
+    return ports
+
+
+def _find_cluster_ports(view: View) -> set[PortKey]:
+    """Return the ports of the managers, of VXLAN and of WireGuard.
+
+    The kernel forwards a published port even if a program listens on it. So a service on a
+    manager's port would cut the manager off.
+    """
+    vxlan_port = data_path_port(view)
+    ports: set[PortKey] = {(api.PROTOCOL_UDP, vxlan_port), (api.PROTOCOL_UDP, vxlan_port - 1)}
+    for member in view.members():
+        for address in (member.address, member.join_address):
+            if not member.removed and (number := re.search(r":([0-9]{1,5})$", address)):
+                ports.add((api.PROTOCOL_TCP, int(number[1])))
     return ports
 
 

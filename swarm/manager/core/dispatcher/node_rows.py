@@ -60,6 +60,7 @@ class NodeRows:
             return False
         changed = copy_with(node)
         self._apply_report(changed)
+        _drop_copied_key(draft, node, changed.description.data_path)
         if transition is not None:
             _set_state(changed, transition, now_ns)
         if changed == node:
@@ -82,6 +83,17 @@ class NodeRows:
             node.abandoned_volumes[:] = abandoned
         if address:
             node.status.address = address
+
+
+def _drop_copied_key(draft: Draft, node: api.Node, reported: api.DataPath) -> None:
+    """Clear a newly reported WireGuard key if it belongs to another node.
+
+    WireGuard has one peer for each key, so a copy would cut the owner off from encrypted networks.
+    """
+    key = reported.wireguard_key
+    is_new = key and key != node.description.data_path.wireguard_key
+    if is_new and any(key == other.description.data_path.wireguard_key for other in draft.nodes()):
+        reported.ClearField("wireguard_key")
 
 
 def _set_state(node: api.Node, transition: Transition, now_ns: int) -> None:

@@ -5,8 +5,11 @@ import random
 import pytest
 
 from swarm import api
+from swarm.manager.core.dispatcher.node_rows import NodeRows
 from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.planning.explanation import explain
+from swarm.manager.core.quarantine import Quarantine
+from swarm.manager.core.store import Draft
 from swarm.manager.core.store.snapshot import FEATURE_LEVEL
 from swarm.manager.core.validate import InvalidRequest, networks, service, stack
 from swarm.model.messages import copy_with
@@ -230,6 +233,35 @@ def test_hostile_data_path_never_reaches_other_nodes(routed, fields):
     assert not agent.nodes["a"].HasField("data_path")
     create_network(routed, "back")
     assert "a" not in routed.spread(create_service(routed, "web", "back", 3))
+
+
+def test_node_cannot_report_another_nodes_wireguard_key(routed):
+    report_path(routed, "a", wireguard_key=b"a" * 32)
+    rows, draft = NodeRows(Quarantine()), Draft(routed.store)
+    for name, key in {"b": b"a" * 32, "a": b"a" * 32, "c": b"c" * 32}.items():
+        description = api.NodeDescription(data_path=api.DataPath(wireguard_key=key))
+        rows.record_heartbeat(api.NodeHeartbeat(node_id=name, description=description))
+    rows.write_rows(draft, [], 0)
+    keys = {node.id: node.description.data_path.wireguard_key for node in draft.nodes()}
+    assert keys == {"a": b"a" * 32, "b": b"", "c": b"c" * 32}
+
+
+@pytest.mark.parametrize(
+    ("protocol", "number"),
+    [
+        (api.PROTOCOL_TCP, 5000),
+        (api.PROTOCOL_TCP, 5001),
+        (api.PROTOCOL_UDP, 2377),
+        (api.PROTOCOL_UDP, 2378),
+    ],
+)
+def test_service_cannot_publish_a_port_of_the_cluster(routed, protocol, number):
+    draft = Draft(routed.store)
+    draft.create(api.Member(id="9", raft_id=9, address="a:5001", join_address="a:5000"))
+    port = api.PortConfig(protocol=protocol, published_port=number, target_port=80)
+    spec = service_spec(routed, "web", "", 1, api.EndpointSpec(ports=[port]))
+    with pytest.raises(InvalidRequest, match=f"Port {number} carries the traffic between"):
+        service.create(draft, spec, routed.ids, 0, "")
 
 
 def test_update_keeps_virtual_addresses_and_ignores_order(routed):
