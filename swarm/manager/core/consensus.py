@@ -27,14 +27,14 @@ from swarm.model.limits import ENTRY_BYTES_MAX, LOG_BYTES_PER_SNAPSHOT, LOG_KEPT
 
 # Process at most this many batches of Raft output in a row, so other events aren't starved.
 _READYS_PER_TURN = 4
-# Yield to the event loop after this many row changes. Applying one takes about 20 µs.
+# Yield to the event loop after applying this many store changes, which take about 20 µs each.
 _CHANGES_PER_TURN = 200
-# Raft hands over at most this many bytes of committed entries at a time.
+# Raft returns at most this many bytes of committed entries at a time.
 _APPLY_BYTES = 64 << 10
 _UNCOMMITTED_BYTES_MAX = 64 << 20
 _SNAPSHOT_INTERVAL = 10_000
-# The log is retained for a lagging follower for up to this many snapshot intervals. Otherwise a
-# follower that is still receiving one snapshot would already need the next.
+# Postpone log compaction by up to this many snapshot intervals if a follower is lagging. Otherwise
+# the entries that follow a snapshot could be gone before the follower has received it.
 _KEPT_INTERVALS_MAX = 2
 
 
@@ -58,7 +58,7 @@ class Timing:
     kept_bytes: int = LOG_KEPT_BYTES_MAX
     # A snapshot is taken early if the log grows by this many bytes.
     snapshot_bytes: int = LOG_BYTES_PER_SNAPSHOT
-    # This limits the size of an append message. At least one entry is always sent.
+    # The maximum size of a Raft append message. A single larger entry is still sent.
     message_bytes: int = 1 << 20
 
 
@@ -145,7 +145,7 @@ class Consensus:
     def step_messages(self, messages: Sequence[api.Message]) -> None:
         """Pass messages from peers to Raft.
 
-        Messages for a previous Raft id of this node are dropped, because they refer to another log.
+        If this node has rejoined under a new Raft id, messages addressed to its old id are dropped.
         """
         for message in messages:
             if message.to == self.raft_id:
@@ -184,7 +184,7 @@ class Consensus:
         out.append(effects.CompactLog(compact_to))
 
     def _slowest_peer_index(self, index: int) -> int:
-        """Return the log index of the slowest active follower, within the retention limit."""
+        """Return the log index of the slowest active follower, limiting how far back it can be."""
         peers = [p for p in self.node.status().progress.values() if p.recent_active]
         known = [max(p.match, p.pending_snapshot) for p in peers]
         lacking = [at for at in known if at + 1 >= self.storage.first_index()]
@@ -232,7 +232,7 @@ class Consensus:
 
     @property
     def is_leader_ready(self) -> bool:
-        """True if this manager leads and has applied all entries of earlier terms."""
+        """True if this manager is the leader and has applied all entries from earlier terms."""
         return self.leading and self.applied_term == self.term
 
     @property
@@ -293,7 +293,7 @@ class Consensus:
                 )
             )
         if not ready.must_sync and not self._unpersisted:
-            # Only the commit index changed. It is safe to lose, so don't wait for the disk.
+            # Don't wait for the disk if only the commit index changed, as Raft can recover it.
             self._finish_write(ready, out)
         else:
             self._unpersisted.append(_Unpersisted(ready, now))
@@ -400,11 +400,11 @@ class Consensus:
             self.transfer_leadership()
 
     def transfer_leadership(self) -> bool:
-        """Start a leadership transfer to an active voter.
+        """Start transferring leadership to an active voter.
 
-        Return False if none was started.
-        Writes are blocked until the transferee has caught up, so up-to-date voters are preferred.
-        Among them, the previous transferee comes last, because it may be unable to lead.
+        Return False if that isn't possible. Up-to-date voters are preferred, because writes block
+        until the new leader has caught up. Of those, the target of the last attempt is tried last,
+        since it may be unable to lead.
         """
         status = self.node.status()
         candidates = {

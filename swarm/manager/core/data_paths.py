@@ -1,7 +1,7 @@
-"""Validation of the data paths that nodes report.
+"""Validate the overlay network settings, such as the address and MTU, that each node reports.
 
-Other nodes put these values into their firewall rules and routes. They are checked when they are
-read from the store, because an older leader may have stored them without knowing their meaning.
+Other nodes put these values into their firewall rules and routes. The values are validated on every
+read, because a leader running an older version may have stored them unchecked.
 """
 
 import re
@@ -13,9 +13,9 @@ from swarm.manager.core.store import View
 from swarm.model.limits import PORT_MAX
 from swarm.model.networks import fill_settings
 
-# IPv4 needs 576 bytes, and the headers of VXLAN in WireGuard over IPv6 take 130 more.
+# The minimum MTU is the 576 bytes that IPv4 requires plus 130 for VXLAN, WireGuard and IPv6.
 _MTU_MIN = 706
-# The loopback device has the largest MTU.
+# The maximum accepted MTU is that of the Linux loopback device.
 _MTU_MAX = 65_536
 _WIREGUARD_KEY_BYTES = 32
 _MACHINE = re.compile(r"[A-Za-z0-9:/_.-]{0,128}")
@@ -37,9 +37,10 @@ def data_path_port(view: View) -> int:
 
 
 def describe_peer(node: api.Node, view: View) -> api.PeerNode | None:
-    """Return the node as agents may see it, or None if it has no number or reports no data path.
+    """Return the information that other nodes need to send overlay traffic to this node.
 
-    The result has no data path if the node can't have networks.
+    Return None if the node has no number yet or hasn't reported its network settings. The
+    `data_path` field is left unset if the node doesn't support overlay networks.
     """
     if not node.number or not node.description.HasField("data_path"):
         return None
@@ -47,7 +48,7 @@ def describe_peer(node: api.Node, view: View) -> api.PeerNode | None:
     peer = api.PeerNode(node_id=node.id, number=node.number, hostname=hostname)
     if not why_no_networks(node):
         peer.data_path.CopyFrom(node.description.data_path)
-        # An agent that has just started doesn't know the port yet, and reports 0.
+        # Use the cluster's VXLAN port, because a newly started agent reports port 0.
         peer.data_path.port = data_path_port(view)
         peer.DiscardUnknownFields()
     return peer
@@ -68,7 +69,7 @@ def _invalid_field(path: api.DataPath) -> str:
 
 @lru_cache(maxsize=4096)
 def _is_unicast(text: str) -> bool:
-    """Return True if the text is the IP address of one host, in its canonical spelling."""
+    """Return True if the string is a unicast IP address in canonical form."""
     try:
         address = ip_address(text)
     except ValueError:

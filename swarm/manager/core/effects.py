@@ -69,7 +69,7 @@ class Answer:
 
     token: int
     result: api.Result | None
-    # The error message if nothing was proposed. The client can safely try another manager.
+    # Set if the request was rejected before reaching Raft, so it is safe to retry elsewhere.
     refused: str = ""
 
 
@@ -94,7 +94,7 @@ class SessionSend:
     shared: bytes = b""
 
     def to_bytes(self) -> bytes:
-        """Serialize the message. Protobuf merges the appended shared bytes when parsing."""
+        """Serialize the message and append the pre-serialized fields shared with other agents."""
         return self.message.SerializeToString() + self.shared
 
     def full_message(self) -> api.ManagerMessage:

@@ -29,7 +29,7 @@ def keep_entry_order(spec: api.ServiceSpec, earlier: api.ServiceSpec) -> None:
 
 
 def _unordered_lists(spec: api.ServiceSpec) -> Iterator[tuple[Any, _KeysOf]]:
-    """Yield each unordered list of the spec with a function that returns an entry's keys.
+    """Yield a (list, key function) pair for each list in the spec whose order is irrelevant.
 
     Order still matters among entries with the same key. For example, the last value of a variable
     wins. Commands, DNS servers, search domains and placement preferences are always ordered.

@@ -37,7 +37,7 @@ class Persisted:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotSaved:
-    """The snapshot asked for by `SaveSnapshot` is durable."""
+    """The snapshot requested by `SaveSnapshot` has been written to disk."""
 
     index: int
 
@@ -67,7 +67,7 @@ class SnapshotSent:
 
 @dataclass(frozen=True, slots=True)
 class PeerUnreachable:
-    """A stream to a peer broke, or its outbox was full and a message was dropped."""
+    """The connection to a peer broke, or a message was dropped because its send queue was full."""
 
     raft_id: int
 
@@ -137,7 +137,7 @@ class Relayed:
     batch: api.RelayBatch
 
 
-# Users and other nodes cause these events, so an exception in one must not stop the manager.
+# These events carry external input, so an error in handling one must not crash the manager.
 Request = Propose | SessionMessage | Relayed | SessionOpened | SessionClosed | JoinRaft
 # An exception while handling a Raft event ends the process, as Raft's state may be corrupt.
 RaftEvent = (

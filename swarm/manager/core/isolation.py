@@ -1,8 +1,8 @@
-"""Undo and suspend the work on quarantined objects, and resume it when they are released.
+"""Suspend work on objects that cause exceptions (quarantine), and resume it on release.
 
-A single bad node could make every service fail. So when a service fails, the nodes in the traceback
-are tested on their own. If one of them fails the test, that node is quarantined instead and the
-service is retried.
+One malformed node could cause an exception for every service. So when processing a service fails,
+each node found in the traceback is checked separately. If that check also raises, the node is
+quarantined instead and the service is retried.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Draft, View
 from swarm.model.tasks import slot_key
 
-# At most this many nodes are tested as the possible cause of a service's failure.
+# When processing a service raises an exception, check at most this many nodes as the cause.
 _SUSPECTS_MAX = 3
 
 
@@ -36,7 +36,7 @@ class Isolation:
     scheduler: Scheduler
     rollouts: Rollouts
     drains: Drains
-    # Maps a suspect node's id to the quarantined services to retry once it is fixed or removed.
+    # The quarantined services to retry when a node is fixed or removed, keyed by node id.
     _services_by_node: dict[str, dict[str, None]] = field(
         default_factory=dict[str, "dict[str, None]"]
     )
@@ -109,7 +109,7 @@ class Isolation:
     def _probe_node(
         self, node_id: str, demand: Demand, view: View, now_ns: int
     ) -> Exception | None:
-        """Run the standard checks on a node and return the exception they raise, if any."""
+        """Check whether processing this node alone raises an exception, and return it if so."""
         node, info = view.node(node_id), self.scheduler.nodes.get(node_id)
         try:
             node_rules.is_lost(node, now_ns)

@@ -48,10 +48,10 @@ class Leadership:
     _reconciler: Reconciler = field(init=False)
     _changes: list[StoreChange] = field(init=False, default_factory=list[StoreChange])
     _proposals: deque[_Proposal] = field(init=False, default_factory=deque[_Proposal])
-    # Maps the Raft id of each joining manager to the token of its pending request.
+    # The tokens of pending join requests, keyed by the joining manager's Raft id.
     _joining: dict[int, int] = field(init=False, default_factory=dict[int, int])
     _wake_at: float | None = field(init=False)
-    # An exception that couldn't be attributed to one object. It restarts the reconciler.
+    # An exception that no single object could be blamed for. If set, the reconciler restarts.
     _failure: Exception | None = field(init=False, default=None)
     _restart_at: float | None = field(init=False, default=None)
     _restart_after_s: float = field(init=False, default=_RESTART_S)
@@ -82,7 +82,7 @@ class Leadership:
 
     @property
     def is_current(self) -> bool:
-        """True if this manager still leads in the term for which this object was created."""
+        """True if this manager is still the leader and the Raft term hasn't changed."""
         return self.consensus.leading and self.consensus.term == self.term
 
     def extend_deadlines(self, seconds: float) -> None:
@@ -91,12 +91,12 @@ class Leadership:
             self._reconciler.extend_deadlines(seconds)
 
     def apply_reports(self, batch: api.RelayBatch, now: float, proposer: Proposer) -> None:
-        """Record the heartbeats in a batch and propose its new task statuses."""
+        """Record a batch of agent heartbeats, and propose any new task statuses to Raft."""
         with self._catch_failure():
             for heartbeat in batch.nodes:
                 self._reconciler.record_heartbeat(heartbeat, now)
                 if self._changes_data_path(heartbeat):
-                    # Other nodes can't reach the node's tasks until its new path is stored.
+                    # Store the node's new network settings now, so peers can reach its tasks.
                     self._wake_at = now
         if batch.nodes and self._reconciler.liveness.has_news:
             self._wake_at = now
@@ -123,8 +123,7 @@ class Leadership:
     def _should_store(self, update: api.TaskStatusUpdate, now: float) -> bool:
         """Return True if a task status is new and within its node's rate limit.
 
-        A skipped status isn't lost. The agent's manager resends it until it is stored or
-        superseded.
+        A skipped status isn't lost, because the manager that forwarded it keeps retrying.
         """
         task = self.consensus.store.task(update.task_id)
         if task is None or supersedes(task, update.status):
@@ -247,7 +246,7 @@ class Leadership:
                 self._reconciler.conf_change_done()
         else:
             self.consensus.node.transfer_leader(decision.to)
-        out.append(Yield())  # Raft needs another iteration to send the change to its peers.
+        out.append(Yield())  # Run the state machine again so that Raft sends the change.
 
 
 def _status_transaction() -> api.Transaction:

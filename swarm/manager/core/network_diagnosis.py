@@ -1,7 +1,7 @@
-"""Combines the agents' reports into the findings of `network doctor`.
+"""Combine the agents' connectivity reports into the output of `network doctor`.
 
-One broken node makes every other node report a failure too. Each failed path is therefore blamed
-on the end that has more failures, or on both ends if they look alike.
+One broken node makes all its peers report failures too. A failed connection is therefore attributed
+to whichever of its two nodes has more failures, or to both in a tie.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ Reports = Mapping[str, api.ExamineNetworkResponse]
 def list_faults(
     nodes: Sequence[api.Node], reports: Reports, focus: Set[str]
 ) -> list[api.NetworkFault]:
-    """Return the faults that affect the nodes whose ids are in `focus`, sorted by hostname.
+    """Return the network faults that affect the nodes in `focus`, sorted by hostname.
 
-    `reports` has the answer of each agent that gave one, by node id.
+    `reports` holds the agents' responses, keyed by node id.
     """
     hostnames = {node.id: node.description.hostname or node.id for node in nodes}
     faults = [
@@ -69,7 +69,7 @@ def _find_mixed_families(nodes: Sequence[api.Node]) -> Iterator[api.NetworkFault
 def _blame_nodes(
     reports: Reports, symptom: api.PathSymptom.ValueType
 ) -> Iterator[tuple[str, set[str], api.NetworkFault]]:
-    """Yield each node that probably causes a symptom, with the peers affected and its fault."""
+    """Yield (node id, affected peers, fault) for each node that is likely causing the symptom."""
     failures = {
         node_id: failure
         for node_id, report in reports.items()
@@ -78,7 +78,7 @@ def _blame_nodes(
     }
     peers = {key: reports.keys() & failure.node_ids for key, failure in failures.items()}
     if symptom == api.PATH_SYMPTOM_NO_ENCRYPTED_ANSWER:
-        # A node that needs no tunnel to a peer doesn't answer that peer, and reports no failure.
+        # Count only failures that both nodes report, as a node that needs no tunnel ignores probes.
         peers = {key: {p for p in peers[key] if key in peers.get(p, ())} for key in peers}
     suspicion = {key: (len(peers[key]), bool(failures[key].fault.command)) for key in peers}
     for node_id, peer_ids in peers.items():
@@ -92,7 +92,7 @@ def _join_names(names: Sequence[str]) -> str:
 
 
 def _build_fault(hostname: str, problem: str, command: str) -> api.NetworkFault:
-    """Build a fault without control characters, with which a node could forge others' lines."""
+    """Build a NetworkFault, stripping control characters so that a node can't spoof output."""
     hostname, problem, command = (
         "".join(filter(str.isprintable, text)) for text in (hostname, problem, command)
     )

@@ -57,7 +57,7 @@ class Proposer:
         return len(self._waiting) >= _PIPELINE_BATCH_MIN and len(self._in_flight) < _IN_FLIGHT_MAX
 
     def next_batch(self, now_ns: int) -> tuple[api.LogPayload, list[int]]:
-        """Dequeue as many transactions as fit in one entry. Return it and their tokens."""
+        """Dequeue as many transactions as fit in a log entry. Return the entry and their tokens."""
         payload = api.LogPayload(proposed_at_ns=now_ns)
         tokens: list[int] = []
         size = changes = 0
@@ -76,7 +76,7 @@ class Proposer:
         self._in_flight.append(_InFlight(index, tokens))
 
     def put_back(self, payload: api.LogPayload, tokens: list[int]) -> None:
-        """Return a batch that Raft dropped to the front of the queue."""
+        """Put a batch back at the front of the queue after Raft has dropped it."""
         self._waiting.extendleft(zip(reversed(tokens), reversed(payload.transactions), strict=True))
 
     def reject_batch(self, tokens: Sequence[int], why: str) -> list[Answer]:
@@ -100,7 +100,7 @@ class Proposer:
         return answers
 
     def lost_leadership(self) -> list[Answer]:
-        """Answer in-flight transactions as "outcome unknown" and reject the queued ones."""
+        """Reject queued transactions, and report an unknown outcome for those already proposed."""
         answers = [
             Answer(token, None)
             for entry in self._in_flight

@@ -36,9 +36,9 @@ _PLACES_MAX = 1_000
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """The exception that put an object in quarantine.
+    """The exception that caused an object to be quarantined.
 
-    `is_new` is True for the first exception from a source line. Only its traceback is logged.
+    `is_new` is True the first time a given source line raises. The traceback is logged only then.
     """
 
     row: RowKey
@@ -64,9 +64,9 @@ def reason_of(error: Exception) -> str:
 
 
 def subject_of(row: StoreObject) -> RowKey:
-    """Return the object to quarantine if processing this row fails.
+    """Return the object to quarantine if processing `row` fails.
 
-    Tasks and revisions map to their service, and Raft members to their node.
+    For a task or a revision, this is its service. For a Raft member, it is its node.
     """
     if isinstance(row, api.Task | api.ServiceRevision):
         return api.TABLE_SERVICE, row.service_id
@@ -140,7 +140,7 @@ class Quarantine:
         return has_mark
 
     def check_mark(self, row: api.Service | api.Node | api.Image) -> None:
-        """Remember to check that the object's `quarantine` field in the store is up to date."""
+        """Schedule a check that the object's stored `quarantine` field is up to date."""
         self._unwritten[table_of(row), row.id] = None
 
     def write_marks(self, draft: Draft, now_ns: int) -> None:
@@ -194,7 +194,7 @@ def _origin_of(error: Exception) -> tuple[str, int]:
 def _is_changed(old: StoreObject | None, new: StoreObject | None) -> bool:
     """Return True if a user or an agent changed the object, which may have fixed it."""
     if isinstance(old, api.Service) and isinstance(new, api.Service):
-        # Resubmitting the same spec also counts as a change. It only clears the `quarantine` field.
+        # Resubmitting an unchanged spec clears the `quarantine` field, which also triggers a retry.
         cleared = old.HasField("quarantine") and not new.HasField("quarantine")
         return cleared or old.revision != new.revision
     if isinstance(old, api.Node) and isinstance(new, api.Node):

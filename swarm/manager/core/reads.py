@@ -69,7 +69,7 @@ class Reads:
             self._confirmed.append((index, round_.tokens))
 
     def pop_ready(self, applied: int) -> list[int]:
-        """Return the tokens of the reads that can be served at the given applied index."""
+        """Return the tokens of the reads that can proceed now that index `applied` is applied."""
         if not self._confirmed:
             return []
         tokens = [t for index, tokens in self._confirmed if index <= applied for t in tokens]

@@ -42,7 +42,7 @@ from swarm.model.units import NS_PER_SECOND
 
 # Checking a healthy replica takes about a tenth of the time needed to repair a broken one.
 CHECKS_PER_REPAIR = 10
-# The wall clock has jumped if it moves this far against the monotonic clock. Less is drift.
+# If the wall clock and the monotonic clock diverge by this much, assume the wall clock was set.
 CLOCK_STEP_NS = NS_PER_SECOND
 
 
@@ -50,14 +50,14 @@ CLOCK_STEP_NS = NS_PER_SECOND
 class Budget:
     """Limits that keep one reconciler pass to about 10 ms."""
 
-    # A pass ends after about this many changes or reconciled slots.
+    # A reconciler pass ends after making about this many changes or checking this many replicas.
     changes: int = 150
     slots: int = 150
-    # A run handles at most this many exceptions, because each requires a scan of all nodes.
+    # Stop reconciling after this many exceptions, as handling one requires a scan of all nodes.
     failures: int = 20
-    # A new leader loads this many tasks into the scheduler per call.
+    # A new leader loads existing tasks into the scheduler in batches of this size.
     counted: int = 2_000
-    # This limits the changes per log entry. A transaction is never split.
+    # The maximum number of changes per Raft log entry. A transaction is never split.
     entry_changes: int = BATCH_CHANGES_MAX
 
 
@@ -108,7 +108,7 @@ class Reconciler:
         self._descriptions = RateLimit(DESCRIPTIONS_PER_NODE)
         self._deregistrations = RateLimit(DEREGISTRATIONS_PER_NODE)
         self._global_services: dict[str, None] = {}
-        # Maps each service that is held back by `depends_on` to the names that it waits for.
+        # Maps each service that is blocked by `depends_on` to the names of its dependencies.
         self._dependents = ReverseIndex[str]()
         self._prune: dict[str, None] = {}
         # The monotonic time of the next Raft membership check. -inf means immediately.
@@ -119,7 +119,7 @@ class Reconciler:
         # Wall time minus monotonic time at the last check, used to detect clock jumps.
         self._clock_ahead_ns: int | None = None
         self._in_flight = 0
-        # The uncommitted action for each replica, kept so that it can be retried if it is rejected.
+        # The action in flight for each replica, kept for a retry in case it fails to commit.
         self._tried: dict[SlotKey, Intent] = {}
 
     def start(self, view: View, now: float) -> None:
@@ -189,7 +189,7 @@ class Reconciler:
         results: Sequence[api.Result] | None,
         view: View,
     ) -> None:
-        """Record the outcome of a proposal and requeue the objects of rejected transactions.
+        """Record the outcome of a Raft proposal, and retry the work of any rejected transaction.
 
         `results` is None if the proposal was dropped. Call this before passing the proposal's
         changes to `handle`.
@@ -210,7 +210,7 @@ class Reconciler:
     def handle(
         self, changes: Sequence[StoreChange], view: View, now: float, now_ns: int
     ) -> ReconcilerOutput:
-        """Process store changes, then run a pass unless a proposal is still in flight."""
+        """Process store changes, then reconcile unless a Raft proposal is still in flight."""
         self._detect_clock_step(now, now_ns)
         for change in changes:
             self._ingest_change(change, view, now)
@@ -251,12 +251,12 @@ class Reconciler:
             elif isinstance(row, api.Node) and (is_lifted or change.new is None):
                 self._isolation.release_node(row.id, view)
         if attempt.failed and subject[0] == api.TABLE_SERVICE:
-            # Despite the error, clean up the service's tasks and revisions in case it was removed.
+            # The service may have been removed, so its tasks and revisions still need cleanup.
             self._prune[subject[1]] = None
             if isinstance(row, api.Task):
                 self._work_queue.add_slot(slot_key(row))
         elif attempt.failed and subject[0] == api.TABLE_NODE:
-            # The node may be down, in which case its tasks must be replaced despite the error.
+            # Still check the node's tasks, since they must be replaced if the node is down.
             self._queue_node_slots(subject[1], view)
 
     def _dispatch_change(self, change: StoreChange, view: View) -> None:
@@ -304,7 +304,7 @@ class Reconciler:
             self._queue_dependents(new.service_name)
 
     def _still_fits(self, task: api.Task, view: View) -> bool:
-        """Return True if a newly created or placed task needs no further check of its slot."""
+        """Return True if the task should run and its assigned node, if any, is still suitable."""
         if task.desired_state != api.TASK_STATE_RUNNING:
             return False
         if not task.node_id:
@@ -337,7 +337,7 @@ class Reconciler:
         self._queue_node_slots(node_id, view)
 
     def _service_changed(self, old: api.Service | None, new: api.Service, view: View) -> None:
-        """Queue the work for a service change. `old` is None if it was created or removed."""
+        """Queue the work caused by a service change. `old` is None on creation or removal."""
         service_id = new.id
         self._index_service(service_id, view)
         self._queue_dependents(new.name)
@@ -352,7 +352,7 @@ class Reconciler:
             self._prune[service_id] = None
             self._scheduler.reason_changed(service_id)
         elif in_progress(old) and not in_progress(new):
-            # The update has ended, so the old tasks that tracked its progress can be reaped.
+            # The update has ended, so the old tasks kept to track its progress can be deleted.
             for key in view.slots_over_history():
                 if key.service_id == service_id:
                     self._work_queue.add_slot(key)
@@ -374,7 +374,7 @@ class Reconciler:
             self._work_queue.add_service(service_id)
 
     def _queue_node_slots(self, node_id: str, view: View) -> None:
-        """Queue the slots of the node's tasks, and its slot in every global service."""
+        """Queue a check of every replica on the node, including one for each global service."""
         for task in view.tasks_of_node(node_id):
             self._work_queue.add_slot(slot_key(task))
         for service_id in self._global_services:
@@ -400,7 +400,7 @@ class Reconciler:
         if is_terminal(task):
             self._scheduler.nodes.record_failure(task)
         elif task.node_id:
-            # The previous leader may have died before it could evict the task.
+            # Recheck the task's node, in case the previous leader died before evicting the task.
             demand = self._scheduler.nodes.demand(view, task.service_id, task.revision)
             if not node_rules.keeps_tasks(view.node(task.node_id), demand):
                 self._work_queue.add_slot(slot_key(task))
@@ -428,7 +428,7 @@ class Reconciler:
         elif isinstance(row, api.Image):
             self._image_placement.requeue_image(row.id)
         elif isinstance(row, api.Cluster | api.Network):
-            return  # The upgrade repeats each step until it finds the result in the store.
+            return  # Only the cluster upgrade writes these objects, and it retries by itself.
         else:
             assert isinstance(row, api.ServiceRevision), "the reconciler writes no other rows"
             self._prune[row.service_id] = None
@@ -502,7 +502,8 @@ class Reconciler:
             if slot is not None:
                 key, intent = slot
                 if intent is not Intent.CHECK:
-                    # Save the action for a retry. A routine check must not overwrite it.
+                    # Remember the action in case it must be retried. Routine checks don't replace
+                    # it.
                     self._tried[key] = intent
                 with ctx.guard_service(key.service_id):
                     if self._quarantine.contains(api.TABLE_SERVICE, key.service_id):
@@ -517,7 +518,7 @@ class Reconciler:
                 return
 
     def _next_wakeup(self, now: float, now_ns: int) -> float | None:
-        """Return when the next pass is due, or None if it has to wait for an event."""
+        """Return when the reconciler should run next, or None if it has to wait for an event."""
         if self._in_flight:
             return None
         news = self.liveness.has_news or self._node_rows.has_news or self._rollouts.has_work

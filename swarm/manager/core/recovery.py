@@ -1,7 +1,7 @@
 """Recover a cluster from a log or a backup, with a single manager as its only member.
 
 This implements `init --force-new-cluster` and `cluster restore`. The old Raft ids are marked as
-removed, so that they can't rejoin. The cluster's incarnation number is raised, so that nodes can
+removed, so that they can't rejoin. The cluster's incarnation number is increased, so that nodes can
 reject messages from the old cluster.
 """
 
@@ -48,8 +48,8 @@ def apply_all(
         change: api.ConfChange | None = None
         done = Applied((), ())
         if entry.type == api.ENTRY_CONF_CHANGE:
-            # Membership changes must be replayed too, because later entries expect the row versions
-            # that they produce.
+            # Replay membership changes too. They increment object versions, which later log entries
+            # check.
             change = api.ConfChange.FromString(entry.data)
             conf_state = conf_state_after(conf_state, change)
             done = store.apply_member_change(entry.index, change, conf_state)

@@ -36,7 +36,7 @@ class RequestIds:
 
 @functools.lru_cache(maxsize=64)
 def _id_for(text: str) -> str:
-    """Hash a text into an object id. The result is cached, as each request needs it twice."""
+    """Hash a string into an object id. The result is cached, as each request needs it twice."""
     return id_from_number(int.from_bytes(hashlib.sha256(text.encode()).digest()[:16], "big"))
 
 
@@ -78,9 +78,10 @@ def _attempt_ids(request_id: str) -> list[str]:
 def _build_attempt(
     attempt_id: str, store: Callable[[], Store], build: Callable[[], api.Transaction]
 ) -> api.Transaction:
-    """Build the transaction for one attempt, or a transaction that records its rejection.
+    """Build a request's transaction.
 
-    Raise InvalidRequest instead if the request is malformed or has no id.
+    If the request is rejected, build one that records the error. Raise InvalidRequest instead if
+    the request is malformed or has no id.
     """
     try:
         transaction = build()
@@ -131,7 +132,8 @@ class Route:
     def next_step(self, *, leads: bool, leader: int, myself: int, now: float) -> Step:
         """Decide whether to handle the request, forward it or wait for a leader.
 
-        `leads` is True if this manager is a ready leader. `leader` is 0 if no leader is known.
+        `leads` is True if this manager is the leader and can accept writes. `leader` is the
+        leader's Raft id, or 0 if unknown.
         """
         if leads:
             return HandleLocally()
@@ -141,10 +143,10 @@ class Route:
         return ForwardToLeader(leader, max(LEADER_POLL_S, min(_CALL_S, self.deadline - now)))
 
     def should_retry(self, now: float) -> bool:
-        """Return True if this manager should retry a request that got no definite answer."""
+        """Return True if this manager should retry a request whose outcome is unknown."""
         return not self.forwarded and now <= self.deadline
 
 
 def is_leader_replaced(asked: int, leader: int) -> bool:
-    """Return True if a different manager now leads, so a call to `asked` can be abandoned."""
+    """Return True if the manager that was called (`asked`) has been replaced as the leader."""
     return leader not in (0, asked)

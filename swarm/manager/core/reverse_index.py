@@ -14,7 +14,6 @@ class ReverseIndex(Generic[_V]):
         self.ids_by_value: dict[_V, dict[str, None]] = {}
 
     def set_values(self, owner_id: str, values: Iterable[_V]) -> None:
-        """Replace all values of an id."""
         self.remove_id(owner_id)
         self.values_by_id[owner_id] = tuple(dict.fromkeys(values))
         for value in self.values_by_id[owner_id]:

@@ -31,9 +31,9 @@ _FLUSH_S = 0.05
 # The reconciler waits up to this many seconds for users' writes to commit. Both share one event
 # loop, so running it sooner would slow those writes down.
 _USERS_FIRST_S = 0.005
-# A leader with a full disk tries to step down only this often, as other disks may be full too.
+# The interval between attempts to step down when the disk is full. Other disks may be full too.
 _DISK_FULL_TRANSFER_RETRY_S = 60.0
-# Handling an event runs at most this many rounds of applying and proposing log entries.
+# The maximum number of times to apply and propose log entries while handling one event.
 _ROUNDS_MAX = 4
 _HEARTBEAT_ACK = api.ManagerMessage(acknowledged=api.StatusAck())
 
@@ -69,13 +69,13 @@ class ManagerCore:
         self._leadership: Leadership | None = None
         self._forwarder = StatusForwarder()
         self._flush_at = 0.0
-        # When the reconciler started waiting for users' writes to commit. Its timeout runs from
-        # here, because on a slow disk a write may already be older than the timeout.
+        # When the reconciler started waiting for user writes to commit. The wait is timed from this
+        # point, because on a slow disk a write may already be older than the timeout.
         self._yielding_since: float | None = None
         self._leaderless_since: float | None = None
         self._ticked_at: float | None = None
         self._has_disk_space = True
-        # The earliest time of the next leadership transfer because of a full disk.
+        # The earliest time at which a leader with a full disk may try to step down again.
         self._disk_full_transfer_at = 0.0
         self._resigning = False
         self._logged_superseded = False
@@ -96,7 +96,7 @@ class ManagerCore:
 
     @property
     def is_leader_ready(self) -> bool:
-        """True if this manager leads and has applied all entries of earlier terms."""
+        """True if this manager is the leader and has applied all entries from earlier terms."""
         return self.consensus.is_leader_ready
 
     def is_up(self, node_id: str) -> bool:
@@ -213,8 +213,8 @@ class ManagerCore:
         self.consensus.tick(now, TICK_S)
         if self._leadership is not None and self._ticked_at is not None:
             late_s = now - self._ticked_at - TICK_S
-            # If the leader stalled for more than a tick, give nodes more time for their heartbeats.
-            # Shorter delays are timer jitter, which would add up and hide dead nodes.
+            # If the leader was blocked for more than a tick, extend the heartbeat deadlines. Ignore
+            # shorter delays, or timer jitter would add up and hide dead nodes.
             if late_s > TICK_S:
                 self._leadership.extend_deadlines(late_s)
         self._ticked_at = now
@@ -292,7 +292,7 @@ class ManagerCore:
     def _enforce_limits(
         self, node_id: str, message: Message, now: float, out: list[fx.Effect]
     ) -> None:
-        """Truncate a node's message to the size limits, with a rate-limited log warning."""
+        """Truncate oversized fields in an agent's message, and log a rate-limited warning."""
         excess = clamp_message(message, FROM_NODE)
         if excess and now >= self._limit_warned_at.get(node_id, float("-inf")) + NOTICE_PERIOD_S:
             self._limit_warned_at[node_id] = now
@@ -319,7 +319,7 @@ class ManagerCore:
         return True
 
     def _on_relayed(self, event: ev.Relayed, now: float, out: list[fx.Effect]) -> None:
-        """Apply forwarded agent reports if this manager leads. Otherwise the sender retries."""
+        """Apply forwarded agent reports. A follower drops them, and the sender retries."""
         if self._leadership is None:
             return
         for heartbeat in event.batch.nodes:
@@ -432,7 +432,7 @@ class ManagerCore:
         return proposed
 
     def _flush_sessions(self, now: float, out: list[fx.Effect]) -> bool:
-        """Send the messages that are due to agents. Return True if more are waiting."""
+        """Send pending messages to agents. Return True if more are waiting."""
         flush = self.sessions.flush(self.store, now)
         self._report_failures(out)
         out.extend(flush.messages)
@@ -441,7 +441,7 @@ class ManagerCore:
         return flush.more
 
     def _report_failures(self, out: list[fx.Effect]) -> None:
-        """Quarantine objects that failed in the dispatcher. A follower only logs them."""
+        """Quarantine objects that caused dispatcher exceptions. A follower only logs the errors."""
         failures = self.sessions.quarantine.pop_failures()
         if failures and self._leadership is not None:
             self._leadership.quarantine_objects(failures)
@@ -449,7 +449,7 @@ class ManagerCore:
             out.extend(failure.to_notice(self.store) for failure in failures)
 
     def _forward_reports(self, now: float, out: list[fx.Effect]) -> None:
-        """Send batched agent reports to the leader, or apply them if this manager leads."""
+        """Send batched agent reports to the leader, or apply them if this is the leader."""
         if self._leadership is not None:
             batch = self._forwarder.next_batch(now)
             if batch is not None:

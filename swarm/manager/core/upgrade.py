@@ -1,9 +1,10 @@
-"""Give networks to a cluster that an older version created.
+"""Add overlay network support to a cluster created by an older version.
 
-An older manager stops when it reads a network, and an older agent can't connect tasks to one. So
-the leader waits until the nodes are upgraded. It then numbers them, creates the ingress network and
-moves each stack onto its default network. Raising the cluster's feature level ends the upgrade.
-Each step follows from the store, so a new leader continues the work.
+Older managers and agents can't handle networks, so the leader first waits for all nodes to be
+upgraded. It then assigns each node a number, creates the ingress network and attaches each stack to
+its default network. Finally, it increases the cluster's feature level.
+
+Progress is derived from the store, so a new leader can resume the upgrade.
 """
 
 from collections.abc import Sequence
@@ -24,22 +25,22 @@ from swarm.model.stacks import DEFAULT_NETWORK, STACK_LABEL, short_name, stack_o
 from swarm.model.tasks import is_desired_running
 
 _LEVEL_BEFORE_NETWORKS = 1
-# The upgrade changes at most this many nodes or services in one pass, to keep each pass short.
+# Upgrade at most this many nodes or services at a time, to avoid blocking the event loop.
 _ROWS_PER_PASS = 20
 
 _Member = tuple[api.Service, api.ServiceSpec]
 
 
 def is_upgrading(view: View) -> bool:
-    """Return True if the cluster can't have networks yet."""
+    """Return True if the cluster hasn't yet been upgraded to support overlay networks."""
     cluster = view.cluster()
     return cluster is not None and cluster.feature_level == _LEVEL_BEFORE_NETWORKS
 
 
 def outdated_nodes(view: View) -> list[api.Node]:
-    """Return the nodes that the upgrade waits for. Workers that are down don't count.
+    """Return the nodes that still run an older version, ignoring workers that are down.
 
-    An upgraded node always reports a data path, even if it only says what the node lacks.
+    Upgraded nodes are recognized by the `data_path` field, which they always report.
     """
     managers = {member.node_id for member in view.members() if not member.removed}
     return [
@@ -50,7 +51,7 @@ def outdated_nodes(view: View) -> list[api.Node]:
 
 
 class Upgrade:
-    """Performs the upgrade on the leader. Call `node_changed` for every node at first."""
+    """Runs the cluster upgrade on the leader. Initialize it by calling `node_changed` per node."""
 
     def __init__(self, ids: Ids, quarantine: Quarantine) -> None:
         self._ids = ids
@@ -59,13 +60,13 @@ class Upgrade:
         self.has_work = False
 
     def node_changed(self, node_id: str, view: View) -> None:
-        """Check the upgrade again after a node was added, changed or removed."""
+        """Recheck whether the upgrade can proceed after a node was added, changed or removed."""
         if _needs_number(view.node(node_id)):
             self._unnumbered[node_id] = None
         self.has_work = bool(self._unnumbered) or is_upgrading(view)
 
     def write_step(self, draft: Draft) -> None:
-        """Write the next step of the upgrade to the draft, if one is possible."""
+        """Stage the store changes for the next step of the cluster upgrade, if it can proceed."""
         if not self.has_work:
             return
         cluster, upgrading = draft.cluster(), is_upgrading(draft)
@@ -88,14 +89,15 @@ class Upgrade:
                 draft.replace(copy_with(node, number=number))
 
     def _move_next_stack(self, draft: Draft) -> bool:
-        """Start moving services onto their stack's network. Return False if none is left.
+        """Attach the next stack's services to its default network.
 
-        This is a rolling update, because tasks without an address can't look up each other's names.
+        Return False if all are done. This triggers a rolling update, because tasks need an IP
+        address to find each other by name.
         """
         if all(map(why_no_networks, draft.nodes())):
             return False
         for stack, members in _members_by_stack(draft).items():
-            # The only service of a stack has nobody to look up, so its tasks keep running.
+            # Skip single-service stacks, which don't need service discovery, to avoid a restart.
             waiting = [m for m in members if len(members) > 1 and self._must_move(draft, *m)]
             for service, spec in waiting[:_ROWS_PER_PASS]:
                 with self._quarantine.guard(api.TABLE_SERVICE, service.id):
@@ -112,8 +114,8 @@ class Upgrade:
         if spec.task.networks or self._quarantine.contains(api.TABLE_SERVICE, service.id):
             return False
         if is_paused(service):
-            return False  # Another update would spread the spec that has just failed.
-        # An update would run a job or a finished service again, such as a database migration.
+            return False  # Updating a paused service would roll out its failing spec further.
+        # Skip jobs and finished services, such as database migrations. An update would rerun them.
         tasks = view.tasks_of_service(service.id)
         return not is_job(spec) and (not tasks or any(map(is_desired_running, tasks)))
 
@@ -155,7 +157,7 @@ def _move_service(
     )
     spec.ClearField("aliases")
     moved, revision = next_revision(draft, service, spec, "upgrade")
-    # A rollback would take the service off the network again.
+    # Disable rollback, because the previous spec would detach the service from the network.
     moved.previous_revision = 0
     with draft.group(("upgrade", service.id), [precondition(network)]):
         draft.replace(moved)

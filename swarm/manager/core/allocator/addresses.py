@@ -1,7 +1,8 @@
-"""Choose the addresses of services and tasks, and the numbers of nodes.
+"""Allocate IP addresses for services and tasks, and a unique number for each node.
 
-Each search starts at a hash of the owner's id. So concurrent requests rarely collide, a released
-value is rarely reused soon, and no counter has to be stored. The store rejects duplicates.
+The search for a free value starts at a hash of the object's id. As a result, concurrent requests
+rarely collide, released values are rarely reused soon, and no counter has to be stored. The store
+rejects duplicates.
 """
 
 import hashlib
@@ -13,7 +14,7 @@ from swarm.manager.core.store.address_index import addresses_held_by, parse_subn
 from swarm.manager.core.store.kinds import by_number
 from swarm.model.networks import NODE_NUMBER_MAX, overlay_networks_of
 
-# A subnet's first address, its gateway and its last address are never given out.
+# A subnet's network, gateway and broadcast addresses are never allocated.
 _RESERVED_ADDRESSES = 3
 
 
@@ -24,7 +25,7 @@ class AddressUnavailable(Exception):  # noqa: N818  # an expected outcome
 def pick_service_addresses(
     view: View, service: api.Service, spec: api.ServiceSpec
 ) -> list[api.NetworkAddress]:
-    """Return a virtual address for each network of the spec, keeping those that the service has."""
+    """Return the service's virtual IP address on each of its networks, reusing existing ones."""
     networks = _require_networks(view, overlay_networks_of(spec.task))
     if spec.endpoint.mode == api.ENDPOINT_MODE_DNSRR:
         return []
@@ -37,8 +38,8 @@ def pick_task_addresses(
 ) -> list[api.NetworkAddress]:
     """Return a task's address on each of its networks, with the primary address first.
 
-    Published ports can't use internal or encrypted networks. If a task that `publishes` has no
-    other network, it also joins the ingress network.
+    Published ports don't work over internal or encrypted networks. A task that publishes ports and
+    has no other kind of network therefore also joins the ingress network.
     """
     networks = _require_networks(view, references)
     networks.sort(key=lambda n: (n.spec.internal, n.spec.encrypted, n.spec.annotations.name))
@@ -51,7 +52,7 @@ def pick_task_addresses(
 
 
 def pick_node_number(view: View, node_id: str) -> int:
-    """Return a number that no node has, or 0 if all are taken."""
+    """Return an unused node number, or 0 if all are taken."""
     numbers = filter(None, _search_order(node_id, NODE_NUMBER_MAX + 1))
     return next((number for number in numbers if not view.find(api.Node, by_number, number)), 0)
 
@@ -83,7 +84,7 @@ def _pick_address(view: View, network: api.Network, owner_id: str) -> api.Networ
 
 
 def _down_node_hint(view: View, network: api.Network) -> str:
-    """Return a sentence that names an unreachable node with addresses on the network, or ""."""
+    """Return an error hint if tasks on a down node hold addresses on the network, or else ""."""
     for node in view.nodes_not_ready():
         held = (a for task in view.tasks_of_node(node.id) for a in addresses_held_by(task))
         if any(address.network_id == network.id for address in held):
@@ -93,9 +94,9 @@ def _down_node_hint(view: View, network: api.Network) -> str:
 
 
 def _search_order(owner_id: str, size: int) -> Iterator[int]:
-    """Yield each number below `size` once. `size` must be a power of two.
+    """Yield every number below `size` once, in an order that depends on `owner_id`.
 
-    Each owner has its own odd step (double hashing), which keeps searches short in a crowded range.
+    `size` must be a power of two. Double hashing keeps searches short when most numbers are taken.
     """
     digest = hashlib.sha256(owner_id.encode()).digest()
     start, step = int.from_bytes(digest[:4]), int.from_bytes(digest[4:8]) | 1

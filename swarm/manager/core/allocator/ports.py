@@ -25,11 +25,11 @@ class PortUnavailable(Exception):  # noqa: N818  # an expected outcome
 def allocate_ports(
     view: View, wanted: Sequence[api.PortConfig], start: int, current: api.Service | None = None
 ) -> list[api.PortConfig]:
-    """Return the requested ports with a published port filled in for each ingress port.
+    """Return the requested ports, allocating a number for each ingress port that lacks one.
 
-    An updated service (`current`) keeps the ports allocated to it earlier. The search begins at
-    offset `start`, which should differ between services so that concurrent requests don't collide.
-    Host-mode ports without a number are left for the node to choose.
+    When a service (`current`) is updated, it keeps its allocated ports. The search for a free port
+    begins at offset `start`, which should vary by service so that concurrent requests don't
+    collide. Host-mode ports without a number are left for the node to choose.
 
     Raise PortUnavailable on a conflict, including one between a host port and an ingress port.
     """

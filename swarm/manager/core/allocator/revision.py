@@ -82,7 +82,7 @@ def revision_row(
 
 
 def task_revision(view: View, service_id: str, spec: api.ServiceSpec) -> int:
-    """Return the oldest revision with the same tasks as `spec`, or 0 if there is none.
+    """Return the oldest revision that would create the same tasks as `spec`, or 0 if none does.
 
     Unused revisions are skipped, because the reconciler may be deleting them.
     """

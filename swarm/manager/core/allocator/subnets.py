@@ -18,7 +18,7 @@ from swarm.model.networks import (
     fill_settings,
 )
 
-# Maps each range that no network may overlap to its purpose.
+# Networks must not overlap these reserved IP ranges. The values describe what they are for.
 RESERVED_RANGES = {
     "0.0.0.0/8": "hosts without an address",
     LOCAL_SUBNET: "tasks without a network",
@@ -41,10 +41,10 @@ def default_ingress(cluster_id: str) -> api.Network:
 
 
 def pick_subnet(view: View, members: Iterable[api.ServiceSpec] = ()) -> IPv4Network:
-    """Return the first free subnet of the address pools, or raise AddressUnavailable.
+    """Return the first free subnet in the address pools, or raise AddressUnavailable.
 
-    It has the cluster's default size, unless the services in `members` need more. Their tasks count
-    twice, because old and new tasks overlap during updates and node failures.
+    The subnet has the default size unless the services in `members` need more addresses. We allow
+    two per task, because old and new tasks overlap during updates and node failures.
     """
     nodes = len(view.nodes())
     addresses_min = sum(2 + 2 * (spec.replicated.replicas or nodes) for spec in members)
@@ -68,7 +68,7 @@ def pick_subnet(view: View, members: Iterable[api.ServiceSpec] = ()) -> IPv4Netw
 def _taken_ranges(view: View) -> Iterator[IPv4Network]:
     texts = [*RESERVED_RANGES, INGRESS_SUBNET, *(row.subnet for row in view.rows(api.Network))]
     for node in view.nodes():
-        # Nodes report these addresses. With a prefix length, one node could block a whole pool.
+        # Force a /32 prefix, so that a node can't block an address pool by reporting a subnet.
         texts += [f"{node.status.address}/32", f"{node.description.data_path.address}/32"]
     yield from filter(None, map(parse_subnet, texts))
     yield from view.addresses.subnets_in_use()

@@ -23,7 +23,7 @@ class ImagePeers:
     """Tracks which nodes have or are downloading each image. Times are monotonic seconds."""
 
     def __init__(self) -> None:
-        # Maps an image digest to the time of each node's last request, oldest first.
+        # Records when each node last requested an image, keyed by image digest, oldest first.
         self._downloaders: dict[str, dict[str, float]] = {}
         # Caches the nodes that have each requested image, as of `_store_version`.
         self._holders: dict[str, dict[str, None]] = {}
@@ -79,7 +79,7 @@ class ImagePeers:
 def _sample_nodes(nodes: Sequence[str], asker: str) -> list[str]:
     """Return a pseudo-random sample of nodes, seeded by the requesting node's id.
 
-    Different samples keep every node within a few hops of every other.
+    Giving each node different peers lets an image spread through the cluster in a few hops.
     """
     if len(nodes) > _CANDIDATES_MAX:
         drawn = (_hash_pair(asker, str(number)) for number in range(_CANDIDATES_MAX))

@@ -29,7 +29,7 @@ DEREGISTERED = "the node has logged off"
 
 @dataclass(slots=True)
 class Transition:
-    """A change of a node's state that still has to be stored."""
+    """A node state change, such as READY to DOWN, that hasn't been written to the store yet."""
 
     node_id: str
     state: api.NodeState.ValueType
@@ -48,15 +48,15 @@ class _Watched:
     stored: api.NodeState.ValueType
     # The time of the last heartbeat, or the time at which monitoring began.
     last_seen: float
-    # How long the leader had stalled in total when this node's last heartbeat arrived. Any stall
-    # after that extends the node's deadline.
+    # The total time that the leader's event loop had been blocked as of this node's last heartbeat.
+    # If the loop blocks again, the extra time is added to the node's timeout.
     shift: float
     alive: bool = False
     down: bool = False
     gone_at: float | None = None
-    # Seconds added to this node's heartbeat deadline because most nodes went silent together.
+    # Extra seconds before this node times out, granted when most nodes stop responding at once.
     held: float = 0.0
-    # True if the node has an entry in the deadline heap.
+    # True if the node is in the heap of heartbeat deadlines.
     queued: bool = False
 
 
@@ -118,7 +118,7 @@ class Liveness:
             self._mark_down(node_id, node)
 
     def forget_node(self, node_id: str) -> None:
-        """Stop monitoring a node until it next changes in the store."""
+        """Stop monitoring a node's heartbeats until the node is next updated in the store."""
         self._nodes.pop(node_id, None)
         self._dirty.pop(node_id, None)
 
@@ -128,7 +128,7 @@ class Liveness:
             self._shift += seconds
 
     def due_transitions(self, now: float) -> LivenessReport:
-        """Expire overdue nodes and return all state changes that aren't stored yet."""
+        """Mark timed-out nodes as down, and return the state changes that need to be stored."""
         report = LivenessReport()
         self._expire_nodes(now, report)
         for node_id in list(self._dirty):
@@ -147,7 +147,7 @@ class Liveness:
 
     @property
     def timeout(self) -> float:
-        """Seconds of silence after which a node is down."""
+        """The number of seconds without a heartbeat after which a node is considered down."""
         return self._period * PERIODS
 
     def _set_period(self, view: View, now: float) -> None:
@@ -218,7 +218,7 @@ class Liveness:
             report.notices.append(self._mass_notice(len(fresh)))
             for node_id in fresh:
                 node = self._nodes[node_id]
-                # Count the node's extra time from now, because its deadline may be long past.
+                # Start the grace period now, as the heartbeat deadline may have passed long ago.
                 node.held = now - self._deadline_of(node) + MASS_DOWN_PERIODS * self._period
                 self._queue_deadline(node_id, node)
             fresh = []
@@ -246,7 +246,7 @@ class Liveness:
 
     @contextmanager
     def _isolate_failure(self, node_id: str) -> Generator[None]:
-        """Catch an exception and stop monitoring the node, so the error can't repeat in a loop."""
+        """Stop monitoring the node if the block raises, so that the error doesn't recur."""
         with self._quarantine.guard(api.TABLE_NODE, node_id) as attempt:
             yield
         if attempt.failed:

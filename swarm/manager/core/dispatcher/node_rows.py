@@ -1,4 +1,4 @@
-"""Write the reported state, description and address of nodes to the store if they changed."""
+"""Write changes to a node's state, description and address to the store."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class NodeRows:
 
     @property
     def has_news(self) -> bool:
-        """True if a reported description or address may still have to be stored."""
+        """True if any node has reported a description or address that may need to be stored."""
         return bool(self._reported)
 
     def forget_node(self, node_id: str) -> None:
@@ -36,7 +36,7 @@ class NodeRows:
     def write_rows(
         self, draft: Draft, transitions: Sequence[Transition], now_ns: int
     ) -> tuple[list[str], list[str]]:
-        """Stage updates for changed nodes. Return the ids of updated nodes and of failed ones."""
+        """Write pending node changes to `draft`. Return the updated and the failed node ids."""
         transition_by_node = {transition.node_id: transition for transition in transitions}
         written: list[str] = []
         failed: list[str] = []
@@ -46,7 +46,7 @@ class NodeRows:
                     written.append(node_id)
                     continue
             self._reported.pop(node_id, None)
-            # If the node already has its new state, the failure detector is out of date.
+            # A redundant state change means that the failure detector is out of sync.
             if attempt.failed or node_id in transition_by_node:
                 failed.append(node_id)
         return written, failed

@@ -19,9 +19,10 @@ from swarm.model.networks import ingress_ports, overlay_networks_of
 
 
 class ReachTable:
-    """Entries with sequence numbers, so that agents can be sent only the changes.
+    """A routing table with sequence-numbered entries, so agents can be sent incremental updates.
 
-    Each entry is a serialized ManagerMessage. Protobuf merges messages that are concatenated.
+    Each entry is a serialized ManagerMessage. Entries can simply be concatenated, because protobuf
+    merges them when parsing.
     """
 
     def __init__(self, quarantine: Quarantine | None = None) -> None:
@@ -29,26 +30,26 @@ class ReachTable:
         self._dirty_services: dict[str, None] = {}
         self._dirty_nodes: dict[str, None] = {}
         self._dirty_networks: dict[str, None] = {}
-        # The entries for every agent with their numbers, in the order of their last change. An
-        # empty entry marks a deletion.
+        # The routing entries that all agents receive, as (sequence number, data) pairs ordered by
+        # last change. Empty data marks a deletion.
         self._public: dict[RowKey, tuple[int, bytes]] = {}
         self.number = 0
-        # Maps the id of each service without a published port to its entry.
+        # The routing entries of services that publish no ports, keyed by service id.
         self.private: dict[str, bytes] = {}
         # Maps each service to the ids of the networks that it or its tasks are on.
         self.members = ReverseIndex[str]()
         self._subnet_by_network: dict[str, str] = {}
-        # Agents keep a removed network while its tasks stop, so that these can finish their work.
+        # A deleted network stays available to its tasks until they have shut down.
         self._removed_networks: dict[str, None] = {}
 
     def start(self, view: View) -> None:
-        """Mark all objects of the store for the first refresh of a new table."""
+        """Queue every node, network and service to be added to the routing table."""
         self._dirty_nodes = {node.id: None for node in view.nodes()}
         self._dirty_networks = {network.id: None for network in view.rows(api.Network)}
         self._dirty_services = {service.id: None for service in view.services()}
 
     def apply_change(self, change: StoreChange, view: View) -> None:
-        """Mark the entries that a store change may affect."""
+        """Invalidate the routing entries that a store change may affect."""
         row = change.row
         if isinstance(row, api.Task):
             is_listed = row.service_id in self.members.values_by_id or row.addresses
@@ -77,9 +78,10 @@ class ReachTable:
         return bool(self._dirty_services or self._dirty_nodes or self._dirty_networks)
 
     def refresh(self, view: View) -> list[tuple[str, str]]:
-        """Recompute the entries that are out of date.
+        """Recompute the stale routing entries.
 
-        Return a (service id, network id) pair for each old or new network of a changed service.
+        Return (service id, network id) pairs for the networks that changed services are on or have
+        just left.
         """
         for node_id in self._dirty_nodes:
             with self._quarantine.guard(api.TABLE_NODE, node_id):
@@ -99,7 +101,7 @@ class ReachTable:
         return changed
 
     def entries_since(self, number: int) -> Iterator[bytes]:
-        """Yield the public entries changed after sequence `number`, or all live ones if it is 0."""
+        """Yield the cluster-wide routing changes since sequence `number`. Pass 0 to get all."""
         for key, (changed_at, entry) in reversed(self._public.items()):
             if changed_at <= number:
                 return
@@ -107,7 +109,7 @@ class ReachTable:
                 yield entry or serialize_deletion(*key)
 
     def is_public(self, service_id: str) -> bool:
-        """Return True if every agent gets the service's entry."""
+        """Return True if the service's routing information is sent to every agent."""
         return bool(self._public_entry((api.TABLE_SERVICE, service_id)))
 
     def _public_entry(self, key: RowKey) -> bytes:
@@ -140,7 +142,7 @@ class ReachTable:
         self._dirty_services |= dict.fromkeys(self.members.ids_with(network_id))
 
     def _refresh_service(self, service_id: str, view: View) -> list[str]:
-        """Recompute a service's entry. Return the networks whose agents must hear of it."""
+        """Recompute a service's routing entry, and return the ids of the affected networks."""
         service = _build_service(service_id, view, self._subnet_by_network)
         before = self.members.values_by_id.get(service_id, ())
         networks = {reference.network_id: None for reference in service.networks}
@@ -151,7 +153,7 @@ class ReachTable:
             self.members.set_values(service_id, networks)
         else:
             self.members.remove_id(service_id)
-        # Any node may still carry connections to the published ports of a removed service.
+        # Keep routing a removed service on all nodes, since it may still have open connections.
         is_draining = view.service(service_id) is None and self.is_public(service_id)
         public, private = (entry, b"") if service.ports or is_draining else (b"", entry)
         self._publish_entry((api.TABLE_SERVICE, service_id), public)
@@ -162,7 +164,7 @@ class ReachTable:
 
 
 def serialize_deletion(table: api.Table.ValueType, key: str) -> bytes:
-    """Return the entry that makes an agent forget a node, a network or a service."""
+    """Serialize a message that tells an agent to forget a node, network or service."""
     if table == api.TABLE_NODE:
         return _serialize(api.Assignments(removed_node_ids=[key]))
     if table == api.TABLE_NETWORK:
@@ -183,7 +185,7 @@ def _without_labels(network: api.Network) -> api.Network:
 
 
 def _build_service(service_id: str, view: View, network_ids: Container[str]) -> api.IngressService:
-    """Describe a service and its tasks. Addresses outside `network_ids` are left out."""
+    """Build a service's routing entry, including only addresses on the given networks."""
     entry = api.IngressService(service_id=service_id)
     service = view.service(service_id)
     if service is not None:
@@ -208,7 +210,7 @@ def _build_service(service_id: str, view: View, network_ids: Container[str]) -> 
                 slot=task.slot,
                 addresses=addresses,
                 ready=ready,
-                # Older agents don't know `ready`, and send connections to every endpoint.
+                # Older agents ignore the `ready` field and would send traffic to unready tasks.
                 endpoints=task.status.endpoints if ready else (),
             )
     return entry
@@ -225,7 +227,7 @@ def _is_ready(task: api.Task) -> bool:
 
 
 def _backend_state(task: object) -> object:
-    """Return the parts of a task that can change its service's entry, for a comparison."""
+    """Return the task fields that affect routing, so that changes to them can be detected."""
     return _backend_endpoints(task), addresses_held_by(task)
 
 

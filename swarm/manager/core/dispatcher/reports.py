@@ -17,7 +17,7 @@ class Reports:
     waiting: dict[str, api.TaskStatusUpdate] = field(
         default_factory=dict[str, api.TaskStatusUpdate]
     )
-    # The next message to the agent acknowledges these task statuses, so it can discard them.
+    # The task statuses to acknowledge in the next message to the agent.
     acks: list[api.TaskStatusUpdate] = field(default_factory=list[api.TaskStatusUpdate])
 
     def ingest_statuses(
@@ -57,7 +57,7 @@ class Reports:
 
 
 def supersedes(task: api.Task, status: api.TaskStatus) -> bool:
-    """Return True if the task's stored status is the same as `status` or newer."""
+    """Return True if the task's stored status is at least as recent as `status`."""
     stored = task.status
     if stored.state != status.state:
         return stored.state > status.state

@@ -1,8 +1,8 @@
-"""Track the secrets, configs and registry logins that an agent needs for its tasks.
+"""Track the secrets, configs and registry credentials that an agent needs for its tasks.
 
-Each is sent once, only to nodes that need it. It is withdrawn when the last task that uses it has
-ended or been told to stop. A login is keyed by service id, and a changed login is sent with the
-next task.
+They are sent once, and only to nodes that need them. They are revoked when the last task that uses
+them has ended or been told to stop. Registry credentials are keyed by service id, and updated
+credentials are sent with the service's next task.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from swarm.manager.core.reverse_index import ReverseIndex
 from swarm.manager.core.scheduler.nodes import is_active
 from swarm.manager.core.store import RowKey, View, files_of_container
 
-# Larger payloads are split into several messages, so that they don't block the stream.
+# Secrets and configs are sent in batches of about this size, to avoid blocking the stream.
 MESSAGE_BYTES = 1 << 20
 
 
@@ -32,7 +32,7 @@ def needed_by(task: api.Task | None, view: View) -> tuple[RowKey, ...]:
 class SentDependencies:
     def __init__(self) -> None:
         self._needs: ReverseIndex[RowKey] = ReverseIndex()
-        # Tracks what the agent was sent. Registry logins can change, so their value is kept too.
+        # The items already sent to the agent. Registry credentials are saved to detect changes.
         self._sent: dict[RowKey, str] = {}
 
     def has_needs(self, task_id: str) -> bool:

@@ -1,8 +1,8 @@
 """Compute the messages for connected agents from this manager's copy of the store.
 
-Once the store has caught up with what an agent has seen, the agent gets SessionInfo and all its
-assignments. After that it gets only changes. These are batched for up to 100 ms, but the first
-change after an idle period is sent immediately.
+A newly connected agent receives SessionInfo and all its assignments, as soon as this manager's
+state is at least as recent as the agent's. After that it receives only changes. These are batched
+for up to 100 ms, but the first change after an idle period is sent immediately.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class _Session:
     owes_complete: bool = True
     owes_duties: bool = True
     duties: api.ImageDuties = field(default_factory=api.ImageDuties)
-    # Maps the digest of each unregistered image on the node to the time to delete it.
+    # Deletion deadlines for the node's images that aren't in the store, keyed by digest.
     unknown: dict[str, float] = field(default_factory=dict[str, float])
     # The ids of tasks that were added, changed or removed since the last message to the agent.
     tasks: dict[str, None] = field(default_factory=dict[str, None])
@@ -89,11 +89,11 @@ class Sessions:
         self._sessions: dict[str, _Session] = {}
         self._session_by_node: dict[str, _Session] = {}
         self._due: list[tuple[float, str]] = []
-        # Tracks objects that raised an exception here, so that each failure is reported once.
+        # Remembers which objects have caused an exception, so that each is reported only once.
         self.quarantine = Quarantine()
         self._reach = ReachTable(self.quarantine)
         self._subscriptions = Subscriptions()
-        # The times of the next and the previous refresh of the reach table.
+        # The times of the next and the previous refresh of the routing table.
         self._reach_due: float | None = None
         self._reach_done = float("-inf")
         # Caches serialized routing updates, so that agents at the same version can share one.
@@ -154,7 +154,7 @@ class Sessions:
         elif isinstance(row, api.Image):
             self._image_changed(change.old, change.new, now)
         elif isinstance(row, api.Network):
-            # Agents must hear of a new network no later than of its first task.
+            # An agent must learn about a new network before it can start a task on it.
             self._reach_due = now
         elif isinstance(row, api.Member):
             self._managers = None
@@ -195,7 +195,7 @@ class Sessions:
         return None
 
     def flush(self, view: View, now: float) -> Flush:
-        """Return the messages for agents that are due, up to a size limit per call."""
+        """Return the messages that are ready to be sent to agents, up to a size limit."""
         flush = Flush()
         self._refresh_reach(view, now)
         shared = 0
@@ -295,7 +295,7 @@ class Sessions:
     def _remove_slot_volumes(self, service_id: str, now: float) -> None:
         """Tell nodes to delete the anonymous volumes of a removed service.
 
-        This is repeated as its tasks are deleted, because they may have created more volumes.
+        This is repeated whenever one of its tasks is deleted, in case the task created a volume.
         """
         for node_id in self._slot_volumes.ids_with(service_id):
             session = self._session_by_node[node_id]
@@ -303,7 +303,7 @@ class Sessions:
             self._schedule_flush(session, now)
 
     def _image_changed(self, old: object, new: object, now: float) -> None:
-        """Notify the nodes that store an image's replicas, or all nodes if it was deleted."""
+        """Notify the nodes that must store a changed image, or all nodes if it was deleted."""
         nodes = {
             node_id: None
             for row in (old, new)
@@ -326,7 +326,7 @@ class Sessions:
             self._schedule_flush(session, now)
 
     def _refresh_reach(self, view: View, now: float) -> None:
-        """Recompute the routing table, at most every 100 ms since large services make it slow."""
+        """Recompute the routing table. This can be slow, so it happens at most every 100 ms."""
         if not self._started:
             self._started = True
             self._reach = ReachTable(self.quarantine)
@@ -386,7 +386,7 @@ class Sessions:
         return [api.ManagerMessage(image_duties=duties)]
 
     def _reach_delta(self, session: _Session) -> bytes:
-        """Return the serialized reach entries that a session hasn't received yet."""
+        """Return the serialized routing updates that the agent hasn't received yet."""
         since, session.reach_number = session.reach_number, self._reach.number
         lacking = self._reach_deltas.get(since)
         if lacking is None:

@@ -1,6 +1,6 @@
-"""Buffer the reports of agents and forward them to the leader.
+"""Buffer agents' heartbeats and task statuses, and forward them to the leader.
 
-A heartbeat is sent once. Task statuses and node descriptions are resent until they appear in the
+Heartbeats are sent once. Task statuses and node descriptions are resent until they appear in the
 store. Only the latest status of each task is kept.
 """
 
@@ -115,7 +115,7 @@ class StatusForwarder:
     ) -> api.NodeHeartbeat:
         """Build a heartbeat, including the node's description if it isn't stored yet.
 
-        A description that exceeds the rate limit is sent with a later heartbeat.
+        Descriptions are rate-limited, so one may be deferred to a later heartbeat.
         """
         node = api.NodeHeartbeat(
             node_id=node_id, age_ns=int((now - heartbeat.at) * 1e9), goodbye=heartbeat.goodbye

@@ -1,4 +1,4 @@
-"""Send a service without published ports only to the nodes that have a task on its networks."""
+"""Send an unpublished service's routes only to nodes that run a task on one of its networks."""
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
@@ -22,7 +22,7 @@ class Subscriptions:
 
     def __init__(self) -> None:
         self._subscriber_by_node: dict[str, _Subscriber] = {}
-        # Holds the networks that each node had when its agent was last sent a message.
+        # Each node's networks as of the last message sent to its agent.
         self._networks_by_node = ReverseIndex[str]()
 
     def reset_node(self, node_id: str, tasks: Iterable[api.Task] = ()) -> None:
@@ -44,14 +44,14 @@ class Subscriptions:
         return len(networks.ids_by_value) != before
 
     def mark_changed(self, service_id: str, network_id: str) -> Collection[str]:
-        """Queue a changed service for the nodes on one of its networks, and return their ids."""
+        """Queue a service update for all nodes on the given network, and return the node ids."""
         node_ids = self._networks_by_node.ids_with(network_id)
         for node_id in node_ids:
             self._subscriber_by_node[node_id].stale_service_ids[service_id] = None
         return node_ids
 
     def pop_unsent(self, node_id: str, table: ReachTable) -> bytes:
-        """Return the serialized services and deletions that the node's agent hasn't received."""
+        """Return the serialized service updates that haven't been sent to the node yet."""
         subscriber = self._subscriber_by_node.get(node_id)
         if subscriber is None:
             return b""

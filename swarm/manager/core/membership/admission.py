@@ -2,7 +2,7 @@
 
 from swarm.manager.core.store import View
 
-# Rejection messages start with these prefixes, which the rejected manager recognizes.
+# A rejected manager uses these error message prefixes to tell why it was rejected.
 REMOVED = "removed"
 SUPERSEDED = "superseded"
 
@@ -10,14 +10,14 @@ SUPERSEDED = "superseded"
 def peer_rejection(view: View, raft_id: int, node_id: str, incarnation: int) -> str:
     """Return why a peer's Raft messages are rejected, or "" if they are accepted.
 
-    `incarnation` is the peer's cluster incarnation, or 0 if it has no state yet.
+    `incarnation` increases with each disaster recovery. It is 0 if the peer has no state yet.
     """
     cluster = view.cluster()
     if cluster is not None and 0 < incarnation < cluster.incarnation:
         return f"{SUPERSEDED}: the cluster was recreated without this manager"
     member = view.member(raft_id)
     if member is None:
-        return ""  # A new manager doesn't know its peers yet, so leave unknown ids to Raft.
+        return ""  # Accept unknown peers, since a new manager has no member list yet.
     if member.removed:
         return f"{REMOVED}: this manager was removed from the cluster"
     if member.node_id != node_id:

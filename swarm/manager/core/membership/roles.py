@@ -1,7 +1,7 @@
 """Reconcile Raft membership with the desired node roles, one safe change at a time.
 
-A promoted node gets the manager role before its vote. A demoted node loses its vote before its
-role. See SwarmKit's role_manager.go and design/raft.md.
+A promoted node first becomes a manager and then a Raft voter. Demotion takes these steps in
+reverse. See SwarmKit's role_manager.go and design/raft.md.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from swarm.model.messages import copy_with
 
 # A learner is promoted to voter once it is at most this many entries behind.
 CAUGHT_UP_ENTRIES = 100
-# A learner is removed after this many seconds of silence. It can join again later.
+# A Raft learner is removed if it doesn't respond for this many seconds. It can rejoin later.
 LEARNER_TIMEOUT_S = 60.0
 # Membership is rechecked at this interval while a change is pending.
 RECHECK_S = 1.0
-# A membership change is proposed again if it has no result after this many seconds.
+# A membership change is proposed again if it hasn't completed after this many seconds.
 REPEAT_S = 10.0
 # A leadership transfer is retried after this long, because Raft abandons it silently.
 TRANSFER_S = 2.0
@@ -65,7 +65,7 @@ class Decision:
 
 @dataclass(frozen=True, slots=True)
 class _Check:
-    """The inputs of one membership check, and the decision that it fills in."""
+    """The inputs and the result of one Raft membership check."""
 
     view: View
     members: Sequence[api.Member]
@@ -83,7 +83,7 @@ class Membership:
         # The ids of nodes whose current or desired role is manager.
         self._manager_ids: dict[str, None] = {}
         self._active_at: dict[int, float] = {}
-        # No new membership change is proposed before this time while one is in flight.
+        # The time at which the pending membership change times out and another may be proposed.
         self._waits_until: float | None = None
         self._held_since: dict[int, float] = {}
 
@@ -143,7 +143,7 @@ class Membership:
         return bool(learners)
 
     def _remove_stale(self, check: _Check) -> bool:
-        """Remove a member whose node was deleted or has rejoined, or a silent learner."""
+        """Remove an unresponsive learner, or a member whose node was deleted or has rejoined."""
         newest = {member.node_id: member.raft_id for member in check.members}
         for member in check.members:
             if member.raft_id == check.status.id:
@@ -199,7 +199,7 @@ class Membership:
         return self._quarantine.guard(api.TABLE_NODE, member.node_id)
 
     def _try_remove(self, member: api.Member, reason: str, check: _Check) -> bool:
-        """Decide to remove a member if the others still have a quorum. Return True if so."""
+        """Propose removing a member and return True, unless that would break the quorum."""
         rest = [voter for voter in check.status.conf_state.voters if voter != member.raft_id]
         if not member.learner and not _has_quorum(check.status, rest):
             self._postpone_removal(member, rest, check)
@@ -222,7 +222,7 @@ class Membership:
         since = self._held_since.setdefault(member.raft_id, check.now)
         if check.now < since + HELD_BACK_NOTICE_S:
             return
-        # Move the start of the wait to the infinite future, so this warning is never due again.
+        # Prevent this warning from being logged again.
         self._held_since[member.raft_id] = float("inf")
         reachable = sum(_is_active(check.status, voter) for voter in rest)
         check.decision.notices.append(

@@ -20,7 +20,7 @@ from swarm.model.tasks import SlotKey
 
 PENDING_MESSAGE = "pending task scheduling"
 ORPHANED_MESSAGE = "its node was removed"
-# A large service's tasks and replicas are scanned in batches of this size, about 3 ms each.
+# Large services are scanned in batches of this many tasks or replicas. A batch takes about 3 ms.
 SLICE = 500
 
 _T = TypeVar("_T")
@@ -44,7 +44,7 @@ class PassContext:
     quarantine: Quarantine
     # The number of changes made so far, used to keep each reconciler run short.
     changes: int = 0
-    # Caches, for each node id, the tasks that exceed the node's resources.
+    # A cache of the tasks to evict from overcommitted nodes, keyed by node id.
     _excess: dict[str, frozenset[str]] = field(default_factory=dict[str, "frozenset[str]"])
     # Caches whether two revisions of a service differ only in placement.
     _placement_only: dict[tuple[str, int, int], bool] = field(
@@ -65,9 +65,9 @@ class PassContext:
         by_update: bool = False,
         replaces: str = "",
     ) -> api.Task:
-        """Create a pending task with the service's current task revision.
+        """Create a pending task from the service's current spec.
 
-        A global service's task already names its node, but the scheduler still has to assign it.
+        A global service's task has its node id set in advance, but still goes through scheduling.
         """
         status = api.TaskStatus(
             state=api.TASK_STATE_PENDING, timestamp_ns=self.now_ns, message=PENDING_MESSAGE
@@ -106,7 +106,7 @@ class PassContext:
         self._replace_task(changed)
 
     def set_revision(self, task: api.Task, revision: int) -> api.Task:
-        """Relabel a task with an equivalent revision, without restarting it."""
+        """Move a task to an equivalent revision of its service's spec, without restarting it."""
         changed = copy_with(task, revision=revision)
         self._replace_task(changed)
         return changed
@@ -125,7 +125,6 @@ class PassContext:
         self.draft.create(row)
 
     def restart_policy(self, task: api.Task) -> api.RestartPolicy:
-        """Return the effective restart policy of the task's revision."""
         spec = self.draft.spec(task.service_id, task.revision)
         if spec is None:
             return api.RestartPolicy()

@@ -71,16 +71,16 @@ def _is_met(
     if service.held:
         return False
     tasks = view.tasks_of_service(service.id)
-    # Only tasks of the current revision count as completed.
+    # Ignore tasks that completed under an older version of the service's spec.
     of_newest = [task for task in tasks if task.revision == service.task_revision]
     ready = _slots_in_state(of_newest, api.TASK_STATE_COMPLETE)
     if dependency.condition != api.DEPENDENCY_CONDITION_COMPLETED:
-        # Running tasks of any revision count, since a service with a paused update still works.
+        # Count outdated running tasks too, since a service with a paused update still works.
         ready |= _slots_in_state(tasks, api.TASK_STATE_RUNNING)
         if is_job(spec):
             return bool(ready)
     if is_per_node(spec):
-        # A global service must be ready on every eligible node, and on at least one.
+        # A global service is ready if it has eligible nodes and is ready on all of them.
         return bool(ready) and all(
             slot_key(task) in ready for task in tasks if is_desired_running(task)
         )

@@ -1,7 +1,7 @@
-"""Rolling drain: move tasks off a node, stopping each only after its replacement runs.
+"""Rolling drain: move tasks off a node, stopping each only once its replacement is running.
 
-Each replacement names its predecessor in `Task.replaces`, so a new leader can resume the drain. At
-most `max_unavailable` slots of a service move at a time. Tasks that aren't running are replaced
+`Task.replaces` links a replacement to the old task, so a new leader can resume the drain. At most
+`max_unavailable` replicas of a service move at a time. Tasks that aren't running are replaced
 immediately, job tasks run to completion, and tasks of global services are stopped.
 """
 
@@ -22,7 +22,7 @@ from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
 
 
 class Drains:
-    """Tracks, for each service, the slots that have to move off draining nodes."""
+    """Tracks which replicas of each service have to move off draining nodes."""
 
     def __init__(self) -> None:
         self._by_service: dict[str, Rollout] = {}
@@ -32,7 +32,7 @@ class Drains:
         self._by_service.pop(service_id, None)
 
     def requeue_slots(self, work_queue: WorkQueue, service_id: str) -> None:
-        """Queue the replicas that are leaving a draining node again after their service changed."""
+        """Recheck a service's replicas on draining nodes after the service has changed."""
         drains = self._by_service.get(service_id)
         for key in drains.in_flux if drains is not None else ():
             work_queue.add_slot(key)
@@ -80,9 +80,9 @@ def _max_unavailable(ctx: PassContext, key: SlotKey) -> int:
 def must_move(
     ctx: PassContext, service: api.Service, spec: api.ServiceSpec, tasks: Sequence[api.Task]
 ) -> bool:
-    """Return True if the slot's only task is running on a node with a rolling drain.
+    """Return True if the replica's only task is running on a node that is gradually draining.
 
-    Tasks that an ongoing update will replace anyway are excluded.
+    Return False if a rolling update is going to replace the task anyway.
     """
     live = [task for task in tasks if is_desired_running(task)]
     if len(live) != 1 or not slots.may_await_drain(ctx, live[0]) or is_down(ctx.node_of(live[0])):
@@ -137,9 +137,9 @@ def progress_of(
     key: SlotKey,
     tasks: Sequence[api.Task],
 ) -> Progress:
-    """Return the slot's progress in a rolling drain.
+    """Return the replica's progress in moving off a draining node.
 
-    If a replacement has failed, set a timer to retry after the service's restart delay.
+    If its replacement task has failed, schedule a retry after the service's restart delay.
     """
     current = slots.newest_desired(tasks)
     if is_under_way(ctx, tasks):

@@ -21,11 +21,11 @@ def slot_of(service_id: str) -> SlotKey:
 
 
 def remove_if_expired(ctx: PassContext, service: api.Service, spec: api.ServiceSpec) -> None:
-    """Remove a finished service if its delay has passed, or set a timer to do so."""
+    """Remove a finished `run --rm` service if it has expired, or else schedule its removal."""
     key = slot_of(service.id)
     tasks = slots.tasks_of(ctx, key)
     if tasks != slots.stored_tasks_of(ctx, key):
-        return  # The tasks have uncommitted changes. This runs again once they are committed.
+        return  # Try again once the pending changes to the service's tasks are committed.
     over_ns = _finished_at_ns(ctx, service, spec, tasks)
     if over_ns is None:
         return
@@ -41,10 +41,10 @@ def remove_if_expired(ctx: PassContext, service: api.Service, spec: api.ServiceS
 
 
 def is_being_removed(ctx: PassContext, service_id: str) -> bool:
-    """Return True if the service's removal has been decided but isn't committed yet.
+    """Return True if the service's removal is waiting to be committed.
 
-    Its tasks must be kept until then. If the removal failed and they were gone, the service would
-    run again.
+    Its finished tasks must be kept until then. Otherwise the service would run a second time if the
+    removal failed.
     """
     return ctx.draft.base.service(service_id) is not None
 

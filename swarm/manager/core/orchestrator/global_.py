@@ -28,7 +28,7 @@ def plan_slots(service: api.Service) -> Plan:
 
 
 def slot_on(service_id: str, node_id: str) -> SlotKey:
-    """Return the key of a global service's slot on a node."""
+    """Return the key that identifies a global service's replica on a node."""
     return SlotKey(service_id, 0, node_id)
 
 

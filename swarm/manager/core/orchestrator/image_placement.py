@@ -45,7 +45,7 @@ class ImagePlacement:
             self._dirty.update(self._under_replicated)
 
     def requeue_image(self, image_id: str) -> None:
-        """Place an image again after the previous placement was rejected."""
+        """Choose nodes for an image again, because the previous choice failed to commit."""
         self._dirty[image_id] = None
 
     def place_images(self, draft: Draft) -> None:
@@ -87,7 +87,7 @@ def choose_nodes(image: api.Image, nodes: Mapping[str, api.Node]) -> list[str]:
 
 
 def serves_images(row: object) -> bool:
-    """Return True if the row is a ready node from which others can download images."""
+    """Return True if the object is a ready node that can serve images to other nodes."""
     return (
         isinstance(row, api.Node)
         and row.status.state == api.NODE_STATE_READY

@@ -1,8 +1,8 @@
 """Orchestrate jobs, whose tasks run to completion once per service update.
 
-Completions are counted per slot, because two tasks of one slot can both complete during a
-partition. At most `max_concurrent` slots run at a time, using the same queue as rolling updates. A
-slot that has used up its restart attempts isn't retried.
+Completions are counted per replica, because a task and its replacement can both complete during a
+network partition. At most `max_concurrent` replicas run at a time, using the same queue as rolling
+updates. A replica that has used up its restart attempts isn't retried.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 
 
 def plan_slots(rollouts: Rollouts, service: api.Service, spec: api.ServiceSpec) -> Plan:
-    """Queue a check of a job's existing replicas, and queue the others to start in order."""
+    """Queue a job's existing replicas to be checked, and its missing replicas to be started."""
     ctx = yield EMPTY_SLICE
     for numbers in in_slices(range(1, spec.replicated_job.total_completions + 1)):
         for number in numbers:
@@ -35,7 +35,7 @@ def plan_slots(rollouts: Rollouts, service: api.Service, spec: api.ServiceSpec) 
 def reconcile_slot(
     ctx: PassContext, service: api.Service, key: SlotKey, intent: Intent, spec: api.ServiceSpec
 ) -> None:
-    """Start, restart or stop the tasks in one slot of a job."""
+    """Start, restart or stop the tasks of one job replica."""
     tasks = slots.tasks_of(ctx, key)
     slots.clean_up_stopped(ctx, tasks)
     if _is_surplus(key, spec) or is_complete(service, tasks):
@@ -58,7 +58,7 @@ def progress_of(
     key: SlotKey,
     tasks: Sequence[api.Task],
 ) -> Progress:
-    """Return whether a job's slot is waiting to run, running or finished."""
+    """Return whether a job replica is waiting, running or finished."""
     if is_per_node(spec) or _is_surplus(key, spec) or is_complete(service, tasks):
         return Progress.DONE
     occupant = _latest_attempt(service, tasks)
@@ -78,7 +78,8 @@ def is_complete(service: api.Service, tasks: Sequence[api.Task]) -> bool:
 def has_active_task(service: api.Service, tasks: Sequence[api.Task]) -> bool:
     """Return True if a task of the job's current revision is starting or running.
 
-    This can be true of a completed slot, if a task on a down node completed after it was replaced.
+    Even a completed replica can have one, if a task was replaced while its node was unreachable and
+    then finished anyway.
     """
     current = (task for task in tasks if task.revision == service.task_revision)
     return any(is_desired_running(task) and not is_terminal(task) for task in current)
@@ -107,7 +108,7 @@ def _reconcile_on_node(
 
 
 def _latest_attempt(service: api.Service, tasks: Sequence[api.Task]) -> api.Task | None:
-    """Return the slot's newest task of the current revision, if any."""
+    """Return the newest task created since the job was last updated, if any."""
     return next((t for t in reversed(tasks) if t.revision == service.task_revision), None)
 
 

@@ -28,7 +28,7 @@ class OrphanTimers:
         self._at_ns: dict[str, int] = {}
 
     def track_node(self, node: api.Node) -> None:
-        """Start the node's timer if it is down, and cancel the timer otherwise."""
+        """Start a timer to orphan the node's tasks if it is down. Otherwise cancel the timer."""
         if is_down(node):
             self._at_ns[node.id] = orphaned_at_ns(node)
         else:

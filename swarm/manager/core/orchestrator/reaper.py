@@ -14,10 +14,10 @@ from swarm.model.tasks import is_desired_running, is_terminal
 def reap_slot(
     ctx: PassContext, tasks: Sequence[api.Task], max_attempts: int, kept: Sequence[api.Task | None]
 ) -> None:
-    """Delete a slot's oldest finished tasks beyond the cluster's task history limit.
+    """Delete a replica's oldest finished tasks to stay within the task history limit.
 
-    Tasks in `kept` are never deleted. Neither is the newest task, which determines the next
-    restart. As in SwarmKit's task_reaper.go, the limit is at least `max_attempts + 1`.
+    Tasks in `kept` are never deleted. Neither is the newest task, which the restart logic needs. As
+    in SwarmKit's task_reaper.go, the limit is at least `max_attempts + 1`.
     """
     limit = history_limit(ctx.draft)
     if limit < 0:
@@ -34,7 +34,7 @@ def reap_slot(
 
 
 def history_limit(view: View) -> int:
-    """Return the number of tasks to keep per slot. A negative number means no limit."""
+    """Return the number of tasks to keep per replica. A negative number means no limit."""
     cluster = view.cluster()
     limit = cluster.spec.task_history_limit if cluster is not None else -1
     return max(1, limit) if limit >= 0 else limit

@@ -1,4 +1,4 @@
-"""Orchestrate replicated services, which have one slot with one active task per replica."""
+"""Orchestrate replicated services, which keep a fixed number of tasks running."""
 
 from __future__ import annotations
 
@@ -18,10 +18,9 @@ from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
 
 
 def plan_slots(service: api.Service, spec: api.ServiceSpec) -> Plan:
-    """Compare a service with its spec and yield the slots to create, check or remove.
+    """Compare a service with its spec and yield the replicas to create, check or remove.
 
-    The scan can safely span several passes, because nothing else adds or removes the service's
-    slots.
+    The generator can safely be resumed later, because no other code adds or removes replicas.
     """
     ctx = yield EMPTY_SLICE
     occupants: dict[int, _Occupant] = {}
@@ -41,7 +40,7 @@ def plan_slots(service: api.Service, spec: api.ServiceSpec) -> Plan:
             if (
                 not _is_converged(service, task, tasks)
                 or _is_updating(ctx, service, spec, tasks)
-                # A drain leaves outdated tasks to the rolling update, which may have stopped since.
+                # Recheck tasks on draining nodes, in case an update stopped before replacing them.
                 or node_rules.is_rolling_drain(ctx.node_of(task))
             ):
                 intents[number] = Intent.CHECK
@@ -58,7 +57,7 @@ def plan_slots(service: api.Service, spec: api.ServiceSpec) -> Plan:
 
 
 class _Occupant(NamedTuple):
-    """The node and state of a slot's current task, used to choose slots when scaling down."""
+    """A replica's node and state, used to choose which replicas to remove when scaling down."""
 
     node_id: str
     runs: bool
@@ -119,9 +118,9 @@ def _is_converged(service: api.Service, occupant: api.Task, tasks: Sequence[api.
 def _is_updating(
     ctx: PassContext, service: api.Service, spec: api.ServiceSpec, tasks: Sequence[api.Task]
 ) -> bool:
-    """Return True while the slot is being updated or is within the update delay.
+    """Return True while the replica is being updated or is waiting out `--update-delay`.
 
-    Starting another update must not cut that delay short.
+    The delay applies even if another update has started in the meantime.
     """
     new_task = last_update_task(service, tasks)
     if new_task is None:
@@ -133,7 +132,7 @@ def _is_updating(
 def reconcile_current(
     ctx: PassContext, service: api.Service, key: SlotKey, current: api.Task
 ) -> None:
-    """Restart a task that has exited, replace it if it is evicted, or start it when due."""
+    """Restart an exited task, replace an evicted one, or start one whose delay has elapsed."""
     if is_terminal(current):
         slots.restart_task(ctx, service, key, current)
     elif current.node_id and not slots.may_stay(ctx, current):
@@ -148,16 +147,16 @@ def _can_keep_running(ctx: PassContext, task: api.Task) -> bool:
 
 
 def _slots_to_remove(occupants: dict[int, _Occupant], surplus: int) -> Sequence[int]:
-    """Choose the slots to remove when scaling down.
+    """Choose the replicas to remove when scaling down.
 
-    Unassigned slots go first, then slots on the nodes with the most replicas, preferring those that
-    aren't running. See slotsByRunningState and slotsByIndex in SwarmKit.
+    Unscheduled replicas are removed first, then those on the nodes with the most replicas. Running
+    replicas are kept if possible. See slotsByRunningState and slotsByIndex in SwarmKit.
     """
     numbers = sorted(occupants)
     running_first = [number for number in numbers if occupants[number].runs]
     running_first += [number for number in numbers if not occupants[number].runs]
     copies: dict[str, int] = {}
-    # `layers[n]` holds each node's nth replica, so the last layers come from the fullest nodes.
+    # `layers[n]` holds the nth replica on each node. Only the busiest nodes reach the last layer.
     layers: list[list[int]] = []
     without: list[int] = []
     for number in running_first:
@@ -169,5 +168,5 @@ def _slots_to_remove(occupants: dict[int, _Occupant], surplus: int) -> Sequence[
         if layer == len(layers):
             layers.append([])
         layers[layer].append(number)
-    # Take replicas from the end of the list, which spares running and low-numbered ones.
+    # Remove replicas from the end, so that running and low-numbered ones are kept.
     return [*chain(*layers), *without][-surplus:]

@@ -1,4 +1,4 @@
-"""Dispatch queued services and slots to the replicated, global or job orchestrator."""
+"""Dispatch queued work to the orchestrator for replicated services, global services or jobs."""
 
 from __future__ import annotations
 
@@ -52,9 +52,9 @@ def plan_service(ctx: PassContext, rollouts: Rollouts, drains: Drains, service_i
 def reconcile_slot(
     ctx: PassContext, rollouts: Rollouts, drains: Drains, key: SlotKey, intent: Intent
 ) -> None:
-    """Reconcile the tasks of one slot in a single transaction.
+    """Reconcile the tasks of one replica in a single transaction.
 
-    The transaction is rejected if the service is updated or removed before it commits.
+    The transaction is rejected if the service is updated or removed concurrently.
     """
     service = ctx.draft.service(key.service_id)
     tasks = slots.tasks_of(ctx, key)
@@ -72,8 +72,8 @@ def reconcile_slot(
     before, stored = ctx.changes, slots.stored_tasks_of(ctx, key)
     preconditions = [precondition(service)]
     if is_job(spec) or sum(map(is_desired_running, tasks)) > 1:
-        # Commit only if the replica's tasks haven't changed meanwhile. For example, a job's task
-        # may complete and need no retry, or a new task may fail so that the old one must stay.
+        # Commit only if the replica's tasks haven't changed in the meantime. If a task has since
+        # completed or failed, the decisions made here may no longer be valid.
         preconditions += [
             precondition(task) for task in tasks if task.meta.version and not is_terminal(task)
         ]
@@ -88,14 +88,14 @@ def reconcile_slot(
             tasks = slots.tasks_of(ctx, key)
         # Never reap a job's completed task, because it is the only record of the completion.
         history = [t for t in tasks if not (is_job(spec) and jobs.is_complete(service, [t]))]
-        # Also keep the tasks on which later restart and update decisions depend.
+        # Don't delete old tasks that the restart and update logic still needs.
         kept = [slots.current_task(ctx, tasks)]
         if update_status.in_progress(service):
             kept.append(last_update_task(service, tasks))
             if spec.task.restart.condition != api.RESTART_CONDITION_ANY:
                 kept.append(update_status.reference_task(service.task_revision, tasks))
         reap_slot(ctx, history, spec.task.restart.max_attempts, kept)
-    # A replica counts as leaving its draining node until the finished move is committed.
+    # A replica's move off a draining node isn't finished until it has been committed.
     moved = drain.progress_of(ctx, service, spec, key, tasks)
     drains.set_progress(key, Progress.IN_FLUX if drain.is_under_way(ctx, stored) else moved)
     now = ctx.draft.service(service.id)

@@ -39,17 +39,17 @@ from swarm.model.limits import time_after
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 from swarm.model.units import NS_PER_SECOND
 
-# Wait this long, plus the grace period, for an unstarted task to stop (SwarmKit's restart.go).
+# Extra time allowed for stopping a task that never started (see SwarmKit's restart.go).
 STOP_WAIT_NS = 60 * NS_PER_SECOND
 
 
 def tasks_of(ctx: PassContext, key: SlotKey) -> list[api.Task]:
-    """Return the slot's tasks including uncommitted changes, oldest first."""
+    """Return the replica's tasks, oldest first, with uncommitted changes applied."""
     return list(ctx.draft.tasks_of_slot(key.service_id, key.slot, key.node_id))
 
 
 def stored_tasks_of(ctx: PassContext, key: SlotKey) -> list[api.Task]:
-    """Return the slot's committed tasks, oldest first."""
+    """Return the replica's tasks, oldest first, ignoring uncommitted changes."""
     return list(ctx.draft.base.tasks_of_slot(key.service_id, key.slot, key.node_id))
 
 
@@ -59,7 +59,7 @@ def newest_desired(tasks: Sequence[api.Task]) -> api.Task | None:
 
 
 def current_task(ctx: PassContext, tasks: Sequence[api.Task]) -> api.Task | None:
-    """Return the slot's active task, or else the finished task that won't be restarted.
+    """Return the replica's active task, or its last task if that won't be restarted.
 
     Stopped tasks from an update that was rolled back are skipped.
     """
@@ -101,7 +101,7 @@ def stop_task(ctx: PassContext, task: api.Task) -> None:
 
 
 def stop_tasks(ctx: PassContext, tasks: Sequence[api.Task]) -> None:
-    """Stop each of the tasks that isn't already stopping."""
+    """Stop all the given tasks that aren't already stopping."""
     for task in filter(is_desired_running, tasks):
         stop_task(ctx, task)
 
@@ -137,7 +137,7 @@ def remove_tasks(ctx: PassContext, tasks: Sequence[api.Task]) -> None:
 
 
 def clean_up_stopped(ctx: PassContext, tasks: Sequence[api.Task]) -> None:
-    """Delete stopped tasks that are due for removal, and orphan those on lost nodes."""
+    """Delete stopped tasks that are marked for removal, and mark those on lost nodes ORPHANED."""
     for task in tasks:
         if is_desired_running(task):
             continue
@@ -154,9 +154,9 @@ def stop_older(
     current: api.Task,
     tasks: Sequence[api.Task],
 ) -> None:
-    """Stop the slot's older tasks, except one that an update, rollback or drain still needs.
+    """Stop the replica's older tasks, except one that an update, rollback or drain still needs.
 
-    Keeping more than one could hold resources that the newest task is waiting for.
+    Keeping more than one could tie up resources that the newest task is waiting for.
     """
     older = [task for task in tasks if is_desired_running(task) and task.id != current.id]
     covering = [
@@ -184,8 +184,8 @@ def replace_task(
 ) -> None:
     """Replace a task immediately, without counting it as a restart.
 
-    If an update created the old task and it never ran, the update monitors the new task instead. No
-    task is created if the slot already has another up-to-date one, as it can after a rollback.
+    If the old task was part of a rolling update and never ran, the new task takes its place in that
+    update. No task is created if the replica already has an up-to-date one, as after a rollback.
     """
     restarts: list[int] = []
     if old is not None:
@@ -213,10 +213,10 @@ def update_task(
     *,
     start_first: bool,
 ) -> None:
-    """Replace an outdated task with one of the service's current revision.
+    """Replace an outdated task with one that uses the service's current spec.
 
-    After a rollback, a task of that revision may still be running and is kept instead. The update
-    doesn't wait for a slot that was already unschedulable.
+    After a rollback, such a task may still be running, in which case it is reused. The rolling
+    update doesn't wait for replicas that were already unschedulable.
     """
     tasks = tasks_of(ctx, key)
     kept = next((task for task in reversed(tasks) if _is_up_to_date(service, task)), None)
@@ -230,10 +230,10 @@ def update_task(
 
 
 def waits_for_room(ctx: PassContext, service: api.Service, task: api.Task) -> bool:
-    """Return True if the task is waiting for a node and an updated task would have to wait too.
+    """Return True if the task can't be scheduled and updating it wouldn't help.
 
-    Return False if an update created the task and the replica has never been scheduled with that
-    spec. In that case the update itself may be the reason for the wait.
+    Return False if the task was created by an update and the replica has never been scheduled with
+    the new spec, because the update itself may then be at fault.
     """
     return (
         never_assigned(task)
@@ -264,8 +264,8 @@ def _is_up_to_date(service: api.Service, task: api.Task) -> bool:
 def restart_task(ctx: PassContext, service: api.Service, key: SlotKey, old: api.Task) -> None:
     """Replace an exited task after the restart delay, if the restart policy allows it.
 
-    A task can fail before its own delay is over, for example if its image is missing. That delay is
-    then waited out first, as in SwarmKit's Supervisor.waitRestart.
+    A task can fail while still waiting to start, for example if its image is missing. The rest of
+    its delay must then elapse first, as in SwarmKit's Supervisor.waitRestart.
     """
     policy = ctx.restart_policy(old)
     if restart.should_restart(old, policy) and _is_delayed(ctx, old):
@@ -286,7 +286,7 @@ def restart_task(ctx: PassContext, service: api.Service, key: SlotKey, old: api.
 
 
 def start_if_due(ctx: PassContext, key: SlotKey, current: api.Task) -> None:
-    """Start a READY task once its delay is over and the slot's older tasks have stopped."""
+    """Start a READY task once its restart delay has elapsed and its predecessors have stopped."""
     if current.desired_state != api.TASK_STATE_READY:
         return
     if _is_delayed(ctx, current):
@@ -301,28 +301,28 @@ def start_if_due(ctx: PassContext, key: SlotKey, current: api.Task) -> None:
 
 def _is_delayed(ctx: PassContext, task: api.Task) -> bool:
     """Return True if the task's restart delay hasn't passed yet."""
-    # Skip a restart delay that starts in the future. The previous leader's clock was ahead.
+    # Ignore a delay that starts in the future, which means the previous leader's clock was ahead.
     ahead = task.meta.created_at_ns > ctx.now_ns
     return ctx.now_ns < task.start_after_ns and not ahead
 
 
 def may_start(ctx: PassContext, tasks: Sequence[api.Task]) -> bool:
-    """Return True if no task in the slot is still shutting down."""
+    """Return True if none of the replica's tasks is still shutting down."""
     return _free_at_ns(ctx, tasks) <= ctx.now_ns
 
 
 def _free_at_ns(ctx: PassContext, tasks: Sequence[api.Task]) -> float:
-    """Return when the slot's next task may start, or inf while an old one is still running."""
+    """Return when the replica's next task may start, or infinity if an old one is still running."""
     return max(
         (_stopped_at_ns(ctx, task) for task in tasks if not is_desired_running(task)), default=0
     )
 
 
 def _stopped_at_ns(ctx: PassContext, task: api.Task) -> float:
-    """Return the time from which a stopping task can be treated as stopped.
+    """Return the time at which to stop waiting for a task to shut down.
 
-    A started task on a live node is awaited indefinitely. For a task that never started, the wait
-    has a timeout.
+    The wait times out if the task never started. It has no timeout if the task did start and its
+    node is up.
     """
     if is_terminal(task) or never_assigned(task) or is_down(ctx.node_of(task)):
         return 0
@@ -355,9 +355,9 @@ def covers_drain(ctx: PassContext, old: api.Task, current: api.Task) -> bool:
 
 
 def _may_overlap(ctx: PassContext, old: api.Task, current: api.Task) -> bool:
-    """Return True if `old` can keep running and `current` hasn't taken over yet.
+    """Return True if task `old` can keep running and its replacement hasn't taken over yet.
 
-    A task has taken over once it runs on a suitable node or has completed permanently.
+    The replacement takes over once it is running on a suitable node or has completed for good.
     """
     state = current.status.state
     stands = state == api.TASK_STATE_RUNNING and may_stay(ctx, current)
@@ -366,9 +366,9 @@ def _may_overlap(ctx: PassContext, old: api.Task, current: api.Task) -> bool:
 
 
 def may_stay(ctx: PassContext, task: api.Task, demand: Demand | None = None) -> bool:
-    """Return True if the task doesn't have to be evicted from its node now.
+    """Return True if the task can stay on its current node for now.
 
-    `demand` defaults to the requirements of the task's own revision.
+    `demand` holds the scheduling requirements to check, and defaults to the task's own.
     """
     node = ctx.node_of(task)
     if demand is None:
@@ -405,10 +405,10 @@ def _is_rollback_target(
 def keep_in_place(
     ctx: PassContext, service: api.Service, tasks: Sequence[api.Task]
 ) -> Sequence[api.Task]:
-    """Keep a slot's task running if an update changed only placement rules that it meets.
+    """Avoid restarting a task if an update changed only placement rules that it still satisfies.
 
-    The task is relabeled with the new revision, so that later node changes are checked against the
-    new rules. Return the slot's tasks. See IsTaskDirty in SwarmKit's orchestrator/task.go.
+    The task is moved to the new revision, so the new rules apply to it from now on. Return the
+    replica's tasks. See IsTaskDirty in SwarmKit's orchestrator/task.go.
     """
     current = newest_desired(tasks)
     if current is None or current.revision == service.task_revision:
@@ -434,9 +434,9 @@ def _fits_new_placement(ctx: PassContext, service: api.Service, task: api.Task) 
 
 
 def _exceeds_max_replicas(ctx: PassContext, task: api.Task, demand: Demand, node: api.Node) -> bool:
-    """Return True if the node has more tasks of the service than its per-node limit allows.
+    """Return True if the node has more tasks of the service than the per-node limit allows.
 
-    Tasks that this pass stops still count, because that change isn't committed yet.
+    A task counts until the decision to stop it has been committed.
     """
     most = demand.max_replicas_per_node
     if not most or not task.slot:

@@ -1,7 +1,7 @@
-"""Rolling updates: replace outdated tasks, `parallelism` slots at a time.
+"""Rolling updates: replace outdated tasks, `parallelism` replicas at a time.
 
-A slot is outdated if its task has a different revision than the service. It is in flux from the
-replacement until the new task has started or exited and `delay` has passed. This state lives in
+A replica is outdated if its task uses an old revision of the service's spec. Its update is in
+progress until the new task has started or exited and `delay` has elapsed. Progress is kept in
 memory, and a new leader rebuilds it from the tasks. See update_status.py for the stored state.
 """
 
@@ -23,17 +23,17 @@ from swarm.manager.core.store import precondition
 from swarm.model.modes import is_job
 from swarm.model.tasks import SlotKey, is_desired_running
 
-# At most this many slots are queued at once, even if parallelism is unlimited.
+# At most this many replicas are queued for update at once, even if parallelism is unlimited.
 BATCH_SLOTS_MAX = 500
 
 
 class Progress(Enum):
-    """The state of one slot in a rolling update, a rolling drain or a job."""
+    """The progress of one replica in a rolling update, a node drain or a job."""
 
-    # The slot is outdated and has no running task, so it is updated first.
+    # The replica is outdated and isn't running, so it is updated first.
     BROKEN = "broken"
     OUTDATED = "outdated"
-    # The slot is outdated and no node has room for it, so it is updated last.
+    # The replica is outdated and no node has room for it, so it is updated last.
     WAITING = "waiting"
     IN_FLUX = "in flux"
     DONE = "done"
@@ -41,7 +41,7 @@ class Progress(Enum):
 
 @dataclass(slots=True)
 class Rollout:
-    """The unfinished slots of one service's rollout, grouped by their progress."""
+    """The replicas that a rolling update hasn't finished yet, grouped by their progress."""
 
     broken: OrderedDict[SlotKey, None] = field(default_factory=OrderedDict[SlotKey, None])
     outdated: OrderedDict[SlotKey, None] = field(default_factory=OrderedDict[SlotKey, None])
@@ -50,7 +50,7 @@ class Rollout:
 
     @property
     def to_update(self) -> int:
-        """The number of slots whose update hasn't started."""
+        """The number of replicas still waiting to be updated."""
         return len(self.broken) + len(self.outdated) + len(self.waiting)
 
     def set_progress(self, key: SlotKey, progress: Progress) -> None:
@@ -66,7 +66,7 @@ class Rollout:
                 slots_of[key] = None
 
     def next_batch(self, parallelism: int) -> list[SlotKey]:
-        """Return the next slots to update and mark them as in progress."""
+        """Return the next replicas to update and mark them as in progress."""
         free = BATCH_SLOTS_MAX if not parallelism else parallelism - len(self.in_flux)
         in_order = chain(self.broken, self.outdated, self.waiting)
         keys = list(islice(in_order, max(0, min(free, BATCH_SLOTS_MAX))))
@@ -81,9 +81,9 @@ class Rollouts:
     def __init__(self) -> None:
         self._rollouts: dict[str, Rollout] = {}
         self._dirty: dict[str, None] = {}
-        # These services were just rolled back. Their updates wait until their tasks are rescanned.
+        # Services that were just rolled back and need their tasks rescanned before updating.
         self._suspended: dict[str, None] = {}
-        # Maps each fully updated service to the end of its monitoring period, in Unix nanoseconds.
+        # When to stop watching each updated service for failures, in Unix nanoseconds.
         self._complete_at: dict[str, int] = {}
 
     def forget_service(self, service_id: str) -> None:
@@ -117,15 +117,15 @@ class Rollouts:
         return bool(self._dirty)
 
     def next_timer_ns(self) -> int | None:
-        """Return the earliest time at which an update's monitoring period ends."""
+        """Return the next time at which an update's `--update-monitor` period ends."""
         return min(self._complete_at.values(), default=None)
 
     def shift_timers(self, by_ns: int) -> None:
-        """Shift the monitoring deadlines after the wall clock has jumped by `by_ns`."""
+        """Adjust the update timers after the wall clock has jumped by `by_ns`."""
         self._complete_at = {key: at_ns + by_ns for key, at_ns in self._complete_at.items()}
 
     def queue_next_slots(self, ctx: PassContext) -> None:
-        """Queue the next batch of slots for each update, and complete finished updates."""
+        """Queue the next replicas of each rolling update, and mark finished updates complete."""
         dirty, self._dirty = self._dirty, {}
         dirty |= {key: None for key, at_ns in self._complete_at.items() if at_ns <= ctx.now_ns}
         for service_id in dirty:
@@ -150,7 +150,7 @@ class Rollouts:
     def _complete_if_due(
         self, ctx: PassContext, service: api.Service, spec: api.ServiceSpec
     ) -> bool:
-        """Complete an update once its monitoring period is over. Return True if it has ended."""
+        """Complete an update once `--update-monitor` has elapsed. Return True if it has ended."""
         if not update_status.in_progress(service):
             return True
         watched_ns = update_status.monitor_ns(update_status.config_of(service, spec))
@@ -197,7 +197,7 @@ def progress_of(
     until_ns = updating_until_ns(new_task, update_status.config_of(service, spec))
     if until_ns is None:
         return Progress.IN_FLUX
-    # Skip the delay if it starts in the future, because the previous leader's clock was ahead.
+    # Ignore a delay that starts in the future, which means the previous leader's clock was ahead.
     since_ns = new_task.running_at_ns or new_task.meta.updated_at_ns
     if not since_ns <= ctx.now_ns < until_ns:
         return Progress.DONE
@@ -223,7 +223,7 @@ def _replacement_gave_up(ctx: PassContext, service: api.Service, tasks: Sequence
 
 
 def last_update_task(service: api.Service, tasks: Sequence[api.Task]) -> api.Task | None:
-    """Return the newest task created by the update, skipping any stopped before they ran."""
+    """Return the newest task created by the current update, ignoring those that were cancelled."""
     return next(
         (
             task
@@ -237,7 +237,7 @@ def last_update_task(service: api.Service, tasks: Sequence[api.Task]) -> api.Tas
 
 
 def _can_update(ctx: PassContext, service: api.Service, key: SlotKey) -> bool:
-    """Return False for a global service's slot whose node can't run the new spec."""
+    """Return True unless this is a global service and the node can't run its new spec."""
     if not key.node_id:
         return True
     node = ctx.draft.node(key.node_id)

@@ -52,7 +52,10 @@ def monitor_ns(config: api.UpdateConfig) -> int:
 
 
 def start_update(ctx: PassContext, service: api.Service, outdated: int) -> api.Service:
-    """Record the start of an update of `outdated` slots and return the changed service."""
+    """Mark the service as updating and return it.
+
+    `outdated` is the number of replicas to update.
+    """
     if in_progress(service) and service.update.slots:
         return service
     status = copy_with(service.update, slots=outdated)
@@ -90,7 +93,8 @@ def count_failure(ctx: PassContext, task: api.Task) -> None:
         return
     status = copy_with(service.update)
     status.failures += 1
-    # Round the failure ratio to a 32-bit float like its limit, or 1/25 would exceed 0.04.
+    # The allowed failure ratio is a 32-bit float, so compare at that precision. Otherwise 1/25
+    # would exceed 0.04.
     failed = api.UpdateConfig(max_failure_ratio=status.failures / max(1, status.slots))
     if failed.max_failure_ratio > config.max_failure_ratio:
         _apply_failure_action(ctx, service, status, config, task)
@@ -115,9 +119,10 @@ def _is_expected_exit(ctx: PassContext, task: api.Task) -> bool:
 
 
 def reference_task(revision: int, tasks: Sequence[api.Task]) -> api.Task | None:
-    """Return the earlier task that shows whether the service is one-shot or long-running.
+    """Return an earlier task from which to infer whether the service is expected to exit.
 
-    This is the newest task of another revision that ran. Failed tasks are used only as a fallback.
+    This is the most recent task that ran under a different revision. A failed task is returned only
+    if there is no other.
     """
     before = [task for task in reversed(tasks) if task.revision != revision]
     failed = [task for task in before if task.status.state in _FAILED]
@@ -190,5 +195,5 @@ def was_resumed(old: api.Service, new: api.Service) -> bool:
 
 
 def was_paused(old: api.Service, new: api.Service) -> bool:
-    """Return True if this change of the service paused its update."""
+    """Return True if the service's rolling update became paused between `old` and `new`."""
     return in_progress(old) and is_paused(new)

@@ -1,4 +1,4 @@
-"""The reconciler's queue of services and slots to process, with timers for delayed checks."""
+"""The reconciler's queue of services and replicas to process, with timers for delayed checks."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ if TYPE_CHECKING:
 
 
 class Intent(Enum):
-    """The action requested for a queued slot."""
+    """The action to perform on a queued replica."""
 
-    # Repair the slot if necessary, for example by restarting its task.
+    # Repair the replica if necessary, for example by restarting its task.
     CHECK = "check"
-    # Create a task in an empty slot.
+    # Create a task for a replica that has none.
     CREATE = "create"
-    # Remove all of the slot's tasks.
+    # Remove all of the replica's tasks.
     REMOVE = "remove"
-    # Replace the slot's task with one of the newest revision.
+    # Replace the replica's task with one that uses the latest spec.
     UPDATE = "update"
     # Start a replacement on another node while the old task keeps running.
     MOVE = "move"
@@ -35,14 +35,14 @@ Intents = dict[SlotKey, Intent]
 
 
 class Slice(NamedTuple):
-    """The result of one planning step: actions for slots, and the number of items scanned."""
+    """The result of scanning a batch of a service's tasks: actions to take and the batch size."""
 
     intents: Intents
     looked_at: int
 
 
-# A plan is a generator that compares a service with its spec in small steps. Each step is sent the
-# context of the current reconciler pass.
+# A plan is a generator that incrementally compares a service's tasks with its spec. The caller
+# resumes it by sending the current PassContext.
 Plan = Generator[Slice, "PassContext", None]
 EMPTY_SLICE = Slice({}, 0)
 
@@ -64,7 +64,7 @@ class WorkQueue:
         self._wait_ends: dict[str, int] = {}
 
     def add_dirty(self, view: View) -> None:
-        """Queue all unfinished work found in the store's indexes. A new leader starts here."""
+        """Queue all unfinished work in the store. This is called when a new leader takes over."""
         for service_id in view.dirty_services():
             self.add_service(service_id)
         for bucket in (view.tasks_delayed(), view.tasks_to_reap(), view.tasks_to_restart()):
@@ -88,7 +88,6 @@ class WorkQueue:
             of_services.pop(service_id, None)
 
     def add_intents(self, service_id: str, intents: Mapping[SlotKey, Intent]) -> None:
-        """Queue actions for slots of a service."""
         if intents:
             self._planned.setdefault(service_id, OrderedDict()).update(intents)
 
@@ -98,7 +97,7 @@ class WorkQueue:
         self._plans[service_id] = plan
 
     def step_plan(self, ctx: PassContext) -> int | None:
-        """Continue comparing a service with its spec. Return the items scanned, or None if idle."""
+        """Scan the next batch of a service's tasks. Return the batch size, or None if idle."""
         if not self._plans:
             return None
         service_id, plan = next(iter(self._plans.items()))
@@ -117,9 +116,9 @@ class WorkQueue:
         return self._services.popitem(last=False)[0] if self._services else None
 
     def pop_slot(self) -> tuple[SlotKey, Intent] | None:
-        """Return the next slot to reconcile.
+        """Return the next replica to reconcile.
 
-        Planned actions come before plain checks, because they may free resources for other slots.
+        Scaling and updates take priority over routine checks, because they may free up resources.
         """
         if self._planned:
             service_id, intents = next(iter(self._planned.items()))
@@ -132,14 +131,14 @@ class WorkQueue:
         return None
 
     def wake_at(self, key: SlotKey, at_ns: int) -> None:
-        """Schedule a check of the slot at Unix time `at_ns`, unless an earlier one is set."""
+        """Schedule a check of the replica at Unix time `at_ns`, unless one is due earlier."""
         current_ns = self._timer_of.get(key)
         if current_ns is None or at_ns < current_ns:
             self._timer_of[key] = at_ns
             heapq.heappush(self._timers, (at_ns, key))
 
     def fire_timers(self, now_ns: int) -> None:
-        """Queue the slots whose timers have expired."""
+        """Queue the replicas whose timers have expired."""
         while self._timers and self._timers[0][0] <= now_ns:
             at_ns, key = heapq.heappop(self._timers)
             if self._timer_of.get(key) == at_ns:
@@ -149,13 +148,12 @@ class WorkQueue:
     def stop_deadline_ns(self, task_id: str, duration_ns: int, now_ns: int) -> int:
         """Return the deadline for a task to stop, in Unix nanoseconds.
 
-        The timeout starts at the first call on this leader. It isn't stored, because another
-        leader's clock may differ widely.
+        The timeout starts when this method is first called for the task. The deadline is kept only
+        in memory, because the next leader's clock may differ widely.
         """
         return self._wait_ends.setdefault(task_id, time_after(now_ns, duration_ns))
 
     def cancel_wait(self, task_id: str) -> None:
-        """Discard a task's stop deadline."""
         self._wait_ends.pop(task_id, None)
 
     def shift_timers(self, by_ns: int) -> None:

@@ -25,7 +25,7 @@ _TURNS_MAX = 5_000
 _UPDATE_TURNS = 50
 # A dry run ignores timers that are further in the future than this.
 _HORIZON_S = 24 * 3600.0
-# A dry run ends after this many consecutive timers that change nothing.
+# A dry run ends once this many timers in a row have fired without changing anything.
 _IDLE_MAX = 20
 _STATUS_BATCH = 1_000
 # Heartbeats are dated this far into the future, so that no node times out in a dry run.
@@ -33,7 +33,7 @@ _YEARS_NS = 10 * 365 * 24 * 3600 * NS_PER_SECOND
 
 
 class DryRun:
-    """A dry run that modifies the given store. It stops if `is_awaited` returns False."""
+    """Simulates the cluster on the given store, stopping early if `is_awaited` returns False."""
 
     def __init__(
         self, store: Store, ids: Ids, now_ns: int, is_awaited: Callable[[], bool] = lambda: True
@@ -137,7 +137,7 @@ class DryRun:
         if task.status.state < api.TASK_STATE_RUNNING:
             return api.TASK_STATE_RUNNING
         spec = self.store.spec(task.service_id, task.revision)
-        # Only job tasks started by this dry run complete. Existing ones may run indefinitely.
+        # Simulate completion only for new job tasks, since existing ones may run indefinitely.
         is_over = task.id in self.placed and spec is not None and is_job(spec)
         return api.TASK_STATE_COMPLETE if is_over else None
 

@@ -34,7 +34,7 @@ _PLACED_MAX = 100
 _FAILING_MAX = 20
 _ATTEMPTS_MAX = 5
 _SLOTS_MAX = 20
-# A replica that is running again is reported as failing for this long after its last failure.
+# A restarted replica is still reported as failing for this long after its last failure.
 _STEADY_NS = 5 * 60 * NS_PER_SECOND
 
 
@@ -74,7 +74,7 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
 def _explain_quarantine(
     view: View, name: str, tasks: Iterable[api.Task], quarantine: api.Quarantine
 ) -> api.ExplainResponse:
-    """Explain a service that caused an internal error, with only the error and task counts."""
+    """Report only the error and the task counts for a service that caused an internal error."""
     live = [task for task in tasks if is_desired_running(task)]
     return api.ExplainResponse(
         index=view.store_version,
@@ -106,7 +106,7 @@ def _explain_tasks(
 def _skipped_nodes(
     view: View, service: api.Service, spec: api.ServiceSpec, tasks: Iterable[api.Task]
 ) -> Iterable[api.WaitingTasks]:
-    """Yield the nodes that have no task of a global service, each with the reason."""
+    """Yield the nodes on which a global service has no task, along with the reason."""
     if not is_per_node(spec):
         return
     nodes = count_nodes(view)

@@ -91,7 +91,7 @@ def matches(constraints: Iterable[Constraint], node: api.Node) -> bool:
 
 
 def check_spread(descriptor: str) -> None:
-    """Raise InvalidConstraint unless a spread preference names a node or engine label."""
+    """Raise InvalidConstraint unless a spread preference refers to a node or engine label."""
     for prefix in (_NODE_LABEL, _ENGINE_LABEL):
         if descriptor.startswith(prefix) and len(descriptor) > len(prefix):
             return
@@ -163,7 +163,7 @@ def _go_architecture(name: str) -> str:
 
 
 class AttributeIndex:
-    """Maps attribute values to the nodes that have them, identified by `NodeInfo.number`."""
+    """An index for looking up nodes by attribute value. Nodes are identified by their number."""
 
     def __init__(self) -> None:
         self._nodes: dict[int, api.Node] = {}

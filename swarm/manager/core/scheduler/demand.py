@@ -32,19 +32,19 @@ class Demand:
     constraints: tuple[Constraint, ...] = ()
     # The supported (os, architecture) pairs. An empty tuple allows any platform.
     platforms: tuple[tuple[str, str], ...] = ()
-    # Zero means that there is no limit.
+    # The maximum number of replicas per node, or 0 for no limit.
     max_replicas_per_node: int = 0
     # The labels to spread tasks over, in order of priority.
     preferences: tuple[str, ...] = ()
     # The names of the node-local volumes. Templates in them are not yet expanded.
     volumes: tuple[str, ...] = ()
-    # The task joins these overlay networks if its node can have networks.
+    # The overlay networks that the task joins, if its node supports them.
     networks: tuple[api.NetworkReference, ...] = field(default=(), hash=False)
-    # True if published ports reach the task at an overlay address. Any node can do without one.
+    # True if the task's ports are published over an overlay network. Placement isn't affected.
     publishes: bool = field(default=False, compare=False)
 
     def network_obstacle(self, node: api.Node) -> str:
-        """Return why the node can't connect the task to the networks that it needs, or ""."""
+        """Return why the task can't join its networks on this node, or "" if it can."""
         for network in self.networks:
             lacks = "" if network.implicit else why_no_networks(node)
             if not lacks and network.encrypted and not node.description.data_path.wireguard_key:
@@ -72,7 +72,7 @@ NO_DEMAND = Demand()
 
 
 def demand_of(spec: api.ServiceSpec | None) -> Demand:
-    """Return a spec's scheduling requirements. A missing spec has none."""
+    """Return a spec's scheduling requirements, which are empty if `spec` is None."""
     if spec is None:
         return NO_DEMAND
     reserved, placement = spec.task.resources.reservations, spec.task.placement

@@ -94,7 +94,7 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
     }
     where = ", and ".join(f"volume {name} is on {place}" for name, place in places.items())
     if any(map(_takes_tasks, map(view.node, affinity.node_ids))):
-        # The node with the volume is up but has no room yet, so don't suggest giving up the data.
+        # The volume's node is busy rather than down, so don't suggest abandoning the volume.
         return where
     first = next(iter(places))
     return (

@@ -55,7 +55,7 @@ def first_rejection(info: NodeInfo, service_id: str, demand: Demand) -> Reason |
 def rejections_by_node(
     nodes: Iterable[NodeInfo], service_id: str, demand: Demand
 ) -> dict[str, Reason]:
-    """Map the id of each node that can't accept the task to the reason."""
+    """Return the reason why each unsuitable node can't accept the task, keyed by node id."""
     reasons = {info.node.id: first_rejection(info, service_id, demand) for info in nodes}
     return {node_id: reason for node_id, reason in reasons.items() if reason is not None}
 

@@ -22,8 +22,8 @@ from swarm.manager.core.scheduler.volumes import VolumeIndex
 from swarm.manager.core.store import View
 from swarm.model.units import NS_PER_SECOND
 
-# A node becomes the last choice for a service revision after this many of its tasks failed there
-# recently. Otherwise one broken node would attract every retry (moby/swarmkit#1552).
+# The scheduler avoids a node after this many recent failures of the same service revision on it.
+# Otherwise one broken node would attract every retry (moby/swarmkit#1552).
 FAILURES_MAX = 5
 FAILURE_WINDOW_NS = 5 * 60 * NS_PER_SECOND
 
@@ -55,7 +55,7 @@ class Claim:
 
     service_id: str
     demand: Demand
-    # False while the task shuts down. It is then ignored when replicas are spread over nodes.
+    # False while the task is shutting down. Such tasks are ignored when balancing replicas.
     active: bool
 
 
@@ -76,7 +76,7 @@ class NodeInfo:
     tasks_of: dict[str, int] = field(default_factory=dict[str, int])
     total: int = 0
     claims: dict[str, Claim] = field(default_factory=dict[str, Claim])
-    # Maps a task id to the (kind, name) pairs of its named generic resources.
+    # The named resources, such as GPUs, assigned to each task, as (kind, name) pairs.
     names_of: dict[str, set[tuple[str, str]]] = field(
         default_factory=dict[str, "set[tuple[str, str]]"]
     )
@@ -131,7 +131,7 @@ class NodeInfo:
             self.names_of[task_id] = names
 
     def assign_generic(self, task_id: str, demand: Demand) -> list[api.GenericResource]:
-        """Assign generic resources to a task, choosing the first free names of each kind.
+        """Assign the first available generic resources, such as GPUs, to a task.
 
         The caller must have checked that enough are free.
         """
@@ -236,16 +236,16 @@ class NodeSet:
         return self._journal_start + len(self._journal)
 
     def changed_since(self, mark: int) -> Iterable[int] | None:
-        """Return the numbers of the nodes that changed since `journal_position` was `mark`.
+        """Return the nodes that changed since `mark`, an earlier value of `journal_position`.
 
-        A node appears as `number` if its reservations changed, and as `~number` if its own
-        attributes did. Return None if `mark` is too old.
+        Each item is a node's number if its reservations changed, or `~number` if its attributes
+        changed. Return None if the history doesn't go back that far.
         """
         start = mark - self._journal_start
         return set(self._journal[start:]) if start >= 0 else None
 
     def mark_changed(self, number: int) -> None:
-        """Record a change to a node's reservations (`number`) or attributes (`~number`)."""
+        """Record a node change. Pass its number for reservations, or `~number` for attributes."""
         journal = self._journal
         journal.append(number)
         if len(journal) > 4 * len(self._infos) + _JOURNAL_MIN:
@@ -265,7 +265,7 @@ class NodeSet:
         return demand
 
     def known_demand(self, service_id: str, revision: int) -> Demand:
-        """Return a revision's scheduling requirements from the cache, without the store."""
+        """Return the cached scheduling requirements of a service revision."""
         return self._demands.get((service_id, revision), NO_DEMAND)
 
     def forget_revision(self, service_id: str, revision: int) -> None:
@@ -300,7 +300,6 @@ class NodeSet:
         self.mark_changed(~info.number)
 
     def remove_node(self, node_id: str) -> None:
-        """Forget a node that is gone from the cluster."""
         self.volumes.remove_node(node_id)
         self._remove_info(node_id)
 

@@ -1,10 +1,10 @@
 """Rank the nodes for a service revision and place its tasks on the best ones.
 
 As in SwarmKit's scheduler.go, nodes on which the revision keeps failing come last. The others are
-ordered by their tasks of this service, then by total tasks, then by age. Spread preferences first
-balance the tasks across label values.
+ordered by how many of the service's tasks they run, then by total task count, then by age. Spread
+preferences first balance the tasks across label values.
 
-Rankings are cached heaps, so placing one more task only revisits the nodes that have changed.
+Rankings are cached as heaps, so placing one more task only revisits the nodes that have changed.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from swarm.manager.core.scheduler.nodes import Claim, NodeInfo, NodeSet, Revisio
 # The cached rankings hold at most this many nodes in total, which takes about 80 MB.
 _KEPT_NODES = 500_000
 
-# A node's sort key is (keeps failing, tasks of the service, total tasks, node number).
+# Nodes are sorted by repeated failures, this service's task count, total task count and number.
 _Rank = tuple[bool, int, int, int]
 _Path = tuple[str, ...]
 
@@ -72,7 +72,7 @@ class Ranking:
         self._root = _Level() if demand.preferences else _Leaf()
         # The numbers of the eligible nodes, including those that are currently full.
         self._suitable: set[int] = set()
-        # Maps each node to the label values used for spreading, and to its number of replicas.
+        # For each node, the values of its `--placement-pref` labels and its number of replicas.
         self._counted: dict[int, tuple[_Path, int]] = {}
         if demand.preferences:
             for info in nodes:
@@ -82,7 +82,6 @@ class Ranking:
 
     @property
     def size(self) -> int:
-        """The number of nodes in this ranking."""
         return max(len(self._suitable), len(self._counted))
 
     def catch_up(self, now_ns: int) -> bool:
@@ -100,7 +99,7 @@ class Ranking:
         return True
 
     def place_tasks(self, task_ids: Iterable[str], claim: Claim) -> list[str]:
-        """Reserve a node for each task until all nodes are full, and return the node ids."""
+        """Choose a node for as many of the tasks as fit, and return the node ids."""
         service_id, demand, nodes = self._key[0], self._demand, self._nodes
         taken: list[str] = []
         for task_id in task_ids:
@@ -173,11 +172,11 @@ class Ranking:
         for depth, value in enumerate(path, 1):
             assert isinstance(level, _Level)
             level = level.child_for(value, last=depth == len(self._demand.preferences))
-        # A new node isn't grouped by its labels yet, so return an empty placeholder group.
+        # A new node doesn't belong to a label group yet, so return an empty placeholder.
         return level if isinstance(level, _Leaf) else _Leaf()
 
     def _count_node(self, info: NodeInfo, of_service: int) -> None:
-        """Count a node's tasks under its labels. As in Swarm, ineligible nodes count too."""
+        """Add a node's tasks to the per-label totals. As in Swarm, ineligible nodes count too."""
         if not self._demand.preferences:
             return
         path, counted = self._counted.get(info.number, (_spread_path(info, self._demand), 0))
@@ -191,7 +190,7 @@ class Ranking:
             self._add_tasks(path, -counted)
 
     def _add_tasks(self, path: _Path, tasks: int) -> None:
-        """Add `tasks` to the task count of each group of nodes on `path`, and rank them again."""
+        """Add `tasks` to the task count of each label group along `path`, and re-rank them."""
         level = self._root
         for depth, value in enumerate(path, 1):
             assert isinstance(level, _Level)
@@ -202,7 +201,7 @@ class Ranking:
 
 
 class _Leaf:
-    """A heap of nodes that have the same values for all spread labels.
+    """A heap of nodes that have the same values for all `--placement-pref` labels.
 
     Stale entries are removed lazily when they reach the top.
     """

@@ -1,8 +1,8 @@
-"""Assign pending tasks to nodes, and retry those that don't fit when nodes change.
+"""Assign pending tasks to nodes, and retry unschedulable tasks when a node changes.
 
-Tasks are scheduled in groups, one per service revision. Global services have a group per node, and
-services with local volumes a group per slot. A group that doesn't fit is blocked and remembers why
-each node rejected it. A node change then costs one check per blocked group.
+Tasks are scheduled in groups, one per service revision. Global services have one group per node,
+and services with local volumes have one per replica. If a group doesn't fit, the scheduler records
+why each node rejected it. When a node changes, only that node has to be checked again.
 """
 
 from __future__ import annotations
@@ -67,13 +67,13 @@ class Scheduler:
         self._queue: dict[GroupKey, OrderedDict[str, None]] = {}
         self._blocked: dict[GroupKey, _Blocked] = {}
         self._blocked_of: dict[str, dict[GroupKey, None]] = {}
-        # Maps each task group that is blocked by a full network to the message for the user.
+        # Error messages for the task groups whose network has run out of IP addresses.
         self._shortages: dict[GroupKey, str] = {}
         self._group_of: dict[str, GroupKey] = {}
         # Nodes that changed and may now have room for an unschedulable task. The value is True if
         # the node's attributes changed, and False if a task only released resources.
         self._touched: dict[str, bool] = {}
-        # The ids of services whose explanation for their pending tasks may be out of date.
+        # The ids of services whose "no suitable node" message may be out of date.
         self._reasons: dict[str, None] = {}
 
     def node_changed(self, node_id: str, view: View) -> None:
@@ -109,14 +109,14 @@ class Scheduler:
             self._dequeue_task(task.id)
 
     def watch_addresses(self, change: StoreChange) -> None:
-        """Retry the tasks that wait for an address if this change may have released one."""
+        """Retry the tasks that are waiting for an IP address if this change may have freed one."""
         if self._shortages:
             kept = addresses_held_by(change.new)
             if any(address not in kept for address in addresses_held_by(change.old)):
                 self.retry_shortages()
 
     def retry_shortages(self) -> None:
-        """Queue the tasks that wait for an address again."""
+        """Requeue the tasks that are waiting for a free IP address."""
         for key in self._shortages:
             self._queue.setdefault(key, OrderedDict())
 
@@ -263,7 +263,7 @@ class Scheduler:
     def _choose_nodes(
         self, draft: Draft, key: GroupKey, tasks: Sequence[api.Task], now_ns: int
     ) -> Sequence[str]:
-        """Return a node id for each task in order, stopping at the first that doesn't fit."""
+        """Choose a node for each task in order, stopping at the first task that doesn't fit."""
         demand = self.nodes.demand(draft, key.service_id, key.revision)
         if key.node_id:
             fits = self._reason_on(key.node_id, key.service_id, demand) is None
@@ -286,14 +286,14 @@ class Scheduler:
     def _assign_tasks(
         self, draft: Draft, key: GroupKey, choices: Sequence[tuple[api.Task, str]], now_ns: int
     ) -> list[api.Task]:
-        """Assign each task to its chosen node, stopping at the first that gets no address."""
+        """Assign each task to its chosen node, stopping early if IP addresses run out."""
         placed: list[api.Task] = []
         try:
             for task, node_id in choices:
                 placed.append(self._assign(draft, task, node_id, now_ns))
         except AddressUnavailable as error:
             self._shortages[key] = str(error)
-            # Choosing a node has already reserved resources on it.
+            # The task's resources were already reserved when its node was chosen.
             for task, node_id in choices[len(placed) :]:
                 self.nodes.remove_task(copy_with(task, node_id=node_id))
         return placed
@@ -357,7 +357,7 @@ class Scheduler:
         return known | rejections_by_node(others, key.service_id, demand)
 
     def _newest_blocked(self, service_id: str) -> tuple[int, dict[Reason, int]]:
-        """Return the newest revision with unschedulable tasks (or 0), and why nodes reject them."""
+        """Return the newest unschedulable revision (or 0) and the node count for each reason."""
         keys = list(self._blocked_of.get(service_id, ()))
         newest = max((key.revision for key in keys), default=0)
         reasons = {
@@ -379,7 +379,7 @@ class Scheduler:
         return api.PendingReason(revision=revision, message=": ".join(filter(None, parts)))
 
     def _pending_advice(self, draft: Draft, service_id: str, revision: int) -> str:
-        """Return advice on getting the revision's tasks scheduled, based on the first of them."""
+        """Return a hint on how to get the revision's first pending task scheduled."""
         keys = (key for key in self._blocked_of[service_id] if key.revision == revision)
         first = draft.task(next(iter(self._blocked[next(keys)].tasks)))
         return explain.advice_for(draft, self.nodes, first) if first is not None else ""

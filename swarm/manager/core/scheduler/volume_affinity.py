@@ -1,8 +1,8 @@
 """Volume affinity: schedule a task on the node that holds its volumes.
 
-Affinity takes priority over spreading. A replacement task returns to the node on which its slot
-last used the volumes. A new slot goes to a node that has a volume of that name, or to any node if
-none has.
+Affinity takes priority over spreading. A replacement task returns to the node where its predecessor
+used the volumes. A new replica goes to a node that already has the named volume, or to any node if
+the volume doesn't exist yet.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class VolumeAffinity(NamedTuple):
 
 
 def affinity_of(view: View, nodes: NodeSet, task: api.Task) -> VolumeAffinity | None:
-    """Return the nodes to which volumes tie a task, or None if there is no such restriction.
+    """Return the nodes that a task must run on to reach its volumes, or None if any will do.
 
     The result is always None for global services, whose tasks already have a fixed node.
     """
@@ -116,7 +116,7 @@ def may_go_elsewhere(nodes: NodeSet, task: api.Task, affinity: VolumeAffinity) -
 
 
 def _earlier_tasks(view: View, task: api.Task) -> list[api.Task]:
-    """Return the slot's other tasks that were assigned to a node, newest first."""
+    """Return the same replica's other tasks that were assigned to a node, newest first."""
     return [
         other
         for other in reversed(list(view.tasks_of_slot(*slot_key(task))))
@@ -125,9 +125,9 @@ def _earlier_tasks(view: View, task: api.Task) -> list[api.Task]:
 
 
 def _is_used_by_earlier(view: View, task: api.Task, node_id: str) -> bool:
-    """Return True if an earlier task of the slot is still shutting down on the node.
+    """Return True if an earlier task of the same replica is still shutting down on the node.
 
-    This can happen after a node outage. The two tasks must not write to the same volume at once.
+    This can happen after a node outage. The old and new tasks must not use a volume concurrently.
     """
     return task.desired_state == api.TASK_STATE_RUNNING and any(
         other.node_id == node_id and not is_desired_running(other) and not is_terminal(other)
@@ -138,9 +138,9 @@ def _is_used_by_earlier(view: View, task: api.Task, node_id: str) -> bool:
 def _locate_volume(
     view: View, nodes: NodeSet, task: api.Task, source: str, earlier: Sequence[api.Task]
 ) -> dict[str, Sequence[str]]:
-    """Map a volume's expanded name to the nodes that hold it.
+    """Return the nodes that hold a volume, keyed by its name after template expansion.
 
-    If the slot has used the volume before, only the most recent node is returned. The result is
+    If the replica has used the volume before, only its most recent node is returned. The result is
     empty if no node has the volume.
     """
     for other in earlier:

@@ -28,10 +28,10 @@ def volumes_in_use(node: api.Node) -> set[str]:
 
 
 class VolumeIndex:
-    """Finds the nodes that hold a volume, by its name or by the slot that owns it.
+    """An index of which nodes hold a volume, by volume name or by the replica that owns it.
 
-    Nodes report new volumes with a delay. Until then, a volume is located by the tasks that mount
-    it.
+    Nodes take a while to report a new volume. Until then, its location is inferred from the tasks
+    that mount it.
     """
 
     def __init__(self) -> None:
@@ -39,13 +39,13 @@ class VolumeIndex:
         self._node_by_id: dict[str, api.Node] = {}
         # Maps a volume name to the ids of the nodes that report it.
         self._reported: dict[str, dict[str, None]] = {}
-        # Maps a slot to the names of its anonymous volumes on each node.
+        # The names of each replica's anonymous volumes, grouped by node.
         self._of_slot: dict[SlotOfService, dict[str, list[str]]] = {}
         # Maps a volume name to the number of tasks that mount it, per (node id, service id).
         self._mounted: dict[str, dict[tuple[str, str], int]] = {}
 
     def put_node(self, node: api.Node) -> None:
-        """Record which volumes a new or changed node has."""
+        """Index the volumes of a new or changed node."""
         old = self._node_by_id.get(node.id, api.Node())
         self._node_by_id[node.id] = node
         if (
@@ -64,7 +64,6 @@ class VolumeIndex:
                 nodes.setdefault(node.id, []).append(volume.name)
 
     def remove_node(self, node_id: str) -> None:
-        """Forget the volumes of a node that is gone."""
         self._forget_reported(self._node_by_id.pop(node_id, api.Node()))
 
     def _forget_reported(self, node: api.Node) -> None:
@@ -96,11 +95,11 @@ class VolumeIndex:
         return node_id in self._reported.get(name, ())
 
     def nodes_of_slot(self, slot: SlotOfService) -> Collection[str]:
-        """Return the nodes with anonymous volumes of the slot."""
+        """Return the nodes that hold anonymous volumes belonging to the replica."""
         return self._of_slot.get(slot, {}).keys()
 
     def names_of_slot(self, slot: SlotOfService, node_id: str) -> list[str]:
-        """Return the names of the slot's anonymous volumes on the node."""
+        """Return the names of the replica's anonymous volumes on the node."""
         return self._of_slot.get(slot, {}).get(node_id, [])
 
 

@@ -1,4 +1,4 @@
-"""Tracks the subnets, addresses and node numbers in use, so that none is given out twice."""
+"""Track the subnets, addresses and node numbers in use, so that none is allocated twice."""
 
 from __future__ import annotations
 
@@ -13,40 +13,40 @@ from swarm.model.tasks import is_terminal
 
 
 def holds_addresses(task: api.Task) -> bool:
-    """Return True if the task's addresses are in use.
+    """Return True if the task's IP addresses are still in use.
 
-    A task on a node that is down may still run. It keeps its addresses until it is orphaned.
+    A task on a down node may still be running, so it keeps them until it is marked ORPHANED.
     """
     return not is_terminal(task)
 
 
 def addresses_held_by(row: object) -> list[api.NetworkAddress]:
-    """Return the addresses that a service or task uses. Any other value has none."""
+    """Return the IP addresses used by a service or task, or an empty list for other objects."""
     if isinstance(row, api.Service) or (isinstance(row, api.Task) and holds_addresses(row)):
         return list(row.addresses)
     return []
 
 
 class AddressIndex:
-    """Counts the holders of each IP address. A draft's index builds on that of its `base`.
+    """Counts the tasks and services using each IP address, optionally on top of a `base` index.
 
-    Addresses are unique across networks, because the stopping tasks of a removed network may share
-    their subnet with a new network.
+    Addresses must be unique across all networks, because a new network may reuse the subnet of a
+    deleted one whose tasks are still shutting down.
     """
 
     def __init__(self, base: AddressIndex | None = None) -> None:
         self._base = base
         self.holders_by_ip: dict[str, int] = {}
         self.count_by_network: dict[str, int] = {}
-        # The number of IP addresses with several holders. A transaction must not increase it.
+        # The number of IP addresses allocated more than once. No transaction may increase it.
         self.duplicates = 0
-        # One address of each network is kept, which tells its subnet after the network's removal.
+        # Keep one sample address per network, so that a deleted network's subnet is still known.
         self._sample_by_network: dict[str, str] = {}
 
     def move_holder(
         self, old: api.Task | api.Service | None, new: api.Task | api.Service | None
     ) -> None:
-        """Update the counts after a task or service was created, changed or deleted."""
+        """Update the addresses in use after a task or service was created, changed or deleted."""
         if old is not None and old.addresses:
             self._count_addresses(addresses_held_by(old), -1)
         if new is not None and new.addresses:
@@ -62,7 +62,7 @@ class AddressIndex:
         return in_base + self.count_by_network.get(network_id, 0)
 
     def subnets_in_use(self) -> list[IPv4Network]:
-        """Return the subnets in which an address is held, including those of removed networks."""
+        """Return the subnets that have addresses in use, including those of deleted networks."""
         in_base = self._base.subnets_in_use() if self._base is not None else []
         return [*in_base, *filter(None, map(parse_subnet, self._sample_by_network.values()))]
 
@@ -85,7 +85,7 @@ def _add_count(counts: dict[str, int], key: str, sign: int) -> int:
 
 @lru_cache(maxsize=4 * NETWORKS_MAX)
 def parse_subnet(text: str) -> IPv4Network | None:
-    """Return the subnet of a text such as "10.0.1.31/24", or None if it isn't valid IPv4."""
+    """Return the subnet of a CIDR string such as "10.0.1.31/24", or None if it isn't valid IPv4."""
     try:
         return IPv4Network(text, strict=False)
     except ValueError:
@@ -98,7 +98,7 @@ def subnets_overlap(one: str, other: str) -> bool:
 
 
 def network_conflict(network: api.Network, others: Iterable[api.Network]) -> str | None:
-    """Return an error message if the network can't exist together with the others."""
+    """Return an error message if the network conflicts with any of the others."""
     for other in others:
         if other.id == network.id:
             continue

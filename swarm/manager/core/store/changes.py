@@ -9,7 +9,7 @@ from swarm import api
 from swarm.manager.core.store.kinds import StoreObject
 from swarm.model.limits import CHANGES_KEPT_BYTES_MAX, ROW_OVERHEAD_BYTES
 
-# The changes of at most this many store versions are kept, so that watches can resume.
+# Keep the changes from this many recent store versions, so that interrupted watches can resume.
 VERSIONS_KEPT_MAX = 10_000
 
 
@@ -51,7 +51,7 @@ class RecentChanges:
 
     def add(self, changes: Sequence[StoreChange]) -> None:
         """Record the changes of the next store version."""
-        # A row's old version isn't counted, because its size was counted when it was written.
+        # Count only the size of each new row. The old row was counted when it was written.
         size = sum([change.new.ByteSize() for change in changes if change.new is not None])
         size += len(changes) * ROW_OVERHEAD_BYTES
         self._versions.append((changes, size))
@@ -60,12 +60,11 @@ class RecentChanges:
             self._bytes -= self._versions.popleft()[1]
 
     def newest_changes(self, versions: int) -> list[StoreChange] | None:
-        """Return the changes of the last `versions` store versions, or None if some are gone."""
+        """Return the changes from the last `versions` versions, or None if some were discarded."""
         if not 0 <= versions <= len(self._versions):
             return None
         rest = islice(self._versions, len(self._versions) - versions, None)
         return [change for changes, _ in rest for change in changes]
 
     def all_changes(self) -> list[StoreChange]:
-        """Return all retained changes, oldest first."""
         return [change for changes, _ in self._versions for change in changes]

@@ -17,7 +17,7 @@ def digest_of(obj: StoreObject) -> int:
 
 
 class Digests:
-    """Per-table sums of row digests, modulo 2**64, so that row order doesn't matter."""
+    """A checksum per table. Row hashes are summed modulo 2**64, so their order doesn't matter."""
 
     def __init__(self, check_mutation: bool) -> None:
         self._check_mutation = check_mutation

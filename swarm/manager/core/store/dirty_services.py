@@ -17,7 +17,7 @@ _Key = TypeVar("_Key", bound=Hashable)
 class Tally:
     """Task counts of one service."""
 
-    # These three fields count the tasks that are meant to run: per slot, per revision and in total.
+    # The number of tasks that should be running: per replica, per revision and in total.
     slots: dict[SlotKey, int] = field(default_factory=dict[SlotKey, int])
     wanted_of: dict[int, int] = field(default_factory=dict[int, int])
     wanted: int = 0
@@ -37,7 +37,7 @@ class DirtyServices:
         self._touched: dict[str, None] = {}
 
     def mark_changed(self, service_id: str) -> None:
-        """Remember to check whether the service's tasks still match its spec."""
+        """Schedule a check of whether the service's tasks still match its spec."""
         self._touched[service_id] = None
 
     def move_task(self, old: api.Task | None, new: api.Task | None) -> None:

@@ -43,7 +43,7 @@ class Draft(View):
         self._groups = grouping.Groups()
         self._group: int | None = None
         self._tasks_by: dict[Hashable, dict[str, api.Task | None]] = {}
-        # Maps (row type, index, index key) to the uncommitted rows that have or had that key.
+        # The secondary indexes of uncommitted rows, keyed by (row type, index, index key).
         self._indexed: dict[Hashable, dict[str, Any]] = {}
         self._revisions_of: dict[str, dict[int, bool]] = {}
         self._uses: Counter[tuple[str, int]] = Counter()
@@ -52,7 +52,7 @@ class Draft(View):
 
     @property
     def base(self) -> View:
-        """The underlying view, without this draft's changes."""
+        """The underlying view of the store, without the uncommitted changes."""
         return self._base
 
     def create(self, obj: StoreObject) -> None:
@@ -98,7 +98,7 @@ class Draft(View):
             self._group = outer
 
     def has_changed(self, obj: StoreObject) -> bool:
-        """Return True if this draft changes the object."""
+        """Return True if the object has uncommitted changes."""
         return obj.id in self._rows[table_of(obj)]
 
     @property
@@ -252,7 +252,7 @@ class Draft(View):
         return self._overlay_bucket(self._base.tasks_to_restart(), is_to_restart)
 
     def dirty_services(self) -> Collection[str]:
-        """Return the services whose tasks may not match their spec, or that were changed here."""
+        """Return the services that have uncommitted changes or may need reconciling."""
         return list(dict.fromkeys((*self._base.dirty_services(), *self._touched_services)))
 
     def slots_over_history(self) -> Collection[SlotKey]:

@@ -6,7 +6,7 @@ from swarm import api
 from swarm.manager.core.store.kinds import RowKey, StoreObject
 from swarm.manager.core.store.objects import precondition, wrap
 
-# Applying a log entry blocks the event loop. These size limits keep that to about 10 ms.
+# Limit the size of a log entry, so that applying it blocks the event loop for only about 10 ms.
 BATCH_BYTES_MAX = 1 << 20
 BATCH_CHANGES_MAX = 400
 
@@ -29,7 +29,7 @@ class Groups:
         return group
 
     def add_row(self, row: RowKey, group: int | None) -> None:
-        """Add a changed row to a group. If `group` is None, a row without one gets its own."""
+        """Add a changed row to a group. If `group` is None, use its existing group or a new one."""
         present = self._group_by_row.get(row)
         if present is None:
             self._group_by_row[row] = self._new_group() if group is None else group
@@ -45,10 +45,9 @@ class Groups:
     ) -> list[api.Transaction]:
         """Return one transaction for each group of changes, oldest first.
 
-        A transaction goes last if it changes a row that another one requires to be unchanged.
-
-        Each transaction deletes tasks last, so that a failure never has to undo a deletion.
-        Reinserting a task would make it look like the newest task of its replica.
+        A transaction is moved to the end if it would break another transaction's precondition.
+        Within a transaction, tasks are deleted last. Rolling back a deletion would reinsert the
+        task out of order and make it look like its replica's newest task.
         """
         rows_of: dict[int, list[RowKey]] = {}
         for row in changes:

@@ -26,7 +26,7 @@ StoreObject = (
 )
 Row = TypeVar("Row", bound=StoreObject)
 RowKey = tuple[api.Table.ValueType, str]
-# An index is a function that returns the keys under which `View.find` finds a row.
+# An index is a function that returns a row's lookup keys for `View.find`.
 Index = Callable[[Row], Iterable[Hashable]]
 
 
@@ -39,7 +39,7 @@ class Kind(Generic[Row]):
     indexes: Sequence[Index[Row]] = ()
     # Returns a row's names. The store indexes them and keeps them unique within the table.
     names: Callable[[Row], Sequence[str]] | None = None
-    # Returns the ids of this type's objects that a service spec uses. They can't be deleted.
+    # Returns the ids of the objects that a service spec uses. They can't be deleted while in use.
     ids_in_spec: Callable[[api.ServiceSpec], Iterable[str]] | None = None
     # The dotted path of a field that is hidden from API users.
     hidden_field: str = ""
@@ -168,7 +168,7 @@ def image_id_of(container: api.ContainerSpec) -> str:
 
 
 def redacted(row: Row) -> Row:
-    """Return the row as API users may see it, without its secret field."""
+    """Return the object with its secret field removed, so that it is safe to show to API users."""
     kind = KIND_BY_TYPE[type(row)]
     if not kind.hidden_field or not attrgetter(kind.hidden_field)(row):
         return row

@@ -29,10 +29,10 @@ def wrap(obj: StoreObject) -> api.Object:
 
 
 def unwrap(wrapped: api.Object) -> tuple[api.Table.ValueType, StoreObject]:
-    """Return the table and a copy of the object in the envelope.
+    """Return the table and a copy of the object that an `api.Object` wraps.
 
     Without the copy, the object would keep its whole parent message in memory. Raise
-    UnknownOperation for a type from a newer version, and Malformed for an empty envelope.
+    UnknownOperation for a type from a newer version, and Malformed if the wrapper is empty.
     """
     kind = wrapped.WhichOneof("kind")
     if kind is None:

@@ -12,8 +12,8 @@ from swarm import api
 # Keep as many results as a busy cluster produces in 30 seconds, which is how long clients retry.
 REMEMBERED_MAX = 50_000
 REMEMBERED_NS = 15 * 60 * 1_000_000_000
-# Each request can age the saved results by at most this much. Otherwise a new leader whose clock is
-# 15 minutes ahead would expire them all and execute retried requests twice.
+# The clock that expires cached results advances by at most this much per request. Otherwise a new
+# leader with a fast clock could expire them all, and retried requests would run twice.
 STEP_NS_MAX = 1_000_000_000
 
 
@@ -75,5 +75,4 @@ class RequestMemory:
         return min(now_ns, self._newest_ns() + STEP_NS_MAX) if self._oldest_first else now_ns
 
     def all_results(self) -> list[Remembered]:
-        """Return all remembered results, oldest first."""
         return list(self._oldest_first)

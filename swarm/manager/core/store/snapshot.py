@@ -10,10 +10,9 @@ from swarm.manager.core.store.kinds import KINDS, StoreObject
 from swarm.manager.core.store.results import Remembered
 
 FORMAT = 1
-# A snapshot with a higher feature level than this can be read only by a newer swarmd.
-# Level 2 added networks.
+# The newest data format version that this swarmd can read. Version 2 added networks.
 FEATURE_LEVEL = 2
-# Loading a piece of a snapshot blocks the event loop, so each holds only a few hundred rows.
+# Snapshots are split into chunks of a few hundred rows, as loading a chunk blocks the event loop.
 PIECE_BYTES_MAX = 64 << 10
 
 

@@ -107,7 +107,8 @@ class Store(Tables):
     def changes_since(self, store_version: int) -> list[StoreChange] | None:
         """Return all changes after the given store version.
 
-        Return None if that version is too old or not reached yet. The caller must then list again.
+        Return None if that version is too old or in the future. The caller must then reload the
+        full state.
         """
         return self._recent.newest_changes(self._version - store_version)
 
@@ -179,7 +180,7 @@ class Store(Tables):
         self._delete_tasks(deleted_tasks, at_ns, done)
 
     def _check_ports(self, done: Iterable[StoreChange]) -> None:
-        """Reject a transaction if, after all its changes, two services' ports conflict."""
+        """Reject a transaction that would leave two services with conflicting ports."""
         for change in done:
             if change.table != api.TABLE_SERVICE or change.new is None:
                 continue
@@ -225,10 +226,10 @@ class Store(Tables):
     def _delete_tasks(
         self, tasks: dict[str, StoreObject], at_ns: int, done: list[StoreChange]
     ) -> None:
-        """Delete tasks whose deletion was postponed so that it wouldn't have to be undone.
+        """Perform the task deletions that were deferred until late in the transaction.
 
-        Tasks are kept in creation order. Reinserting a deleted task after a failed transaction
-        would make it look like the newest one.
+        Deferring them avoids having to roll them back. Tasks are kept in creation order, so a
+        reinserted task would look like the newest one.
         """
         for key, old in tasks.items():
             self._swap_row(api.TABLE_TASK, key, old, None)
@@ -273,7 +274,7 @@ class Store(Tables):
         done.append(StoreChange(self._version + 1, table, old, new, at_ns))
 
     def _check_row(self, row: StoreObject) -> None:
-        """Check a cluster's feature level, and that a subnet or node number is unique."""
+        """Reject an unsupported data format version, or a duplicate subnet or node number."""
         if isinstance(row, api.Cluster):
             _check_feature_level(row.feature_level)
         elif isinstance(row, api.Node):
@@ -287,8 +288,8 @@ class Store(Tables):
     def _require_row(
         self, table: api.Table.ValueType, key: str, version: int, any_version: bool = False
     ) -> StoreObject:
-        """Return the row. Reject the transaction if the row is missing or has another version."""
-        # Treat an unknown table as empty. A write to it would already have stopped this manager.
+        """Return a row, or reject the transaction if it is missing or its version doesn't match."""
+        # An unknown table must be empty, because this manager would have exited on a write to it.
         obj = self._rows.get(table, {}).get(key)
         if obj is None:
             raise _Rejected(api.RESULT_NOT_FOUND, f"{noun_of(table)} {key} no longer exists")

@@ -41,7 +41,7 @@ class Tables(View):
         self._nodes: dict[str, api.Node] = self._rows[api.TABLE_NODE]
         self._services: dict[str, api.Service] = self._rows[api.TABLE_SERVICE]
         self._tasks: dict[str, api.Task] = self._rows[api.TABLE_TASK]
-        # Maps a row type, an index and an index key to the matching rows by id.
+        # The secondary indexes, nested by row type, index, index key and row id.
         self._indexes: dict[type, dict[Index[Any], dict[Hashable, dict[str, Any]]]] = {
             kind.row_type: {index: {} for index in kind.all_indexes} for kind in KINDS
         }
@@ -53,8 +53,6 @@ class Tables(View):
         self._revisions_by_service: dict[str, list[int]] = {}
         self._dirty = DirtyServices()
         self._to_prune: dict[str, None] = {}
-
-    # Read methods without a docstring are documented in `View`.
 
     @property
     def store_version(self) -> int:
@@ -125,7 +123,7 @@ class Tables(View):
         return self._task_counts.task_count(service_id)
 
     def completed_slots(self, service_id: str, revision: int) -> int:
-        """Return the number of a job's slots that have a completed task of this revision."""
+        """Return how many of a job's replicas have completed under the given revision."""
         return self._task_counts.completed_slots(service_id, revision)
 
     def revisions_of_service(self, service_id: str) -> Sequence[int]:

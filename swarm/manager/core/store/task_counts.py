@@ -1,7 +1,7 @@
 """Incremental counts of each service's desired, running and completed tasks.
 
-Tasks on a down node don't count, because their state is unknown. A task change takes constant time.
-A node that goes down or comes back costs one step per service with tasks on it.
+Tasks on a down node don't count, because their state is unknown. Updating a task takes constant
+time. Updating a node's state is linear in the number of services on the node.
 """
 
 from dataclasses import dataclass
@@ -29,17 +29,17 @@ _WAITS, _RUNS = TaskCount(1, 0), TaskCount(1, 1)
 class TaskCounts:
     def __init__(self) -> None:
         self._by_service: dict[str, TaskCount] = {}
-        # Maps node id, then service id, to the counts. Unscheduled tasks have the node id "".
+        # Task counts keyed by node id, then service id. Unscheduled tasks have the node id "".
         self._by_node: dict[str, dict[str, TaskCount]] = {}
         self._nodes_up: set[str] = {""}
-        # Maps (service id, revision) to the number of completed tasks in each slot.
+        # The number of completed tasks per replica, keyed by (service id, revision).
         self._complete: dict[tuple[str, int], dict[SlotKey, int]] = {}
 
     def task_count(self, service_id: str) -> TaskCount:
         return self._by_service.get(service_id, NO_TASKS)
 
     def completed_slots(self, service_id: str, revision: int) -> int:
-        """Return the number of slots in which a task of that revision is complete."""
+        """Return how many of a job's replicas have completed under the given revision."""
         return len(self._complete.get((service_id, revision), ()))
 
     def move_task(self, old: api.Task | None, new: api.Task | None) -> None:

@@ -75,9 +75,9 @@ class TaskIndex:
         self._update_buckets(key, new)
 
     def set_history_limit(self, limit: int | None) -> None:
-        """Set how many tasks are kept per slot.
+        """Set how many tasks are kept in each replica's history.
 
-        None or a negative limit keeps all tasks. Changing the limit scans every slot.
+        None or a negative limit keeps all tasks. Changing the limit rescans every replica.
         """
         if limit is not None:
             limit = None if limit < 0 else max(limit, 1)

@@ -54,7 +54,7 @@ class View(ABC):
 
     @abstractmethod
     def tasks_of_slot(self, service_id: str, slot: int, node_id: str = "") -> Collection[api.Task]:
-        """Return a slot's past and current tasks. For a global service, pass slot 0 and a node."""
+        """Return a replica's past and current tasks. Global services use slot 0 and a node id."""
 
     @abstractmethod
     def revisions_of_service(self, service_id: str) -> Sequence[int]:
@@ -91,16 +91,16 @@ class View(ABC):
 
     @abstractmethod
     def dirty_services(self) -> Collection[str]:
-        """Return the ids of services whose tasks may not match their spec.
+        """Return the ids of dirty services, whose tasks may not match their spec.
 
-        A replicated service is dirty if it has the wrong number of slots, two desired tasks in a
-        slot, an outdated task or an unfinished update. Other modes are always dirty. A removed
+        A replicated service is dirty if it has the wrong number of replicas, a duplicate or
+        outdated task, or an unfinished update. Global services and jobs are always dirty. A removed
         service is dirty until all its tasks are marked for removal.
         """
 
     @abstractmethod
     def slots_over_history(self) -> Collection[SlotKey]:
-        """Return the slots that have more tasks than the cluster's task history limit."""
+        """Return the replicas that have more tasks than the task history limit allows."""
 
     @abstractmethod
     def services_to_prune(self) -> Collection[str]:
@@ -171,11 +171,11 @@ class View(ABC):
         return [row.id for row in self.find(api.Service, by_port, (mode, protocol, port))]
 
     def images_kept_by(self, node_id: str) -> list[str]:
-        """Return the ids of the images of which the node must keep a replica."""
+        """Return the ids of the images that the node is assigned to store."""
         return [row.id for row in self.find(api.Image, by_keeper, node_id)]
 
     def in_use_message(self, row: StoreObject) -> str | None:
-        """Return the error message for deleting a row that services use, or None if it is free."""
+        """Return an error message if any service uses the object, otherwise None."""
         kind = KIND_BY_TYPE[type(row)]
         if not kind.ids_in_spec or not (users := self.services_using(kind.table, row.id)):
             return None
@@ -183,7 +183,7 @@ class View(ABC):
         return kind.in_use_message(name, users)
 
     def name_conflict(self, row: StoreObject) -> str | None:
-        """Return an error message if another row has one of this row's names, otherwise None."""
+        """Return an error message if the object's name is already taken, otherwise None."""
         kind = KIND_BY_TYPE[type(row)]
         if kind.names:
             for name in kind.names(row):

@@ -14,7 +14,7 @@ from swarm.model.limits import HEARTBEAT_PERIOD_NS_MAX, SNAPSHOTS_KEPT_MAX, time
 from swarm.model.messages import copy_with
 from swarm.model.networks import fill_settings
 
-# Docker Swarm gives its cluster object this name too.
+# The cluster object has the same name as in Docker Swarm.
 NAME = "default"
 TASK_HISTORY_LIMIT = 5
 HEARTBEAT_PERIOD_NS = 1_000_000_000
@@ -68,7 +68,7 @@ def bootstrap(
     now_ns: int,
     network: api.NetworkSettings | None = None,
 ) -> api.Transaction:
-    """Build the first transaction, which creates the cluster, its first manager and `ingress`."""
+    """Build the transaction that creates the cluster, its first manager and the ingress network."""
     network = fill_settings(network or api.NetworkSettings())
     networks.check_settings(network)
     cluster = api.Cluster(

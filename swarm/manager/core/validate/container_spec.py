@@ -24,7 +24,6 @@ _TEMPLATE = "{{"
 
 
 def check(container: api.ContainerSpec) -> None:
-    """Raise InvalidRequest if any field of the container spec is invalid."""
     _check_image(container.image)
     check_labels("container labels", container.labels)
     _check_env(container.env)

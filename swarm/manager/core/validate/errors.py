@@ -34,9 +34,9 @@ def out_of_sequence(what: str) -> InvalidRequest:
 
 
 def changed_since(noun: str, name: str, written: int, check_index: int) -> str:
-    """Return the error message for an object that changed after the user's `--check-index`.
+    """Return the error message for an object that was modified since the given `--check-index`.
 
-    Don't raise it with ErrorCode.CONFLICT. Clients would retry, and a retry can't succeed.
+    Don't use this message with ErrorCode.CONFLICT, or clients would retry in vain.
     """
     return (
         f"{noun} {name} has changed since --check-index {check_index} (at index {written}). "

@@ -27,7 +27,7 @@ class Removal:
 
 
 def normal_name(text: str) -> str:
-    """Return the name in its short NAME:TAG form. Raise InvalidRequest if it has a digest."""
+    """Normalize an image name to NAME:TAG. Raise InvalidRequest if it includes a digest."""
     reference = _parse_reference(text)
     if reference.digest:
         raise InvalidRequest(f"'{text}' has a digest. Write NAME[:TAG].")
@@ -35,7 +35,6 @@ def normal_name(text: str) -> str:
 
 
 def check_reference(text: str) -> None:
-    """Raise InvalidRequest if the text is not a valid image reference."""
     _parse_reference(text)
 
 
@@ -66,7 +65,7 @@ def resolve(view: View, text: str) -> api.Image:
 def pin_digest(view: View, container: api.ContainerSpec) -> None:
     """Pin the container's image to its digest, so that all nodes run the same image.
 
-    This applies only to images stored in the cluster. Each node resolves other names itself.
+    This applies only to images stored in the cluster. Other images are resolved by each node.
     """
     try:
         reference = parse(container.image)
@@ -104,10 +103,10 @@ def find_by_name(view: View, text: str) -> api.Image | None:
 
 
 def register(view: View, images: Iterable[api.Image], who: str) -> api.Transaction:
-    """Build a transaction that records images which a node has loaded, pulled or built.
+    """Build a transaction that registers images that a node has loaded, pulled or built.
 
-    A name that is in use moves to the new image. Names come from untrusted archives, so an invalid
-    one raises InvalidRequest.
+    A tag that is already in use is moved to the new image. Tags may come from untrusted archives,
+    so raise InvalidRequest if one is invalid.
     """
     rows = _Rows(view)
     for image in images:
@@ -141,9 +140,9 @@ def tag(view: View, source: str, target: str, who: str) -> api.Transaction:
 
 
 def remove(view: View, text: str, force: bool, who: str) -> Removal:
-    """Untag an image, or delete it if `text` is its id or its last name.
+    """Untag an image, or delete it if `text` is its id or its only remaining tag.
 
-    Raise InvalidRequest if a service uses the image, or if deleting it needs `force`.
+    Raise InvalidRequest if a service uses the image, or if deleting it requires `force`.
     """
     image = resolve(view, text)
     name = "" if _by_id(view, text) is not None else _name_in(image, text)
@@ -186,7 +185,7 @@ def prune(view: View, every: bool, who: str, among: Collection[str] = ()) -> Rem
 
 
 def saved_name(view: View, text: str) -> str:
-    """Return the name to write into a saved archive, or "" if the image was requested by id."""
+    """Return the tag to record in an `image save` archive, or "" if `text` is an image id."""
     return "" if _by_id(view, text) is not None else _name_in(resolve(view, text), text)
 
 

@@ -18,7 +18,7 @@ from swarm.model.limits import ALIASES_MAX, NETWORKS_MAX, NETWORKS_PER_SERVICE_M
 from swarm.model.messages import copy_with
 from swarm.model.stacks import RUN_LABEL
 
-# A /30 subnet has one address for a task, and smaller subnets have none.
+# A /30 is the smallest subnet that has room for a task.
 _PREFIX_LENGTH_MAX = 30
 _DATA_PATH_PORT_MIN = 1024
 _ALIAS = re.compile(r"(?=.{1,253}\Z)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
@@ -27,10 +27,10 @@ _ALIAS = re.compile(r"(?=.{1,253}\Z)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*"
 def create(
     view: View, spec: api.NetworkSpec, ids: Ids, who: str, members: Iterable[api.ServiceSpec] = ()
 ) -> api.Transaction:
-    """Build a transaction that creates a network with the first id from `ids`.
+    """Build a transaction that creates a network, taking its id from `ids`.
 
-    If the subnet is chosen here, it is large enough for the services in `members`.
-    A new ingress network replaces the current one, unless a service publishes a port.
+    If the spec has no subnet, allocate one large enough for the services in `members`. A new
+    ingress network replaces the current one, which is allowed only if no service publishes a port.
     """
     _check_spec(spec)
     _check_cluster(view)
@@ -79,7 +79,7 @@ def find_network(view: View, reference: str) -> api.Network:
 
 
 def resolve_references(view: View, spec: api.ServiceSpec) -> None:
-    """Fill in the id and name of each network of a service, and check that it may join them."""
+    """Resolve a service's network references, and check that it is allowed to join the networks."""
     if len(spec.task.networks) > NETWORKS_PER_SERVICE_MAX:
         raise InvalidRequest(f"a service can join at most {NETWORKS_PER_SERVICE_MAX} networks")
     joined: set[str] = set()
@@ -95,7 +95,7 @@ def resolve_references(view: View, spec: api.ServiceSpec) -> None:
 
 
 def check_exist(view: View, service: api.Service, revision: int, earlier: api.ServiceSpec) -> None:
-    """Raise InvalidRequest if a network of the service's earlier revision has been removed."""
+    """Raise InvalidRequest if a rollback needs a network that has been removed."""
     for reference in networks.overlay_networks_of(earlier.task):
         if view.get(api.Network, reference.network_id) is None:
             raise InvalidRequest(
@@ -107,7 +107,7 @@ def check_exist(view: View, service: api.Service, revision: int, earlier: api.Se
 
 
 def update(network: api.Network, spec: api.NetworkSpec, who: str) -> api.Transaction:
-    """Build a transaction that gives a stack's network the spec from a changed stack file.
+    """Build a transaction that updates a network to match a changed stack file.
 
     Raise InvalidRequest if running tasks would be affected. Docker silently ignores such changes.
     """
@@ -185,7 +185,7 @@ def _require_subnet(setting: str, text: str) -> IPv4Network:
 
 
 def _check_cluster(view: View) -> None:
-    """Raise InvalidRequest if the cluster can't have another network now."""
+    """Raise InvalidRequest if the cluster's current state doesn't allow creating a network."""
     if is_upgrading(view):
         names = ", ".join(node.description.hostname for node in outdated_nodes(view)[:10])
         advice = f"Upgrade or remove these nodes: {names}." if names else "Try again in a moment."

@@ -29,7 +29,8 @@ def join(
     if present is not None:
         return api.Transaction(who=_author_of(node_id), preconditions=[precondition(present)])
     node = new_node(node_id, role, description, availability, address, now_ns)
-    # Older managers don't reject duplicate numbers, so their stores could diverge.
+    # Don't assign node numbers during an upgrade, because older managers would accept duplicates
+    # that newer ones reject.
     if not is_upgrading(view):
         node.number = pick_node_number(view, node_id)
     return objects.create(node, _author_of(node_id))

@@ -41,6 +41,6 @@ def remove(view: View, row_type: type[StoreObject], key: str, who: str) -> api.T
 
 
 def delete_row(row: StoreObject, who: str) -> api.Transaction:
-    """Build a deletion without validating it. The store still rejects it if the row is in use."""
+    """Build a transaction that deletes an object. The store rejects it if the object is in use."""
     change = api.Change(delete=api.Deletion(table=table_of(row), id=row.id))
     return api.Transaction(who=who, changes=[change])

@@ -17,10 +17,7 @@ _MODE_MAX = 0o777
 
 
 def resolve(view: View, container: api.ContainerSpec) -> None:
-    """Complete a container's secret and config references.
-
-    Raise InvalidRequest for unknown ones.
-    """
+    """Resolve a container's secret and config references, or raise InvalidRequest."""
     missing: dict[str, list[str]] = {}
     for reference in (*container.secrets, *container.configs):
         noun, row_type, key, name = _describe_reference(reference)
@@ -98,7 +95,7 @@ def _fill_in(file: api.FileTarget, name: str) -> None:
 def _describe_reference(
     reference: api.SecretReference | api.ConfigReference,
 ) -> tuple[str, type[api.Secret | api.Config], str, str]:
-    """Return the noun, type, id and name of the secret or config that is referenced."""
+    """Return the kind ("secret" or "config"), class, id and name of the referenced object."""
     if isinstance(reference, api.SecretReference):
         return "secret", api.Secret, reference.secret_id, reference.secret_name
     return "config", api.Config, reference.config_id, reference.config_name

@@ -23,7 +23,7 @@ _NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_.-]*[a-zA-Z0-9])?")
 def create(
     view: View, spec: api.SecretSpec | api.ConfigSpec, ids: Ids, who: str
 ) -> api.Transaction:
-    """Build a transaction that creates a secret or config with the first id from `ids`."""
+    """Build a transaction that creates a secret or config, taking its id from `ids`."""
     if isinstance(spec, api.SecretSpec):
         row, bytes_end = api.Secret(id=ids.new(), spec=spec, who=who), SECRET_BYTES_END
     else:

@@ -95,7 +95,7 @@ def rollback(
 ) -> api.Transaction:
     """Build a transaction that restores the spec of revision `to` as a new revision.
 
-    With 0 it restores the previous revision, so a second rollback undoes the first. Raise
+    If `to` is 0, the previous revision is restored, so a second rollback undoes the first. Raise
     InvalidRequest if `check_version` fails or the revision can't be restored.
     """
     current = check_version(view, service_id, version, check_index)
@@ -187,7 +187,7 @@ def _replace_service(
             if number != service.task_revision
         ]
     preconditions = _preconditions_of(view, spec)
-    # The tasks may use an older revision of the spec. Fail the update if that gets deleted first.
+    # If the tasks reuse an older revision of the spec, it must still exist at commit time.
     tasks_run = view.revision_row(service.id, service.task_revision)
     if tasks_run is not None:
         preconditions.append(precondition(tasks_run))

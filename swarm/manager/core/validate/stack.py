@@ -37,7 +37,7 @@ def deploy(
     """
     check_name(request.name)
     work = _Deployment(view, request.name, ids, now_ns, who)
-    # Networks with a given subnet come first, so that it isn't chosen for another network.
+    # Create networks with explicit subnets first, so that automatic allocation avoids those.
     for network in sorted(request.networks, key=lambda network: not network.subnet):
         with _prefix_errors(f"network {network.annotations.name}"):
             work.deploy_network(_of_stack(network, request.name), request.services)
@@ -103,7 +103,6 @@ def remove(view: View, name: str, who: str) -> tuple[api.Transaction, list[api.S
 
 
 def check_name(name: str) -> None:
-    """Raise InvalidRequest if the stack name is invalid."""
     if not _NAME.fullmatch(name):
         raise InvalidRequest(
             f"invalid stack name '{name}': use only letters, digits, '.', '_' and '-'"
@@ -133,7 +132,7 @@ class _Deployment:
     done: list[api.StackChange] = field(default_factory=list[api.StackChange])
     changes: list[api.Change] = field(default_factory=list[api.Change])
     preconditions: list[api.Precondition] = field(default_factory=list[api.Precondition])
-    # These map the secret and config names in the Compose file to their versioned names.
+    # Map each secret or config name in the Compose file to a versioned name such as `site_v2`.
     secrets: dict[str, str] = field(default_factory=dict[str, str])
     configs: dict[str, str] = field(default_factory=dict[str, str])
     # Versions of secrets and configs that this deployment supersedes.
@@ -143,14 +142,14 @@ class _Deployment:
         self.draft = Draft(self.view)
 
     def deploy_network(self, spec: api.NetworkSpec, services: Sequence[api.ServiceSpec]) -> None:
-        """Create a network, or update its labels and whether it is attachable."""
+        """Create a network, or update the labels and `attachable` flag of an existing one."""
         name = spec.annotations.name
         if spec.ingress:
             raise InvalidRequest("the ingress network can't be part of a stack")
         old = self.draft.get_by_name(api.Network, name)
         if old is None:
             assert self.ids is not None, "only a deployment creates"
-            # A network that the stack file doesn't mention must not limit the stack's size.
+            # Make the stack's implicit default network large enough for all its services.
             members = [s for s in services if _joins_implicitly(s, name)]
             self._add_part(networks.create(self.draft, spec, self.ids, self.who, members))
             return
@@ -189,9 +188,9 @@ class _Deployment:
         return name
 
     def remove_unused(self) -> None:
-        """Delete superseded secrets and configs, after all services have been deployed.
+        """Delete old versions of secrets and configs after all services have been deployed.
 
-        Versions in a service's current or previous spec are kept for its tasks and for a rollback.
+        Versions that a service still uses, or would need for a rollback, are kept.
         """
         if not self.outdated:
             return
@@ -206,7 +205,7 @@ class _Deployment:
                 self._add_part(objects.delete_row(old, self.who))
 
     def release_ports(self, spec: api.ServiceSpec, taken: Collection[PortKey]) -> None:
-        """Treat the ports that a service is giving up as free while the stack is validated.
+        """Mark the ports that a service will no longer publish as available to other services.
 
         This lets two services swap ports in one deployment.
         """
@@ -237,7 +236,7 @@ class _Deployment:
         before = self.draft.spec(old.id, old.revision)
         assert before is not None, "a service's current revision is never pruned"
         self._check_ours("service", name, before.annotations.labels.get(STACK_LABEL))
-        # Keep the counter that `service update --force` raises, or the spec would look changed.
+        # Preserve the counter that `service update --force` increments, to avoid a needless update.
         spec.task.force_update = spec.task.force_update or before.task.force_update
         same_login = registry_auth in ("", old.registry_auth)
         if same_login and service.normalize_spec(self.draft, spec, before) == before:
@@ -252,7 +251,7 @@ class _Deployment:
         self._add_part(service.remove(self.draft, old.id, self.who))
 
     def remove_object(self, row: api.Network | api.Secret | api.Config, gone: set[str]) -> None:
-        """Delete a stack's object that only the removed services in `gone` may still use."""
+        """Delete a network, secret or config. Fail if a service not listed in `gone` uses it."""
         table = table_of(row)
         users = [name for name in self.view.services_using(table, row.id) if name not in gone]
         if users:
@@ -277,7 +276,7 @@ class _Deployment:
         )
 
     def _add_part(self, part: api.Transaction) -> None:
-        """Add the changes in `part` to the stack's transaction, and let later steps see them."""
+        """Add changes to the stack's transaction, and make them visible to later validation."""
         for change in part.changes:
             operation = change.WhichOneof("operation")
             if operation == "create":

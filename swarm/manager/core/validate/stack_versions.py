@@ -66,7 +66,7 @@ def set_name(spec: api.SecretSpec | api.ConfigSpec, name: str) -> None:
 def rewrite_references(
     container: api.ContainerSpec, secrets: dict[str, str], configs: dict[str, str]
 ) -> None:
-    """Make a service use the given versions of its secrets and configs, at unchanged paths."""
+    """Point a service at the given secret and config versions, keeping their mount paths."""
     for secret in container.secrets:
         if secret.secret_name in secrets:
             secret.file.name = secret.file.name or secret.secret_name

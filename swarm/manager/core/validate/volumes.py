@@ -1,6 +1,6 @@
-"""Checks for whether a volume is still used by a service or a task.
+"""Check whether a volume is still used by a service or a task.
 
-Anonymous volumes appear in no spec. Their node reports which service and slot they belong to.
+Anonymous volumes aren't named in any spec, so each node reports which replica they belong to.
 """
 
 import re
@@ -41,7 +41,7 @@ class VolumeNames:
 def referenced_names(view: View) -> VolumeNames:
     """Return the volume names that any service or stored task refers to.
 
-    This includes services scaled to 0, and previous specs, which a failed update rolls back to.
+    This includes services scaled to 0. It also includes previous specs, in case of a rollback.
     """
     revisions = {row.id: (row.revision, row.previous_revision) for row in view.services()}
     revisions |= {key: (0, 0) for key in view.services_to_prune() if key not in revisions}
@@ -71,7 +71,7 @@ class NeededVolumes:
 
 
 def _anonymous_volumes(view: View, node_id: str) -> dict[str, api.NodeVolume]:
-    """Return the anonymous volumes that the node has, by their names."""
+    """Return the node's anonymous volumes, keyed by name."""
     node = view.node(node_id)
     volumes = node.description.volumes if node is not None else ()
     return {volume.name: volume for volume in volumes if volume.service_id}
@@ -97,7 +97,7 @@ def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:
 
 
 def _users_of_slot(view: View, volume: api.NodeVolume, node_ids: Collection[str]) -> Iterator[str]:
-    """Yield the tasks or the stopped service that still need an anonymous volume."""
+    """Yield the tasks that use an anonymous volume, or its service if that has no active tasks."""
     tasks = [task for task in view.tasks_of_service(volume.service_id) if _is_active(task)]
     for task in tasks:
         if task.slot == volume.slot and task.node_id in ("", *node_ids):
@@ -108,7 +108,7 @@ def _users_of_slot(view: View, volume: api.NodeVolume, node_ids: Collection[str]
 
 
 def _tasks_with(view: View, name: str, node_ids: Iterable[str]) -> Iterator[str]:
-    """Yield the ids of the volume's active tasks that are on these nodes or have no node yet."""
+    """Yield the ids of active tasks that mount the volume and are on these nodes or unscheduled."""
     there = (task for node_id in node_ids for task in view.tasks_of_node(node_id))
     waiting = (task for task in view.tasks_unassigned() if not task.node_id)
     for task in chain(there, waiting):
@@ -126,5 +126,5 @@ def _stopped_services_with(view: View, name: str) -> Iterator[str]:
 
 
 def _is_active(task: api.Task) -> bool:
-    """Return True if the task has not ended, or has ended and still awaits its replacement."""
+    """Return True if the task hasn't exited yet or is waiting to be restarted."""
     return is_desired_running(task) or not is_terminal(task)
