@@ -125,16 +125,16 @@ class AgentHost(Restartable):
         self.containers = containers
         self.rows: dict[tuple[str, str], bytes] = {}
         self.core: AgentCore | None = None
-        # The proxy's routing table by service ID, and its listening ports by task ID.
+        # The proxy's routes are keyed by service ID, and its listening ports by task ID.
         self.ingress: dict[str, api.IngressService] = {}
         self.listening: dict[str, list[api.PortEndpoint]] = {}
         self._streams: dict[int, AgentStream] = {}
         self._wake_at: float | None = None
-        # The version of the last task assignments that the agent applied since it started.
+        # The version of the most recent task assignments applied by this agent process.
         self._position = (0, 0)
         self._paused = False
         self._backlog: list[events.Event] = []
-        # The monotonic time at which each stopping task's ports were closed, by task ID.
+        # Maps each stopping task's ID to the monotonic time at which its ports were closed.
         self._closed_at: dict[str, float] = {}
         self._resumed_at = float("-inf")
         self._ports_rng = cluster.streams.of(f"ports/{machine.name}")
@@ -345,7 +345,7 @@ class AgentHost(Restartable):
         )
 
     def _note_leaving_tasks(self, core: AgentCore) -> None:
-        """Start the grace period of each task that the router should no longer connect to."""
+        """Record when each stopping task stops receiving traffic, which starts its grace period."""
         known = core.network.plan.topology
         for task_id, task in known.tasks.items():
             if not known.leaving_addresses.isdisjoint(map(ip_of, task.addresses)):
@@ -360,7 +360,7 @@ class AgentHost(Restartable):
         now = self.machine.clock.monotonic(self.cluster.loop.now)
         period_s = spec.task.container.stop_grace_period_ns / 1e9
         if now - self._resumed_at < period_s:
-            return  # Skip the check, because the agent was frozen for part of the grace period.
+            return  # A paused agent can't time the stop grace period accurately.
         whole_s = now - self._closed_at.get(task_id, now) + grace_s
         if whole_s < period_s - 0.01:
             raise Violation(
@@ -377,7 +377,7 @@ class AgentHost(Restartable):
         self.submit(events.Saved(save.ticket))
 
     def _finish_stop(self, epoch: int, task_id: str) -> None:
-        """Stop a container that was signalled, even if the agent has crashed since."""
+        """Make a container exit after its stop signal, even if the agent has since crashed."""
         self.containers.end_container(task_id, 143)
         self.call_in_epoch(epoch, self.submit, events.Stopped(task_id))
 

@@ -22,7 +22,7 @@ from swarm.simulation.scenario import POISON, Scenario, Streams
 from swarm.simulation.specs import first_zone
 from swarm.simulation.trace import Trace
 
-# The fraction of service revisions that trigger each exception injected into the reconciler.
+# The fraction of service revisions for which the reconciler hits an injected exception.
 _POISONED_SHARE = 0.1
 
 

@@ -78,11 +78,11 @@ class Containers:
     name: str
     router: Router
     by_task: dict[str, Container] = field(default_factory=dict[str, Container])
-    # Volumes by name. They remain after their containers are removed.
+    # The machine's volumes, keyed by name. They outlive their containers.
     volumes: dict[str, api.NodeVolume] = field(default_factory=dict[str, api.NodeVolume])
-    # Callbacks that tell the agent when a container exits, by task ID.
+    # Callbacks that notify the agent when a container exits, keyed by task ID.
     _waiting: dict[str, Notify] = field(default_factory=dict[str, Notify])
-    # The IDs of the tasks whose exit the agent has been told about since it last started.
+    # The IDs of the tasks whose exit has been reported to the current agent process.
     _known_ended: set[str] = field(default_factory=set[str])
     _number: int = 0
     _start: Signal | None = None
@@ -113,7 +113,7 @@ class Containers:
             for task_id, container in self.by_task.items()
         ]
 
-    # Each method below returns how many seconds it takes and the event that reports its result.
+    # Each runtime operation below returns its duration in seconds and a result event.
 
     def prepare(self, run: TaskRun) -> tuple[float, events.Event]:
         check_task_files(run.task_id, run.files)
@@ -236,7 +236,7 @@ class Containers:
             tell(events.Exited(task_id, container.exit))
 
     def _end_by_itself(self, task_id: str, code: int) -> None:
-        """Make a container exit, unless fault injection has stopped in the meantime."""
+        """Simulate a spontaneous container exit, unless fault injection has already ended."""
         if self.behaviour.exits:
             self.end_container(task_id, code)
 

@@ -22,7 +22,7 @@ from swarm.simulation.manager_host import ManagerHost
 if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
 
-# The same deadline that the real API applies when the caller sets none.
+# This matches the real API's default request deadline.
 DEADLINE_S = 15.0
 _READ_S = 5.0
 

@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from swarm.simulation.manager_host import ManagerHost
 
 
-# The log may grow to this multiple of the snapshot threshold. It holds the entries since the last
-# snapshot, plus older ones for slow followers.
+# The Raft log may grow to this multiple of the snapshot threshold, because some entries from before
+# the last snapshot are kept for slow followers.
 _LOG_SNAPSHOTS_MAX = 4
 
 
@@ -94,7 +94,7 @@ def _tasks_problem(cluster: Cluster, store: Store) -> str | None:
 
 
 def _about_to_end(service: api.Service, store: Store) -> str | None:
-    """Describe a short-lived task of the service that has yet to exit, or return None."""
+    """Return a message if one of the service's short-lived tasks has yet to exit, or else None."""
     for task in store.tasks_of_service(service.id):
         spec = store.spec(service.id, task.revision)
         is_short = spec is not None and spec.task.container.image == JOB_IMAGE
@@ -245,7 +245,7 @@ def _start_first_failed(
 
 
 def _update_problem(service: api.Service, spec: api.ServiceSpec) -> str | None:
-    """Describe an update that hasn't finished or has paused when it shouldn't, or return None."""
+    """Return a message if the service's update is unfinished or unexpectedly paused."""
     state, action = service.update.state, spec.update.failure_action
     if in_progress(service):
         return f"is still being updated: {service.update.message}"

@@ -47,7 +47,7 @@ class Disk(Restartable):
         self._rng = rng
         self._files: RaftFiles | None = None
         self._held = WriteBatcher()
-        # The log writes that aren't on disk yet. The first `_syncing` are being synced now.
+        # Pending Raft log writes. `_syncing` counts how many of them the current sync covers.
         self._waiting: list[Persist | int] = []
         self._syncing = 0
         self._saving: Callable[[], None] | None = None
@@ -150,7 +150,6 @@ class Disk(Restartable):
         self._reset_state()
 
     def wipe(self) -> None:
-        """Erase everything on the disk."""
         self.epoch += 1
         self.system.erase()
         self._reset_state()

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
 
 _POLL_S = 0.3
-# A leader must have stepped down after its disk stalls for this many election timeouts.
+# A leader whose disk hangs must step down within this many election timeouts.
 _STALL_TIMEOUTS = 5
 
 
@@ -35,7 +35,7 @@ class DiskFaults:
         self._cluster = cluster
         self._rng = rng
         self._operator = operator
-        # True while managers are being added or removed. No log is destroyed during that time.
+        # True while managers are being added or removed, when it is unsafe to destroy a Raft log.
         self.members_change = False
         self.faults: dict[str, tuple[float, Callable[[], control.Steps]]] = {
             "slow_disk": (4.0, lambda: self._on_any_manager(self._slow_disk)),

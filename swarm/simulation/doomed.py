@@ -13,7 +13,7 @@ from swarm.manager.core.store import Ids, View
 
 
 def draw_doomed(rng: random.Random, view: View, ids: Ids) -> api.Transaction:
-    """Return a random transaction whose last change fails, so the store must undo the others."""
+    """Return a random transaction whose last change fails and forces a rollback."""
     changes: list[api.Change] = []
     services, secrets, tasks = (
         list(view.services()),

@@ -129,7 +129,7 @@ class FileSystem:
         )
 
     def cut_power_after(self, calls: int) -> None:
-        """Allow `calls` more modifying system calls, then raise PowerCut."""
+        """Schedule a power cut after `calls` more system calls that modify the file system."""
         self._calls_left = calls
 
     def power_is_back(self) -> None:
@@ -148,7 +148,6 @@ class FileSystem:
         self._open.clear()
 
     def erase(self) -> None:
-        """Delete all files and directories."""
         self.process_ended()
         self._folders.clear()
 

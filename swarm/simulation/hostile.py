@@ -15,7 +15,7 @@ from swarm.simulation.workload import Client
 if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
 
-# Forged node labels, sized so that the node's description nearly reaches or far exceeds its limit.
+# These forged labels make a node's description either just under or far over its size limit.
 _LABEL_LENGTH = 4_000
 _LABELS = (50, 150)
 _CLIENT_NUMBER = 99

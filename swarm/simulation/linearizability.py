@@ -217,7 +217,7 @@ class _Register:
         self._possible = {(value, done - {number}) for value, done in self._possible}
 
     def _on_return(self, number: int) -> None:
-        """Handle an operation's completion by dropping the states in which it hasn't happened."""
+        """Discard the candidate states in which a completed operation hasn't taken effect."""
         reached: set[_Possibility] = set()
         seen = set(self._possible)
         open_ends = list(self._possible)
@@ -276,7 +276,7 @@ class _Register:
 
 
 def _relevant_operations(operations: Iterable[Operation]) -> Iterable[Operation]:
-    """Skip unanswered reads and failed writes, which don't constrain the ordering."""
+    """Filter out failed writes and reads without a response, which don't affect the check."""
     for operation in operations:
         if operation.outcome is Result.OK or (
             operation.outcome is Result.UNKNOWN and operation.op is not Op.READ

@@ -147,11 +147,10 @@ class Machine:
             self._reconcile_role()
 
     def join_group(self) -> None:
-        """Start joining the Raft group as a new manager."""
         self._reconcile_role()
 
     def _reconcile_role(self) -> None:
-        """Start a role change, or queue another one if a change is in progress."""
+        """Start switching between worker and manager, or queue the switch if one is running."""
         self._role_dirty = True
         if not self._changing_role:
             self._changing_role = True

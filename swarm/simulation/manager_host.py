@@ -54,15 +54,14 @@ class ManagerHost(Restartable):
         self.raft_id = raft_id
         self.disk = disk
         self.core: ObservedCore | None = None
-        # Set when a fault corrupts or erases the log, in which case the manager must refuse to
-        # start.
+        # True if a fault has corrupted or erased the Raft log, so the manager must refuse to start.
         self.log_is_damaged = False
         self.peers: dict[int, str] = {}
         self._known_ids: set[int] = set()
         self._introduced: dict[int, str] = {}
         self._known: Sequence[api.Member] = ()
         self._paused = False
-        # Events wait here to be handled in a batch. `_turning` is True if a batch is scheduled.
+        # Incoming events are queued and handled in batches. `_turning` is True if one is scheduled.
         self._events: list[ev.Event] = []
         self._turning = False
         self._turn_rng = cluster.streams.of(f"turns/{machine.name}/{raft_id}")
@@ -282,7 +281,7 @@ class ManagerHost(Restartable):
             self.machine.start_manager()
 
     def _set_members(self, members: Sequence[api.Member]) -> None:
-        """Update the peer addresses, keeping peers that connected but aren't yet known members."""
+        """Update the Raft peers' addresses, keeping any learned from incoming connections."""
         known = {m.raft_id for m in members}
         self._introduced = {i: name for i, name in self._introduced.items() if i not in known}
         self._known_ids = known
@@ -323,7 +322,7 @@ class ManagerHost(Restartable):
 
     @property
     def incarnation(self) -> int:
-        """A number that grows each time the cluster is recovered by force, or 0 if unknown."""
+        """A counter that increases with each `init --force-new-cluster`, or 0 if unknown."""
         cluster = self.core.store.cluster() if self.core is not None else None
         return cluster.incarnation if cluster is not None else 0
 

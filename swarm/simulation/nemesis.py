@@ -228,7 +228,7 @@ class Nemesis:
             yield Wait(machine.containers.next_start(), 2.0)
             yield self._resources.uniform(0.0, 0.02)
         machine.agent.crash()
-        # Change the machine's resources now, because the agent may be restarted while we sleep.
+        # Change the machine's resources before sleeping, since the agent may restart meanwhile.
         less = self._resources.random() < 0.5
         machine.resources = quarter_of(machine.whole) if less else machine.whole
         if self._resources.random() < 0.4:

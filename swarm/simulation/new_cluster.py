@@ -29,7 +29,7 @@ _NOTHING = (0, 0)
 
 
 def force_new_cluster(cluster: Cluster, rng: random.Random) -> control.Steps:
-    """Crash all managers and recover from one. Return False if that isn't possible right now."""
+    """Crash all managers and recover the cluster from one, or return False if impossible."""
     hosts = [m.manager for m in cluster.machines.values() if m.manager is not None]
     voters = _agreed_voters(hosts)
     if len(voters) < 2:

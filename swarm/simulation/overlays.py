@@ -13,7 +13,8 @@ from swarm.simulation import control
 
 # This network has so few addresses that they are soon reused and sometimes run out.
 _SMALL = "small"
-# An empty subnet is taken from the cluster's pool. "back" may overlap the small network.
+# The candidate subnets for each network name. An empty string lets the cluster choose. The networks
+# "back" and "small" can overlap on purpose.
 _SUBNETS_BY_NAME = {"front": ("",), "back": ("", "", "10.9.0.0/24"), _SMALL: ("10.9.0.0/28",)}
 
 
@@ -25,7 +26,7 @@ def list_networks(view: View) -> list[api.Network]:
 def draw_request(
     rng: random.Random, existing: Sequence[api.Network], who: str
 ) -> tuple[str, control.Build, bool]:
-    """Pick a network, and return a request that creates it, or removes it if it exists.
+    """Pick a network name, and build a request to remove it if it exists or else create it.
 
     Return the request's description, its transaction builder, and whether it is a removal.
     """
@@ -44,7 +45,7 @@ def draw_request(
 def draw_references(
     rng: random.Random, existing: Sequence[api.Network], spec: api.ServiceSpec
 ) -> None:
-    """Put a service on random networks, usually with virtual addresses."""
+    """Attach a service to random networks, usually with virtual IPs."""
     del spec.task.networks[:]
     for row in existing:
         if rng.random() < 0.55:
@@ -55,7 +56,7 @@ def draw_references(
 
 
 def leave_small_network(spec: api.ServiceSpec) -> None:
-    """Take a service off the network that may not have enough addresses for all its tasks."""
+    """Detach a service from the "small" network, which may have too few IPs for its tasks."""
     for reference in list(spec.task.networks):
         if reference.network_name == _SMALL:
             spec.task.networks.remove(reference)

@@ -46,7 +46,7 @@ class Patch:
             setattr(owner, real.__name__, wrapper if real is self.target else property(wrapper))
 
 
-# The patches of each planted bug, by the bug's name.
+# Maps each planted bug's name to its patches.
 MUTANTS: dict[str, list[Patch]] = {}
 
 

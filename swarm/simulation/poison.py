@@ -27,7 +27,7 @@ class PlantedError(Exception):
 
 
 class Poison:
-    """Injects exceptions into scheduling, updates and restarts for a `share` of service specs."""
+    """Makes the reconciler raise exceptions for a given fraction (`share`) of service specs."""
 
     def __init__(self, seed: int, share: float) -> None:
         self._seed = seed
@@ -38,7 +38,6 @@ class Poison:
         return number < self._share * (1 << 32)
 
     def patches(self) -> list[Patch]:
-        """Return the patches that make the reconciler raise an exception for selected services."""
         if not self._share:
             return []
         assign = Scheduler._assign  # noqa: SLF001  # pyright: ignore[reportPrivateUsage]
@@ -68,7 +67,7 @@ class Poison:
                 )
 
     def quarantine_problem(self, service: api.Service, store: Store) -> str | None:
-        """Describe a service that stays quarantined although it no longer triggers an exception."""
+        """Return a message if the reconciler still skips a service that no longer fails."""
         revisions = {task.revision for task in store.tasks_of_service(service.id)}
         revisions |= {service.revision, service.task_revision}
         places = (SCHEDULER, UPDATER, RESTART_POLICY)

@@ -21,7 +21,7 @@ class RouterFaults:
         self._cluster = cluster
         self._rng = cluster.streams.of("router faults")
         self._visitor_count = 0
-        # Each fault has a mean interval in seconds and a function that injects it.
+        # Maps each fault's name to its mean interval in seconds and the function that injects it.
         self.faults = {
             "failed_steps": (2.0, self._fail_steps),
             "interrupted_steps": (3.0, self._interrupt_steps),
@@ -39,7 +39,7 @@ class RouterFaults:
         router.failure_rate = 0.0
 
     def _interrupt_steps(self) -> control.Steps:
-        """Crash an agent while it is changing its router."""
+        """Crash an agent in the middle of updating its node's routes and nftables entries."""
         machine = self._pick_machine()
         yield Wait(machine.router.watch_next_step(), 2.0)
         machine.agent.crash()
@@ -47,7 +47,7 @@ class RouterFaults:
         machine.start_agent()
 
     def _delete_facts(self) -> control.Steps:
-        """Delete some of a router's facts, often while its agent is changing others."""
+        """Delete random routes and nftables entries on a node, often during a router update."""
         router = self._pick_machine().router
         yield Wait(router.watch_next_step(), 0.5)
         router.delete_random_facts()

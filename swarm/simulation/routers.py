@@ -1,7 +1,7 @@
-"""A simulated kernel for a node's router, which holds a set of facts.
+"""A simulation of the kernel's routes and nftables entries on one node.
 
-Like a real router, it survives a crash of the agent but not a power cut. Steps take time, so a
-crash can leave a change half done.
+As in a real kernel, they survive an agent crash but not a power cut. Each change takes time, so a
+crash can leave an update partly applied.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _PING_PERIOD_S = 0.5
 
 
 class Router:
-    """The router of one node. It carries out the agent's router effects."""
+    """A node's simulated router, which the agent reads and updates instead of the kernel."""
 
     def __init__(self, machine: Machine) -> None:
         self.machine = machine
@@ -41,9 +41,9 @@ class Router:
         self.facts_by_key: dict[Hashable, Fact] = {}
         self.task_id_by_link: dict[str, str] = {}
         self.step_count = 0
-        # The probability that the kernel rejects a step or a read.
+        # The probability that reading or changing the router's entries fails.
         self.failure_rate = 0.0
-        # The time at which a step last failed or another program last deleted facts.
+        # The last time that a router change failed or another program deleted router entries.
         self.damaged_at: float | None = None
         self._read_at = 0.0
         self._cluster = machine.cluster
@@ -51,7 +51,7 @@ class Router:
         self._next_step = Signal(self._cluster.loop)
         self._watched_numbers: Sequence[int] = ()
         self._pinging_epoch = 0
-        # Some nodes report the same machine, as those of `swarmctl local` do.
+        # Let some nodes share a host, as they do in a `swarmctl local` cluster.
         host = 1 if self._rng.random() < 0.25 else len(self._cluster.machines) + 1
         self.data_path = api.DataPath(
             address=f"192.0.2.{host}",
@@ -82,10 +82,10 @@ class Router:
                 busy_s = self._rng.uniform(0.0, min(timeout_s, 0.5))
                 agent.call_later(busy_s, agent.submit, events.TaskQuiet(task_id))
             case effects.ForgetConnections():
-                pass  # The simulator has no open connections.
+                pass  # The simulator doesn't track connections, so there are none to flush.
 
     def create_links(self, run: TaskRun) -> None:
-        """Connect a container that is starting, as its runtime would."""
+        """Create a starting container's network links and routes, as its runtime would."""
         invariants.check_start(self, run)
         for network in run.networks:
             device = link_device(run.task_id, network.network_id)
@@ -94,19 +94,19 @@ class Router:
             self._add_fact(Route(f"{strip_prefix(network.address)}/32", "", device))
 
     def delete_links(self, run: TaskRun) -> None:
-        """Disconnect a container that has ended."""
+        """Delete the network links of a container that has exited."""
         for network in run.networks:
             self._delete_link(link_device(run.task_id, network.network_id))
 
     def cut_power(self) -> None:
-        """Lose all facts and the WireGuard key, which exist only in the kernel."""
+        """Simulate a power cut, which loses all router entries and the WireGuard key."""
         self.facts_by_key.clear()
         self.task_id_by_link.clear()
         self.node_number = 0
         self.data_path.wireguard_key = self._rng.randbytes(32)
 
     def delete_random_facts(self) -> None:
-        """Delete some facts as another program might, and notify the agent if it is running."""
+        """Delete random router entries, as another program might, and notify the agent."""
         share = self._rng.choice((0.05, 0.3, 1.0))
         for key, fact in list(self.facts_by_key.items()):
             if not isinstance(fact, Port) and self._rng.random() < share:
@@ -116,13 +116,13 @@ class Router:
         agent.call_later(self._rng.uniform(0.001, 0.05), agent.submit, events.RouterDisturbed())
 
     def watch_next_step(self) -> Signal:
-        """Return a signal that is set when the next step has been performed."""
+        """Return a signal that is set after the next change to the router."""
         if self._next_step.is_set:
             self._next_step = Signal(self._cluster.loop)
         return self._next_step
 
     def _run_in_agent(self, process: Process) -> None:
-        """Start a process that ends if the agent crashes."""
+        """Start a simulated process that is cancelled if the agent crashes."""
         agent, epoch = self.machine.agent, self.machine.agent.epoch
         spawn(self._cluster.loop, process, alive=lambda: agent.epoch == epoch)
 
@@ -155,12 +155,12 @@ class Router:
             self._add_fact(fact)
         self.step_count += 1
         self._next_step.set()
-        # The agent can keep a safe order only if it knows which facts the kernel has.
+        # Check the order of router changes only if the agent's view of the kernel is up to date.
         if self.damaged_at is None or self.damaged_at < self._read_at:
             invariants.check_order(self, step)
 
     def _add_fact(self, fact: Fact) -> None:
-        """Add or replace a fact, unless it needs a task's link that doesn't exist."""
+        """Add or replace a router entry, unless it refers to a missing task interface."""
         device = fact.device if isinstance(fact, Port | Route) else ""
         if not device.startswith(LINK_PREFIX) or device in self.task_id_by_link:
             self.facts_by_key[identify_fact(fact)] = fact

@@ -11,7 +11,7 @@ from swarm.model.limits import LOG_BYTES_PER_SNAPSHOT
 
 GIB = 1 << 30
 CPU = 1_000_000_000
-# A log of this size triggers a snapshot. It is small, so that a flooding worker causes several.
+# A Raft log of this size triggers a snapshot. It is small so that a message flood causes several.
 _FILLED_BYTES = 256 << 10
 # No simulation writes this many log entries, so this disables snapshots by entry count.
 _NEVER = 10_000
@@ -56,7 +56,7 @@ FAULTS = (
 # These faults are attacks by a worker or client. They can be combined with any other fault.
 HOSTILE = ("hostile_worker", "hostile_client")
 WITHOUT_NETWORKS = (*FAULTS, *HOSTILE)
-# With any of these, nodes have routers and clients use overlay networks. "networks" breaks nothing.
+# Any of these faults enables overlay networks. "networks" does so without injecting failures.
 NETWORK_FAULTS = ("networks", "failed_steps", "interrupted_steps", "deleted_facts", "visiting_node")
 EVERY_FAULT = (*WITHOUT_NETWORKS, *NETWORK_FAULTS)
 
@@ -92,7 +92,7 @@ class Scenario:
     # The time it takes to send one chunk of a snapshot.
     snapshot_piece_s: float = 0.002
     budget: Budget = field(default_factory=Budget)
-    # If set, some tasks have a grace period of over a minute and use all of it.
+    # If True, some tasks have a stop grace period of over a minute and take that long to exit.
     long_stops: bool = False
 
     @property
@@ -147,7 +147,7 @@ def _draw_hostile(rng: random.Random, allowed: set[str]) -> frozenset[str]:
 
 
 def _draw_network_faults(rng: random.Random, allowed: set[str]) -> frozenset[str]:
-    """Enable networks and some of their faults in a third of the seeds, or as requested."""
+    """Choose the overlay network faults to inject. By default, a third of all runs get some."""
     if not allowed.issuperset(EVERY_FAULT):
         return frozenset(allowed.intersection(NETWORK_FAULTS))
     return frozenset(rng.sample(NETWORK_FAULTS, rng.randint(1, 3)) if rng.random() < 1 / 3 else ())

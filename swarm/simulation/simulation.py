@@ -121,7 +121,7 @@ def _await_convergence(cluster: Cluster, asked: Callable[[], bool]) -> None:
 
 
 def _restart_idle_agent(cluster: Cluster) -> None:
-    """Check that restarting an agent of a converged cluster changes no router."""
+    """Check that restarting an agent in a stable cluster causes no routing changes."""
     machines = list(cluster.machines.values())
     before = sum(machine.router.step_count for machine in machines)
     restarted = max(machines, key=lambda machine: len(machine.containers.running_ids()))

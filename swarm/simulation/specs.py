@@ -1,4 +1,4 @@
-"""Generates random service and node specs, and adjusts them so that all tasks can finally run."""
+"""Generates random service and node specs, and makes them schedulable at the end of a run."""
 
 from __future__ import annotations
 
@@ -78,7 +78,6 @@ def gpus_of(number: int) -> list[api.GenericResource]:
 
 
 def quarter_of(whole: api.Resources) -> api.Resources:
-    """Return a quarter of the given resources."""
     left = api.Resources(nano_cpus=whole.nano_cpus // 4, memory_bytes=whole.memory_bytes // 4)
     for generic in whole.generic:
         kept = generic.names[: len(generic.names) // 4]
@@ -204,7 +203,7 @@ def volumes_on(view: View, node_id: str) -> list[str]:
 
 
 def fit_on_one_node(spec: api.ServiceSpec) -> None:
-    """If the service has a volume, drop limits that could keep its tasks off the volume's node."""
+    """Relax a service's limits so that all of its tasks fit on the node that has its volume."""
     if spec.task.container.mounts:
         spec.task.resources.Clear()
         spec.task.placement.max_replicas_per_node = 0

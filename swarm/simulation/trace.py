@@ -24,7 +24,7 @@ _HIDDEN_FIELDS = {"container", "description", "image", "meta", "old", "rows", "s
 
 
 class Trace:
-    """Keeps the most recent events, or hashes each one and sends it to `sink` if given."""
+    """A record of simulation events, which are buffered or streamed to an optional `sink`."""
 
     def __init__(self, sink: Callable[[str], None] | None = None) -> None:
         self._kept: deque[tuple[float, str, str, tuple[Any, ...]]] = deque(maxlen=_KEPT)

@@ -1,7 +1,7 @@
-"""Follows the first packet of a connection through the facts of all routers.
+"""Traces a connection's first packet through the simulated routers.
 
-This is a model of what the kernel does with the facts and with its nftables rules. A router
-chooses among a service's tasks at random, so a walk returns one outcome for each possible choice.
+This models the kernel's routing and nftables rules. The load balancer picks one of a service's
+tasks at random, so a trace returns one outcome for each task that it could pick.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ _TUNNELS = (facts.VXLAN, facts.ENCRYPTED_VXLAN, facts.LAN)
 
 
 class Outcome(NamedTuple):
-    """The end of a packet's way, at the router of `node_id`, with the destination `address`.
+    """The result of tracing a packet, including its last node and final destination address.
 
-    Either the packet leaves the router through `device`, or `fault` says what stops it.
+    A delivered packet leaves through `device`. For a dropped packet, `fault` gives the reason.
     """
 
     node_id: str
@@ -43,7 +43,7 @@ class Outcome(NamedTuple):
 
 
 class RouterFacts:
-    """The facts of one node's router, indexed for lookups."""
+    """One node's routes and nftables entries, indexed for fast lookup."""
 
     def __init__(self, node: api.PeerNode, found: Iterable[Fact]) -> None:
         self.node = node
@@ -57,16 +57,16 @@ class RouterFacts:
                 self._maps.setdefault(fact.map, {})[fact.key] = fact.value
 
     def find_route(self, address: str, table: int = facts.MAIN_TABLE) -> Route:
-        """Return the most specific route to an address. The default route leads to the machine."""
+        """Return the most specific route to an address, falling back to the default route."""
         routes = (self._routes.get((table, prefix)) for prefix in _list_prefixes(address))
         return next(filter(None, routes), Route("0.0.0.0/0", "", facts.UPLINK))
 
     def find_value(self, name: str, *key: str | int) -> Fields | None:
-        """Return the value for a key of the map `name`, or None if the key is missing."""
+        """Look up a key in the nftables map `name`, and return None if it is missing."""
         return self._maps.get(name, {}).get(key)
 
     def find_by_subnet(self, name: str, address: str) -> Fields | None:
-        """Return the value that the map `name` has for the subnet around an address, or None."""
+        """Look up an IP address in an nftables map keyed by subnet, or return None."""
         values = (self.find_value(name, prefix) for prefix in _list_prefixes(address))
         return next((value for value in values if value is not None), None)
 
@@ -78,7 +78,7 @@ Routers = Mapping[str, RouterFacts]
 
 
 def walk_from_task(routers: Routers, node_id: str, source: str, destination: str) -> list[Outcome]:
-    """Follow a packet from the task with the address `source`. `routers` is indexed by node id."""
+    """Trace a packet that a task on node `node_id` sends from `source` to `destination`."""
     router = routers[node_id]
     if router.find_value("own", router.find_route(source).device, source) is None:
         return [router.stop_packet(destination, f"no link may send from {source}")]
@@ -87,9 +87,9 @@ def walk_from_task(routers: Routers, node_id: str, source: str, destination: str
 
 
 def walk_from_outside(routers: Routers, node_id: str, protocol: str, port: int) -> list[Outcome]:
-    """Follow a client's packet to a published "tcp" or "udp" port, and check the answer's way.
+    """Trace an external client's packet to a published port, and check the return path.
 
-    Return no outcome if the machine leaves the port to the agent's proxy.
+    Return an empty list if the agent's proxy serves the port instead of the kernel.
     """
     router = routers[node_id]
     if router.find_value("published", protocol, port) is None:
@@ -105,7 +105,7 @@ def walk_from_outside(routers: Routers, node_id: str, protocol: str, port: int) 
 
 
 def _list_targets(router: RouterFacts, chains: str, slots: str, key: Fields) -> list[str]:
-    """Return the addresses behind a virtual address or a port, with "" for each empty slot."""
+    """Return the backend IPs of a virtual IP or published port, with "" for missing entries."""
     verdict = router.find_value(chains, *key)
     count = int(str(verdict[0]).rpartition("_")[2]) if verdict else 0
     return [str((router.find_value(slots, *key, slot) or [""])[0]) for slot in range(count)]
@@ -132,7 +132,7 @@ def _deliver_packet(routers: Routers, router: RouterFacts, source: str, target: 
 
 
 def _filter_packet(router: RouterFacts, source: str, target: str, device: str) -> str:
-    """Return why a router doesn't forward a new connection to `device`, or "" if it does."""
+    """Return the reason why the router drops a new connection, or "" if it is forwarded."""
     if not device.startswith("vx") and router.find_value("leaving", target) is not None:
         return f"the task at {target} is stopping"
     if device == facts.VXLAN and any(
@@ -157,7 +157,7 @@ def _filter_packet(router: RouterFacts, source: str, target: str, device: str) -
 
 
 def _find_tunnel_fault(sender: RouterFacts, receiver: RouterFacts, device: str) -> str:
-    """Return why packets on `device` don't get from one router to the other, or "" if they do."""
+    """Return the reason why the tunnel between two routers is broken, or "" if it works."""
     number, name = receiver.node.number, receiver.node.hostname
     here, there = sender.node.data_path, receiver.node.data_path
     mac = facts.node_mac(number)
@@ -186,7 +186,7 @@ def _has_peer(router: RouterFacts, node: api.PeerNode) -> bool:
 
 
 def _has_way_back(router: RouterFacts, entrance: RouterFacts) -> bool:
-    """Return True if answers to a client return to the router at which the client connected."""
+    """Return True if replies are routed back through the node that the client connected to."""
     number = entrance.node.number
     mark, table = facts.node_mark(number), facts.node_table(number)
     route = router.find_route(OUTSIDE_ADDRESS, table)

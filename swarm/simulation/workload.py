@@ -111,7 +111,7 @@ class Client:
             yield from self._abandon_some_volume()
 
     def _change_networks(self) -> control.Steps:
-        """Sometimes create or remove a network, and do so always while there are few."""
+        """Create or remove a network. Once two networks exist, do this only 20% of the time."""
         if len(self._networks) >= 2 and self._networks_rng.random() >= 0.2:
             return
         what, build, removes = overlays.draw_request(self._networks_rng, self._networks, self.name)
@@ -221,7 +221,7 @@ class Client:
             yield from self._remove_service(row.id, row.name)
 
     def _sign_spec(self, spec: api.ServiceSpec) -> IntendedWrite:
-        """Label the spec with the next request's ID, so that reads reveal which write they saw."""
+        """Label the spec with a request ID, so that a read can be matched to its write."""
         before = writer_of(spec)
         spec.annotations.labels[WRITER] = f"{self.name}.{self._requests + 1}"
         return IntendedWrite(spec.annotations.name, writer_of(spec), before)
@@ -303,8 +303,7 @@ class Client:
             for service_id, version, old in services:
                 reserving += specs.has_reservations(old)
                 spec = deepcopy(old)
-                # Assign only when needed, because setting `replicas` would change a global
-                # service's mode.
+                # Avoid setting `replicas` needlessly, which would make a global service replicated.
                 if spec.replicated.replicas > _REPLICAS_AT_REST:
                     spec.replicated.replicas = _REPLICAS_AT_REST
                 specs.fix_image(spec)
@@ -403,7 +402,7 @@ def _read_services(view: View) -> list[tuple[str, int, api.ServiceSpec | None, i
 
 
 def _read_rollback(view: View, service_id: str) -> tuple[int, IntendedWrite] | None:
-    """Return a service's version and the write that would roll it back, if that is possible."""
+    """Return a service's version and its expected rollback, or None if it can't roll back."""
     row = view.service(service_id)
     if row is None:
         return None

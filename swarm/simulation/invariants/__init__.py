@@ -72,14 +72,14 @@ class Invariants:
     ) -> None:
         """Check that `init --force-new-cluster` loses no committed log entry.
 
-        It runs on the manager with the most up-to-date log, and commits every entry of that log.
+        The command runs on the most up-to-date manager and commits that manager's entire log.
         """
         for entry, done in zip(entries, applied, strict=True):
             self._took_effect(self.log.on_recovered(entry, done), done)
         self.log.check_recovered(store)
 
     def on_new_cluster(self, beginning: NewCluster) -> None:
-        """Reset the checks to the state that `init --force-new-cluster` has created."""
+        """Reset the invariant checkers after a recovery with `init --force-new-cluster`."""
         self.log.on_new_cluster(beginning)
         self.raft.on_new_cluster(beginning.index)
         self.refusals.begin(beginning.image.rows, beginning.image.header.store_version)
@@ -120,7 +120,7 @@ class Invariants:
         self.refusals.on_applied(entry)
 
     def on_turn(self, host: ManagerHost, events: int, effects: Sequence[fx.Effect]) -> None:
-        """Check a manager's state and effects after it has handled a batch of events."""
+        """Check the invariants after a manager has handled a batch of events."""
         self.checked += events
         core = host.live_core
         store = core.store

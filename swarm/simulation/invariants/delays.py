@@ -24,13 +24,13 @@ _DRIFT_MARGIN = 0.95
 
 
 class DelayInvariants:
-    """Checks that no restart delay or monitoring period ends early."""
+    """Checks that restart delays and update monitoring periods never end early."""
 
     def __init__(self, mirror: Mirror, loop: Loop) -> None:
         self._mirror = mirror
         self._loop = loop
         self._services: dict[str, api.Service] = {}
-        # The simulation time at which an updated task last started running, by service ID.
+        # Maps each service ID to the time at which its most recently updated task started running.
         self._ran_at: dict[str, float] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:

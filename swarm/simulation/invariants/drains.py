@@ -20,7 +20,7 @@ class DrainInvariants:
     def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
         self._stopped: list[api.Task] = []
-        # The tasks that a drain just created, each with whether its replica was already moving.
+        # Each new replacement task, paired with True if its replica was already being moved.
         self._moves: list[tuple[api.Task, bool]] = []
 
     def before_entry(self, changes: Sequence[StoreChange]) -> None:
@@ -71,7 +71,7 @@ class DrainInvariants:
         )
 
     def _has_run(self, old: api.Task) -> bool:
-        """Return True if a task in the same slot has completed and won't be restarted."""
+        """Return True if a task of the same replica has completed and won't be restarted."""
         return any(
             task.status.state == api.TASK_STATE_COMPLETE
             and self._mirror.spec_of(task).task.restart.condition != api.RESTART_CONDITION_ANY

@@ -22,13 +22,13 @@ _TO_PREPARE = (Phase.PREPARE_QUEUED, Phase.PREPARE_SAVING)
 
 
 class FileInvariants:
-    """Checks that specs refer only to existing secrets and configs, and none is removed in use."""
+    """Checks that referenced secrets and configs exist and are never removed while in use."""
 
     def __init__(self) -> None:
         self._existing: dict[RowKey, None] = {}
         self._named: dict[tuple[str, int], frozenset[RowKey]] = {}
         self._services: dict[str, api.Service] = {}
-        # The number of tasks that should be running, by (service ID, revision).
+        # The number of tasks that should be running, keyed by (service ID, revision).
         self._wanted: dict[tuple[str, int], int] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
@@ -86,7 +86,7 @@ def watch_usage(cluster: Cluster) -> Generator[float]:
 
 
 def _usage_problem(store: Store) -> str | None:
-    """Report a secret or config for which the store lists the wrong services as users."""
+    """Return a message if the store's index of secret and config usage is wrong."""
     running = {
         (task.service_id, task.revision) for task in store.tasks() if is_desired_running(task)
     }
@@ -147,7 +147,7 @@ def check_held(name: str, core: AgentCore) -> None:
 
 
 def holdings_problem(name: str, core: AgentCore, store: Store) -> str | None:
-    """Describe a secret or config that a node lacks or shouldn't have, or return None."""
+    """Return a message if a node is missing a secret or config, or holds one it doesn't need."""
     needed = {key for task in store.tasks_of_node(name) for key in needed_by(task, store)}
     secrets = {key for table, key in needed if table == api.TABLE_SECRET}
     configs = {key for table, key in needed if table == api.TABLE_CONFIG}

@@ -69,7 +69,7 @@ class History:
         self._floor = 0
         self._effects: dict[str, int] = {}
         self._refused: dict[str, str] = {}
-        # For each service, the store version at which each revision appeared (0 means removed).
+        # The store version at which each service revision was written (revision 0 is a removal).
         self._services: dict[str, list[tuple[int, int]]] = {}
         self._recorded: list[Recorded] = []
         # The names of all services that clients have tried to write.
@@ -104,7 +104,7 @@ class History:
                 self._services.setdefault(row.id, []).append((change.store_version, revision))
 
     def _rolled_back(self, old: api.Service, new: api.Service) -> None:
-        """Add an automatic rollback to the history, as a write with an unknown start time."""
+        """Record an automatic rollback as a write for the linearizability check."""
         row = self._mirror.revisions[new.id, new.revision]
         if row.who != "reconciler" or old.revision == new.revision:
             return
@@ -113,7 +113,7 @@ class History:
         self._record_op(asked, Op.CAS, new.name, writer_of(row.spec), Result.OK, before)
 
     def _record_expiry(self, service: api.Service) -> None:
-        """Add a service's automatic removal to the history, as a write with no known start time."""
+        """Record a service's automatic removal as a write for the linearizability check."""
         if self._mirror.spec_of(service).HasField("remove_after_ns"):
             asked = Operation("reconciler", "removes", 0.0, 0)
             self._record_op(asked, Op.WRITE, service.name, None)

@@ -20,7 +20,7 @@ _STALE_POLLS_MAX = 4
 
 
 def watch_backends(cluster: Cluster) -> Generator[float]:
-    """Periodically check that no agent keeps routing to a task its manager knows is gone."""
+    """Periodically check that agents stop routing traffic to tasks that are no longer running."""
     seen: dict[tuple[str, int, str, int, str], int] = {}
     while True:
         yield _POLL_S
@@ -67,7 +67,7 @@ def table_problem(cluster: Cluster, name: str, store: Store) -> str | None:
 
 
 def _is_reached(service: api.Service, network_ids: set[str], store: Store) -> bool:
-    """Return True if the service publishes a port, or if it is on one of these networks."""
+    """Return True if the service publishes a port or is attached to one of `network_ids`."""
     spec = store.spec(service.id, service.revision)
     assert spec is not None, "a current revision"
     is_published = any(port.publish_mode == api.PUBLISH_MODE_INGRESS for port in service.ports)

@@ -23,7 +23,7 @@ class JobInvariants:
         self._mirror = mirror
         self._services: dict[str, api.Service] = {}
         self._complete: dict[tuple[SlotKey, int], str] = {}
-        # Maps (service ID, revision) to the active tasks and their slots.
+        # The active tasks of each job and their replica slots, keyed by (service ID, revision).
         self._at_work: dict[tuple[str, int], dict[str, SlotKey]] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
@@ -82,11 +82,11 @@ class ExpiryInvariants:
 
     def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
-        # The tasks of each service in log order. Timestamps can't order them, since clocks differ.
+        # Tasks are kept in commit order, because clock skew makes their timestamps unreliable.
         self._tasks: dict[str, dict[str, api.Task]] = {}
 
     def check_entry(self, changes: Sequence[StoreChange], asked_for: Collection[int]) -> None:
-        """Check automatic removals of services. `asked_for` identifies the writes by clients."""
+        """Check a log entry's service removals, except those that clients requested."""
         for change in changes:
             row = change.row
             if isinstance(row, api.Task):
@@ -125,7 +125,7 @@ class ExpiryInvariants:
         if spec.replicated.replicas and not has_run and not gave_up:
             raise Violation(_RULE, f"{service.name} r{service.task_revision} is yet to run")
         ended_at_ns = [task.meta.updated_at_ns for task in tasks if _has_run(task)]
-        # Allow an early removal if clock skew between leaders put the task's exit in the future.
+        # The service may be removed early if clock skew puts its task's exit time in the future.
         if ended_at_ns and all(at <= at_ns < at + spec.remove_after_ns for at in ended_at_ns):
             raise Violation(
                 "a finished service does not expire early",

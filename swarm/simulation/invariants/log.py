@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 # A (request ID, resulting store version) pair for each request that took effect.
 TookEffect = list[tuple[str, int]]
 
-# The size limit of a log entry leaves room for two node descriptions and some smaller changes.
+# A log entry may be as large as two node descriptions plus a few smaller changes.
 _ENTRY_BYTES_MAX = 2 * NODE_DESCRIPTION_BYTES_MAX + (128 << 10)
 
 
@@ -33,7 +33,7 @@ class CommittedLog:
     """The committed log, reconstructed from the entries that managers apply."""
 
     def __init__(self) -> None:
-        # The list starts at log index 2, because index 1 is the initial snapshot.
+        # Committed entries are recorded from log index 2, because index 1 is the initial snapshot.
         self._entries: list[api.Entry] = []
         # The Raft term in which each log entry was first applied by any manager.
         self._terms: list[int] = []
@@ -42,7 +42,7 @@ class CommittedLog:
         self._config_at: dict[int, TrackerConfig] = {}
         self._revision = 0
         self._empty_since = 1
-        # The node updates that the store rejected as outdated when it applied the newest entry.
+        # The node updates in the latest log entry that the store rejected as stale.
         self.refused_nodes: list[api.Node] = []
         # The IDs of client requests that were rejected.
         self.refused_requests: dict[str, None] = {}
@@ -152,7 +152,7 @@ class CommittedLog:
         return effects
 
     def compare_state(self, host: ManagerHost, core: ManagerCore) -> None:
-        """Check that this manager's tables and membership match the others' at the same index."""
+        """Check that all managers have the same store and membership at the same log index."""
         index = core.consensus.applied_index
         config = core.consensus.node.raft.tracker.config
         compared = self._compared.get(host.raft_id)

@@ -15,15 +15,15 @@ EXITED_STATES = (api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED, api.TASK_STATE_
 
 
 class Mirror:
-    """The committed services, nodes and tasks, and every revision that has ever existed."""
+    """A copy of the committed services, nodes and tasks, including all past service revisions."""
 
     def __init__(self) -> None:
         self.services: dict[str, api.Service] = {}
         self.revisions: dict[tuple[str, int], api.ServiceRevision] = {}
-        # The last two versions of each node. A node may change just after the leader has read it.
+        # Keep two versions of each node, because the leader may have acted on the previous one.
         self.nodes: dict[str, list[api.Node]] = {}
         self.tasks: dict[SlotKey, dict[str, api.Task]] = defaultdict(dict)
-        # The tasks that should be running, oldest first, by service ID and slot.
+        # The tasks that should be running, oldest first, keyed by service ID and replica slot.
         self.desired: dict[str, dict[SlotKey, dict[str, api.Task]]] = defaultdict(dict)
 
     def spec_of(self, row: api.Task | api.Service) -> api.ServiceSpec:
@@ -31,7 +31,7 @@ class Mirror:
         return self.revisions[service_id, row.revision].spec
 
     def desired_in_slot(self, task: api.Task) -> dict[str, api.Task]:
-        """Return the tasks that should be running in the same slot as `task`, by ID."""
+        """Return the tasks that should be running for the same replica as `task`, keyed by ID."""
         return self.desired[task.service_id].setdefault(slot_key(task), {})
 
     def record_rejected(self, node: api.Node) -> None:

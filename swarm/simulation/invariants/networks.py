@@ -1,4 +1,4 @@
-"""Checks that managers never give out a subnet, an address or a node number twice."""
+"""Checks that managers never allocate the same subnet, IP address or node number twice."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ ONE_OWNER = "an address has one owner"
 
 
 class NetworkInvariants:
-    """Follows the committed changes, independently of the store's own index of addresses."""
+    """Tracks committed subnet and IP address allocations to detect duplicates."""
 
     def __init__(self) -> None:
-        # Managers have given up on these nodes at some time, so their tasks may run unnoticed.
+        # Nodes that have ever been marked down. They may still run tasks whose IPs were reassigned.
         self.lost_node_ids: set[str] = set()
         self._subnet_by_network: dict[str, IPv4Network] = {}
         self._owner_by_address: dict[str, str] = {}
-        # Removed nodes stay in this map, because a router that is cut off still has their facts.
+        # Removed nodes are remembered, because a partitioned node may still have routes to them.
         self._node_id_by_number: dict[int, str] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
@@ -69,7 +69,7 @@ class NetworkInvariants:
 
 
 def _list_held(row: object) -> list[api.NetworkAddress]:
-    """Return the addresses of a service, or of a task that hasn't ended."""
+    """Return the IP addresses allocated to a service or an unfinished task."""
     if isinstance(row, api.Service) or (isinstance(row, api.Task) and not is_terminal(row)):
         return list(row.addresses)
     return []

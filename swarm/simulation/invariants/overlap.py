@@ -26,8 +26,8 @@ class OverlapInvariants:
     def __init__(self, mirror: Mirror, container_runs: Callable[[str, str], bool]) -> None:
         self._container_runs = container_runs
         self._mirror = mirror
-        # Keep the last two revisions of each service, because a task that is created as a rollback
-        # begins may still follow the older one.
+        # Keep the last two revisions of each service, because a task created just as a rollback
+        # begins may still use the previous revision's settings.
         self._services: dict[str, list[api.Service]] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:

@@ -34,7 +34,7 @@ class PlacementInvariants:
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
         placed: list[api.Task] = []
-        # Tasks that moved to a new revision without being replaced.
+        # Tasks that were kept running when their service was updated to a new revision.
         carried: list[api.Task] = []
         for change in changes:
             old, new = change.old, change.new
@@ -81,10 +81,9 @@ class PlacementInvariants:
             self._check_names(task.node_id)
 
     def _check_replicas(self, placed: Sequence[api.Task]) -> None:
-        """Check that tasks scheduled together respect their limits on replicas per node.
+        """Check that a batch of scheduled tasks respects the limits on replicas per node.
 
-        The log doesn't say which task was placed first, so assume that those with lower limits
-        were.
+        The order within a batch is unknown, so assume that tasks with lower limits came first.
         """
         of_place: dict[tuple[str, str], list[api.Task]] = {}
         for task in placed:
@@ -190,8 +189,8 @@ class KeepInPlaceInvariants:
             row.spec.availability != api.NODE_AVAILABILITY_DRAIN and demand.allows_node(row)
             for row in rows
         )
-        # Use only the node's newest state. The leader commits a state change no later than the
-        # decisions that depend on it.
+        # The node's previous state can be ignored, because the leader never commits a decision
+        # before the state change that caused it.
         ready = bool(rows) and rows[0].status.state == api.NODE_STATE_READY
         if ready and stays and not demand.max_replicas_per_node:
             raise Violation(

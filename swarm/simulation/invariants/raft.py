@@ -41,7 +41,7 @@ class RaftInvariants:
         self._seen: dict[int, _Seen] = {}
         self._leaders: dict[int, int] = {}
         self._votes: dict[tuple[int, int], int] = {}
-        # The data and preceding term of each entry, by (index, term). All logs must agree on them.
+        # Each log entry's data and previous term, keyed by (index, term). All logs must agree.
         self._entries: dict[tuple[int, int], tuple[int, bytes]] = {}
         self.elections = 0
 

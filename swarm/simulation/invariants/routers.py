@@ -1,4 +1,4 @@
-"""Checks of the routers' facts, both while they change and when the cluster has converged."""
+"""Invariants for each node's routes and nftables entries, during changes and after convergence."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 def check_start(router: Router, run: TaskRun) -> None:
-    """Check that a starting container can send packets, and that no other has its address."""
+    """Check that a starting container can send packets and has a unique IP address."""
     cluster, name = router.machine.cluster, f"task {short_id(run.task_id)} on {router.machine.name}"
     lost = cluster.invariants.networks.lost_node_ids
     for network in run.networks:
@@ -50,7 +50,7 @@ def check_start(router: Router, run: TaskRun) -> None:
 
 
 def check_link_removal(router: Router, device: str) -> None:
-    """Check that a link that the agent deletes belongs to no task that should keep running."""
+    """Check that the agent never deletes the network link of a task that it still manages."""
     task_id, core = router.task_id_by_link.get(device, ""), router.machine.agent.core
     if core is not None and task_id in core.tasks:
         raise Violation(
@@ -59,13 +59,13 @@ def check_link_removal(router: Router, device: str) -> None:
 
 
 def check_order(router: Router, step: Step) -> None:
-    """Check that a step has left no task of another node in the maps without a route."""
+    """Check that every remote load balancer backend still has a route after a router change."""
     addresses = _find_targets(step.added)
     unrouted = {strip_prefix(fact.destination) for fact in step.removed if isinstance(fact, Route)}
     if unrouted and not step.added:
         addresses |= unrouted & _find_targets(router.facts_by_key.values())
     for address in sorted(addresses):
-        # The route to a task of this node disappears by itself when its container ends.
+        # Local tasks are exempt, because the kernel removes their route when the container exits.
         needed = Route(f"{address}/32", "", ""), Element("selves", (address, address))
         if not any(facts.identify_fact(fact) in router.facts_by_key for fact in needed):
             raise Violation(
@@ -74,7 +74,7 @@ def check_order(router: Router, step: Step) -> None:
 
 
 def _find_targets(found: Iterable[Fact]) -> set[str]:
-    """Return the addresses of the tasks that these facts send new connections to."""
+    """Return the IP addresses of the load balancer backends in the given router entries."""
     return {
         str(fact.value[0])
         for fact in found
@@ -83,7 +83,7 @@ def _find_targets(found: Iterable[Fact]) -> set[str]:
 
 
 class _Link(NamedTuple):
-    """An interface of a running container."""
+    """A network interface of a running container."""
 
     node_id: str
     task_id: str
@@ -96,7 +96,7 @@ class _Link(NamedTuple):
 
     @property
     def arrival(self) -> Outcome:
-        """The outcome of a walk that reaches this interface."""
+        """The expected result of tracing a packet that is delivered to this interface."""
         return Outcome(self.node_id, link_device(self.task_id, self.network_id), self.address)
 
 
@@ -110,7 +110,7 @@ def _list_links(cluster: Cluster) -> list[_Link]:
 
 
 def find_routing_problems(cluster: Cluster, store: Store) -> Iterator[str]:
-    """Yield the ways in which the routers of an otherwise converged cluster are wrong."""
+    """Yield a message for each routing error that remains after the cluster has converged."""
     routers: dict[str, RouterFacts] = {}
     links = _list_links(cluster)
     for name, machine in cluster.machines.items():
@@ -130,7 +130,7 @@ def find_routing_problems(cluster: Cluster, store: Store) -> Iterator[str]:
 
 
 def _find_leftovers(routers: Routers, links: list[_Link], store: Store) -> Iterator[str]:
-    """Report facts about tasks, services, networks and nodes that no longer exist."""
+    """Report routes and nftables entries left over from deleted objects, such as old tasks."""
     addresses = {link.address for link in links}
     addresses |= {
         ip_of(link) for task in store.tasks() if not is_terminal(task) for link in task.addresses
@@ -159,7 +159,7 @@ def _find_leftovers(routers: Routers, links: list[_Link], store: Store) -> Itera
 def _walk_to_tasks(
     routers: Routers, source: _Link, links: list[_Link], store: Store
 ) -> Iterator[str]:
-    """Report if a task can't reach a task on its network, or can reach anything that it mustn't."""
+    """Check which destinations a task can reach, and report any that are wrong."""
     network = store.get(api.Network, source.network_id) or facts.LOCAL_NETWORK
     for target in links:
         is_allowed = target.network_id == network.id and not network.spec.ingress
@@ -179,7 +179,7 @@ def _walk_to_tasks(
 def _walk_to_service(
     routers: Routers, service: api.Service, links: list[_Link], store: Store
 ) -> Iterator[str]:
-    """Report a virtual address or published port that doesn't lead to exactly the running tasks."""
+    """Report virtual IPs and published ports whose backends differ from the running tasks."""
     task_ids = {task.id for task in store.tasks_of_service(service.id)}
     backends = [link for link in links if link.task_id in task_ids]
     for virtual in service.addresses:
@@ -190,7 +190,8 @@ def _walk_to_service(
                 if sorted(each for each in found if expected or not each.fault) != expected:
                     yield f"packets from {source} to {service.name} end as {found}"
     primaries = [link for link in backends if link.primary]
-    # A paused update can leave tasks that are older than the port. The proxy then serves the port.
+    # After a paused update, some tasks may predate the service's published port. In that case the
+    # agent's proxy serves the port instead of the kernel.
     rows = [store.get(api.Network, link.network_id) for link in primaries]
     uses_proxy = any(row is None or row.spec.encrypted for row in rows)
     expected = [] if uses_proxy else sorted(link.arrival for link in primaries)

@@ -14,10 +14,10 @@ from swarm.worker.core.state_machine import AgentCore
 
 
 class TaskInvariants:
-    """Checks that task states only advance and that no slot has duplicate active tasks."""
+    """Checks that task states only advance and that no replica has duplicate active tasks."""
 
     def __init__(self) -> None:
-        # Records which task each active task replaces, grouped by slot and service revision.
+        # Records each active task's predecessor, grouped by replica and service revision.
         self._wanted: dict[tuple[SlotKey, int], dict[str, str]] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
@@ -81,7 +81,7 @@ class StatusInvariants:
                 del self._statuses[change.old.id]
 
     def check_acks(self, manager: str, updates: Iterable[api.TaskStatusUpdate]) -> None:
-        """Check that each acknowledged status, or a newer one, is in the log."""
+        """Check that every acknowledged task status has been committed or superseded."""
         for update in updates:
             stored = self._statuses.get(update.task_id, ())
             if stored and not any(_is_as_new(one, update.status) for one in reversed(stored)):
@@ -102,7 +102,7 @@ def status_problem(name: str, core: AgentCore, store: Store) -> str | None:
 
 
 def _is_as_new(stored: api.TaskStatus, told: api.TaskStatus) -> bool:
-    """Return True if `stored` is at least as new as `told`, by state and then by timestamp."""
+    """Return True if the stored task status is at least as recent as the reported one."""
     if stored.state != told.state:
         return stored.state > told.state
     return stored == told or stored.timestamp_ns > told.timestamp_ns

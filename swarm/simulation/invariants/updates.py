@@ -25,8 +25,8 @@ class UpdateInvariants:
         self._mirror = mirror
         # The replicas of each service that were being updated before the current log entry.
         self._before: dict[str, list[SlotKey]] = {}
-        # Task failures that are missing from an update's failure count, by service ID. This is only
-        # allowed if the update is about to pause or be replaced.
+        # Task failures that a rolling update did not count, keyed by service ID. An update may only
+        # skip a failure if it is about to be paused or superseded.
         self._uncounted: dict[str, str] = {}
 
     def before_entry(self, changes: Sequence[StoreChange]) -> None:
@@ -40,8 +40,7 @@ class UpdateInvariants:
             if isinstance(change.old, api.Service) and isinstance(change.new, api.Service):
                 self._check_rollback(change.old, change.new)
                 self._check_uncounted(change.old, change.new)
-        # Check parallelism only after the whole log entry, since it may be exceeded partway
-        # through.
+        # A rolling update may exceed its parallelism midway through a log entry, so check it last.
         self._check_parallelism(changes)
 
     def _check_parallelism(self, changes: Sequence[StoreChange]) -> None:
@@ -54,8 +53,8 @@ class UpdateInvariants:
             spec = self._mirror.spec_of(service)
             config = config_of(service, spec)
             if sum(map(bool, self._mirror.desired[service_id].values())) > spec.replicated.replicas:
-                continue  # The service is scaling down, so some of these replicas will be removed.
-            # A replica starts updating only when it gets a new task, not when it reuses an old one.
+                continue  # The service is scaling down, so its extra replicas will be removed.
+            # A replica counts as newly updating only if a task was just created for it.
             begun = [slot for slot in slots if slot not in before and slot in made]
             # Skip global services, which may update extra tasks when a down node comes back.
             counted = [slot for slot in slots if slot.slot]
@@ -100,7 +99,7 @@ class UpdateInvariants:
                 self._uncounted.setdefault(service.id, detail)
 
     def _check_uncounted(self, old: api.Service, new: api.Service) -> None:
-        """Check that an update doesn't continue after leaving a failed task out of its count."""
+        """Check that a rolling update never continues after overlooking a task failure."""
         if new.revision == old.revision and new.update == old.update:
             return
         detail = self._uncounted.pop(new.id, None)
@@ -108,7 +107,7 @@ class UpdateInvariants:
             raise Violation("an update counts its failed tasks", detail)
 
     def _is_failure(self, service: api.Service, old: api.Task, new: api.Task) -> bool:
-        """Return True if the task failed during the update's monitoring period and is shut down."""
+        """Return True if a task's change should count as a failure of the rolling update."""
         spec = self._mirror.spec_of(service)
         config = config_of(service, spec)
         ran_ns = old.meta.updated_at_ns - old.running_at_ns

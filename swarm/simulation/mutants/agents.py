@@ -20,7 +20,7 @@ from swarm.worker.runtime.port import ContainerState, Found
 
 @mutant(TaskStateMachine._missing)
 def missing_started_again(real: Real, self: TaskStateMachine, now_ns: int) -> None:
-    """Plant a bug that starts a task again if its container vanishes before it is seen running."""
+    """Plant a bug that starts a task twice if its container disappears during startup."""
     if self.status.state < api.TASK_STATE_RUNNING:
         self.phase = Phase.NEW
     else:
@@ -41,7 +41,7 @@ def start_not_saved(real: Real, self: TaskStateMachine) -> bytes:
 def ended_taken_for_created(
     real: Real, self: TaskStateMachine, found: Found | None, now_ns: int
 ) -> None:
-    """Plant a bug in which a restarted agent takes an exited container for an unstarted one."""
+    """Plant a bug in which a restarted agent treats an exited container as never started."""
     is_new = self.phase is Phase.UNKNOWN and self.status.state < api.TASK_STATE_RUNNING
     if found is not None and found.state is ContainerState.EXITED and is_new:
         self.phase = Phase.CREATED
@@ -86,7 +86,7 @@ def acknowledged_on_change(real: Real, self: Reports, task_id: str, task: api.Ta
 
 @mutant(supersedes)
 def acknowledged_by_state(real: Real, task: api.Task, status: api.TaskStatus) -> bool:
-    """Plant a bug that compares only the state when checking whether a task status is stored."""
+    """Plant a bug that considers a task status committed whenever its `state` field matches."""
     return task.status.state >= status.state
 
 

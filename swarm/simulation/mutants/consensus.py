@@ -20,7 +20,7 @@ from swarm.simulation.patching import Real, mutant
 
 @mutant(Disk.persist)
 def vote_without_fsync(real: Real, self: Disk, record: fx.Persist) -> None:
-    """Report the term and vote as durable before they are synced to disk."""
+    """Plant a bug that reports the Raft term and vote as durable before they are synced."""
     real(self, record)
     if not record.entries and record.snapshot is None:
         self.call_later(0.0001, self.on_persisted, record.number)
@@ -28,7 +28,7 @@ def vote_without_fsync(real: Real, self: Disk, record: fx.Persist) -> None:
 
 @mutant(Disk.persist)
 def ack_before_fsync(real: Real, self: Disk, record: fx.Persist) -> None:
-    """Report log entries as durable before they are synced to disk."""
+    """Plant a bug that reports log entries as durable before they are synced to disk."""
     real(self, record)
     if record.entries:
         self.call_later(0.0001, self.on_persisted, record.number)
@@ -45,7 +45,7 @@ def commit_old_term(real: Real, self: RaftLog, index: int, term: int) -> bool:
 
 @mutant(MajorityConfig.committed_index)
 def quorum_off_by_one(real: Real, self: MajorityConfig, acked: Mapping[int, int]) -> int:
-    """Treat exactly half of the voters as a majority."""
+    """Plant a bug that treats exactly half of the voters as a majority."""
     if not self:
         return (1 << 64) - 1
     indexes = sorted((acked.get(voter, 0) for voter in self), reverse=True)
@@ -66,7 +66,7 @@ def half_wins_election(real: Real, self: MajorityConfig, votes: Mapping[int, boo
 
 @mutant(MajorityConfig.committed_index)
 def commit_one_short(real: Real, self: MajorityConfig, acked: Mapping[int, int]) -> int:
-    """Commit entries with one acknowledgement fewer than a majority."""
+    """Plant a bug that commits log entries one acknowledgement short of a majority."""
     if not self:
         return (1 << 64) - 1
     indexes = sorted((acked.get(voter, 0) for voter in self), reverse=True)
@@ -75,13 +75,13 @@ def commit_one_short(real: Real, self: MajorityConfig, acked: Mapping[int, int])
 
 @mutant(Consensus.request_read)
 def stale_reads(real: Real, self: Consensus, token: int) -> None:
-    """Answer reads from the local store without confirming leadership with a quorum."""
+    """Plant a bug that serves reads without confirming leadership with a quorum."""
     self._reads._confirmed.append((0, [token]))
 
 
 @mutant(ProgressTracker.committed)
 def learner_counts(real: Real, self: ProgressTracker) -> int:
-    """Count a learner's acknowledgement towards the quorum."""
+    """Plant a bug that counts a learner's acknowledgement towards the quorum."""
     matches = sorted((p.match for p in self.progress.values()), reverse=True)
     voters = max(1, len(self.progress) - len(self.config.learners))
     return matches[voters // 2] if matches else 0
@@ -89,7 +89,7 @@ def learner_counts(real: Real, self: ProgressTracker) -> int:
 
 @mutant(RawNode.ready)
 def counts_itself_early(real: Real, self: RawNode) -> Ready:
-    """Count the leader towards the quorum for entries that are not on its disk yet."""
+    """Plant a bug in which the leader counts its own unsynced entries towards the quorum."""
     raft = self.raft
     if raft.role is Role.LEADER and (own := raft.own_progress) is not None:
         own.maybe_update(raft.log.last_index())
@@ -108,7 +108,7 @@ def pre_vote_clears_vote(real: Real, raft: Raft, message: api.Message) -> None:
 def config_on_append(
     real: Real, self: Consensus, ready: Ready, now: float, out: list[fx.Effect]
 ) -> None:
-    """Apply a membership change as soon as it is appended, even if it is never committed."""
+    """Plant a bug that applies a membership change before it is committed."""
     real(self, ready, now, out)
     for entry in ready.entries:
         if entry.type == api.ENTRY_CONF_CHANGE:

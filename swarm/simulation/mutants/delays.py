@@ -18,7 +18,7 @@ _SECOND_NS = 1_000_000_000
 
 @mutant(updating_until_ns)
 def update_delay_from_creation(real: Real, made: api.Task, config: api.UpdateConfig) -> int | None:
-    """Measure the update delay from a task's creation instead of from when it runs."""
+    """Plant a bug that starts the update delay when a task is created, not when it is running."""
     if made.status.state < api.TASK_STATE_RUNNING:
         return None
     return made.meta.created_at_ns + config.delay_ns
@@ -26,7 +26,7 @@ def update_delay_from_creation(real: Real, made: api.Task, config: api.UpdateCon
 
 @mutant(updating_until_ns)
 def update_delay_by_worker(real: Real, made: api.Task, config: api.UpdateConfig) -> int | None:
-    """Measure the update delay from a timestamp that comes from the worker's clock."""
+    """Plant a bug that starts the update delay at a timestamp from the worker's clock."""
     if made.status.state < api.TASK_STATE_RUNNING:
         return None
     return made.status.timestamp_ns + config.delay_ns
@@ -51,7 +51,7 @@ def monitor_from_begin(
 def restart_delay_from_start(
     real: Real, work: PassContext, service: api.Service, key: Any, old: api.Task
 ) -> None:
-    """Measure the restart delay from the previous task's start instead of from its exit."""
+    """Plant a bug that measures the restart delay from a task's start instead of its exit."""
     now_ns = work.now_ns
     work.now_ns = old.running_at_ns or now_ns
     real(work, service, key, old)
@@ -60,7 +60,7 @@ def restart_delay_from_start(
 
 @mutant(slots._is_delayed)
 def restart_delay_in_seconds(real: Real, work: PassContext, task: api.Task) -> bool:
-    """Round down to whole seconds when checking whether a restart delay has passed."""
+    """Plant a bug that truncates times to whole seconds when checking the restart delay."""
     return work.now_ns // _SECOND_NS < task.start_after_ns // _SECOND_NS
 
 
@@ -68,7 +68,7 @@ def restart_delay_in_seconds(real: Real, work: PassContext, task: api.Task) -> b
 def run_goes_by_creation(
     real: Real, work: PassContext, service: api.Service, spec: Any, tasks: Any
 ) -> int | None:
-    """Plant a bug that times a `run --rm` service's removal from its task's creation, not exit."""
+    """Plant a bug that starts the `run --rm` removal timer at task creation instead of exit."""
     over_ns = real(work, service, spec, tasks)
     return tasks[-1].meta.created_at_ns if over_ns and tasks else over_ns
 

@@ -21,7 +21,7 @@ from swarm.simulation.patching import Real, mutant, stub
 def dropped_snapshot_chunk(
     real: Real, self: ManagerHost, message: Any, chunks: list[bytes], checksum: Any, done: Any
 ) -> None:
-    """Silently drop one chunk of a snapshot in transit."""
+    """Plant a bug that silently drops one chunk of a snapshot in transit."""
     if len(chunks) > 1:
         chunks, checksum = [chunks[0], *chunks[2:]], None
     real(self, message, chunks, checksum, done)

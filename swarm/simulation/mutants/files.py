@@ -16,13 +16,13 @@ from swarm.simulation.patching import Real, mutant, stub
 
 @mutant(SentDependencies.withdraw_unused)
 def secret_kept(real: Real, self: SentDependencies) -> tuple[list[str], list[str], list[str]]:
-    """Never tell a node to drop secrets that its tasks no longer need."""
+    """Plant a bug that leaves secrets on a node after its tasks stop needing them."""
     return [], [], []
 
 
 @mutant(Tables.services_using)
 def secret_in_use_goes(real: Real, self: Tables, table: Any, key: str) -> list[str]:
-    """Allow a secret to be removed while services use it."""
+    """Plant a bug that allows a secret to be removed while in use."""
     return []
 
 
@@ -42,7 +42,7 @@ def secrets_of_history(real: Real, self: DirtyServices, service_id: str, revisio
 
 @mutant(needed_by)
 def secrets_of_newest_spec(real: Real, task: api.Task | None, view: View) -> Any:
-    """Send a node the secrets of the newest spec, even if its task runs an older one."""
+    """Plant a bug that sends the latest service spec's secrets for a task with an older spec."""
     service = view.service(task.service_id) if task is not None else None
     if task is None or service is None:
         return real(task, view)
@@ -53,7 +53,7 @@ def secrets_of_newest_spec(real: Real, task: api.Task | None, view: View) -> Any
 
 @mutant(SentDependencies.set_needs)
 def secret_goes_with_first(real: Real, self: SentDependencies, task_id: str, needed: Any) -> None:
-    """Withdraw a shared secret from a node as soon as one of its tasks stops needing it."""
+    """Plant a bug that removes a shared secret from a node while another task still needs it."""
     gone = set(self._needs.values_by_id.get(task_id, ())) - set(needed)
     real(self, task_id, needed)
     for key in gone:

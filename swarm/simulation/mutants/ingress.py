@@ -18,7 +18,7 @@ from swarm.worker.core.network.state_machine import NetworkCore
 
 @mutant(ReachTable._publish_entry)
 def ingress_of_removed(real: Real, self: ReachTable, key: RowKey, entry: bytes) -> None:
-    """Drop a removed or unpublished service from the reach table without telling agents."""
+    """Plant a bug in which agents aren't told that a service was removed or unpublished."""
     if entry or key[0] != api.TABLE_SERVICE:
         real(self, key, entry)
     else:
@@ -27,20 +27,20 @@ def ingress_of_removed(real: Real, self: ReachTable, key: RowKey, entry: bytes) 
 
 @mutant(reach._backend_endpoints)
 def ingress_of_first_endpoints(real: Real, task: Any) -> list[Any] | None:
-    """Ignore changes to the endpoints of a running task."""
+    """Plant a bug that ignores changes to a running task's endpoints."""
     return None if real(task) is None else []
 
 
 @mutant(Sessions.store_restored)
 def ingress_of_old_snapshot(real: Real, self: Sessions, view: View, now: float) -> None:
-    """Keep the old ingress table after a manager installs a snapshot."""
+    """Plant a bug that keeps stale ingress routes after a manager installs a snapshot."""
     real(self, view, now)
     self._started = True
 
 
 @mutant(NetworkCore.apply_assignments)
 def ingress_added_to_old(real: Real, self: NetworkCore, assignments: Any) -> None:
-    """Merge a full ingress table into the agent's old table instead of replacing it."""
+    """Plant a bug in which the agent keeps stale routes when it gets a full routing table."""
     real(self, assignments)
     if assignments.complete and isinstance(self._out[-1], agent_effects.UpdateIngress):
         self._out[-1] = agent_effects.UpdateIngress(False, self._out[-1].services)
@@ -48,6 +48,6 @@ def ingress_added_to_old(real: Real, self: NetworkCore, assignments: Any) -> Non
 
 @mutant(ReachTable.entries_since)
 def ingress_misses_changes(real: Real, self: ReachTable, number: int) -> Iterable[Any]:
-    """Plant a bug that tells an agent about only one service when the routes of several change."""
+    """Plant a bug that sends only one routing update when several services have changed."""
     entries = list(real(self, number))
     return entries[:1] if number else entries

@@ -1,4 +1,4 @@
-"""Planted bugs in size limits and quarantine, which protect managers from bad input."""
+"""Planted bugs in the size limits and error isolation that protect managers from bad input."""
 
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
@@ -16,7 +16,7 @@ from swarm.simulation.patching import Real, mutant, stub
 
 @mutant(hostile.accepted)
 def times_overflow(real: Real, spec: Any) -> Any:
-    """Accept durations of any length and add them to timestamps without checking for overflow."""
+    """Plant a bug that accepts durations large enough to overflow a timestamp."""
     return spec
 
 
@@ -38,5 +38,5 @@ stub("half-decided", Draft.undo_changes, returns=None)
 # This planted bug never retries an object that crashed the reconciler, even after it is updated.
 stub("quarantine-for-good", Quarantine.lift_if_changed, returns=False)
 
-# This planted bug lets an exception caused by one object keep the others from being reconciled.
+# With this planted bug, an exception in one object stops all others from being reconciled.
 stub("one-stops-all", Guard.__exit__, returns=False)

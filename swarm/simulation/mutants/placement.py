@@ -22,37 +22,37 @@ from swarm.simulation.patching import Real, mutant, stub
 
 @mutant(demand_of)
 def max_replicas_ignored(real: Real, spec: api.ServiceSpec | None) -> Demand:
-    """Ignore the limit on replicas per node."""
+    """Plant a bug that ignores the limit on replicas per node."""
     return dataclasses.replace(real(spec), max_replicas_per_node=0)
 
 
 @mutant(demand_of)
 def constraints_ignored(real: Real, spec: api.ServiceSpec | None) -> Demand:
-    """Ignore placement constraints."""
+    """Plant a bug that ignores placement constraints."""
     return dataclasses.replace(real(spec), constraints=())
 
 
 @mutant(demand_of)
 def generic_ignored(real: Real, spec: api.ServiceSpec | None) -> Demand:
-    """Ignore reservations of generic resources such as GPUs."""
+    """Plant a bug that ignores reservations of generic resources such as GPUs."""
     return dataclasses.replace(real(spec), generic=())
 
 
 @mutant(node_rules.keeps_tasks)
 def drain_leaves_tasks(real: Real, node: api.Node | None, demand: Demand) -> bool:
-    """Leave tasks running on a drained node."""
+    """Plant a bug that leaves tasks running on a drained node."""
     return node is not None and demand.allows_node(node)
 
 
 @mutant(keep_in_place)
 def placement_replaces_all(real: Real, work: PassContext, service: api.Service, tasks: Any) -> Any:
-    """Replace every task when only the placement changes, even tasks that could stay."""
+    """Plant a bug that replaces all of a service's tasks whenever its placement rules change."""
     return tasks
 
 
 @mutant(slots._fits_new_placement)
 def carried_anywhere(real: Real, work: PassContext, service: api.Service, task: api.Task) -> bool:
-    """Leave every task in place when the placement changes, even on unsuitable nodes."""
+    """Plant a bug that leaves tasks on nodes that violate the service's new placement rules."""
     runs = api.TASK_STATE_ASSIGNED <= task.status.state <= api.TASK_STATE_RUNNING
     return runs and work.only_placement_differs(service, task)
 
@@ -66,7 +66,7 @@ stub("excess-stays", excess_tasks, returns=frozenset[str]())
 
 @mutant(volume_affinity._earlier_tasks)
 def own_volume_forgotten(real: Real, *_: Any) -> list[Any]:
-    """Plant a bug that lets a task move away from its data to another volume of the same name."""
+    """Plant a bug that treats same-named volumes on different nodes as interchangeable."""
     return []
 
 

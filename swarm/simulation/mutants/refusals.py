@@ -16,7 +16,7 @@ from swarm.simulation.patching import Real, mutant
 
 @mutant(Store._undo_changes)
 def undo_forwards(real: Real, self: Store, done: list[StoreChange]) -> None:
-    """Undo a transaction's changes in their original order instead of in reverse."""
+    """Plant a bug that undoes a transaction's changes in forward instead of reverse order."""
     for change in done:
         row = change.row
         current = self._rows[change.table].get(row.id)
@@ -26,13 +26,13 @@ def undo_forwards(real: Real, self: Store, done: list[StoreChange]) -> None:
 
 @mutant(Store._undo_changes)
 def undo_leaves_deleted(real: Real, self: Store, done: list[StoreChange]) -> None:
-    """Skip deletions when undoing a transaction."""
+    """Plant a bug that doesn't restore deleted rows when a transaction is rolled back."""
     real(self, [change for change in done if change.new is not None])
 
 
 @mutant(Store._undo_changes)
 def undo_leaves_revision(real: Real, self: Store, done: list[StoreChange]) -> None:
-    """Advance the store version even if the transaction is rejected."""
+    """Plant a bug that increments the store version even for a rejected transaction."""
     real(self, done)
     self._version += bool(done)
 
@@ -50,7 +50,7 @@ def undo_leaves_index(real: Real, self: Store, done: list[StoreChange]) -> None:
 
 @mutant(Store._delete_row)
 def deleted_then_refused(real: Real, self: Store, deletion: api.Deletion, *args: Any) -> None:
-    """Delete a secret that is in use, even though the request is then rejected."""
+    """Plant a bug that deletes an in-use secret even though the request is rejected."""
     try:
         real(self, deletion, *args)
     finally:
@@ -62,7 +62,7 @@ def deleted_then_refused(real: Real, self: Store, deletion: api.Deletion, *args:
 def refusal_not_logged(
     real: Real, attempt_id: str, _store: Callable[[], Store], build: Callable[[], api.Transaction]
 ) -> api.Transaction:
-    """Reject a request on the leader without recording the rejection in the log."""
+    """Plant a bug in which the leader rejects a request without recording it in the Raft log."""
     built = build()
     built.request_id = attempt_id
     return built
@@ -97,7 +97,7 @@ def refusal_tried_again(
 def missing_not_logged(
     real: Real, attempt_id: str, store: Callable[[], Store], build: Callable[[], api.Transaction]
 ) -> api.Transaction:
-    """Reject a request for a missing object without recording the rejection in the log."""
+    """Plant a bug that returns "not found" without recording the rejection in the Raft log."""
     built = real(attempt_id, store, build)
     if built.rejection.code == api.RESULT_NOT_FOUND:
         raise rejection_error(built.rejection)

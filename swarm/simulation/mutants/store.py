@@ -57,7 +57,7 @@ def reconciler_outlives_term(
 
 @mutant(store_module._is_newer_status)
 def status_goes_back(real: Real, old: api.TaskStatus, new: api.TaskStatus) -> bool:
-    """Accept any task status that differs from the stored one, even an older one."""
+    """Plant a bug that lets an older task status overwrite a newer one."""
     return old != new
 
 
@@ -68,7 +68,7 @@ def only_equal_is_stored(real: Real, task: api.Task, status: api.TaskStatus) -> 
 
 @mutant(demand_of)
 def reservation_ignored(real: Real, spec: api.ServiceSpec) -> Demand:
-    """Ignore CPU and memory reservations when scheduling."""
+    """Plant a bug in which the scheduler ignores CPU and memory reservations."""
     return dataclasses.replace(real(spec), nano_cpus=0, memory_bytes=0)
 
 
@@ -76,7 +76,7 @@ def reservation_ignored(real: Real, spec: api.ServiceSpec) -> Demand:
 def request_forgotten_in_snapshot(
     real: Real, self: Store, header: Any, results: Iterable[Any]
 ) -> None:
-    """Plant a bug that forgets which requests were already executed when a snapshot is loaded."""
+    """Plant a bug in which loading a snapshot loses the record of already executed requests."""
     real(self, header, ())
 
 

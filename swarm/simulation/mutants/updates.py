@@ -33,13 +33,13 @@ def rollback_of_a_rollback(
 
 @mutant(drain._max_unavailable)
 def drain_one_more(real: Real, work: PassContext, key: SlotKey) -> int:
-    """Move one more task at a time than the rolling drain allows."""
+    """Plant a bug that moves one task too many at a time when draining a node."""
     return real(work, key) + 1
 
 
 @mutant(slots._stopped_at_ns)
 def stop_awaited_a_minute(real: Real, work: PassContext, task: api.Task) -> float:
-    """Start a replacement after one minute, even if the old task is still running."""
+    """Plant a bug that starts a replacement after a minute even if the old task is running."""
     at_ns = real(work, task)
     told_at_ns = work.now_ns if work.draft.has_changed(task) else task.meta.updated_at_ns
     return min(at_ns, told_at_ns + slots.STOP_WAIT_NS)
@@ -49,7 +49,7 @@ def stop_awaited_a_minute(real: Real, work: PassContext, task: api.Task) -> floa
 def run_goes_early(
     real: Real, work: PassContext, service: api.Service, spec: Any, tasks: Any
 ) -> int | None:
-    """Remove a one-off service as soon as its task has been created."""
+    """Plant a bug that removes a `run --rm` service as soon as its task is created."""
     return 0 if tasks else None
 
 

@@ -38,7 +38,10 @@ CONTAINERD_NAME = "io.containerd.image.name"
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """An imported image, whose blobs are garbage-collected unless it is added to the index."""
+    """An imported image.
+
+    It must be added to `index.json` or its blobs will be garbage-collected.
+    """
 
     descriptor: Descriptor
     names: list[str]
@@ -53,8 +56,8 @@ def load_archive(layout: Layout, archive: Path) -> list[Loaded]:
         with archive.open("rb") as file, tarfile.open(fileobj=_plain(file), mode="r:") as tar:
             source = _Archive(tar, _list_members(tar, archive.parent))
             names = source.names
-            # Newer `docker save` archives have both formats. Prefer OCI, which keeps the registry's
-            # digests.
+            # Newer `docker save` archives contain both Docker and OCI manifests. Prefer OCI, which
+            # preserves the registry's digests.
             if "index.json" in names and "oci-layout" in names:
                 return _load_oci(layout, source)
             if "manifest.json" in names:

@@ -1,4 +1,4 @@
-"""Image builds, which are delegated to the runtime's engine or to buildah."""
+"""Image builds, which are delegated to Docker or buildah."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Builder(Protocol):
 
 
 class ImageEngine(Images, Builder, Protocol):
-    """The image store of a runtime with the `has_engine` capability, which pulls and builds."""
+    """The image store of a container engine such as Docker, which can also pull and build."""
 
     async def pull(self, reference: str, registry_auth: str) -> None: ...
 
@@ -112,7 +112,8 @@ class BuildahBuilder:
             async for line in _read_lines(process.stdout):
                 text = line.decode(errors="replace")
                 last = text.strip() or last
-                # Hold back an error line. If it is the last line, it is raised instead of printed.
+                # Delay printing an error line, because a final one is raised as an exception
+                # instead.
                 shown, held = (held, text) if text.startswith("Error: ") else (held + text, "")
                 if shown:
                     yield shown
@@ -185,8 +186,8 @@ def _write_registries(path: Path) -> None:
 def _clean_error(last: str, context: Path) -> str:
     """Turn buildah's last line of output into an error message without internal details."""
     if "Unknown instruction" in last:
-        # The client has already checked the Dockerfile's instructions. So buildah must have
-        # mistaken a line of a here-document for one.
+        # The client has already validated the Dockerfile, so an unknown instruction means that
+        # buildah has misparsed a heredoc.
         return (
             "This node's buildah doesn't support here-documents (<<). Install version 1.33 or "
             "later."

@@ -33,8 +33,8 @@ PIECES_AT_ONCE = 16
 
 P = ParamSpec("P")
 T = TypeVar("T")
-# Asks the managers which nodes have an image. Raises UnknownImage, or ConnectionError if no manager
-# answers.
+# A callback that asks the managers which nodes have an image. It raises UnknownImage if there is no
+# such image, or ConnectionError if no manager responds.
 Find = Callable[[str], Awaitable[api.FindImageResponse]]
 # Opens a gRPC channel to a node, given its address and ID.
 OpenChannel = Callable[[str, str], grpc.aio.Channel]
@@ -327,11 +327,11 @@ class _Download:
             try:
                 await _in_thread(self._store.layout.adopt_partial, digest)
             except ImageDamaged as error:
-                # Every piece matched its digest, so the image's metadata must be wrong.
+                # Every piece of the blob passed its checksum, so the image metadata must be wrong.
                 raise RuntimeFailed(str(error)) from None
 
     async def _get_partial(self, peer: str, digest: str) -> PartialBlob | None:
-        """Open the file to download a blob into, or return None if the peer's checksums are bad."""
+        """Open a blob's download file, or return None if the peer sent invalid checksums."""
         async with self._opening[digest]:
             partial = self._store.partial.get(digest)
             if partial is not None:

@@ -68,9 +68,9 @@ class Layout:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self._blobs = directory / "blobs" / "sha256"
-        # This lock keeps garbage collection from deleting new blobs before they are in the index.
+        # This lock keeps garbage collection from deleting blobs not yet listed in `index.json`.
         self._changing = asyncio.Lock()
-        # Counts, for each blob, the running image downloads that need it.
+        # The number of active image downloads that need each blob.
         self._expected: Counter[str] = Counter()
         self._expecting = threading.Lock()
 
@@ -243,7 +243,7 @@ class Layout:
         )
 
     def pinned_digests(self) -> list[str]:
-        """Return the digests of the cluster's images that this node has."""
+        """Return the digests of the cluster-wide images stored on this node."""
         return [descriptor["digest"] for descriptor in self.read_index() if is_pinned(descriptor)]
 
     def find_image(self, text: str) -> Descriptor | None:
@@ -391,5 +391,5 @@ def _sync_folder(folder: Path) -> None:
 
 
 def is_pinned(descriptor: Descriptor) -> bool:
-    """Return True if the index entry is marked as one of the cluster's images."""
+    """Return True if the image is marked as shared across the cluster."""
     return PINNED in (descriptor.get("annotations") or {})

@@ -1,4 +1,4 @@
-"""A node's role in distributing the cluster's images: storing, serving and downloading them."""
+"""Stores, serves and downloads the cluster's images on one node."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ from swarm.worker.runtime.port import Images, Runtime, RuntimeFailed, RuntimeRef
 log = logging.getLogger(__name__)
 
 FIND_TIMEOUT_S = 6.0
-# When looking up an image, wait only this long for the other managers once one has answered.
+# After the first manager responds to an image lookup, wait at most this long for the others.
 _OTHERS_ANSWER_S = 0.3
-# The delay between attempts to download an image doubles, because a disk may stay full for days.
+# Image downloads are retried with exponential backoff, because a disk may stay full for days.
 _RETRY_S = 5.0
 _RETRY_MAX_S = 300.0
 # An interrupted image download can be resumed for this long before its data is deleted.
@@ -39,10 +39,10 @@ _REPLICA_FETCHES_MAX = 4
 
 
 class NodeImages:
-    """Provides images for this node's tasks, and keeps the spare copies that managers ask for.
+    """Provides images for this node's tasks, and stores image replicas assigned by managers.
 
-    `changed` is called when the node has news about its images to report. `volumes_removed` is
-    called after a user has removed volumes. Managers reach `doctor` through the images' server.
+    `changed` is called when the node's image status changes, and `volumes_removed` after a user
+    removes volumes. The image server also exposes the `doctor` diagnostics to managers.
     """
 
     def __init__(
@@ -169,7 +169,7 @@ class NodeImages:
         return run.with_image(await self.load_into(self._runtime.images, name, digest))
 
     async def evict_if_damaged(self, reference: str) -> bool:
-        """Evict the image if its blobs were corrupted on this node, and return True if so.
+        """Remove the local copy of an image if it is corrupt, and return True if it was removed.
 
         The next task that needs the image downloads it again.
         """
@@ -188,7 +188,7 @@ class NodeImages:
     async def _digest_of(self, reference: str) -> str:
         """Return the digest of the cluster's image with this name, or "" if there is none.
 
-        Raise RuntimeFailed if no manager answers.
+        Raise RuntimeFailed if no manager responds.
         """
         try:
             found = await self._find_image(api.FindImageRequest(reference=reference))
@@ -199,7 +199,7 @@ class NodeImages:
         return found.image.id
 
     async def _from_registry(self, run: TaskRun) -> TaskRun:
-        """Pull the image with skopeo for this node only, unless the runtime pulls it itself."""
+        """Pull the task's image with skopeo, unless the runtime can pull images on its own."""
         if self._runtime.capabilities.has_engine or not can_pull():
             return run
         async with self._pulling.setdefault(run.container.image, asyncio.Lock()):
@@ -218,7 +218,7 @@ class NodeImages:
         return run.with_image(f"{run.container.image.partition('@')[0]}@{digest}")
 
     async def load_into(self, engine: Images, name: str, digest: str) -> str:
-        """Load an image into an engine's own store, and return the ID that it has there."""
+        """Load an image into a container engine such as Docker, and return its image ID."""
         try:
             config = self.store.layout.read_image(self.store.get_descriptor(digest)).config_digest
         except ImageDamaged as error:

@@ -25,7 +25,7 @@ def list_digest(pieces: bytes) -> str:
 
 
 def is_piece(pieces: bytes, number: int, data: bytes) -> bool:
-    """Return True if `data` matches the digest at index `number` in the piece list."""
+    """Return True if `data` matches the expected SHA-256 digest of piece `number`."""
     place = number * DIGEST_BYTES
     return hashlib.sha256(data).digest() == pieces[place : place + DIGEST_BYTES]
 

@@ -1,4 +1,4 @@
-"""Image pulls from registries, using the runtime's engine or skopeo."""
+"""Pulls images from registries with Docker or skopeo."""
 
 from __future__ import annotations
 

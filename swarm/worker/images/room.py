@@ -46,7 +46,7 @@ def room_bytes(folder: Path) -> int:
 
 
 def check_room(folder: Path, needed_bytes: int, what: str) -> None:
-    """Raise NoRoom unless `needed_bytes` fit on the disk, naming `what` in the message."""
+    """Raise NoRoom if `needed_bytes` won't fit on the disk. `what` is used in the error message."""
     room = room_bytes(folder)
     if needed_bytes > room:
         raise NoRoom(

@@ -45,7 +45,7 @@ log = logging.getLogger(__name__)
 
 # At most this many pieces are read from disk at once. Further requests wait.
 _READS_MAX = 8
-# Pieces that arrive within this interval are announced to peers in one message.
+# Image pieces downloaded within this interval are announced to peers in a single message.
 _BATCH_DELAY_S = 0.02
 _NODES: Final = frozenset({Role.MANAGER, Role.WORKER})
 _ALLOWED: Final = {
@@ -181,7 +181,8 @@ class _Peer(image_pb2_grpc.ImagePeerServicer):
                     yield api.WatchPiecesResponse(here=news)
                     answered = True
                 if len(whole) == len(set(request.blobs)):
-                    # The peer now knows about every blob. Keep the stream open until it hangs up.
+                    # All blobs have been announced. Keep the stream open until the peer
+                    # disconnects.
                     await asyncio.Event().wait()
                 async with self._store.news:
                     # Don't wait if more pieces arrived while the last response was being sent.
@@ -220,7 +221,8 @@ class _Peer(image_pb2_grpc.ImagePeerServicer):
             data = await asyncio.to_thread(piece_to_send, self._store, request.blob, request.piece)
             if data is None:
                 if not await self._store.evict_damaged([request.blob]):
-                    # The blob itself is intact, so recompute the checksums of its pieces.
+                    # The blob is intact, so its cached piece checksums must be wrong. Recompute
+                    # them.
                     await asyncio.to_thread(self._store.layout.make_piece_list, request.blob)
                 raise ImageDamaged(f"its blob {request.blob} is damaged")
             return api.ReadPieceResponse(data=data)
@@ -257,7 +259,10 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
 
     @asynccontextmanager
     async def _use_builder(self) -> AsyncGenerator[Builder]:
-        """Yield the image builder and block pruning, or raise RuntimeFailed if there is none."""
+        """Yield the image builder, preventing its cache from being pruned while in use.
+
+        Raise RuntimeFailed if this node has no builder.
+        """
         async with self._builder_free:
             builder = builder_of(self._runtime, self._builder_folder())
             self._builds += 1

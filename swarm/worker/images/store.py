@@ -40,10 +40,10 @@ class ImageStore:
         self.changed = changed
         self._lost = lost
         self._examining = asyncio.Lock()
-        # The blobs that are being downloaded, whose finished pieces can already be served to peers.
+        # Blobs that are still downloading. Their completed pieces can already be served to peers.
         self.partial: dict[str, PartialBlob] = {}
         self.news = asyncio.Condition()
-        # Counts the announcements of new pieces, so that a stream to a peer can detect missed ones.
+        # Incremented whenever new image data arrives, so that watchers can detect missed wake-ups.
         self.notifications = 0
 
     @asynccontextmanager
@@ -62,7 +62,7 @@ class ImageStore:
             await uninterrupted(asyncio.to_thread(folder.cleanup))
 
     def pinned_digests(self) -> list[str]:
-        """Return the digests of the cluster's images that are complete on this node."""
+        """Return the digests of the cluster-wide images that are fully downloaded to this node."""
         return sorted(set(self.layout.pinned_digests()))
 
     def clear_scratch(self) -> None:

@@ -1,8 +1,7 @@
 """The mounts of a task's container, including the volumes that its image declares.
 
-An anonymous volume belongs to the task's slot, so all tasks of that slot on this node share it. A
-database therefore keeps its data when its task is replaced, as it does when `docker compose`
-recreates a container.
+An anonymous volume belongs to a replica, so that replica's successive tasks on this node reuse it.
+A database therefore keeps its data when its task is replaced, as it does with `docker compose`.
 """
 
 from __future__ import annotations
@@ -24,10 +23,10 @@ from swarm.worker.runtime.volumes import SERVICE_LABEL, SLOT_LABEL
 def container_mounts(
     run: TaskRun, image: Mapping[str, Any], node: str = ""
 ) -> tuple[api.Mount, ...]:
-    """Return the task's mounts, plus a volume for each other VOLUME that its image declares.
+    """Return the task's mounts, adding a volume for each unmounted VOLUME in its image.
 
-    `image` is the "config" object of the image's configuration. `node` distinguishes nodes that
-    share a volume store, because tasks of a global service have no slot number.
+    `image` is the "config" object of the image's configuration. `node` keeps a global service's
+    volume names unique when several nodes share a volume store.
     """
     taken = {_clean_path(place.target) for place in (*run.container.mounts, *run.files)}
     declared = dict.fromkeys(map(_clean_path, image.get("Volumes") or ()))
@@ -44,7 +43,7 @@ def _clean_path(target: str) -> str:
 
 
 def _name_anonymous(mount: api.Mount, run: TaskRun, node: str) -> api.Mount:
-    """Give an anonymous volume a stable name derived from its service, slot and target.
+    """Give an anonymous volume a stable name based on its service, replica and mount point.
 
     Volumes with a driver or options are unchanged, because their data is stored elsewhere.
     """
@@ -62,7 +61,6 @@ def _name_anonymous(mount: api.Mount, run: TaskRun, node: str) -> api.Mount:
 
 
 def volume_names(mounts: Sequence[api.Mount]) -> list[str]:
-    """Return the names of the named volumes among the mounts."""
     return [
         mount.source for mount in mounts if mount.type == api.MOUNT_TYPE_VOLUME and mount.source
     ]

@@ -1,4 +1,4 @@
-"""Network namespaces that are prepared for containers, as runc and Podman accept them."""
+"""Preconfigured network namespaces for runc and Podman containers to join."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ LINK_GROUP = 77
 
 
 class TaskNamespaces:
-    """Creates a network namespace for each task, with one link to the router for each network."""
+    """Creates each task's network namespace and connects it to the node's router."""
 
     def __init__(self, identity: Identity) -> None:
         self._mark = router_mark(identity.cluster_id, identity.node_id)
@@ -26,7 +26,7 @@ class TaskNamespaces:
         return NETNS_DIRECTORY / f"task-{self._mark}-{task_id}"
 
     async def create(self, task_id: str) -> None:
-        """Create an empty namespace for the task, replacing one that a crashed agent left."""
+        """Create an empty network namespace for the task, replacing any stale one."""
         await self.remove(task_id)
         await run_ip([f"netns add {self.path_of(task_id).name}"])
 
@@ -50,8 +50,8 @@ class TaskNamespaces:
         path = self.path_of(task_id)
         if not path.exists():
             return
-        # The links are deleted first, because closing TCP connections can keep a deleted namespace
-        # alive for minutes. The command fails if the namespace has no links.
+        # Delete the interfaces first, because lingering TCP connections can keep a deleted
+        # namespace alive for minutes. Ignore the error if there are no interfaces.
         with suppress(RuntimeFailed):
             await run_ip([f"link del group {LINK_GROUP}"], "-n", path.name)
         await run_ip([f"netns del {path.name}"])
@@ -60,7 +60,7 @@ class TaskNamespaces:
 async def create_link(
     links: TaskLinks | None, task_id: str, network: TaskNetwork, interface: str, netns: str
 ) -> None:
-    """Create a task's link from the router to `interface` in `netns`, or raise RuntimeFailed."""
+    """Create a veth pair between the node's router and `netns`, or raise RuntimeFailed."""
     failure = f"cannot connect the task to network {network.name}"
     if links is None:
         raise RuntimeFailed(f"{failure}: this node has no router")

@@ -92,34 +92,34 @@ class TaskNetwork:
     address: str
     gateway: str
     mtu: int
-    # Exactly one network of a task is primary. It has the default route and the published ports.
+    # True for the one network that carries the task's default route and published ports.
     primary: bool = False
 
 
 class TaskLinks(Protocol):
-    """The part of the node's router that connects tasks to it. Its methods raise OSError."""
+    """Creates and deletes veth pairs between tasks and the router. Methods may raise OSError."""
 
     @property
     def machine_address(self) -> str:
-        """The IP address at which tasks reach the machine that they run on."""
+        """The host's IP address as seen from a task."""
         ...
 
     async def create_link(self, device: str, network: TaskNetwork, peer: str, netns: str) -> None:
-        """Create a veth pair, and route the task's address to its end `device` in the router.
+        """Create a veth pair between the router and a task, and add a route to the task.
 
-        The other end is named `peer`, and is in the network namespace at the path `netns`. It has
-        the task's MAC and MTU, but is down and has no address. An existing `device` is replaced.
+        The router's end is named `device`, and replaces any interface of that name. The task's end
+        is named `peer` and is placed in `netns` with its MAC and MTU set, but down and with no IP.
         """
         ...
 
     async def delete_link(self, device: str) -> None:
-        """Delete both ends of a task's link, if it exists."""
+        """Delete a task's veth pair if it exists."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class TaskRun:
-    """Everything that a driver needs to run one task. Drivers must not modify the messages."""
+    """Everything a driver needs to run one task. Its protobuf fields must not be modified."""
 
     task_id: str
     # The container name in Docker Swarm's format, `<service>.<slot or node ID>.<task ID>`.
@@ -135,8 +135,8 @@ class TaskRun:
     # The replica number that the task's anonymous volumes belong to (0 in a global service). If it
     # is None, the volumes are removed with the task.
     slot: int | None = None
-    # The networks that the task joins through the node's router. A task that has neither these nor
-    # a predefined network is on the runtime's own bridge.
+    # The networks that the task joins through the node's router. If this is empty and the task
+    # doesn't use "host" or "none" networking, it joins the runtime's default bridge.
     networks: tuple[TaskNetwork, ...] = ()
     # With "host", the task shares the machine's network. With "none", it has only loopback.
     predefined_network: str = ""
@@ -216,7 +216,7 @@ class Found:
     name: str
     state: ContainerState
     labels: Mapping[str, str]
-    exit: Exit | None = None  # This is set only in the state EXITED.
+    exit: Exit | None = None  # How the container exited, or None if it hasn't.
 
 
 @dataclass(frozen=True, slots=True)
@@ -309,7 +309,7 @@ class Attachment(Stdio, Protocol):
 
 
 class ExecProcess(Stdio, Protocol):
-    """A command running inside a task, which `close` kills if the driver supports that."""
+    """A command running inside a task. Closing it kills the command if the driver supports that."""
 
     async def wait(self) -> int:
         """Return the command's exit code, after `output` has been read to the end."""
@@ -329,13 +329,13 @@ class Images(Protocol):
         ...
 
     async def prune(self, *, every: bool) -> int:  # noqa: ARG002 - overrides use it
-        """Delete unused data that the driver derived from images, and return the bytes freed."""
+        """Delete unused image data such as unpacked layers, and return the bytes freed."""
         return 0
 
 
 @dataclass(frozen=True, slots=True)
 class Capabilities:
-    """The features of a runtime driver. Other code checks these, never a driver's name or class."""
+    """The features that a runtime driver supports. Check these instead of the driver's type."""
 
     # True if tasks run in containers that isolate them from the host.
     runs_containers: bool = False
@@ -348,7 +348,7 @@ class Capabilities:
 class RuntimeConfig:
     """The node's settings from which runtime drivers are created."""
 
-    # Each driver keeps its files in a subfolder with its own name.
+    # Each runtime driver keeps its state in a subdirectory named after the driver.
     state_dir: Path
     identity: Identity
     # The path or URL of Docker's socket. The default is $DOCKER_HOST or a standard socket.
@@ -388,7 +388,7 @@ class Runtime(Protocol):
         ...
 
     async def use_router(self, links: TaskLinks) -> str:  # noqa: ARG002 - overrides use it
-        """Get ready for tasks that have `networks`. Return why that is impossible, or else ""."""
+        """Set up overlay networking, and return "" on success or the reason for failure."""
         return f"the {self.name} runtime can't connect tasks to networks"
 
     async def prepare(self, run: TaskRun) -> Sequence[str]:

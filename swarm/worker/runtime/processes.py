@@ -58,7 +58,6 @@ def send_signal(process: ProcessId, number: int) -> None:
 
 
 async def wait_gone(process: ProcessId) -> None:
-    """Wait until the process has exited."""
     descriptor = open_pidfd(process)
     if descriptor is None:
         return

@@ -1,4 +1,4 @@
-"""Selection of a node's runtime driver: the one that was named, or the first that works."""
+"""Selects the configured runtime driver, or automatically finds one that works."""
 
 from __future__ import annotations
 

@@ -94,7 +94,7 @@ def _make_task_dir(directory: Path) -> None:
         # /dev/shm is world-writable, so another user could have created this path.
         if found.st_uid != os.geteuid() or not stat.S_ISDIR(found.st_mode):
             raise RuntimeRefused(f"{parent} belongs to another user. Remove it.", "files")
-        # Retry if the parent directory was just deleted along with the node's last task.
+        # Retry if a concurrent task removal has just deleted the empty parent directory.
         with suppress(FileNotFoundError):
             # Mode 711 lets users reach their own task's directory without listing the others.
             parent.chmod(0o711)
@@ -135,6 +135,6 @@ def _write_file(path: Path, file: TaskFile) -> None:
 
 
 def memory_folders() -> list[Path]:
-    """Return the directories that are usually on a tmpfs, without checking that they are."""
+    """Return candidate tmpfs directories. The caller must verify their file system type."""
     own = os.environ.get("XDG_RUNTIME_DIR", "")
     return [Path(name) for name in ("/run", own, "/dev/shm") if name]  # noqa: S108 - it is a tmpfs

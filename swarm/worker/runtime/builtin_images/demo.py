@@ -36,8 +36,8 @@ echo "demo listens on port $port"
 wait $server
 """
 
-# The page shows the environment of PID 1, because httpd adds variables to its own. It is sent in a
-# single write, because without a Content-Length a client can't detect a truncated response.
+# The demo page reads PID 1's environment, which is free of httpd's CGI variables. The page has no
+# Content-Length, so it is sent in one write to avoid undetected truncation.
 PAGE = b"""#!/bin/sh
 value() { tr '\\000' '\\n' < /proc/1/environ | sed -n "s/^$1=//p"; }
 page="service: $(value SWARM_SERVICE)
@@ -52,7 +52,7 @@ printf 'Content-Type: text/plain\\n\\n%s\\n' "$page"
 
 
 def is_demo(reference: str) -> bool:
-    """Return True if the reference names the demo image, with any tag or digest."""
+    """Return True if `reference` refers to the demo image, with any tag or digest."""
     name = reference.partition("@")[0].removeprefix("docker.io/")
     return name == DEMO_NAME or name.startswith(DEMO_NAME + ":")
 

@@ -13,7 +13,7 @@ from swarm.worker.runtime.port import CLUSTER_LABEL, NODE_LABEL, TASK_LABEL, Ide
 from swarm.worker.runtime.task_files import MountedFile
 
 NANOSECONDS = 1_000_000_000
-# This label holds the IP address at which a container on several networks gets published ports.
+# This label records which of a container's IP addresses receives traffic for published ports.
 ADDRESS_LABEL = "swarm.task.address"
 # This label lists a task's ports, because Podman reports exposed ports only on its own networks.
 PORTS_LABEL = "swarm.task.ports"
@@ -67,7 +67,7 @@ def container_config(
             **({PORTS_LABEL: " ".join(ports)} if ports else {}),
         },
         "StdinOnce": spec.open_stdin and spec.attach_first,
-        # Docker stores this flag, so a restarted agent can tell that a client is about to attach.
+        # Docker persists this setting, so a restarted agent still knows that a client will attach.
         "AttachStdout": spec.attach_first,
         "StopTimeout": -(-spec.stop_grace_period_ns // NANOSECONDS),
         "ExposedPorts": {port: {} for port in ports},
@@ -91,8 +91,8 @@ def _host_config(run: TaskRun) -> dict[str, Any]:
         "NetworkMode": run.predefined_network,
         "Dns": list(dns.nameservers),
         "DnsSearch": list(dns.search),
-        # If ndots is given, Docker's resolver doesn't forward names without a dot, such as "web",
-        # to the node's DNS server. Otherwise Docker sets ndots:0 itself and forwards them.
+        # For tasks on our networks, drop the `ndots` DNS option. It would stop Docker's resolver
+        # from forwarding short names such as "web" to the node's DNS server.
         "DnsOptions": [o for o in dns.options if not (run.networks and o.startswith("ndots:"))],
     }
     config: dict[str, Any] = {"AutoRemove": False, "RestartPolicy": {"Name": ""}}
@@ -105,7 +105,7 @@ def _host_config(run: TaskRun) -> dict[str, Any]:
 
 
 def _complete_mount(mount: api.Mount, identity: Identity) -> None:
-    """Fill in a mount's defaults, and label a named volume as this cluster's."""
+    """Fill in a mount's defaults, and label a named volume as belonging to this cluster."""
     if mount.type == api.MOUNT_TYPE_VOLUME and mount.source:
         mount.volume_labels[CLUSTER_LABEL] = identity.cluster_id
     if mount.volume_options:

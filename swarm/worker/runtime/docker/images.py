@@ -22,7 +22,7 @@ from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
 
 class DockerImages(ImageEngine):
-    """Docker's image store and builder, which are never pruned because other users share them."""
+    """Docker's image store and builder. We never prune them, since other programs use them too."""
 
     def __init__(self, docker: Docker) -> None:
         self._docker = docker

@@ -20,8 +20,8 @@ HEADER = struct.Struct(">BxxxL")
 STREAMS: dict[int, Literal["stdout", "stderr"]] = {1: "stdout", 2: "stderr"}
 
 
-# Docker's `tail` counts each chunk of a long line as a line. We correct for that if at most this
-# many lines are requested.
+# Docker's `tail` option counts chunks instead of lines, so long lines make it return too little. We
+# compensate only for requests of up to this many lines.
 EXACT_TAIL_MAX = 10_000
 # Fetch this many extra chunks, because the log may grow between locating its tail and reading it.
 _TAIL_MARGIN_CHUNKS = 10_000
@@ -60,7 +60,7 @@ class EngineLog:
             yield line
 
     async def _locate_tail(self, count: int, params: Mapping[str, str]) -> tuple[int, int]:
-        """Return how many chunks hold the last `count` lines, and when those lines begin."""
+        """Return the chunk count and starting timestamp of the log's last `count` lines."""
         pieces = count
         while True:
             pieces *= 8

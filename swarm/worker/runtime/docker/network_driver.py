@@ -37,10 +37,10 @@ def endpoint_config(task_id: str, network: TaskNetwork) -> dict[str, Any]:
 
 
 class NetworkDriver:
-    """The plugin's server. Without `links`, it only lets Docker stop and remove containers.
+    """The HTTP server that implements the Docker network plugin.
 
-    Docker sends an endpoint's settings only once, and the agent may restart at any time. So they
-    are kept in `directory`, in a file named TASK.ENDPOINT.
+    Until `links` is set, it can only disconnect containers. Docker sends an endpoint's settings
+    only once, so they are saved in `directory` to survive an agent restart.
     """
 
     def __init__(self, name: str, directory: Path) -> None:
@@ -55,11 +55,11 @@ class NetworkDriver:
         return self._runner is not None
 
     def is_abandoned(self) -> bool:
-        """Return True if Docker may still call the plugin, but no process serves it."""
+        """Return True if the network plugin was used before but nothing listens on its socket."""
         return self._directory.exists() and listener_pid(str(self.socket_path)) is None
 
     async def serve(self) -> None:
-        """Listen on the socket at which Docker looks for the plugin, or raise OSError."""
+        """Start serving the network plugin on its Unix socket, or raise OSError."""
         if self._runner is not None:
             return
         self.socket_path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -78,7 +78,7 @@ class NetworkDriver:
             self.socket_path.unlink(missing_ok=True)
 
     async def delete_endpoints(self, task_id: str = "*", endpoint_id: str = "*") -> None:
-        """Delete the links and files of the matching endpoints, or raise OSError."""
+        """Delete the matching endpoints' veth pairs and saved settings, or raise OSError."""
         for path in list(self._directory.glob(f"{task_id}.{endpoint_id}")):
             network = _read_endpoint(path)
             if network is not None and self.links is not None:
@@ -98,12 +98,12 @@ class NetworkDriver:
         except (RuntimeFailed, OSError) as error:
             answer = {"Err": str(error)}
         except json.JSONDecodeError:
-            # When Docker repeats a call that the agent's death interrupted, it omits the body.
+            # Docker omits the body when it retries a request that an agent crash interrupted.
             answer = {"Err": "The node's agent restarted while it connected the task."}
         return web.json_response(answer)
 
     async def _create_endpoint(self, request: web.Request) -> dict[str, Any]:
-        """Create a link whose free end is in Docker's network namespace, where Docker takes it."""
+        """Create a task's veth pair, with one end in the Docker daemon's network namespace."""
         body = await request.json()
         options: dict[str, str] = body.get("Options") or {}
         if TASK_OPTION not in options:
@@ -118,7 +118,7 @@ class NetworkDriver:
         network = TaskNetwork(**json.loads(options[NETWORK_OPTION]))
         (self._directory / f"{task_id}.{endpoint_id}").write_text(options[NETWORK_OPTION])
         await create_link(self.links, task_id, network, _interface_name(endpoint_id), netns)
-        # Docker rejects an answer that repeats a value which Docker has chosen itself.
+        # Docker rejects the response if it includes an IP or MAC address that Docker already set.
         chosen: dict[str, str] = body.get("Interface") or {}
         ours = {"Address": network.address, "MacAddress": task_mac(network.address)}
         return {"Interface": {key: value for key, value in ours.items() if not chosen.get(key)}}
@@ -130,13 +130,13 @@ class NetworkDriver:
         return {
             "InterfaceName": {"SrcName": _interface_name(endpoint_id), "DstPrefix": "eth"},
             "Gateway": network.gateway if network.primary else "",
-            # Docker would otherwise add docker_gwbridge to a container that has no gateway yet.
+            # Stop Docker from attaching its own gateway network, docker_gwbridge.
             "DisableGatewayService": not network.primary,
         }
 
 
 def _read_endpoint(path: Path) -> TaskNetwork | None:
-    """Return an endpoint's settings, or None if its file is gone or was cut short by a crash."""
+    """Read an endpoint's saved settings, or return None if the file is missing or truncated."""
     try:
         return TaskNetwork(**json.loads(path.read_text()))
     except (FileNotFoundError, ValueError):
@@ -148,7 +148,7 @@ def _interface_name(endpoint_id: str) -> str:
 
 
 def listener_pid(path: str) -> int | None:
-    """Return the ID of the process that listens on a Unix socket, or None if none does."""
+    """Return the PID of the process listening on a Unix socket, or None if there is none."""
     with socket.socket(socket.AF_UNIX) as connection:
         connection.setblocking(False)
         return None if connection.connect_ex(path) else _peer_pid(connection)

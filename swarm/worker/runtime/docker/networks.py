@@ -1,7 +1,7 @@
-"""The networks that exist in Docker for the node's tasks.
+"""Creation and removal of the Docker networks that this node's tasks use.
 
-Docker gets a network named NETWORK.MARK for each network that a task uses, where MARK identifies
-the node. Podman has no plugins of Docker's kind, so it gets a prepared namespace for each task.
+Each cluster network in use gets a Docker network whose name has a node-specific suffix. Podman
+doesn't support Docker's plugins, so its containers join a preconfigured network namespace instead.
 """
 
 from __future__ import annotations
@@ -22,24 +22,24 @@ from swarm.worker.runtime.docker.network_driver import NetworkDriver, endpoint_c
 from swarm.worker.runtime.namespaces import NETNS_DIRECTORY, TaskNamespaces
 from swarm.worker.runtime.port import Identity, RuntimeFailed, TaskLinks, TaskNetwork, TaskRun
 
-# The agent must be able to exit even if Docker hangs.
+# Network cleanup has a timeout so that the agent can exit even if Docker hangs.
 CLOSE_TIMEOUT_S = 3.0
 
 
 class DockerNetworks:
-    """Connects containers to the node's router. Errors of Docker's client are passed on."""
+    """Connects containers to the node's router. Docker client errors propagate to the caller."""
 
     def __init__(self, docker: Callable[[], Docker], identity: Identity, directory: Path) -> None:
         self._docker = docker
         self._mark = router_mark(identity.cluster_id, identity.node_id)
         self._driver = NetworkDriver(f"swarm-{self._mark}", directory)
         self._namespaces = TaskNamespaces(identity)
-        # Docker doesn't know that a task needs a network until the task's container exists.
+        # Track each task's networks so that they aren't removed before its container is created.
         self._names_by_task: dict[str, list[str]] = {}
         self._changing = asyncio.Lock()
 
     async def use_router(self, links: TaskLinks, engine_url: str) -> str:
-        """Get ready to connect containers. Return why that is impossible, or else ""."""
+        """Set up overlay networking, and return "" on success or the reason for failure."""
         components: list[dict[str, Any]] = (await self._docker().version()).get("Components") or []
         is_podman = any("Podman" in component["Name"] for component in components)
         pid = listener_pid(engine_url.removeprefix("unix://"))
@@ -55,7 +55,10 @@ class DockerNetworks:
         return ""
 
     async def replace_dead_agent(self) -> None:
-        """Serve the network plugin if no agent does, or Docker takes 46 s to stop a container."""
+        """Serve the network plugin if the agent that served it has died.
+
+        Without the plugin, Docker takes 46 seconds to stop a container.
+        """
         if not self._driver.is_serving and self._driver.is_abandoned():
             await self._driver.serve()
 
@@ -71,7 +74,7 @@ class DockerNetworks:
         names = self._names_by_task[run.task_id] = list(map(self._name_of, run.networks))
         async with self._changing:
             for name in set(names) - await self._list_networks():
-                # With the address manager "null", Docker takes addresses from the network plugin.
+                # The "null" IPAM driver lets our network plugin assign the IP addresses.
                 settings = {"Driver": self._driver.name, "IPAM": {"Driver": "null"}}
                 await self._docker().networks.create(
                     {"Name": name, "CheckDuplicate": True, **settings}
@@ -81,7 +84,7 @@ class DockerNetworks:
         config["NetworkingConfig"] = {"EndpointsConfig": {names[0]: first}}
 
     async def connect_container(self, run: TaskRun, container_id: str) -> None:
-        """Connect a container that hasn't started to the networks that it still lacks."""
+        """Attach a newly created container to the rest of its task's networks."""
         if run.networks and not self._driver.is_serving:
             # The namespace is recreated, because a crashed agent may have left it half configured.
             await self._namespaces.create(run.task_id)
@@ -94,11 +97,11 @@ class DockerNetworks:
             )
 
     async def release_task(self, task_id: str) -> None:
-        """Remove the links of a removed container, and the networks that only it used."""
+        """Delete a removed task's network links, and any Docker networks that are now unused."""
         self._names_by_task.pop(task_id, None)
         await self._namespaces.remove(task_id)
         if self._driver.is_serving:
-            # Docker forgets an endpoint if it crashes while it starts the container.
+            # If Docker crashes while starting a container, it leaks the network endpoints.
             await self._driver.delete_endpoints(task_id)
             await self._remove_unused()
 
@@ -115,10 +118,10 @@ class DockerNetworks:
         docker = self._docker()
         async with self._changing:
             for name in (await self._list_networks()).difference(*self._names_by_task.values()):
-                # Docker itself protects only the networks of running containers.
+                # Check for stopped containers too, since Docker would let us delete their network.
                 on_network = json.dumps({"network": [name]})
                 if not await docker.containers.list(all=True, limit=1, filters=on_network):
-                    # If Docker refuses to remove the network, the next task's removal tries again.
+                    # If deleting the network fails, we retry the next time a task is removed.
                     with suppress(DockerError):
                         await DockerNetwork(docker, name).delete()
 

@@ -15,14 +15,14 @@ from swarm.worker.runtime.docker.errors import engine_errors
 from swarm.worker.runtime.port import LogLine
 
 STDERR = 2
-# Closing waits at most this long for pending input, because the task may never read it.
+# When closing, wait at most this long to flush stdin, because the task may never read it.
 _FLUSH_TIMEOUT_S = 1.0
 # swarmctl handles detach keys itself, so give Docker a key sequence that nobody will type.
 _NO_DETACH_KEYS = "ctrl-^,ctrl-_,ctrl-],ctrl-^,ctrl-_,ctrl-]"
 
 
 class _Connection:
-    """The stream handling that Docker's exec and attach connections share."""
+    """Base class for Docker exec and attach connections."""
 
     def __init__(self, stream: Stream) -> None:
         self._stream = stream

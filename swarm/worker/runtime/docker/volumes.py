@@ -18,7 +18,7 @@ from swarm.worker.runtime.port import CLUSTER_LABEL, RuntimeRefused
 from swarm.worker.runtime.volumes import node_volume
 
 _ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
-# Network and in-memory file systems, whose data doesn't tie a task to this node.
+# Volumes on these network or in-memory file systems don't tie a task to this node.
 _NOT_ON_DISK = re.compile(
     r"nfs\d?|cifs|smb\w*|ceph|glusterfs|lustre|beegfs|afs|ocfs2|gfs2|9p|virtiofs|fuse\..*|tmpfs|ramfs"
 )
@@ -109,7 +109,7 @@ def _parse_volume(shown: dict[str, Any], *, in_use: bool) -> api.Volume:
 
 
 def _is_local(shown: Mapping[str, Any]) -> bool:
-    """Return True if the volume's data is on this machine's disk, and only there."""
+    """Return True if the volume's data is stored only on this machine's local disk."""
     options: dict[str, str] = shown.get("Options") or {}
     if shown["Driver"] != "local":
         return False

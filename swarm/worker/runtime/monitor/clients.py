@@ -1,4 +1,4 @@
-"""The monitor's handling of clients that are attached to a task's standard streams."""
+"""Handling of clients that are attached to a task's standard streams."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class AttachedClients:
         self._clients: dict[int, Client] = {}
         self._input = b""  # Client input that the task has not read yet.
         self._input_ended = False
-        # Output that is held for the first client, or None if no client is expected.
+        # Task output buffered until the first client attaches, or None if no client is expected.
         self._held: bytes | None = b"" if attach_first else None
         self._held_until = time.monotonic() + HOLD_S
         listener.setblocking(False)
@@ -164,7 +164,7 @@ class AttachedClients:
             self._update_selector(client)
 
     def _update_selector(self, client: Client) -> None:
-        """Poll a client for reads while the input buffer has room, and for pending writes."""
+        """Update which socket events to poll for a client, based on the state of the buffers."""
         events = selectors.EVENT_READ if len(self._input) < WAITING_BYTES_MAX else 0
         events |= selectors.EVENT_WRITE if client.unsent else 0
         known = client.connection in self.selector.get_map()

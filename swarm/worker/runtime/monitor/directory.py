@@ -1,4 +1,4 @@
-"""The monitor's access to a task's directory, which the agent reads through `TaskDir`."""
+"""Access to a task's state directory from the monitor process that supervises the task."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The protocol of a monitor's `attach` socket, whose frames hold a type, a length and data."""
+"""The wire format for attaching to a task. Each frame has a type, a length and a payload."""
 
 from __future__ import annotations
 

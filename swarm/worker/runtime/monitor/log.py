@@ -1,4 +1,4 @@
-"""Writing of a task's output to rotating log files."""
+"""Rotating log files for a task's output."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class LineSplitter:
         return LONG_LINE_S if len(self._unfinished) >= LONG_LINE_BYTES else None
 
     def flush_overdue(self, now_ns: int) -> bytes:
-        """Return a partial record for a long line whose newline is overdue."""
+        """Return a long unfinished line as a partial log record once its timeout has expired."""
         if self.timeout_s() is None or now_ns - self._began_ns < LONG_LINE_S * 1e9:
             return b""
         self._began_ns = now_ns

@@ -1,4 +1,4 @@
-"""The entry point of the spawner process, which forks one monitor per task."""
+"""The entry point of the spawner, which forks a monitor process to supervise each task."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from swarm.worker.runtime.monitor.relay import Relay, noop_handler
 
 
 def main() -> None:
-    """Fork a monitor for each task directory that is read from stdin."""
+    """Read task directories from stdin, and fork a monitor process for each one."""
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     os.chdir("/")
@@ -39,8 +39,8 @@ def _become_monitor(directory: Directory) -> None:
         os.setsid()
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         signal.signal(signal.SIGINT, signal.SIG_DFL)
-        # At shutdown every process gets SIGTERM, but the monitor must survive to record its task's
-        # exit. Use a handler, because the task would inherit SIG_IGN.
+        # Survive the SIGTERM sent at system shutdown, so that the task's exit can still be
+        # recorded. Use a no-op handler, because the task would inherit SIG_IGN.
         signal.signal(signal.SIGTERM, noop_handler)
         speaker = fcntl.fcntl(1, fcntl.F_DUPFD_CLOEXEC, 3)
         null = os.open(os.devnull, os.O_RDWR)
@@ -56,7 +56,7 @@ def _become_monitor(directory: Directory) -> None:
 
 
 def _claim_task(directory: Directory) -> bool:
-    """Lock the task's directory, and return False if the task has or had another monitor."""
+    """Lock the task's directory, or return False if another monitor process claimed it first."""
     # The file is never closed, so the lock is held until this process exits.
     lock = os.open(directory.file("lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:

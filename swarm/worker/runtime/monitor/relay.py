@@ -1,4 +1,4 @@
-"""The monitor's event loop, which runs until the task exits."""
+"""The event loop of a task's monitor process, which runs until the task exits."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class Relay:
         return min((timeout for timeout in timeouts if timeout is not None), default=None)
 
     def _set_reading(self, wanted: bool) -> None:
-        """Pause or resume reading the task's output, which blocks the task on a full pipe."""
+        """Pause or resume reading the task's output, to apply backpressure to the task."""
         if wanted == self._reading:
             return
         self._reading = wanted

@@ -1,4 +1,4 @@
-"""Starting of a task, either as a plain process or as a container through runc or crun."""
+"""Starts a task, either as a plain process or as a container through runc or crun."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ _libc = ctypes.CDLL(None)
 
 
 class StartError(Exception):
-    """The task could not be started."""
+    """Raised when a task's process or container can't be started."""
 
 
 class Stdio(NamedTuple):
-    """The monitor's file descriptors for a task's output streams and optional stdin."""
+    """The parent's file descriptors for a task's output streams and optional stdin."""
 
     streams: dict[int, bytes]
     stdin: int | None
@@ -44,7 +44,6 @@ def start_task(directory: Directory, launch: dict[str, Any]) -> tuple[int, Stdio
 
 
 def describe_error(error: Exception) -> str:
-    """Return a one-line error message for the user."""
     if isinstance(error, FileNotFoundError | PermissionError | NotADirectoryError):
         return f'cannot run "{error.filename}": {error.strerror}'
     return " ".join(str(error).split()) or type(error).__name__
@@ -100,7 +99,7 @@ def _set_up_child(directory: Directory, launch: dict[str, Any], monitor: int) ->
         os.setgroups(groups)
         os.setgid(gid)
         os.setuid(uid)
-    # Kill the task if its monitor dies. This must come after setuid, which clears the setting.
+    # Kill the task if its parent dies. Do this after setuid, which resets PR_SET_PDEATHSIG.
     die_with_parent(monitor)
 
 
@@ -114,7 +113,7 @@ def _set_oom_score(adjustment: int) -> None:
 
 
 def _start_container(directory: Directory, launch: dict[str, Any]) -> tuple[int, Stdio]:
-    """Start a container with runc or crun, whose main process then becomes our child."""
+    """Start a container with runc or crun, and adopt its main process as our child."""
     child, stdio = _open_pipes(launch["open_stdin"])
     listener = directory.listen("console") if launch["tty"] else None
     monitor = os.getpid()
@@ -169,14 +168,14 @@ def _parse_env(launch: dict[str, Any]) -> dict[str, str]:
 
 
 def _open_terminal() -> tuple[tuple[int, int, int], Stdio]:
-    """Open a PTY, and return the child's three standard streams and the monitor's ends."""
+    """Open a PTY, and return the file descriptors for the child and for the parent."""
     ours, theirs = pty.openpty()
     os.set_inheritable(theirs, False)
     return (theirs, theirs, theirs), Stdio({ours: STDOUT}, os.dup(ours))
 
 
 def _open_pipes(open_stdin: bool) -> tuple[tuple[int, int, int], Stdio]:
-    """Open pipes, and return the child's three standard streams and the monitor's ends."""
+    """Open stdio pipes, and return the file descriptors for the child and for the parent."""
     if open_stdin:
         stdin, stdin_ours = os.pipe()
     else:

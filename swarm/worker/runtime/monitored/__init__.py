@@ -1,1 +1,1 @@
-"""The agent's side of monitor processes, which the oci and process drivers share."""
+"""Code shared by the oci and process runtimes, which run each task under a monitor process."""

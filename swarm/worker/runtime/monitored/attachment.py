@@ -1,4 +1,4 @@
-"""The agent's client for a monitor's `attach` socket (see monitor/frames.py)."""
+"""The client that attaches to a task's standard streams through its monitor process."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 from swarm.worker.runtime.monitor import frames
 from swarm.worker.runtime.port import LogLine, RuntimeFailed
 
-# Closing waits at most this long for pending input, because the task may never read it.
+# When closing, wait at most this long to flush stdin, because the task may never read it.
 _FLUSH_TIMEOUT_S = 1.0
 
 
@@ -28,7 +28,7 @@ class MonitorAttachment:
 
     @classmethod
     async def open(cls, directory: Path, *, tty: bool, stdin: bool) -> MonitorAttachment | None:
-        """Connect to a task's monitor, or return None if it has exited or is exiting."""
+        """Connect to a task's monitor process, or return None if it has exited or is exiting."""
         try:
             reader, writer = await _open_socket(directory)
         except OSError:

@@ -1,4 +1,4 @@
-"""Health checks with Docker's semantics, for drivers that have to run them themselves."""
+"""Docker-compatible health checks for runtimes that have no built-in support for them."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Check = Callable[[tuple[str, ...]], Awaitable[tuple[int, bytes]]]
 def merge_checks(
     spec: api.HealthCheck | None, image: api.HealthCheck | None
 ) -> api.HealthCheck | None:
-    """Merge the spec's health check over the image's, or return None if no check applies."""
+    """Return the image's health check with the service's overrides, or None if there is none."""
     merged = api.HealthCheck()
     for check in filter(None, (image, spec)):
         if check.test:

@@ -1,4 +1,4 @@
-"""Reading of a task's rotated log files, with support for tail, since and follow."""
+"""A reader for a task's rotated log files, with support for `tail`, `since` and `follow`."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class LogReader:
         self._end: tuple[int, int] | None = None
 
     def seek(self, tail: int | None) -> None:
-        """Position the reader before the last `tail` lines, or at the start if it is None."""
+        """Seek to the last `tail` lines of the log, or to the beginning if `tail` is None."""
         self._open_at_tail(tail)
         if not self._follow:
             with suppress(FileNotFoundError):

@@ -14,14 +14,14 @@ from swarm.worker.runtime.port import RuntimeRefused, TaskRun
 LOG_BYTES_MAX = 10 * 1024 * 1024
 LOG_FILES_MAX = 3
 
-# These keys are copied from `run.json` to `launch.json`, which the monitor reads.
+# These task settings are passed on to the monitor process in `launch.json`.
 _STDIO_KEYS = ("tty", "open_stdin", "attach_first", "log_bytes_max", "log_files_max")
 
 
 def run_options(
     run: TaskRun, image_signal: str = "", image_check: api.HealthCheck | None = None
 ) -> dict[str, Any]:
-    """Return the shared fields of `run.json`, or raise RuntimeRefused for an invalid option."""
+    """Return the task settings common to both runtimes, or raise RuntimeRefused if invalid."""
     bytes_max, files_max = log_limits(run.log_driver.name, dict(run.log_driver.options))
     stop_signal = run.container.stop_signal or image_signal
     if stop_signal:
@@ -41,7 +41,7 @@ def run_options(
 
 
 def launch_options(run: dict[str, Any]) -> dict[str, Any]:
-    """Return the fields of `run.json` that the monitor needs in `launch.json`."""
+    """Return the subset of a task's settings that its monitor process needs."""
     return {name: run[name] for name in _STDIO_KEYS}
 
 

@@ -32,7 +32,7 @@ def kill_node(state_dir: Path) -> int:
         roots += alive
         running += bool(alive)
     pids = {process.pid for process in roots}
-    # Freeze all processes first, so that no monitor records an exit and no task forks.
+    # Freeze all processes before killing any, so that none can fork or record a task's exit.
     _signal_all(process_tree(pids, pids), signal.SIGSTOP)
     doomed = process_tree(pids, pids)
     descriptors = [found for found in map(open_pidfd, doomed) if found is not None]

@@ -42,7 +42,7 @@ KILL_WAIT_S = 10.0
 
 
 class MonitoredRuntime(Runtime):
-    """Implements the `Runtime` methods that need only a task's monitor and status files."""
+    """Base class for runtimes that supervise each task with a separate monitor process."""
 
     def __init__(self, directory: Path) -> None:
         self._tasks_dir = directory
@@ -53,11 +53,11 @@ class MonitoredRuntime(Runtime):
 
     @abstractmethod
     def _launch_record(self, task: TaskDir) -> dict[str, Any]:
-        """Return the contents of `launch.json`, which tells the monitor how to start the task."""
+        """Return the settings that the monitor process needs to start the task."""
 
     @abstractmethod
     async def _end_leftovers(self, task: TaskDir) -> None:
-        """Kill the remaining processes of a task whose monitor has died."""
+        """Kill any task processes that are still running after the monitor process has died."""
 
     def task_dir(self, task_id: str) -> TaskDir:
         if not task_id or "/" in task_id or task_id.startswith("."):
@@ -70,7 +70,7 @@ class MonitoredRuntime(Runtime):
         return [TaskDir(path) for path in sorted(self._tasks_dir.iterdir()) if path.is_dir()]
 
     async def start_monitor(self, task_id: str) -> TaskProcess:
-        """Start a prepared task under a new monitor, unless it was already started."""
+        """Start a prepared task under a new monitor process, unless it was already started."""
         task = self.task_dir(task_id)
         if task.read_run() is None:
             raise RuntimeFailed(f"task {task_id} is not prepared on this node")
@@ -86,7 +86,7 @@ class MonitoredRuntime(Runtime):
         return await self._wait_started(task)
 
     async def _wait_started(self, task: TaskDir) -> TaskProcess:
-        """Wait until the monitor has started the task, and return the task's main process."""
+        """Wait until the task has started, and return its main process."""
         while True:
             running = task.state() is ContainerState.RUNNING
             started = task.read_started()
@@ -96,7 +96,7 @@ class MonitoredRuntime(Runtime):
             if ended is not None:
                 raise RuntimeFailed(ended.message)
             if not running:
-                # The monitor may have started the task's process just before it was killed.
+                # The monitor process was killed, but it may already have started the task.
                 await self._end_leftovers(task)
                 raise RuntimeFailed(
                     "The task's monitor process was killed before the task started."
@@ -157,7 +157,7 @@ class MonitoredRuntime(Runtime):
         await self.kill(task_id)
 
     async def remove_dir(self, task_id: str) -> None:
-        """Wait for the task's monitor to exit, then delete the task's directory."""
+        """Wait for the task's monitor process to exit, then delete the task's directory."""
         task = self.task_dir(task_id)
         monitor = task.read_monitor()
         if monitor is not None:
@@ -227,8 +227,7 @@ class MonitoredRuntime(Runtime):
             yield health
 
     @abstractmethod
-    async def _start_check(self, task_id: str, command: tuple[str, ...]) -> ExecProcess:
-        """Start a health check command in the task."""
+    async def _start_check(self, task_id: str, command: tuple[str, ...]) -> ExecProcess: ...
 
     async def close(self) -> None:
         await self._spawner.close()

@@ -1,4 +1,4 @@
-"""The agent's client for the spawner process, which forks a monitor for each task."""
+"""A client for the spawner, a helper that forks a monitor process for each task."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.port import RuntimeFailed
 from swarm.worker.runtime.processes import ProcessId, wait_gone
 
-# A fork is tried several times, because the OOM killer may kill the spawner more than once.
+# Allow several attempts, because the OOM killer may kill the spawner process repeatedly.
 ATTEMPTS = 3
 
 # Python starts faster with -I -S, but then this package has to be added to sys.path by hand.
@@ -24,7 +24,7 @@ PROGRAM = (
 
 
 class Spawner:
-    """Launches monitors through a helper process, which is started or restarted on demand."""
+    """Launches monitor processes through a helper process that is started on demand."""
 
     def __init__(self) -> None:
         self._process: Process | None = None
@@ -76,7 +76,7 @@ class Spawner:
         raise RuntimeFailed("the process that starts tasks was killed")
 
     async def close(self) -> None:
-        """Stop the spawner process, but leave the monitors running."""
+        """Stop the spawner process, but leave the tasks and their monitor processes running."""
         process, self._process = self._process, None
         if process is None:
             return
@@ -86,13 +86,13 @@ class Spawner:
             self._reader.cancel()
             await asyncio.gather(self._reader, return_exceptions=True)
         transport = process._transport  # pyright: ignore  # noqa: SLF001 - asyncio has no other way
-        # Close stdout, or asyncio would wait for monitors that still hold the pipe open.
+        # Close stdout, or asyncio would wait for the forked children that inherited the pipe.
         transport.get_pipe_transport(1).close()  # pyright: ignore
         await process.wait()
         transport.close()  # pyright: ignore
 
     async def _ensure_running(self) -> tuple[Process, asyncio.Task[None]]:
-        """Start the spawner if needed, and return it with the task that reads its replies."""
+        """Start the spawner if needed, and return its process and its asyncio reader task."""
         async with self._starting:
             if (
                 self._process is None
@@ -129,7 +129,7 @@ class Spawner:
 
 
 async def _wait_pid_gone(pid: int) -> None:
-    """Wait until a monitor exits, allowing for a process that has already been reaped."""
+    """Wait for a process to exit, and return immediately if it is already gone."""
     try:
         process = ProcessId(pid, start_time(pid))
     except (OSError, IndexError):

@@ -206,7 +206,7 @@ class SubprocessExec:
     async def resize(self, rows: int, columns: int) -> None:
         if self._terminal is not None:
             _set_winsize(self._terminal, rows, columns)
-            # The command may have exited, or switched to another user through sudo.
+            # Signalling fails if the command has exited or has switched users with sudo.
             with suppress(ProcessLookupError, PermissionError):
                 os.killpg(self._process.pid, signal.SIGWINCH)
 
@@ -217,7 +217,7 @@ class SubprocessExec:
     async def close(self) -> None:
         if self._terminal is not None:
             asyncio.get_running_loop().remove_reader(self._terminal)
-            # Closing the terminal also hangs up processes that run as another user.
+            # Closing the terminal sends SIGHUP, which reaches even other users' processes.
             os.close(self._terminal)
             self._terminal = None
         if self._process.returncode is None:

@@ -24,7 +24,7 @@ class TaskProcess:
     started_at_ns: int
 
 
-# A monitor from before the last reboot gets this start time, so that it matches no live process.
+# A sentinel start time for processes from before the last reboot. It matches no live process.
 NEVER = -1
 
 
@@ -71,8 +71,8 @@ class TaskDir:
         return TaskProcess(process, content["started_at_ns"])
 
     def read_child(self) -> ProcessId | None:
-        """Return the task's forked process, even if the monitor died before recording a start."""
-        # Monitors from older versions don't write `child.json`.
+        """Return the process forked for the task, even if its start was never recorded."""
+        # Tasks started by older versions of swarmd have no `child.json`.
         content = self._read_json("child.json") or self._read_json("started.json")
         if content is None or not _is_this_boot(content):
             return None
@@ -83,16 +83,16 @@ class TaskDir:
         return Exit(**content) if content else None
 
     def write_lost(self) -> Exit:
-        """Record that the task's exit status is unknown because its monitor was killed."""
+        """Record an unknown exit status for a task whose monitor process was killed."""
         message = "its exit code is unknown, because its monitor process was killed"
         lost = Exit(None, time.time_ns(), message=message)
-        # A failed write is harmless, because the next check finds the monitor dead again.
+        # Ignore write errors, because the dead monitor process will be detected again next time.
         with suppress(OSError):
             self._write_json("exit.json", asdict(lost))
         return lost
 
     def state(self) -> ContainerState:
-        """Return the task's state, which is also EXITED if its monitor was killed."""
+        """Return the task's state. A task whose monitor process has died counts as EXITED."""
         if self.read_exit() is not None:
             return ContainerState.EXITED
         monitor = self.read_monitor()
@@ -103,11 +103,11 @@ class TaskDir:
         return ContainerState.EXITED
 
     def forbid_start(self) -> bool:
-        """Prevent any monitor from starting the task, or return False if one is starting it."""
+        """Prevent the task from being started, or return False if it is already starting."""
         try:
             lock = os.open(self.path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError:
-            return True  # The disk is full, so a monitor can't start the task either.
+            return True  # The disk is full, so the task can't be started anyway.
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             if self.read_monitor() is None:

@@ -1,6 +1,6 @@
-"""The fallback network of a node that can't have a router, because it lacks nftables or VXLAN.
+"""A fallback bridge network for nodes that lack the nftables or VXLAN support for overlays.
 
-Like Docker's default bridge, it connects the node's containers to each other and to the machine.
+Like Docker's default bridge, it connects the node's containers to each other and to the host.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Bridge:
         self._nat = nat
         self._subnet: ipaddress.IPv4Network | None = None
         self._used: dict[str, str] = {}
-        self._last_number = 1  # The index in the subnet of the last assigned address.
+        self._last_number = 1  # The last assigned IP address, as an offset into the subnet.
         self._lock = asyncio.Lock()
         self._nat_watcher: asyncio.Task[None] | None = None
 
@@ -58,7 +58,7 @@ class Bridge:
 
     @property
     def gateway(self) -> str:
-        """The node's IP address on the bridge, which exists once a task is attached."""
+        """The host's IP address on the bridge. It is only available once a task is attached."""
         assert self._subnet is not None, "the bridge comes with the first task"
         return str(self._subnet[1])
 
@@ -145,7 +145,7 @@ class Bridge:
             else:
                 await self._adopt_bridge()
         if self._nat and shutil.which("nft") is not None:
-            # If the kernel lacks nftables, containers can still receive connections.
+            # NAT is optional, because containers can receive connections without it.
             with suppress(RuntimeFailed):
                 await self._add_nat(own)
             self._nat_watcher = asyncio.create_task(self._watch_nat(own))
@@ -187,7 +187,7 @@ class Bridge:
     def _choose_subnet(self, used: list[ipaddress.IPv4Network]) -> ipaddress.IPv4Network:
         for pool in POOLS:
             subnets = list(pool.subnets(new_prefix=PREFIX_LENGTH))
-            # Pick the first subnet to try by hashing the node's ID, so that it rarely changes.
+            # Start from a hash of the node ID, so that a node usually gets the same subnet.
             first = int(self._mark, 16) % len(subnets)
             for subnet in subnets[first:] + subnets[:first]:
                 if not any(subnet.overlaps(other) for other in used):

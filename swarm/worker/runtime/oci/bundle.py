@@ -190,8 +190,8 @@ def _write_etc_files(run: TaskRun, inputs: BundleInputs, hostname: str) -> list[
 def resolv_conf(dns: api.DnsConfig, *hosts: Path, loopback: bool = False) -> str:
     """Return a container's resolv.conf, with the task's DNS settings overriding the host's.
 
-    Use the first file in `hosts` that lists a server. Servers on the machine's loopback count only
-    with `loopback`, which means that the container shares the machine's network.
+    The host's settings come from the first file in `hosts` that lists a name server. Loopback
+    servers are ignored unless `loopback` is True, as it is for containers on the host network.
     """
     read = [_read_resolv_conf(host, loopback=loopback) for host in hosts]
     settings = next((found for found in read if "nameserver" in dict(found)), read[0])

@@ -31,7 +31,7 @@ def is_unified() -> bool:
 def can_limit_swap() -> bool:
     """Return True if cgroups can limit swap on this machine.
 
-    The v2 root cgroup has no swap file, so this checks the current process's cgroup.
+    This checks our own cgroup, because the cgroup v2 root has no swap limit setting.
     """
     groups = Path("/proc/self/cgroup").read_text().splitlines()
     own = next((line.removeprefix("0::") for line in groups if line.startswith("0::")), "")

@@ -98,7 +98,7 @@ class HostSetup:
 
     root: str
     cgroup: str
-    # The path of the network namespace. If it is empty, the container shares the machine's.
+    # The path of the container's network namespace, or "" to use the host's network.
     netns: str
     hostname: str
     binds: Sequence[BindMount]
@@ -108,7 +108,7 @@ class HostSetup:
     limits_swap: bool = False
     # True if this machine uses cgroup v2.
     unified: bool = False
-    # True if all group IDs are mapped, which is not the case in a user namespace.
+    # True if every group ID is usable. A user namespace maps only some of them.
     all_groups: bool = False
 
 
@@ -171,7 +171,7 @@ def command_line(run: TaskRun, image: Mapping[str, Any]) -> list[str]:
 
 
 def container_env(run: TaskRun, image: Mapping[str, Any], hostname: str, home: str) -> list[str]:
-    """Merge Docker's default variables, the image's and the task's, with later ones winning."""
+    """Build the environment from Docker's defaults, overridden by the image and then the task."""
     first = [DEFAULT_PATH, f"HOSTNAME={hostname}", *(["TERM=xterm"] if run.container.tty else [])]
     merged = merge_env([*first, *(image.get("Env") or ())], run.container.env)
     merged.setdefault("HOME", home)

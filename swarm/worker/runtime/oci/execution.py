@@ -1,4 +1,4 @@
-"""Running of additional commands in a task's container with `runc exec`."""
+"""Runs additional commands in a task's container with `runc exec`."""
 
 from __future__ import annotations
 
@@ -138,7 +138,7 @@ class _ExecFiles:
 
     @property
     def pid_file(self) -> Path:
-        """The file that appears once the command is running."""
+        """The PID file that runc writes once the command is running."""
         return self.folder / "begun"
 
     def runc_argv(self, *flags: str) -> tuple[str, ...]:

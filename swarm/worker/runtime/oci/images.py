@@ -45,8 +45,7 @@ class OciImages:
         self._layers_in_use = layers_in_use
         self._layout = layout or Layout(directory / "images")
         self._layers = directory / "layers"
-        # This folder has a marker file `<layer>.<boot ID>` for each layer that isn't synced to disk
-        # yet.
+        # Holds a marker file named `<layer>.<boot ID>` for each layer not yet synced to disk.
         self._unsynced = directory / "unsettled"
         self._unpacking: dict[str, asyncio.Lock] = {}
 

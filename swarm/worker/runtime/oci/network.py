@@ -1,4 +1,4 @@
-"""The choice of a container's network: the router, a fallback bridge, the machine's, or none."""
+"""Sets up a container's networking in overlay, bridge, host or none mode."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class ContainerNetwork:
-    """A container's place in the network. With the defaults, it shares the machine's network."""
+    """A container's network settings. The defaults select host networking."""
 
     # The path of the container's network namespace.
     netns: str = ""
     # The IP address at which the container receives connections to its published ports.
     address: str = ""
-    # The IP address at which the container reaches the machine that it runs on.
+    # The host's IP address as seen from the container.
     machine_address: str = LOOPBACK
 
 
 class OciNetworks:
-    """Gives containers their network. `links` is set if the node has a router."""
+    """Sets up and tears down container networking. `links` is None on a node without a router."""
 
     def __init__(self, identity: Identity, *, nat: bool) -> None:
         self.links: TaskLinks | None = None
@@ -37,7 +37,7 @@ class OciNetworks:
         self._may_configure = "NET_ADMIN" in capabilities_of(Path("/proc/self/status").read_text())
 
     async def attach(self, run: TaskRun) -> ContainerNetwork:
-        """Create the network of a task's container, or raise RuntimeFailed."""
+        """Set up networking for a task's container, or raise RuntimeFailed."""
         task_id = run.task_id
         if run.networks or run.predefined_network == NONE:
             await self._namespaces.create(task_id)

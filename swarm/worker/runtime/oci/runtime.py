@@ -218,7 +218,7 @@ class OciRuntime(MonitoredRuntime):
         )
 
     def _netns_of(self, task_id: str, run: dict[str, Any]) -> str:
-        # Versions without overlay networks put every task on the bridge, and recorded no namespace.
+        # Older versions of swarmd didn't record a task's namespace, as all tasks used the bridge.
         return run.get("netns", self._network.bridge.netns_path(task_id))
 
     def _launch_record(self, task: TaskDir) -> dict[str, Any]:
@@ -310,7 +310,7 @@ class OciRuntime(MonitoredRuntime):
 
 
 def _run_record(run: TaskRun, image: dict[str, Any]) -> dict[str, Any]:
-    """Return the contents of `run.json`, or raise RuntimeRefused for an unsupported option."""
+    """Return the task settings to save on disk, or raise RuntimeRefused if one is unsupported."""
     return {
         **run_options(run, str(image.get("StopSignal") or ""), _image_check(image)),
         "ports": [[port.target, port.protocol] for port in run.ports],

@@ -82,7 +82,7 @@ class OciVolumes:
     def _own_volumes(
         self, names: Collection[str] | None = None
     ) -> list[tuple[Path, dict[str, Any]]]:
-        """Read this cluster's volumes and their records from disk, sorted by name."""
+        """Read this cluster's volumes and their metadata from disk, sorted by name."""
         if not self.directory.is_dir():
             return []
         named = self.directory.iterdir() if names is None else map(self.directory.joinpath, names)
@@ -173,7 +173,8 @@ class OciVolumes:
     def _read_record(self, name: str) -> dict[str, Any]:
         try:
             return json.loads(self._record_path(name).read_text())
-        except (FileNotFoundError, ValueError):  # A power failure can leave the record empty.
+        # A power failure can leave the metadata file empty.
+        except (FileNotFoundError, ValueError):
             return {}
 
 

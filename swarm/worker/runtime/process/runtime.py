@@ -114,7 +114,7 @@ class ProcessRuntime(MonitoredRuntime):
         return ()
 
     def _write_files(self, run: TaskRun, user: User | None) -> list[str]:
-        """Write the task's secrets and configs, and return the variables that point to them."""
+        """Write the task's secrets and configs, and return environment variables locating them."""
         if not run.files:
             return []
         files = {_file_name(file): file for file in run.files}
@@ -159,7 +159,7 @@ class ProcessRuntime(MonitoredRuntime):
         await self.remove_dir(task_id)
 
     async def _end_leftovers(self, task: TaskDir) -> None:
-        """Kill the processes that remain in a task's session after its monitor has died."""
+        """Kill any processes left in a task's session after its monitor process has died."""
         child = task.read_child()
         if child is None:
             return
@@ -211,7 +211,7 @@ class ProcessImages(Images):
 
 
 def _run_record(run: TaskRun) -> dict[str, Any]:
-    """Return the contents of `run.json`, or raise RuntimeRefused for an unsupported setting."""
+    """Return the task settings to save on disk, or raise RuntimeRefused if one is unsupported."""
     _refuse_isolation(run)
     for file in run.files:
         _file_name(file)
