@@ -28,7 +28,7 @@ def unpack(archive: IO[bytes], folder: Path) -> None:
     """Extract an archive into `folder` with its file modes. Raise UnusableArchive or OSError."""
 
     def checked_members(tar: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
-        # Check each member just before it is written, since an earlier one may be a symlink.
+        # Check each path right before extraction, since earlier members may have added symlinks.
         for member in tar:
             _check_member(member, folder)
             yield member
@@ -50,7 +50,7 @@ def _check_member(member: tarfile.TarInfo, folder: Path) -> None:
         raise UnusableArchive(f"{member.name} points outside the archive")
     if member.ischr() or member.isblk():
         raise UnusableArchive(f"{member.name} is a device")
-    # Never write or change modes through a symlink that an earlier member created.
+    # Never write or chmod through a symlink that was extracted earlier from the archive.
     if not member.issym() and any((folder / name).is_symlink() for name in names):
         raise UnusableArchive(f"{member.name} appears twice")
 

@@ -64,7 +64,7 @@ def parse(text: str) -> list[Instruction]:
             if not line or line.startswith("#"):
                 continue
             start = at if not logical else start
-            # Keep a continuation line's indentation, which separates it from the previous line.
+            # Keep leading whitespace, so that words don't run together when lines are joined.
             logical += (lines[at - 1].rstrip() if logical else line).removesuffix(escape)
             if not line.endswith(escape):
                 break

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Sequence
 
 _CAUGHT = signal.getsignal(signal.SIGINT)
-if _CAUGHT is signal.default_int_handler:  # background jobs keep ignoring SIGINT
+if _CAUGHT is signal.default_int_handler:  # Background jobs must keep ignoring SIGINT.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 

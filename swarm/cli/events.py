@@ -86,9 +86,9 @@ def matches_filters(event: api.ClusterEvent, filters: Mapping[str, Sequence[str]
 
 
 def _is_about(event: api.ClusterEvent, kind: str, references: Iterable[str]) -> bool:
-    """Return True if the event concerns one of the referenced objects.
+    """Return True if the event is about one of the given objects.
 
-    A task event also concerns the task's service and node.
+    A task's events also match its service and its node.
     """
     attributes = event.attributes
     known = [event.id, attributes.get("name", "")] if event.kind == kind else []

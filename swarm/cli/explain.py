@@ -1,4 +1,4 @@
-"""`swarmctl explain`: shows why a task was placed on its node, is pending or keeps failing."""
+"""`swarmctl explain`: explains scheduling decisions and repeated task failures."""
 
 from __future__ import annotations
 

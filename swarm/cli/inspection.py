@@ -76,9 +76,9 @@ def _print_objects(
 
 
 def _find_object(client: Client, kinds: Sequence[str], reference: str) -> Json:
-    """Return the JSON of the first kind of object that matches `reference`.
+    """Look up `reference` as each object type in turn, and return the first match as JSON.
 
-    Raise NotFoundError or AmbiguousError if no kind has exactly one match.
+    Raise NotFoundError or AmbiguousError if there is no unique match.
     """
     ambiguous: AmbiguousError | None = None
     for kind in kinds:
@@ -87,7 +87,7 @@ def _find_object(client: Client, kinds: Sequence[str], reference: str) -> Json:
         except NotFoundError:
             continue
         except AmbiguousError as error:
-            # Keep looking. A short node name can also be a prefix of several task IDs.
+            # Try the other object types. An ambiguous task ID prefix may be a node's exact name.
             ambiguous = ambiguous or error
     if ambiguous is not None:
         raise ambiguous
@@ -95,9 +95,9 @@ def _find_object(client: Client, kinds: Sequence[str], reference: str) -> Json:
 
 
 def _container_json(client: Client, reference: str) -> Json:
-    """Return the container's task as JSON, plus the fields of Docker's container JSON.
+    """Return a container's JSON, combining Docker's task and container fields.
 
-    A stopped container has no task, so its service is described instead.
+    If the container is stopped and has no task, use its service's fields instead.
     """
     view = find_container(client, reference)
     task = newest_task(client, view.service.id)
@@ -127,7 +127,7 @@ def _image_json(client: Client, reference: str) -> Json:
     try:
         parse(reference)
     except InvalidReference:
-        # This isn't a valid image name, but it may still name another kind of object.
+        # An invalid image name may still refer to another type of object.
         raise NotFoundError(f"Error: no such image: {reference}") from None
     answer = client.images.get(reference)
     return image_to_json(answer.image, answer.config)

@@ -185,7 +185,7 @@ def _on_nodes(
     every: bool = False,
     running: bool = False,
 ) -> None:
-    """Apply `act` to the nodes under the cluster's lock, and print the names of those affected."""
+    """Lock the local cluster, apply `act` to the nodes, and print the affected nodes' names."""
     if every == bool(nodes):
         raise CliError("Give the names of the nodes, or --all.")
     with _as_cli_errors():

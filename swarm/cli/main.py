@@ -164,7 +164,7 @@ def translate_error(error: Exception) -> CliError | None:
     if isinstance(error, OSError) and error.errno == errno.ENOSPC:
         return CliError("cannot write the output: the disk is full")
     if isinstance(error, UnicodeEncodeError) and error.encoding == "utf-8":
-        # Don't echo the argument, because it may be a secret.
+        # Keep the invalid argument out of the error message, because it may be a secret.
         return CliError("An argument is not valid UTF-8.")
     return None
 

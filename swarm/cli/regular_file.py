@@ -12,7 +12,7 @@ from typing import BinaryIO
 
 from swarm.cli.framework.errors import CliError
 
-# This is far larger than any valid Compose file, Dockerfile, secret or config.
+# The file size limit is far above that of any valid Compose file, Dockerfile, secret or config.
 BYTES_MAX = 8 << 20
 _OWN_DESCRIPTORS = ("/dev/fd/", "/proc/self/fd/", "/dev/stdin")
 
@@ -55,7 +55,7 @@ def read_all(file: BinaryIO) -> bytes:
 
 
 def write_atomically(path: Path, content: bytes, mode: int) -> None:
-    """Replace a file atomically. The new file has the permissions `mode` from the start."""
+    """Atomically replace a file with a new one created with permissions `mode`."""
     try:
         with open_atomic(path, mode) as file:
             file.write(content)
@@ -65,7 +65,7 @@ def write_atomically(path: Path, content: bytes, mode: int) -> None:
 
 @contextmanager
 def open_atomic(path: Path, mode: int = 0o666) -> Generator[BinaryIO]:
-    """Open a temporary file with the permissions `mode` that replaces `path` on success."""
+    """Open a temporary file for writing, and rename it to `path` on success."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp")
     temporary.unlink(missing_ok=True)
     try:

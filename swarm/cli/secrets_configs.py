@@ -27,13 +27,13 @@ from swarm.model.docker.json_values import Json
 from swarm.model.docker.secrets_configs import config_to_json, secret_to_json
 
 FILTERS = ("id", "label", "name")
-# Read a little more than a secret or config may hold, so that the manager rejects oversized files.
+# Read past the size limit for secrets and configs, so oversized files are rejected, not truncated.
 _READ_BYTES_MAX = 1 << 20
 
 
 @dataclass(frozen=True)
 class Kind:
-    """The parts that differ between secrets and configs."""
+    """Adapts the shared subcommands to either secrets or configs."""
 
     noun: str
     collection: Callable[[Client], SpecCollection[Any, Any]]

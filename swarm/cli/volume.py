@@ -23,7 +23,7 @@ from swarm.model.units import human_size
 FILTERS = ("dangling", "driver", "label", "name", "node")
 PRUNE_FILTERS = ("label", "label!")
 _TRUE, _FALSE = ("true", "1"), ("false", "0")
-# A warning names at most this many unreachable nodes.
+# The maximum number of unreachable nodes to list in a warning.
 _NAMED_MAX = 10
 _COLUMNS = (
     Column("Driver", "DRIVER"),
@@ -52,7 +52,7 @@ def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: boo
         _to_row(found) for found in all_volumes(session.client) if matches_filters(found, filters)
     ]
     if quiet:
-        # List each name once, because `volume rm` removes it from all nodes.
+        # Print each volume name only once, because `volume rm NAME` acts on all nodes.
         rows = list({row["Name"]: row for row in rows}.values())
     print_list(rows, _COLUMNS, format=format, quiet=quiet, quiet_field="Name")
 
@@ -137,7 +137,7 @@ def all_volumes(client: Client) -> list[api.Volume]:
 
 
 def remove_volumes(client: Client, volumes: Sequence[api.Volume]) -> None:
-    """Remove volumes, or raise CliError. If one is known to be in use, none is removed."""
+    """Remove volumes, or raise CliError. Remove nothing if any volume is known to be in use."""
     _, errors = _try_remove(client, volumes, dangling=False)
     if errors:
         raise CliError("\n".join(errors))

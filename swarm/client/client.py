@@ -141,11 +141,11 @@ class Nodes(Collection[api.NodeView]):
 
 class Networks(Collection[api.Network]):
     def create(self, spec: api.NetworkSpec) -> api.Network:
-        """Create an overlay network. The result has the subnet that the cluster chose."""
+        """Create an overlay network and return it with its allocated subnet."""
         return self._call("CreateNetwork", spec=spec).network
 
     def diagnose(self, service: str = "") -> Sequence[api.NetworkFault]:
-        """Test the paths between all nodes. Return all faults, or those that affect `service`."""
+        """Check connectivity between nodes and return the faults, optionally for one service."""
         return self._call("DiagnoseNetworks", service=service).faults
 
 
@@ -266,19 +266,19 @@ class Cluster(_Calls):
         return self._connection.follow(lambda s: s.control.Watch, request)
 
     def events(self, request: api.EventsRequest) -> Iterator[api.EventsResponse]:
-        """Stream cluster events, updating `request` so that none is repeated after a failover."""
+        """Stream cluster events. `request` is updated in place to resume after a failover."""
         for response in self._connection.follow(lambda s: s.control.Events, request):
             yield response
             request.after_store_version = response.store_version or request.after_store_version
 
     def backup(self, passphrase: str) -> Iterator[api.BackupResponse]:
-        """Stream an encrypted backup. A response with `begins` set starts it from scratch."""
+        """Stream an encrypted backup. If a response has `begins` set, discard earlier data."""
         request = api.BackupRequest(passphrase=passphrase)
         return self._connection.follow(lambda s: s.control.Backup, request)
 
 
 class Daemon(_Calls):
-    """Calls that address one node's daemon. Only `info` is retried or fails over."""
+    """The API of a single node's daemon. Only `info` uses retries and failover."""
 
     def info(self, *, deadline_s: float | None = None) -> api.InfoResponse:
         return self._connection.call(lambda s: s.daemon.Info, api.InfoRequest(), deadline_s)

@@ -39,7 +39,7 @@ Request = TypeVar("Request")
 Response = TypeVar("Response")
 
 DEADLINE_S = 30.0
-"""A call fails if no manager has answered it after this many seconds."""
+"""The overall timeout for a call in seconds, including all retries."""
 _ATTEMPT_S = 6.0
 """Seconds to wait for one manager before trying the next.
 
@@ -47,7 +47,7 @@ This is slightly longer than the manager's own read timeout.
 """
 _ROUND_PAUSE_S = 0.1
 _UNREACHABLE_ROUNDS = 3
-"""If no manager has ever answered, give up after trying every address this many times."""
+"""How many times to try each address before giving up, if no manager has ever responded."""
 _CHANGE_ATTEMPTS = 10
 _IN_USE = "is in use by the following"
 _TOO_LARGE = "message larger than max"
@@ -69,7 +69,7 @@ _CHANNEL_OPTIONS = (
 
 
 def retry_on_conflict(change: Callable[[], Response]) -> Response:
-    """Run a read-modify-write function, and repeat it if another writer got there first.
+    """Run a read-modify-write function, retrying on version conflicts.
 
     Raise OutdatedError after ten conflicts.
     """
@@ -91,7 +91,7 @@ class Stubs:
 
 
 class Connection:
-    """Sends calls to the first endpoint that answers. Use it as a context manager."""
+    """A connection to the managers with automatic failover. Use it as a context manager."""
 
     def __init__(
         self,
@@ -123,9 +123,9 @@ class Connection:
             stubs.channel.close()
 
     def clone(self) -> Self:
-        """Return a client for the same managers that can be closed independently.
+        """Return a copy of this client that can be closed independently.
 
-        It has its own channels, and starts with the manager that answered last.
+        The copy opens its own channels, starting with the manager that last responded.
         """
         other = type(self)(self.endpoints, self._certificates, deadline_s=self._deadline_s)
         other._current = self._current  # noqa: SLF001 - same class
@@ -137,10 +137,10 @@ class Connection:
         request: Request,
         deadline_s: float | None = None,
     ) -> Response:
-        """Call `method` on one manager after another until one answers.
+        """Call `method`, trying each manager in turn until one responds.
 
-        A write without a request ID gets a new one. Raise SwarmError if the call is rejected or the
-        deadline passes.
+        Write requests get a request ID if they have none. Raise SwarmError if the call is rejected
+        or times out.
         """
         changes = hasattr(request, "request_id")
         sent: Any = request
@@ -183,10 +183,10 @@ class Connection:
         *,
         resume: bool = True,
     ) -> Iterator[Response]:
-        """Yield the responses of a server stream until the manager ends it.
+        """Yield the responses of a server-streaming call.
 
-        If the connection is lost and `resume` is set, the request is sent to the next manager. To
-        continue from the last response, pass a function that builds the request.
+        If `resume` is set and the connection drops, the request is resent to the next manager. To
+        resume where the stream left off, pass a function that builds an up-to-date request.
         """
 
         def open_stream(stubs: Stubs, _timeout_s: float) -> Iterator[Response]:
@@ -243,7 +243,7 @@ class Connection:
             stubs = Stubs(channel, ControlStub(channel), DaemonStub(channel))
             self._stubs[index] = stubs
         if self._closed:
-            # Another thread closed the client and may have missed this new channel.
+            # Another thread closed the client while we were opening this channel.
             stubs.channel.close()
             raise SwarmError("The connection was closed.")
         return stubs

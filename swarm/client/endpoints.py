@@ -84,7 +84,7 @@ def parse_endpoints(hosts: Sequence[str]) -> list[Endpoint]:
 
 
 def default_endpoint(environment: Mapping[str, str]) -> Endpoint:
-    """Return the system daemon's socket, or the user's socket if only that one exists."""
+    """Return the system daemon's socket, or the per-user socket if it is the only one present."""
     sockets = [SYSTEM_SOCKET, *_user_sockets(environment)]
     socket = next((path for path in sockets if path.exists()), sockets[0])
     return _parse_endpoint(f"unix://{socket}")

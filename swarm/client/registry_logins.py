@@ -56,7 +56,7 @@ def registry_auth(environment: Mapping[str, str], image: str) -> str:
 
 
 class RegistryLogins:
-    """Reads and writes Docker's stored credentials. Normalize server names with `server_of`."""
+    """Docker's credential store, keyed by server name as returned by `server_of`."""
 
     def __init__(self, environment: Mapping[str, str]) -> None:
         self._environment = environment

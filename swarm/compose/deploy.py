@@ -32,8 +32,8 @@ _MODES = {m: m for m in ("replicated", "global", "replicated-job", "global-job")
 def apply_restart(task: api.TaskSpec, fields: Fields, *, completes: bool) -> None:
     """Set a task's restart policy from the Compose file's `restart` key.
 
-    `completes` means that the task is expected to finish, so by default it restarts only on
-    failure. Raise ComposeError for an invalid policy.
+    If `completes` is True, the task is expected to exit, so the default policy is on-failure. Raise
+    ComposeError for an invalid policy.
     """
     written = fields.text("restart") or ("on-failure" if completes else "")
     if not written:
@@ -79,7 +79,7 @@ def _parse_amount(key: str, text: str) -> int | str:
     try:
         return _AMOUNTS[key](text) if key in _AMOUNTS else text
     except ValueError:
-        return text  # The invalid value is reported when the key is converted.
+        return text  # An invalid value is reported later, when the service spec is built.
 
 
 def _apply_mode(spec: api.ServiceSpec, deploy: Fields, scale: int | None) -> None:

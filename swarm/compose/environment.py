@@ -13,17 +13,17 @@ from swarm.compose.reading import Files
 from swarm.compose.references import source_names
 from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text
 
-# The environment variables that included Compose files use, keyed by place of use and name.
+# Values of the environment variables used by included Compose files, keyed by (location, name).
 Values: TypeAlias = dict[tuple[Place, str], str]
 _FILES = ("secrets", "configs")
 _GIVEN = {"content", "environment", "external", "file"}
 
 
 class Environment:
-    """Resolves a Compose project's references to variables and other files.
+    """Resolves a Compose project's references to environment variables and other files.
 
-    `values` stores variables of included files, which have their own environment. References to
-    undefined variables are recorded in `unset`.
+    Included Compose files have their own environment, so their variables are saved in `values`.
+    Undefined variables are recorded in `unset`.
     """
 
     def __init__(
@@ -35,7 +35,7 @@ class Environment:
         self._unset = unset
 
     def resolve_included(self, tree: Mapping) -> Mapping:
-        """Resolve an included file's variables while its own environment is still available."""
+        """Resolve the variables in an included Compose file, using that file's environment."""
         for section in _FILES:
             for node in as_mapping(tree.get(section), section).entries.values():
                 named = node.get("environment") if isinstance(node, Mapping) else None
@@ -51,7 +51,7 @@ class Environment:
         return tree.with_key("services", replace(services, entries=entries))
 
     def resolve_service(self, service: Mapping) -> Mapping:
-        """Inline a service's `env_file` and `label_file`, and look up its valueless variables.
+        """Inline a service's `env_file` and `label_file`, and resolve bare variable names.
 
         Raise ComposeError if a file is unreadable or invalid.
         """
@@ -62,8 +62,7 @@ class Environment:
             entries |= self._env_file(as_mapping(item, "env_file"), known, _scalar_texts(entries))
         for name, value in own.entries.items():
             if isinstance(value, Scalar) and value.value is None:
-                # A variable without a value is taken from the caller's environment, if it is set
-                # there.
+                # A bare variable name inherits its value from the user's environment.
                 if name in self._variables:
                     entries[name] = Scalar(self._variables[name], value.place)
             else:
@@ -78,8 +77,8 @@ class Environment:
     ) -> tuple[Contents, list[Note]]:
         """Read the contents of the project's secrets and configs.
 
-        Raise ComposeError if a service needs one that is unreadable. Unused unreadable ones are
-        removed from `sections` with a note.
+        If one can't be read and a service uses it, raise ComposeError. If no service uses it,
+        remove it from `sections` with a warning.
         """
         found: Contents = {}
         left_out: list[Note] = []

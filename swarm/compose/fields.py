@@ -1,6 +1,6 @@
-"""Typed access to a Compose mapping that tracks which keys were read.
+"""Typed access to the keys of a Compose mapping.
 
-Unread keys produce warnings, so no key is ignored silently.
+Keys that are never read produce a warning, so nothing is silently ignored.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ class Fields:
         return words[written]
 
     def enum_value(self, key: str, names: EnumNames[Member]) -> Member:
-        """Return the enum value that `key` names, which defaults to the enum's zero value."""
+        """Parse the value at `key` as an enum, defaulting to the enum's zero value."""
         return self.one_of(key, names.by_name) or names.value_of(names.name_of(0))
 
     def file_mode(self, key: str) -> int | None:
@@ -104,7 +104,7 @@ class Fields:
         return self._read_scalar(key, "a file's mode", _parse_mode)
 
     def section(self, key: str) -> Fields | None:
-        """Return the nested mapping at `key`, whose unread keys are also tracked."""
+        """Return the nested mapping at `key`, wrapped in its own Fields object."""
         node = self.pop_node(key)
         if node is None:
             return None

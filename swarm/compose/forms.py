@@ -90,7 +90,7 @@ def _apply_forms(node: Mapping, forms: dict[str, _Form]) -> Mapping:
 
 
 def _as_pairs(node: Node) -> Node:
-    """Convert a list of NAME=VALUE entries to a mapping, in which a bare NAME is null."""
+    """Convert a list of NAME=VALUE entries to a mapping. A bare NAME maps to null."""
     if not isinstance(node, Listing):
         return node
     entries: dict[str, Node] = {}

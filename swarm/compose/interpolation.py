@@ -17,7 +17,7 @@ from swarm.compose.tree import Listing, Mapping, Node, Scalar
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _OPERATORS = (":-", ":?", ":+", "-", "?", "+")
 _DEPTH_MAX = 30
-# Without a limit, a few variables that refer to each other could exhaust memory.
+# Cap the size of interpolated text, since nested variables could otherwise exhaust memory.
 CHARACTERS_MAX = 4 << 20
 
 
@@ -65,7 +65,7 @@ def substitute(
             parts.append(_look_up(match[0], variables, unset))
             start = match.end()
         else:
-            # The specification keeps any other dollar sign, as in $(date) or at the end of a regex.
+            # A "$" that doesn't start a variable is kept as is, for example in $(date).
             parts.append("$")
             start = after
         size += len(parts[-1])
@@ -133,7 +133,7 @@ def _look_up(name: str, variables: Variables[str, str], unset: Callable[[str], o
 
 @dataclass(slots=True)
 class Interpolator:
-    """Interpolates whole trees and records the first use of each undefined variable."""
+    """Expands variables in a YAML tree and records where undefined variables are first used."""
 
     variables: Variables[str, str]
     unset: dict[str, Place] = field(default_factory=dict[str, Place])

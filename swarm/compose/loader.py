@@ -31,7 +31,7 @@ _DEPTH_MAX = 30
 _EXTENDS_MAX = 100
 _SECTIONS = ("services", "volumes", "networks", "secrets", "configs")
 _NAME_VARIABLE = "COMPOSE_PROJECT_NAME"
-# These top-level keys are valid Compose, but they are ignored with the given warning.
+# Maps each unsupported top-level Compose key to the warning shown when it is ignored.
 _UNUSED = {"models": "models are not supported", "jobs": "use deploy.mode for jobs"}
 
 
@@ -83,7 +83,7 @@ class Loader:
     def project_name(
         self, files: Sequence[str], *, env_files: Sequence[str] = (), project_folder: str = ""
     ) -> str:
-        """Return the project's default name without validating the rest of the files.
+        """Return the project's default name without fully validating the Compose files.
 
         Raise ComposeError if a file can't be read.
         """

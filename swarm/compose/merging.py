@@ -54,7 +54,7 @@ def merge_services(base: Mapping, over: Mapping) -> Mapping:
 
 
 def without_repeats(tree: Mapping) -> Mapping:
-    """Remove duplicate list items from each service, keeping the last port or mount."""
+    """Deduplicate each service's lists. For duplicate ports and mounts, the last one wins."""
     services = tree.get("services")
     if not isinstance(services, Mapping):
         return tree
@@ -80,7 +80,7 @@ def _deduplicate_lists(service: Mapping) -> Mapping:
 
 
 def strip_tags(node: Node) -> Node:
-    """Remove the remaining merge tags, and drop the values tagged with !reset."""
+    """Drop values tagged !reset, and strip any remaining !override tags."""
     if isinstance(node, Mapping):
         entries = {k: strip_tags(v) for k, v in node.entries.items() if v.tag != RESET}
         return replace(node, entries=entries, tag="")
@@ -122,7 +122,7 @@ def _merge_mappings(base: Mapping, over: Mapping, path: _Path) -> Mapping:
             entries.pop(key, None)
             continue
         known = entries.get(key)
-        # A value that was reset is not merged with later ones.
+        # If the earlier value is missing or tagged !reset, there is nothing to merge with.
         if known is None or known.tag == RESET:
             entries[key] = value
         else:

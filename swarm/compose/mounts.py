@@ -15,7 +15,7 @@ from swarm.model.units import parse_bytes
 _SHM = "/dev/shm"  # noqa: S108 - a path in the container
 # Docker has these mount types, but none of our runtimes supports them.
 _UNSUPPORTED_TYPES = ("cluster", "image", "npipe")
-# Every tmpfs gets these options by default, so listing them needs no warning.
+# These tmpfs options are always enabled, so they are accepted without a warning.
 _TMPFS_DEFAULTS = ("rw", "noexec", "nosuid", "nodev")
 
 

@@ -1,4 +1,4 @@
-"""Conversion of a Compose project's networks, and of each service's references to them."""
+"""Conversion of Compose networks to network specs and service attachments."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from swarm.model.docker.network import ENCRYPTED_OPTION, OVERLAY
 from swarm.model.networks import PREDEFINED
 from swarm.model.stacks import DEFAULT_NETWORK, STACK_LABEL
 
-# Files that were written for one machine ask for "bridge". An overlay network does the same job.
+# Single-host Compose files often use the "bridge" driver, which we treat as "overlay".
 _DRIVERS = ("", OVERLAY, "bridge")
 _IGNORED_REASONS = {
     "ipv4_address": "the cluster chooses addresses. Use the service's name.",
@@ -24,9 +24,10 @@ _IGNORED_REASONS = {
 def parse_references(
     service: str, fields: Fields, project: Project, names: Names, notes: list[Note]
 ) -> list[api.NetworkReference]:
-    """Return the networks that a service joins, by name. Raise ComposeError for a conflict.
+    """Return a service's network attachments.
 
-    The service's short name and its `container_name` are aliases on each overlay network.
+    Raise ComposeError if its settings conflict. The Compose service name and `container_name`
+    become DNS aliases on each overlay network.
     """
     own_names = [name for name in (service, fields.text("container_name")) if name]
     joined = as_mapping(fields.pop_node("networks"), fields.path_of("networks")).entries
@@ -68,7 +69,7 @@ def parse_networks(
 
 
 def _read_definition(project: Project, key: str) -> Fields:
-    """Return a network's top-level entry. An undeclared `default` network gets an empty one."""
+    """Return a network's top-level definition, which is empty for an undeclared `default`."""
     return Fields(project.networks.get(key, Mapping({}, project.tree.place)), f"networks.{key}")
 
 

@@ -16,7 +16,7 @@ _PUBLISHED = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 
 def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> None:
     """Add the service's published ports to the spec, or raise ComposeError."""
-    # `expose` is unnecessary, because services can reach all of each other's ports.
+    # Ignore `expose`, because services on the same network can already reach every port.
     fields.pop_node("expose")
     path = fields.path_of("ports")
     for port in fields.section_list("ports"):
@@ -29,7 +29,7 @@ def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> Non
             )
             notes.append(Note(port.node.place_of("host_ip"), text))
         if config.protocol == api.PROTOCOL_SCTP:
-            # Skip an SCTP port with a warning, or the manager would reject the whole stack.
+            # Skip SCTP ports with a warning. Otherwise the manager would reject the whole stack.
             text = (
                 f"{path}: {config.target_port}/sctp is not published. Only tcp and udp are "
                 "supported."
@@ -39,7 +39,7 @@ def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> Non
             continue
         for published in _published_ports(port):
             config.published_port = published
-            # Host addresses are ignored, so publish a port once even if it lists several.
+            # We ignore host IPs, so entries that differ only in their host IP are duplicates.
             if config not in spec.endpoint.ports or not published:
                 spec.endpoint.ports.append(config)
 

@@ -26,9 +26,9 @@ class Note:
 
 @dataclass(frozen=True, slots=True)
 class Project:
-    """The selected services of a Compose project and their resources, in canonical form."""
+    """A loaded Compose project, with its services, networks, volumes, secrets and configs."""
 
-    # The name is empty if neither the caller, the files nor their folder provide one.
+    # The project name, or "" if none was given and none could be derived from the folder.
     name: str
     folder: str
     # The whole merged file, as `compose config` prints it.

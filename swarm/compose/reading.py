@@ -1,4 +1,4 @@
-"""Reading and caching of a Compose project's files, with errors that name their location."""
+"""Reads and caches a Compose project's files, and reports errors with their source location."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from swarm.compose import yaml_text
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.tree import Mapping
 
-# Limit the number of file reads, which nested includes can make grow exponentially.
+# Cap the number of file reads, because nested includes can multiply exponentially.
 _READS_MAX = 500
 
 
 class Files:
     """Reads a project's files through `read`, which returns bytes or raises OSError.
 
-    `folder` is the user's working directory. A method's `asked` argument is the line that refers to
-    the file, and errors point to it.
+    `folder` is the user's working directory. Errors are reported at `asked`, the location in the
+    Compose file that refers to the file being read.
     """
 
     def __init__(self, read: Callable[[str], bytes], folder: str) -> None:
@@ -27,7 +27,7 @@ class Files:
         self._documents: dict[str, list[Mapping]] = {}
 
     def read_bytes(self, path: str) -> bytes:
-        """Read a file or raise OSError. Raise ComposeError after too many reads."""
+        """Read a file, or raise OSError. Raise ComposeError if the project reads too many files."""
         self._reads += 1
         if self._reads > _READS_MAX:
             raise ComposeError(
@@ -69,7 +69,7 @@ class Files:
         return ComposeError(asked, f"{self.short_path(path)}: {reason}")
 
     def short_path(self, path: str) -> str:
-        """Return the path for error messages, relative to the working directory if inside it."""
+        """Shorten a path for error messages, making it relative if it is under `folder`."""
         if path == "-":
             return "stdin"
         inside = self._folder.rstrip("/") + "/"

@@ -10,10 +10,10 @@ from swarm.compose.tree import Mapping, Scalar, as_listing, as_mapping
 
 
 def check_references(project: Project, every: dict[str, Mapping]) -> Project:
-    """Check all references, and return the project without missing optional dependencies.
+    """Validate the project's references, and drop optional dependencies that are missing.
 
-    `every` holds the services of all profiles. Raise ComposeError for an undefined reference or a
-    cycle.
+    `every` includes the services of inactive profiles. Raise ComposeError for an undefined
+    reference or a dependency cycle.
     """
     services = {
         name: _with_dependencies(name, service, project.services, every)
@@ -44,7 +44,7 @@ def source_names(service: Mapping, section: str) -> set[str]:
 
 
 def _is_non_volume(section: str, item: Mapping) -> bool:
-    """Return True for a `volumes` entry of another type, such as a bind mount."""
+    """Return True if a `volumes` entry is not a volume but, for example, a bind mount."""
     kind = item.get("type")
     return section == "volumes" and not (isinstance(kind, Scalar) and kind.value == "volume")
 

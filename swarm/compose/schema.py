@@ -55,7 +55,7 @@ def _load_validator() -> Draft202012Validator:
 
 
 def _root_causes(errors: Iterable[ValidationError]) -> Iterator[ValidationError]:
-    """Yield the most specific schema errors, skipping those about tolerated duplicates."""
+    """Yield the most specific schema errors, ignoring duplicate list items that Docker allows."""
     for error in errors:
         if error.validator in _CHOICES and error.context:
             best = _best_match(error)
@@ -65,7 +65,7 @@ def _root_causes(errors: Iterable[ValidationError]) -> Iterator[ValidationError]
 
 
 def _best_match(error: ValidationError) -> ValidationError:
-    """Return the deepest error among the schema alternatives that match the value's type."""
+    """Pick the most specific error from the schema branches that accept the value's type."""
     branches: dict[Any, list[ValidationError]] = {}
     for inner in error.context or []:
         branches.setdefault(inner.schema_path[0], []).append(inner)

@@ -49,7 +49,7 @@ def select_services(every: dict[str, Mapping], selection: Selection) -> Chosen:
     wanted = set(selection.profiles)
     for name in selection.services:
         if not _is_enabled(every[name], wanted):
-            # Naming a service activates its profiles.
+            # Selecting a service by name also activates its profiles.
             wanted |= _profiles_of(every[name])
     enabled = {
         name: _add_implied_depends(service)
@@ -108,7 +108,7 @@ def _implied_depends(service: Mapping) -> Iterator[tuple[str, Place]]:
 
 
 def _without_providers(services: dict[str, Mapping], *, partly: bool) -> Chosen:
-    """Drop, with a warning, the services that have a `provider` instead of an image."""
+    """Drop services that use a `provider` instead of an image, and warn about each."""
     provided = {name for name, service in services.items() if _is_provided(service)}
     notes = tuple(
         Note(

@@ -1,7 +1,7 @@
 """Conversion of a Compose service to a ServiceSpec.
 
-Every key that is not read produces a warning with its line number. The conversion follows `docker
-stack deploy` (docker/cli, cli/compose/convert) for the keys that it supports.
+Unsupported keys produce a warning with their line number. Where possible, the conversion matches
+`docker stack deploy` (docker/cli, cli/compose/convert).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from swarm.compose.secrets_configs import apply_files
 from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text
 from swarm.model.stacks import IMAGE_LABEL, STACK_LABEL
 
-# The reasons why some Compose keys are ignored, which are shown in the warnings about them.
+# Maps ignored Compose keys to the explanation shown in their warning.
 _IGNORED_REASONS = {
     "privileged": "privileged containers are not supported. Use cap_add.",
     "devices": "devices are not supported",
@@ -221,7 +221,7 @@ def _apply_dependencies(
 
 
 def _empty_command_notes(fields: Fields) -> list[Note]:
-    """Warn that an empty command or entrypoint doesn't clear the image's, unlike in Docker."""
+    """Warn that an empty `command` or `entrypoint` doesn't override the image's default."""
     return [
         fields.note(key, "is empty, which is ignored: the image's own is used")
         for key in ("command", "entrypoint")

@@ -27,7 +27,7 @@ def port_mappings(written: str, place: Place) -> list[Mapping]:
     address, _, target_text = ports.rpartition(":")
     host_ip, _, published_text = address.rpartition(":")
     targets = _parse_range(target_text, written, place)
-    # A published port of 0 lets the cluster choose one, as does omitting it.
+    # If the published port is 0 or omitted, the cluster chooses one.
     requested = published_text.strip("0")
     published = _parse_range(published_text, written, place) if requested else None
     if published is None:
@@ -35,7 +35,7 @@ def port_mappings(written: str, place: Place) -> list[Mapping]:
     elif len(published) == len(targets):
         pairs = [(str(t), str(p)) for t, p in zip(targets, published, strict=True)]
     elif len(targets) == 1:
-        # Docker would pick one port from the range, but we publish all of them.
+        # When a port range maps to one target, Docker publishes one port. We publish them all.
         pairs = [(str(targets[0]), f"{published[0]}-{published[-1]}")]
     else:
         raise ComposeError(place, f"port {written}: the two ranges have different lengths")
@@ -100,8 +100,8 @@ def _apply_option(option: str, entries: dict[str, Node], is_bind: bool, place: P
     elif option == "nocopy":
         _set_nested(entries, "volume", "nocopy", True, place)
     else:
-        # Like Docker, accept an unknown option. Store it under an ignored key, so that it causes a
-        # warning.
+        # Like Docker, accept unknown volume options. Storing one under an unsupported key triggers
+        # a warning later.
         entries["consistency"] = Scalar(option, place)
 
 

@@ -90,7 +90,7 @@ def stack_of(project: Project, name: str) -> Stack:
 
 
 def _awaited_services(services: dict[str, Mapping]) -> set[str]:
-    """Return the names of the services whose completion other services depend on."""
+    """Return the names of the services that must complete before their dependents start."""
     found: set[str] = set()
     for service in services.values():
         for name, how in as_mapping(service.get("depends_on"), "depends_on").entries.items():

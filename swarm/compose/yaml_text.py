@@ -76,7 +76,7 @@ def _read_document(root: Any, file: str) -> Mapping:
 
 
 class _Sizes:
-    """Counts the values that a YAML node will have once its aliases are expanded."""
+    """Computes the size of a YAML node after alias expansion."""
 
     def __init__(self, file: str) -> None:
         self._file = file

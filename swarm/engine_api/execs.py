@@ -26,7 +26,7 @@ from swarm.model.docker import json_values
 _READ_BYTES = 32 * 1024
 # Reading from the client pauses once this many input frames are waiting to be sent.
 _QUEUED_FRAMES_MAX = 4
-# Remember this many exec commands, because clients ask for the exit code after a command ends.
+# The number of exec instances to retain, so that clients can fetch the exit code afterwards.
 _INSTANCES_MAX = 1000
 _DISCONNECT_POLL_S = 1.0
 # Seconds that a client gets to close its connection after the command exits.
@@ -56,7 +56,7 @@ class ExecInstance:
         """Record the client's terminal size, and forward it if the command is attached."""
         self._size = api.TerminalSize(rows=rows, columns=columns)
         if self._is_attached.is_set():
-            with suppress(queue.Full):  # the next resize will correct the size
+            with suppress(queue.Full):  # It is safe to drop a resize, as the next one replaces it.
                 self._input.put_nowait(api.AttachInput(size=self._size))
 
     def run_attached(self, client: Client, connection: socket.socket) -> None:
@@ -110,9 +110,9 @@ class ExecInstance:
             yield message
 
     def _forward_stdin(self, client: Client, connection: socket.socket) -> None:
-        """Forward the client's input.
+        """Forward the client's stdin to the command.
 
-        After EOF, wait for the disconnect, because the client may still be reading output.
+        After EOF, wait for the client to disconnect, because it may still be reading output.
         """
         with suppress(OSError):
             while data := connection.recv(_READ_BYTES):
@@ -123,7 +123,7 @@ class ExecInstance:
         client.close()
 
     def _queue_input(self, message: api.AttachInput, connection: socket.socket) -> None:
-        """Queue input, blocking while the queue is full. Raise OSError if the client leaves."""
+        """Queue input, blocking if the queue is full. Raise OSError if the client disconnects."""
         while True:
             try:
                 self._input.put(message, timeout=_DISCONNECT_POLL_S)
@@ -156,7 +156,7 @@ def _is_closed(connection: socket.socket, within_s: float = 0.0) -> bool:
 def _close_gracefully(connection: socket.socket) -> None:
     """Half-close the connection and wait for the client to close its side.
 
-    Closing fully while the client is still sending would discard its unread output.
+    A full close while the client is still sending could discard output that it hasn't read yet.
     """
     with suppress(OSError):
         connection.shutdown(socket.SHUT_WR)
@@ -165,7 +165,7 @@ def _close_gracefully(connection: socket.socket) -> None:
 
 
 class ExecStore:
-    """Holds the most recent exec instances by ID."""
+    """Holds the most recent exec instances, keyed by ID."""
 
     def __init__(self) -> None:
         self._by_id: OrderedDict[str, ExecInstance] = OrderedDict()

@@ -23,7 +23,7 @@ def _list_images(request: Request) -> list[Json]:
 
 
 def _to_summary(pairs: list[tuple[api.Image, str]]) -> Json:
-    """Build the list entry for one image, with the names that matched the filters."""
+    """Return an image's summary for `GET /images/json`, listing only the given names."""
     image, names = pairs[0][0], [name for _, name in pairs if name]
     return {
         "Id": image.config_digest,

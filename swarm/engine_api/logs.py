@@ -30,7 +30,7 @@ def _task_logs(request: protocol.Request) -> protocol.Stream:
 def _stream_logs(
     request: protocol.Request, reference: str, service_id: str, spec: api.ServiceSpec
 ) -> protocol.Stream:
-    """Stream the logs of a service or task. The output is framed unless the container has a TTY."""
+    """Stream a service's or task's logs. Without a TTY, stdout and stderr are multiplexed."""
     query = request.query
     options = log_options(query.get("since"), query.get("until"), query.get("tail", "all"))
     options.follow = request.get_bool("follow")

@@ -17,7 +17,7 @@ Filters = dict[str, list[str]]
 # The ERROR stream reports a server-side failure. Clients stop reading when they receive it.
 STDOUT, STDERR, ERROR = 1, 2, 3
 MULTIPLEXED = "application/vnd.docker.multiplexed-stream"
-# A terminal has a single output stream, so its output isn't framed.
+# A TTY merges stdout and stderr, so its output is sent raw instead of multiplexed.
 RAW = "application/vnd.docker.raw-stream"
 # A frame header holds the stream number and the payload length.
 _HEAD = struct.Struct(">B3xI")
@@ -45,7 +45,7 @@ class Request:
         return int(text)
 
     def get_limit(self, name: str) -> int | None:
-        """Parse a limit parameter. Return None for no limit, which is 0, -1 or a missing value."""
+        """Parse a limit from the query string. Return None if it is missing, 0 or -1."""
         return None if self.query.get(name, "") in ("", "-1") else self.get_int(name) or None
 
     def get_filters(self, allowed: Collection[str]) -> Filters:
@@ -107,7 +107,7 @@ class Hijack:
 
 
 class UnsupportedError(ApiError):
-    """The request works on a Docker engine but not on this cluster. It results in status 501."""
+    """Raised for Docker features that we don't support. It maps to HTTP 501."""
 
 
 @dataclass(frozen=True)

@@ -38,7 +38,7 @@ _NOUNS = (
 log = logging.getLogger(__name__)
 # The thread pool sizes for ordinary requests and for long-lived streams (logs, events, exec).
 THREADS, FOLLOWERS = 64, 1024
-# A stream sends its headers within this time even if it has no data, so clients don't time out.
+# Send a stream's HTTP headers after this delay even without data, so clients don't time out.
 _STATUS_WITHIN_S = 0.5
 # The limit on HTTP request bodies is larger than any request that the managers accept.
 _BODY_BYTES_MAX = 4 << 20
@@ -50,7 +50,7 @@ _PING = {
     "Swarm": "active/manager",
     "Cache-Control": "no-cache, no-store, must-revalidate",
 }
-# Maps the gRPC code of a manager's rejection to an HTTP status.
+# Maps gRPC error codes to HTTP status codes.
 _STATUSES = {
     grpc.StatusCode.NOT_FOUND: 404,
     grpc.StatusCode.INVALID_ARGUMENT: 400,
@@ -69,7 +69,7 @@ class Server:
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="engine-api")
         self._followers = ThreadPoolExecutor(FOLLOWERS, thread_name_prefix="engine-api-follower")
         self.app = web.Application(client_max_size=_BODY_BYTES_MAX)
-        # Clients omit the version prefix until they have negotiated a version.
+        # Clients omit the /vX.Y URL prefix until they have negotiated an API version.
         for version in ("", "/v{version:[0-9]+[.][0-9]+}"):
             self.app.router.add_get(f"{version}/_ping", _handle_ping)
             for route in (route for noun in _NOUNS for route in noun.ROUTES):
@@ -121,7 +121,8 @@ class Server:
         except SwarmError as error:
             if not response.prepared:
                 raise
-            # Abort the connection, because a clean end would make the stream look complete.
+            # Abort the connection, so that the client doesn't mistake a failed stream for a full
+            # one.
             log.warning("an answer is not complete: %s", error.message)
             if request.transport is not None:
                 request.transport.abort()
@@ -136,10 +137,11 @@ class Server:
         transport = request.transport
         if transport is None:
             return response
-        # Take the socket away from the event loop. A thread does blocking I/O on it from now on.
+        # Hand the socket over from the event loop to a thread that uses blocking I/O.
         cast("asyncio.ReadTransport", transport).pause_reading()
         connection = cast("socket.socket", transport.get_extra_info("socket")).dup()
-        # Use a huge timeout, because None would also make the event loop's socket blocking.
+        # Use a huge timeout instead of None, which would clear the O_NONBLOCK flag that this socket
+        # shares with the event loop's copy.
         connection.settimeout(_FOREVER_S)
 
         def talk() -> None:

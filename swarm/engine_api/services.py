@@ -68,8 +68,8 @@ def updated_spec(body: Json, current: api.ServiceSpec) -> api.ServiceSpec:
 
 def _parse_spec(body: Json) -> api.ServiceSpec:
     spec = service_spec_from_json(body)
-    # `docker stack deploy` adds STACK_default even if the file names no network. Marking it as
-    # implicit lets such stacks run on nodes that can't have networks.
+    # `docker stack deploy` adds a default network even if the Compose file declares none. Mark it
+    # as implicit, so that the stack can still run on nodes without overlay network support.
     stack = stack_of(spec.annotations.labels)
     for joined in spec.task.networks:
         joined.implicit = joined.network_id == f"{stack}_{DEFAULT_NETWORK}"

@@ -15,7 +15,7 @@ from swarm.model.docker.json_values import Json
 from swarm.model.docker.preserve_fields import preserve_cluster_fields
 from swarm.version import VERSION
 
-# These are the API versions of Docker 25, which both older and newer clients accept.
+# Advertise the same API versions as Docker 25, which both older and newer clients accept.
 API_VERSION, MIN_API_VERSION = "1.44", "1.24"
 
 
@@ -109,7 +109,7 @@ def _reject_membership_change(request: Request) -> None:
 
 
 def _inspect_plugin(request: Request) -> None:
-    """Report that the plugin doesn't exist, so that `docker inspect` tries other kinds."""
+    """Respond with "not found", so that `docker inspect` moves on to other object types."""
     raise NotFoundError(f"plugin {request.path['id']} not found")
 
 

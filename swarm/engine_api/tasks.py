@@ -30,8 +30,7 @@ def _list_tasks(request: Request) -> list[Json]:
 def task_for_clients(view: api.TaskView) -> Json:
     """Convert a task to the JSON that Docker's clients expect.
 
-    The container ID is the task ID, as in /containers. A job's slots are numbered from 0, as in
-    Docker.
+    The task ID doubles as the container ID. As in Docker, a job's replicas are numbered from 0.
     """
     shown = task_to_json(view)
     if "ContainerStatus" in shown["Status"]:

@@ -18,7 +18,7 @@ def _list_volumes(request: Request) -> Json:
 
 
 def _find_volumes(request: Request) -> list[api.Volume]:
-    """Return the requested volume on every node that has it, or raise NotFoundError."""
+    """Return the volumes with the requested name from all nodes, or raise NotFoundError."""
     name = request.path["id"]
     found = [volume for volume in all_volumes(request.client) if volume.name == name]
     if not found:

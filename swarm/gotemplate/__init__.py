@@ -22,10 +22,10 @@ if TYPE_CHECKING:
     from swarm.gotemplate import nodes
 
 OWN_LIMITS = Limits(steps=2_000_000, characters=64 << 20)
-"""Generous limits for the local user's templates, which only guard against mistakes."""
+"""Generous limits for trusted templates, meant only to catch mistakes."""
 
 UNTRUSTED_LIMITS = Limits(steps=20_000, characters=256 << 10)
-"""Strict limits for templates from requests, which allow about 20 ms of work."""
+"""Strict limits for untrusted templates, allowing about 20 ms of rendering time."""
 
 
 class Template:
@@ -51,9 +51,10 @@ class Template:
     ) -> str:
         """Render the template with JSON-like `data`, or raise TemplateError.
 
-        A missing key takes its value from `absent`. Otherwise it prints as `<no value>`, or is an
-        error if `strict` is set. `functions` extend the standard ones. A callable in a map acts as
-        a method, as in `{{.Label "x"}}`. Unlike in Go, `join` accepts a list of any type.
+        `absent` supplies defaults for missing keys. A missing key with no default prints as `<no
+        value>`, or is an error if `strict` is set. `functions` adds to the built-in functions.
+        Callables in `data` act as methods, as in `{{.Label "x"}}`. Unlike in Go, `join` accepts a
+        list of any type.
         """
         from swarm.gotemplate.evaluator import Execution
 

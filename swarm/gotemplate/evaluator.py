@@ -31,7 +31,7 @@ class _Continue(Exception):  # noqa: N818 - control flow, no error
 
 
 class Execution:
-    """The state of one rendering of a template. `Template.render` describes the options."""
+    """Holds the state of a single `Template.render` call."""
 
     def __init__(
         self,
@@ -300,7 +300,7 @@ class Execution:
     def _call_method(
         self, name: str, method: Callable[..., Any], own: list[Any], arguments: list[Any]
     ) -> Any:
-        """Call a method from a template. `own` holds the object to call it on, if it needs one."""
+        """Call a method from a template. `own` holds the receiver, if there is one."""
         want = len(signature(method).parameters) - len(own)
         if len(arguments) != want:
             reason = f"wrong number of args for {name}: want {want} got {len(arguments)}"
@@ -343,7 +343,7 @@ class Execution:
     def _short_circuit(
         self, command: nodes.Command, node: nodes.Function, dot: Any, final: Any
     ) -> Any:
-        """Evaluate `and` or `or`, stopping at the first argument that decides the result."""
+        """Evaluate `and` or `or` with short-circuiting."""
         operands = command.operands[1:]
         if not operands and final is _NOTHING:
             raise self._error(node, f"wrong number of args for {node.name}: want at least 1 got 0")

@@ -27,9 +27,10 @@ _BAD_TYPE = "invalid type for comparison"
 
 @dataclass(frozen=True, slots=True)
 class Signature:
-    """A template function's argument types, one letter each (s string, i int, l list, a any).
+    """The argument types of a template function.
 
-    If `variadic` is True, the last argument may be repeated or omitted.
+    Each type is one letter: "s" (string), "i" (int), "l" (list) or "a" (any). If `variadic` is
+    True, the last argument may be repeated or omitted.
     """
 
     arguments: str
@@ -52,7 +53,7 @@ class GoFunction:
 
 
 def standard_functions(formatter: Formatter) -> dict[str, GoFunction]:
-    """Return the built-in functions by name. `formatter` limits the size of their output."""
+    """Return the built-in functions, keyed by name. `formatter` limits their output size."""
     texts = _Texts(formatter)
     one_string, any_values = Signature("s"), Signature("a", variadic=True)
     return {

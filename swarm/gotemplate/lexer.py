@@ -221,7 +221,7 @@ def _lex_quoted(source: str, position: int) -> tuple[Token, int]:
 
 def _lex_number(source: str, position: int) -> tuple[Token, int]:
     match = _NUMBER.match(source, position)
-    # A lone sign becomes a number token, which the parser then rejects.
+    # A "+" or "-" without digits is still lexed as a number. The parser rejects it later.
     end = match.end() if match else position + 1
     after = source[end : end + 1]
     if after == "_" or after.isalnum() or (match is not None and after in ("+", "-")):
@@ -252,7 +252,7 @@ def _lex_word(source: str, position: int) -> tuple[Token, int]:
 
 
 def _check_end(source: str, token: Token, end: int) -> tuple[Token, int]:
-    """Return `token`, or an error token if an invalid character follows the name."""
+    """Return `token`, or an error token if it is followed by an invalid character."""
     after = source[end : end + 1]
     if not after or after in _SPACE or after in ".,|:=()" or source.startswith(RIGHT, end):
         return token, end

@@ -100,7 +100,7 @@ class _Parser:
             self._fail(f"nested deeper than {MAX_NESTING}")
 
     def _parse_list(self, *, top: bool = False) -> tuple[nodes.Block, Token | None]:
-        """Parse statements up to `end` or `else`, and return them with that token (None at EOF)."""
+        """Parse statements until `end`, `else` or EOF. Return the block and its closing token."""
         found: list[nodes.Statement] = []
         start = self._peek_non_space().position
         while True:
@@ -157,7 +157,7 @@ class _Parser:
         return nodes.Control(pipeline.position, keyword, pipeline, body, otherwise)
 
     def _parse_else(self, keyword: str) -> tuple[nodes.Block, Token | None]:
-        """Parse an else branch, treating `{{else if x}}` as a nested `if` with the same `end`."""
+        """Parse an else branch. `{{else if x}}` becomes a nested `if` sharing the outer `end`."""
         following = self._peek_non_space()
         if following.kind is Kind.KEYWORD and following.text == keyword and keyword != "range":
             self._next_non_space()

@@ -31,7 +31,7 @@ class Stringer:
 class TextMap(dict[str, str]):
     """A Go map[string]string, in which a missing key is never an error.
 
-    `.Key` then gives no value, and `index` gives an empty string.
+    For a missing key, `.Key` prints "<no value>" and `index` returns an empty string.
     """
 
 
@@ -72,7 +72,7 @@ def type_name(value: object) -> str:
 
 
 def is_true(value: object) -> bool:
-    """Return True if Go's `if` would accept the value, meaning it is not empty or zero."""
+    """Return True if the value is truthy in a Go template, meaning neither empty nor zero."""
     return value is not MISSING and bool(value)
 
 

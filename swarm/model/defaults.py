@@ -14,7 +14,7 @@ RESTART_DELAY_NS = 5 * NS_PER_SECOND
 # The update defaults also apply to rollbacks.
 UPDATE_MONITOR_NS = 5 * NS_PER_SECOND
 UPDATE_PARALLELISM = 1
-FILE_MODE = 0o444  # Every user in a container can read its secrets and configs.
+FILE_MODE = 0o444  # By default, secrets and configs are world-readable inside the container.
 TMPFS_MODE = 0o1777
 
 

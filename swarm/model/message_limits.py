@@ -13,12 +13,12 @@ from swarm.model.messages import copy_with
 from swarm.model.units import format_duration
 
 _TIMES = ("_at_ns", "timestamp_ns", "since_ns", "until_ns")
-# Raft IDs are random and ulimits are only passed to the kernel, so both may have any value.
+# Range limits don't apply to Raft IDs, which are random, or to ulimits, which go to the kernel.
 _ANY_NUMBER = frozenset({"raft_id", "last_raft_id", "soft", "hard"})
 _INTEGERS_32 = (FieldDescriptor.CPPTYPE_INT32, FieldDescriptor.CPPTYPE_UINT32)
 _FLOATS = (FieldDescriptor.CPPTYPE_FLOAT, FieldDescriptor.CPPTYPE_DOUBLE)
 
-# A function that returns a clamped value and a description of the violation, or "" if none.
+# A function that clamps a value and returns it with an error message ("" if within limits).
 _Fit = Callable[[Any], tuple[Any, str]]
 # A function that clamps one field of a message and appends any violation to a list.
 _Visit = Callable[[Any, Any, str, list[str]], None]
@@ -27,8 +27,7 @@ _Visit = Callable[[Any, Any, str, list[str]], None]
 def clamp_message(message: Message, limits: FieldLimits) -> str:
     """Clamp every field of the message to the limits, in place.
 
-    Return a description of the first violation, or "" if there was none. Callers can use it to
-    reject the message instead.
+    Return a description of the first field that exceeded its limit, or "" if none did.
     """
     excesses: list[str] = []
     _visit_message(message, limits, "", excesses)
@@ -49,7 +48,7 @@ def _visit_message(message: Message, limits: FieldLimits, path: str, excesses: l
 
 
 def _shrink_message(message: Message, bytes_max: int) -> None:
-    """Drop unknown fields, then the largest ones, until the message fits in `bytes_max`."""
+    """Shrink a message to `bytes_max` by dropping unknown fields, then its largest fields."""
     message.DiscardUnknownFields()
     while message.ByteSize() > bytes_max:
         sizes: dict[str, int] = {}
@@ -62,7 +61,7 @@ def _shrink_message(message: Message, bytes_max: int) -> None:
 
 @functools.cache
 def _field_visitors(descriptor: Descriptor, limits: FieldLimits) -> dict[str, _Visit]:
-    """Return a clamping function for each limited field of this message type."""
+    """Return a clamping function for each field of the message type that has a limit."""
     visits = {field.name: _visit_of(field, limits) for field in descriptor.fields}
     return {name: visit for name, visit in visits.items() if visit is not None}
 

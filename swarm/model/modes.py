@@ -11,8 +11,8 @@ def is_job(spec: api.ServiceSpec) -> bool:
 def desired_tasks(spec: api.ServiceSpec, wanted: int) -> int:
     """Return the desired number of tasks, as shown by `service ls` and Docker's API.
 
-    For a global service this is `wanted`, the number of its tasks that should run on nodes that are
-    not down.
+    A global service has no replica count, so the caller supplies `wanted`, the number of tasks that
+    should be running on live nodes.
     """
     match spec.WhichOneof("mode"):
         case "replicated":

@@ -4,22 +4,22 @@ from collections.abc import Iterable
 
 from swarm import api
 
-# The predefined networks aren't stored. Each one's id is also its name.
+# The built-in "host" and "none" networks aren't in the store. Their names double as their IDs.
 HOST = "host"
 NONE = "none"
 PREDEFINED = (HOST, NONE)
 
 INGRESS_NAME = "ingress"
 INGRESS_SUBNET = "10.255.0.0/16"
-# Tasks without a network get an address in this subnet from their agent. It never leaves the node.
+# Tasks that aren't attached to any network get an address from this node-local subnet.
 LOCAL_SUBNET = "10.213.0.0/16"
-# The nodes' routers have their own addresses here. RFC 2544 reserves the range for benchmarks.
+# The subnet for each node's internal router addresses. RFC 2544 reserves it for benchmarking.
 ROUTER_SUBNET = "198.18.0.0/15"
 
 DEFAULT_ADDRESS_POOL = "10.0.0.0/8"
 DEFAULT_SUBNET_LENGTH = 24
 DEFAULT_DATA_PATH_PORT = 2378
-# A node's number must fit into the host part of a /17 subnet.
+# Node numbers are used to derive IP addresses, so they must fit in the 15 host bits of a /17.
 NODE_NUMBER_MAX = 32_767
 
 
@@ -33,12 +33,12 @@ def fill_settings(settings: api.NetworkSettings) -> api.NetworkSettings:
 
 
 def has_networks(data_path: api.DataPath) -> bool:
-    """Return True if the node with this data path can connect tasks to overlay networks."""
+    """Return True if the node supports overlay networks."""
     return bool(data_path.address) and not data_path.lacks
 
 
 def predefined_network_of(task: api.TaskSpec) -> str:
-    """Return HOST or NONE if the task uses that network, otherwise ""."""
+    """Return "host" or "none" if the task uses one of these built-in networks, otherwise ""."""
     return next((n.network_id for n in task.networks if n.network_id in PREDEFINED), "")
 
 
@@ -57,5 +57,5 @@ def ip_of(address: api.NetworkAddress) -> str:
 
 
 def primary_ip_of(addresses: Iterable[api.NetworkAddress]) -> str:
-    """Return the IP address at which a task receives published ports, or "" if it has none."""
+    """Return the task IP that published ports are forwarded to, or "" if there is none."""
     return next((ip_of(address) for address in addresses if address.primary), "")

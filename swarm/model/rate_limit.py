@@ -26,7 +26,7 @@ class TokenBucket:
         return True
 
     def wait_s(self, now: float, tokens: float = 1) -> float:
-        """Return the seconds until `tokens` are available, or until the bucket is full."""
+        """Return the seconds to wait for `tokens`, capped at the time to refill the bucket."""
         if self._at is not None:
             gained = max(0.0, now - self._at) * self.rate.per_s
             self._tokens = min(self.rate.burst, self._tokens + gained)
@@ -42,7 +42,7 @@ class RateLimit:
         self._bucket_by_node_id: dict[str, TokenBucket] = {}
 
     def allows(self, node_id: str, now: float) -> bool:
-        """Count one event from the node, or return False if it exceeds the rate."""
+        """Consume one of the node's tokens. Return False if the node is over its rate limit."""
         bucket = self._bucket_by_node_id.get(node_id)
         if bucket is None:
             bucket = self._bucket_by_node_id[node_id] = TokenBucket(self._rate)

@@ -14,10 +14,10 @@ _START_NS = NS_PER_SECOND  # Scheduling and starting a task takes about this lon
 
 
 def should_restart(task: api.Task, policy: api.RestartPolicy) -> bool:
-    """Return True if the restart policy allows another attempt after this task.
+    """Return True if the restart policy allows this task to be replaced.
 
-    The policy only restricts tasks that completed, failed or were rejected. Attempts are counted
-    back from the task's end, so the result doesn't depend on the current time.
+    The policy applies only to tasks that completed, failed or were rejected. The restart window is
+    measured back from when the task ended, so the result doesn't depend on the current time.
     """
     if task.status.state not in (
         api.TASK_STATE_COMPLETE,
@@ -57,7 +57,7 @@ def has_run(service: api.Service, spec: api.ServiceSpec, tasks: Iterable[api.Tas
 
 
 def furthest_per_slot(tasks: Iterable[api.Task]) -> list[api.Task]:
-    """Return one task per slot: the completed one if there is one, otherwise the newest."""
+    """Return one task per replica, preferring a completed task and otherwise the newest."""
     slots: dict[SlotKey, api.Task] = {}
     for task in sorted(tasks, key=lambda task: (task.meta.created_at_ns, task.id)):
         known = slots.get(slot_key(task))
@@ -72,16 +72,16 @@ def delay_ns(policy: api.RestartPolicy) -> int:
 
 
 def restarts_after(task: api.Task, policy: api.RestartPolicy, now_ns: int) -> list[int]:
-    """Return the times of the most recent restarts, which the replacement task inherits."""
+    """Return the recent restart timestamps to store on the task's replacement."""
     if not policy.max_attempts:
         return []
     return [*task.restarts_at_ns, now_ns][-policy.max_attempts :]
 
 
 def is_window_too_short(policy: api.RestartPolicy) -> bool:
-    """Return True if `max_attempts` restarts and their delays can't fit in the restart window.
+    """Return True if the restart window is too short for `max_attempts` to ever be reached.
 
-    The limit is then never reached, and Docker restarts the task forever (swarmkit#2936).
+    With such a policy, Docker restarts the task forever (swarmkit#2936).
     """
     delay = delay_ns(policy)
     return delay > 0 and 0 < policy.window_ns <= policy.max_attempts * (delay + _START_NS)
@@ -98,7 +98,7 @@ def _count_attempts(task: api.Task, policy: api.RestartPolicy) -> int:
 
 
 def _ended_at_ns(task: api.Task) -> int:
-    """Return when a task ended, using the leader's time if the worker's is implausible."""
+    """Return the task's end time, using the leader's timestamp if the worker's clock is off."""
     said_ns, stored_ns = task.status.timestamp_ns, task.meta.updated_at_ns
     began_ns = max(task.running_at_ns, task.meta.created_at_ns)
     return said_ns if not stored_ns or began_ns <= said_ns <= stored_ns else stored_ns

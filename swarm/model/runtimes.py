@@ -1,7 +1,7 @@
-"""The runtime drivers that `--runtime` can name. See docs/contributing/add-a-runtime-driver.md."""
+"""The drivers available for `--runtime`. See docs/contributing/add-a-runtime-driver.md."""
 
-# Maps each driver's name to its class, in the order in which "auto" tries them. The classes are
-# imported on demand, because Docker's HTTP client takes as long to load as the rest of the agent.
+# Driver classes keyed by name, in the order that `--runtime auto` tries them. They are imported
+# lazily, because Docker's HTTP client alone would double the agent's import time.
 DRIVERS = {
     "docker": "swarm.worker.runtime.docker.runtime:DockerRuntime",
     "oci": "swarm.worker.runtime.oci.runtime:OciRuntime",

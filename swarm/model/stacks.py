@@ -5,20 +5,20 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 STACK_LABEL = "com.docker.stack.namespace"
-# This label keeps the image name from the Compose file, since the spec may pin a digest.
+# This label records the image name as written in the Compose file, before digest pinning.
 IMAGE_LABEL = "com.docker.stack.image"
 # A stack's secret or config gets a new name when it changes. This label holds the original name.
 VERSION_OF_LABEL = "swarm.version-of"
-# Docker marks volumes that were created without a name with this label.
+# Docker puts this label on anonymous volumes.
 ANONYMOUS_LABEL = "com.docker.volume.anonymous"
 # This label marks the services that `swarmctl run` created.
 RUN_LABEL = "swarm.run"
-# A service of a stack joins the network with this short name unless it lists other networks.
+# The network that a stack's services join if they don't list any networks.
 DEFAULT_NETWORK = "default"
 
 
 def stack_of(labels: Mapping[str, str]) -> str:
-    """Return the name of the stack that these labels belong to, or "" if there is none."""
+    """Return the stack name from an object's labels, or "" if it isn't part of a stack."""
     return labels.get(STACK_LABEL, "")
 
 

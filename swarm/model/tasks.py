@@ -1,4 +1,4 @@
-"""Task states and slots, as managers and clients both interpret them."""
+"""Helpers for task states and names, shared by managers and clients."""
 
 from typing import NamedTuple
 
@@ -6,7 +6,7 @@ from swarm import api
 
 
 class SlotKey(NamedTuple):
-    """Identifies a replica by its slot number, or by its node in a global service (slot 0)."""
+    """Identifies a service replica by its number or, for a global service, by its node."""
 
     service_id: str
     slot: int

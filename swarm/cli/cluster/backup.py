@@ -135,7 +135,7 @@ def _open_input(file: str) -> contextlib.AbstractContextManager[IO[bytes]]:
 
 
 def _read_passphrase(path: str | None, *, confirm: bool) -> str:
-    """Read the passphrase from a file, or prompt for it if `path` is None."""
+    """Read the passphrase from a file, or prompt the user if `path` is None."""
     if path is None:
         if not sys.stdin.isatty():
             raise CliError("The passphrase can't be typed here. Give it with --passphrase-file.")

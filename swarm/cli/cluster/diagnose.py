@@ -57,7 +57,7 @@ def diagnose(session: Session, output: str | None, log: str | None) -> None:
 
 
 def _collect_files(session: Session, log: str | None) -> dict[str, str]:
-    """Return a map from file name to content for the diagnostic archive."""
+    """Return the contents of the diagnostic archive, keyed by file name."""
     parts: dict[str, Callable[[], str]] = {
         "versions.json": _version_report,
         "node.json": lambda: _to_json(_describe_self(session)),

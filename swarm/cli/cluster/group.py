@@ -174,7 +174,7 @@ def init(
 
 
 def _reject_settings(ctx: click.Context) -> None:
-    """Reject flags that change cluster settings, which --force-new-cluster always keeps."""
+    """Reject flags that change cluster settings, since --force-new-cluster can't apply them."""
     for name in ("data_path_port", "default_addr_pool", "default_addr_pool_mask_length"):
         if was_given(ctx, name):
             raise CliError(f"--{name.replace('_', '-')} can't be changed in an existing cluster.")

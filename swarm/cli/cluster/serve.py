@@ -34,7 +34,7 @@ def serve(session: Session, group: str, address: str | None) -> None:
     from swarm.engine_api.server import Server
 
     path = _socket_path(session, address)
-    # Fail early if no manager answers. This also connects before any request thread starts.
+    # Connect before any request thread starts, and fail early if no manager is reachable.
     session.client.cluster.get()
     listening = _open_socket(path, group)
     try:
@@ -58,7 +58,7 @@ def _open_socket(path: Path, group: str) -> socket.socket:
 
     try:
         check_path(path, group, advice="choose another path")
-        # Grant group access only on request, because all users may share a primary group.
+        # Group access to the socket is opt-in, because all users may share one primary group.
         return listen_at(path, group, mode=0o660 if group else 0o600)
     except OSError as error:
         raise CliError(str(error)) from error
@@ -81,8 +81,8 @@ async def _run_server(server: Server, listening: socket.socket) -> None:
         access_log=None,
         handler_cancellation=True,
         shutdown_timeout=1.0,
-        # Allow URLs and headers as long as Docker does. `docker service ps` lists all its services
-        # in the URL, and registry credentials can be long.
+        # Match Docker's generous limits on URL and header length. `docker service ps` puts every
+        # service in the URL, and registry credentials make for long headers.
         max_line_size=_HEAD_BYTES_MAX,
         max_field_size=_HEAD_BYTES_MAX,
     )

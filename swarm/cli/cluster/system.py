@@ -41,7 +41,7 @@ def info(session: Session, format: str | None) -> None:
 
 def _print_formatted(shown: Json, format: str) -> None:
     """Print one object as JSON or through a template, without wrapping it in an array."""
-    # Docker spells this field APIVersion in templates but ApiVersion in JSON.
+    # Docker's templates use the name APIVersion, while its JSON uses ApiVersion.
     absent = {"APIVersion": _API_VERSION}
     print_inspect([shown], format="{{json .}}" if format == "json" else format, absent=absent)
 
@@ -78,7 +78,7 @@ def _this_machine() -> dict[str, Any]:
 
 
 def _machine_of(node: Any) -> dict[str, Any]:
-    """Describe a possibly remote machine from its node's description."""
+    """Return details of a node's machine, as reported by that node."""
     described = node.description
     return {
         "OSType": described.platform.os,
@@ -91,9 +91,9 @@ def _machine_of(node: Any) -> dict[str, Any]:
 def _with_cluster(
     client: Client, own: Any, swarm: dict[str, Any]
 ) -> tuple[dict[str, Any], dict[str, Any] | None]:
-    """Return the swarm info with the cluster's details added, and the machine's description.
+    """Query the managers and return a (swarm info, machine info) pair.
 
-    If the managers don't answer, set the "Error" field and return None for the machine.
+    If no manager responds, the swarm info has an "Error" field and the machine info is None.
     """
     from swarm.model.docker.cluster import info_to_json, tls_info_to_json
 
@@ -167,7 +167,7 @@ def _swarm_lines(swarm: Json) -> list[str]:
 
 
 def _format_period(duration_ns: int) -> str:
-    """Format whole seconds in words, as Docker does, and other durations exactly."""
+    """Format a duration in words, or in Go's notation if it has fractional seconds."""
     whole = duration_ns and duration_ns % NS_PER_SECOND == 0
     return human_duration(duration_ns) if whole else format_duration(duration_ns)
 
@@ -188,7 +188,7 @@ def version(session: Session, format: str | None) -> None:
         try:
             _print_formatted({"Client": client, "Server": server}, format)
         except SwarmError as error:
-            # If the server was unreachable, report that instead of the template error it caused.
+            # A connection failure can also break the template, so report the root cause.
             raise failure or error from None
     else:
         lines = ["Client:", *_version_lines(client)]

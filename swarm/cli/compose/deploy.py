@@ -59,7 +59,7 @@ def deploy_request(
 
 @contextmanager
 def locate_errors(stack: Stack) -> Generator[None]:
-    """Prefix errors about one of the stack's objects with its position in the Compose file."""
+    """Add the Compose file location to errors that mention an object in the stack."""
     try:
         yield
     except SwarmError as error:
@@ -71,9 +71,9 @@ def locate_errors(stack: Stack) -> Generator[None]:
 
 
 def keep_images(stack: Stack, running: Iterable[api.ServiceView]) -> None:
-    """Keep each service's deployed image if its image name in the Compose file is unchanged.
+    """Reuse the deployed image for services whose `image` setting hasn't changed.
 
-    This holds even if the tag has moved. Images that this deployment builds are always updated.
+    This applies even if the tag now points to a newer image, but not to images that we build.
     """
     built = {build.image for build in stack.builds}
     before = {view.service.name: view.spec for view in running}
@@ -99,7 +99,7 @@ def deploy(
     credentials for an image.
     """
     build_images(client, stack.builds)
-    # Don't wait for one-off services. Their dependents already wait for them to complete.
+    # Skip services that others need to complete first. Waiting for the dependents covers them.
     completing = {
         dependency.service_name
         for spec in stack.services
@@ -128,10 +128,9 @@ def deploy(
 def wait_for_services(
     client: Client, names: Sequence[str], *, quiet: bool, timeout: int | None
 ) -> bool:
-    """Wait for each service in order.
+    """Wait for the services to converge, one at a time.
 
-    Return False if the user presses Ctrl-C. `timeout` is in nanoseconds and applies to each
-    service.
+    Return False if the user presses Ctrl-C. `timeout` is per service, in nanoseconds.
     """
     timeout_s = None if timeout is None else timeout / NS_PER_SECOND
     for name in names:
@@ -145,7 +144,7 @@ def wait_for_services(
 
 
 def diff(client: Client, stack: Stack, *, prune: bool) -> bool:
-    """Print how the deployed stack differs from its files. Return True if it differs."""
+    """Print the diff between the deployed stack and its Compose files. Return True if any."""
     request = deploy_request(stack, prune=prune, plan=True)
     with locate_errors(stack):
         changes = client.stacks.deploy(request).changes

@@ -20,9 +20,9 @@ from swarm.model import defaults
 from swarm.model.stacks import stack_of
 from swarm.model.units import NS_PER_SECOND
 
-# Extra time for killed tasks to be cleaned up after their stop grace period.
+# Seconds to wait for tasks to disappear, on top of their stop grace period.
 _TASKS_GONE_S = 30.0
-# Keep trying to remove a volume for this long, because its container may outlive the task.
+# Seconds to retry removing a volume, which stays in use until its container is deleted.
 _CONTAINERS_GONE_S = 10.0
 _POLL_S = 0.2
 
@@ -54,7 +54,7 @@ def down(options: ComposeOptions, volumes: bool) -> None:
 
 
 def _wait_for_tasks(client: Client, services: Sequence[api.ServiceView]) -> None:
-    """Wait until the services have no tasks. Give up eventually, because a node may be down."""
+    """Wait for the services' tasks to be removed, with a timeout in case a node is down."""
     if not services:  # an empty filter would match all tasks
         return
     containers = [view.spec.task.container for view in services]
@@ -72,7 +72,7 @@ def _wait_for_tasks(client: Client, services: Sequence[api.ServiceView]) -> None
 
 
 def _remove_volumes_of(client: Client, stack: str) -> None:
-    """Remove the volumes that carry the stack's label. Raise CliError if one is still in use."""
+    """Remove the stack's volumes. Raise CliError if a volume is still in use."""
     copies: dict[str, list[api.Volume]] = {}
     for found in all_volumes(client):
         if stack_of(found.labels) == stack:

@@ -29,7 +29,7 @@ Command = Callable[..., Any]
 
 
 def file_flags(*names: str) -> Callable[[Command], Command]:
-    """Add --profile, --env-file and the flag that selects Compose files, named by `names`."""
+    """Add --profile, --env-file and a Compose file option whose spellings are `names`."""
     about = 'Path to a Compose file, or "-" to read from stdin'
     return option_group(
         click.option(*names, "files", type=LIST, multiple=True, help=about),
@@ -71,7 +71,7 @@ def print_notes(notes: Iterable[Note]) -> None:
 
 
 def find_files(environment: Mapping[str, str], env_files: Sequence[str]) -> list[str]:
-    """Return the files in COMPOSE_FILE, or search this folder and its parents as Docker does."""
+    """Find the Compose files via COMPOSE_FILE, or in the working directory and its parents."""
     from swarm.compose.loader import DEFAULT_FILES, OVERRIDE_FILES
 
     with _as_cli_error():
@@ -141,7 +141,7 @@ class ComposeOptions:
     def name(self) -> str:
         """The project name, from -p, COMPOSE_PROJECT_NAME, the Compose file or the folder.
 
-        It is cached, because a file from a pipe can be read only once.
+        The result is cached, because a piped Compose file can be read only once.
         """
         named = self.project_name or self.session.environment.get("COMPOSE_PROJECT_NAME", "")
         if named:
@@ -153,9 +153,9 @@ class ComposeOptions:
         return _check_named(named)
 
     def find_services(self, names: Sequence[str], project: str = "") -> list[api.ServiceView]:
-        """Return the project's deployed services, limited to `names` if any are given.
+        """Return the project's deployed services, optionally filtered by `names`.
 
-        Pass the name as `project` if the files were already read.
+        If the project name is already known, pass it as `project` to avoid rereading the files.
         """
         project = project or self.name
         found = services_of(self.session.client, project)

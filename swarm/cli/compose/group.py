@@ -167,7 +167,7 @@ def up(
     try:
         waited = wait_for_services(client, names, quiet=quiet, timeout=wait_timeout)
     except SwarmError:
-        if is_attached:  # the logs may explain the failure
+        if is_attached:  # The logs may show why the services failed to start.
             show(follow=False)
         raise
     if waited and is_attached:
@@ -250,7 +250,7 @@ def ps(
 
 
 def _is_active(view: api.TaskView) -> bool:
-    """Return True if the task should be running, hasn't completed, and its node isn't down."""
+    """Return True for an unfinished task that should be running, unless its node is down."""
     task = view.task
     is_wanted = task.desired_state <= api.TASK_STATE_RUNNING and not view.node_down
     return is_wanted and task.status.state != api.TASK_STATE_COMPLETE
@@ -365,9 +365,9 @@ def _apply_scales(stack: Stack, scales: Sequence[str]) -> None:
 
 
 def _force_update(stack: Stack, running: Sequence[api.ServiceView], named: set[str]) -> None:
-    """Force new tasks for the `named` services, or for all if `named` is empty.
+    """Force the services in `named` to be recreated, or all services if it is empty.
 
-    As in Docker Compose, their dependencies aren't recreated.
+    As in Docker Compose, dependencies aren't recreated.
     """
     before: dict[str, api.ServiceSpec] = {view.service.name: view.spec for view in running}
     for spec in stack.services:

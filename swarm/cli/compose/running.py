@@ -95,7 +95,7 @@ def scale(options: ComposeOptions, scales: tuple[str, ...]) -> None:
 
 
 def finished_services(client: Client, services: Sequence[api.ServiceView]) -> list[api.ServiceView]:
-    """Return the services whose tasks have all exited and won't restart. `up` reruns them."""
+    """Return the services whose tasks have all exited and won't be restarted."""
     if not services:
         return []
     tasks: dict[str, list[api.Task]] = {}
@@ -111,7 +111,7 @@ def finished_services(client: Client, services: Sequence[api.ServiceView]) -> li
 def _start_changes(
     options: ComposeOptions, stack: Stack, services: tuple[str, ...]
 ) -> dict[str, Change]:
-    """Return changes that scale stopped services back to the replicas in the Compose file."""
+    """Return the changes that restore each stopped service's configured replica count."""
     stopped = _stopped_names(options, services, stack.name)
     return {
         short_name(stack.name, spec.annotations.name): _scale_to(spec.replicated.replicas)

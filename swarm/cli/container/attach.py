@@ -78,9 +78,9 @@ class ExitStatus:
     reason: str = ""
 
     def report(self) -> int:
-        """Return the exit code, or raise CliError if there is none.
+        """Return the container's exit code, or raise CliError if it is unknown.
 
-        Print the reason on stderr if the container didn't exit by itself.
+        If the container didn't exit on its own, print the reason to stderr.
         """
         if self.exit_code is None:
             raise CliError(f"swarmctl: {self.reason}", EXIT_USAGE)
@@ -175,7 +175,7 @@ class Attachment:
         threading.Thread(target=self._forward_input, args=(stdin, resized), daemon=True).start()
 
     def _forward_input(self, stdin: bool, resized: int) -> None:
-        """Forward stdin and terminal size changes until both sources are closed."""
+        """Forward stdin and terminal resize events to the container."""
         typing = sys.stdin.fileno() if stdin else -1
         watched = [descriptor for descriptor in (typing, resized) if descriptor >= 0]
         while watched:

@@ -49,14 +49,14 @@ def exec_(session: Session, reference: str, command: tuple[str, ...], **flags: A
 
 
 def container_task(client: Client, reference: str) -> api.Task:
-    """Return the running task that `reference` names, or raise CliError."""
+    """Return the running task that `reference` refers to, or raise CliError."""
     return _single_task(_find_tasks(client, reference), reference)
 
 
 def exec_in_task(
     client: Client, task: api.Task, command: Sequence[str], flags: dict[str, Any]
 ) -> int:
-    """Run a command in a task and return its exit code. Raise CliError if that is unknown."""
+    """Run a command in a task and return the exit code, or raise CliError if there is none."""
     stdin = flags["interactive"] and not flags["detach"]
     if stdin and flags["tty"]:
         check_terminal()
@@ -99,9 +99,10 @@ def _find_tasks(client: Client, reference: str) -> list[api.Task]:
 
 
 def _single_task(tasks: Sequence[api.Task], reference: str) -> api.Task:
-    """Return the newest task, or raise CliError unless all tasks belong to one replica.
+    """Return the newest task.
 
-    A replica briefly has two tasks during an update.
+    Raise CliError if the tasks belong to different replicas. A single replica can briefly have two
+    tasks during an update.
     """
     if not tasks:
         raise CliError(f"container {reference} is not running")

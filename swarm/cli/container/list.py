@@ -67,9 +67,9 @@ def watch_tasks(client: Client, service_id: str) -> Iterator[api.Task]:
 
 
 def _print_pending_reason(client: Client, service_id: str) -> None:
-    """Print why a task has no node yet.
+    """Print why a task hasn't been scheduled yet.
 
-    Watch events don't carry the reason, so the task is fetched again.
+    Watch events don't include the reason, so this fetches the task from the manager.
     """
     with contextlib.suppress(SwarmError, ValueError), contextlib.closing(client):
         task = newest_task(client, service_id)
@@ -142,7 +142,7 @@ def _passes_filters(
     fits: dict[str, Callable[[str], bool]] = {
         "ancestor": lambda text: display_image(text) == display_image(container.image),
         "id": lambda text: any(known.startswith(text) for known in ids),
-        # Docker's container names start with a slash, so scripts match them with "^/web$".
+        # Docker prefixes container names with a slash, so filters like "^/web$" must match too.
         "name": lambda text: matches_name(name, text) or matches_name(f"/{name}", text),
         "status": lambda text: text.lower() == state_of(view, task),
     }
@@ -158,7 +158,7 @@ def state_of(view: api.ServiceView, task: api.TaskView | None) -> str:
         return "exited"
     if is_up(task) or health_of(task) == "starting":
         return "running"
-    # A task's desired state is READY only while it waits out the restart delay.
+    # A desired state of READY means that the task is waiting for its restart delay to pass.
     waits = task is not None and task.task.desired_state == api.TASK_STATE_READY
     return "restarting" if waits else "created"
 
@@ -295,7 +295,7 @@ def _status_text(task: api.TaskView, state: str) -> str:
 
 
 def exit_code(task: api.TaskView) -> int:
-    """Return the task's exit code. It is 0 while the task runs, and 125 if it never started."""
+    """Return the task's exit code, 0 if it is still running, or 125 if it failed to start."""
     status = task.task.status
     if status.container.HasField("exit_code"):
         return status.container.exit_code

@@ -28,7 +28,7 @@ def logs(session: Session, reference: str, follow: bool, timestamps: bool, **fla
     try:
         reference, is_container = find_container(session.client, reference).service.id, True
     except IsServiceError:
-        is_container = False  # The reference names a service or a task, so lines need a prefix.
+        is_container = False  # Service and task logs get a prefix on each line.
     print_logs(
         session.client, [reference], raw=is_container, details=False, no_resolve=False,
         no_task_ids=True, no_trunc=False, follow=follow, until_stopped=is_container,
@@ -37,7 +37,7 @@ def logs(session: Session, reference: str, follow: bool, timestamps: bool, **fla
 
 
 class LogFollower:
-    """Copies a container's output to stdout and stderr, skipping repeats after a reconnect."""
+    """Streams a container's output to stdout and stderr, without duplicates on reconnect."""
 
     def __init__(self, client: Client, service_id: str) -> None:
         self._client = client

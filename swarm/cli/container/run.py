@@ -28,8 +28,8 @@ from swarm.client import Client, SwarmError
 from swarm.client.registry_logins import registry_auth
 from swarm.model.stacks import RUN_LABEL
 
-# An attached `run --rm` removes the container after reading all its output. If the client dies
-# first, the cluster removes the container this long after it exits.
+# With `run --rm`, an attached client removes the container itself. In case the client dies, the
+# cluster also removes the exited container after this delay.
 _REMOVE_AFTER_NS = 30_000_000_000
 
 
@@ -140,7 +140,7 @@ def _build_spec(image: str, command: Sequence[str], flags: Mapping[str, Any]) ->
 
 
 def _follow_until_exit(client: Client, service_id: str) -> ExitStatus:
-    """Print the container's log until it exits. Unlike attaching, this survives a failover."""
+    """Follow the container's log until the container exits, even across a manager failover."""
     status = LogFollower(client, service_id).wait_for_exit().status
     code = status.container.exit_code if status.container.HasField("exit_code") else None
     # An error together with exit code 0 means that the container failed to start.

@@ -17,7 +17,7 @@ from swarm.client import Client, NotFoundError
 from swarm.model.tasks import task_name
 from swarm.model.units import bytes_size, truncate_id
 
-# If more task names than this are unknown, list all tasks instead of fetching each one.
+# Look up at most this many tasks individually. Beyond that, list all tasks in a single call.
 _ONE_BY_ONE_MAX = 10
 _CLEAR = "\033[H\033[J"
 _COLUMNS = (

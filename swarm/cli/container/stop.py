@@ -62,7 +62,7 @@ def _stop_task(
 ) -> bool:
     """Stop a task with a signal, and return True on success.
 
-    Unlike scaling to zero, this keeps the task's log and exit code.
+    Unlike scaling the service to zero, this preserves the task's log and exit code.
     """
     grace_ns = grace_of(spec.task.container, timeout_s)
     try:

@@ -51,7 +51,7 @@ def lazy_verb(name: str, target: str, about: str, *aliases: str) -> LazyCommand:
 
 
 def lazy_group(name: str, module: str, about: str) -> LazyCommand:
-    """Declare the lazily imported group `name` of `module`, which is relative to `swarm.cli`."""
+    """Declare a lazily imported command group. `module` is relative to `swarm.cli`."""
     return LazyCommand(name, f"swarm.cli.{module}:{name}", about)
 
 
@@ -61,7 +61,7 @@ def was_given(ctx: click.Context, name: str) -> bool:
 
 
 class _DockerSyntax(click.Command):
-    """Base class that parses flags like pflag and words usage errors like Docker."""
+    """Base class that gives commands Docker's flag syntax and usage errors."""
 
     def __init__(
         self,
@@ -105,7 +105,7 @@ class _DockerSyntax(click.Command):
         return rest
 
     def _arguments_parsed(self, ctx: click.Context, arguments: Sequence[str]) -> None:
-        """Let a subclass react to the parsed arguments. This isn't called for `--help`."""
+        """Handle the parsed arguments. This hook for subclasses isn't called for `--help`."""
 
     def _flag_specs(self, options: dict[str, click.Option]) -> dict[str, FlagSpec]:
         specs = {name: FlagSpec(name, supported=False) for name in self.unsupported}
@@ -228,8 +228,8 @@ class DockerGroup(_DockerSyntax, click.Group):
                 ctx.exit(0)
         command = self.get_command(ctx, args[0])
         if command is not None:
-            # Don't use `command.name`. For the shortcut `rmi` it would be `rm`, which is a
-            # different command at this level.
+            # Don't return `command.name`. The shortcut `rmi` points to `image rm`, whose name would
+            # be confused with the top-level `rm` command.
             return self._resolve_alias(args[0]), command, args[1:]
         if args[0] in self.unsupported:
             message = f"'{ctx.command_path} {args[0]}' is not supported yet"
@@ -262,7 +262,7 @@ class DockerGroup(_DockerSyntax, click.Group):
 
 
 def did_you_mean(typed: str, known: Iterable[str], before: str = "") -> str:
-    """Return a "Did you mean" line with the closest known word, or "" if none is close."""
+    """Return a "Did you mean" suggestion for a typo, or "" if there is no close match."""
     near = difflib.get_close_matches(typed, known, n=1)
     return f"\nDid you mean `{before}{near[0]}`?" if near else ""
 
@@ -278,7 +278,7 @@ def _long_name(option: click.Option) -> str:
 
 
 def _click_words(options: dict[str, click.Option], spec: FlagSpec, value: str) -> list[str]:
-    """Convert a parsed flag to arguments that click can't misinterpret."""
+    """Convert a parsed flag back to unambiguous command-line arguments for click."""
     option = options[spec.key]
     if option.is_flag:
         try:

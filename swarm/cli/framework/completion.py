@@ -55,7 +55,7 @@ def _words_of(command: click.Command, parameter: click.Parameter) -> set[str]:
     if isinstance(parameter, click.Option):
         return {_FLAGS[name] for name in parameter.opts if name in _FLAGS}
     if command.name == "create":
-        return set()  # a new name can't be completed
+        return set()  # There is nothing to complete when naming a new object.
     text = parameter.metavar or str(getattr(command, "usage", None) or "")
     return set(re.findall(r"[A-Za-z]+", text))
 

@@ -20,7 +20,7 @@ EXIT_INTERRUPTED = 130
 
 
 class CliError(SwarmError):
-    """An error that a command detects itself. swarmctl prints it and exits with `exit_code`."""
+    """A command failure. swarmctl prints the message and exits with `exit_code`."""
 
     def __init__(self, message: str, exit_code: int = EXIT_ERROR) -> None:
         super().__init__(message)
@@ -28,7 +28,7 @@ class CliError(SwarmError):
 
 
 def act_on_each(references: Iterable[str], act: Callable[[str], object]) -> None:
-    """Call `act` for each name or ID, print those that succeed, and raise any errors last."""
+    """Call `act` on each name or ID and echo it on success. Raise any errors at the end."""
 
     def act_and_print(reference: str) -> None:
         act(reference)
@@ -58,7 +58,7 @@ def try_each(references: Iterable[str], act: Callable[[str], object]) -> None:
 def find_each(
     references: Iterable[str], get: Callable[[str], Item]
 ) -> tuple[list[Item], list[str]]:
-    """Look up each reference. Return the objects found, and an error line for each missing one."""
+    """Look up names or IDs, and return the objects found and a list of error messages."""
     found: list[Item] = []
     errors: list[str] = []
     for reference in references:

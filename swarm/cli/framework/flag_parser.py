@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 
 
 class FlagError(Exception):
-    """A flag is unknown or has no value. The message matches pflag's."""
+    """A flag is unknown or is missing its value. The message matches Docker's."""
 
 
 class UnknownFlagError(FlagError):
-    """The command has no long flag with this name."""
+    """Raised for an unrecognized long flag."""
 
     def __init__(self, name: str) -> None:
         super().__init__(f"unknown flag: {name}")
@@ -24,7 +24,7 @@ class UnknownFlagError(FlagError):
 
 @dataclass(frozen=True)
 class FlagSpec:
-    """The syntax of one flag. `key` identifies the flag, and a boolean flag needs no value."""
+    """Describes a flag to the parser, including whether it takes a value."""
 
     key: str
     is_bool: bool = False
@@ -33,7 +33,7 @@ class FlagSpec:
 
 @dataclass
 class ParsedLine:
-    """A parsed command line: flags with their values in the order given, and arguments."""
+    """A command line split into ordered (flag, value) pairs and positional arguments."""
 
     flags: list[tuple[FlagSpec, str]] = field(default_factory=list[tuple[FlagSpec, str]])
     arguments: list[str] = field(default_factory=list[str])

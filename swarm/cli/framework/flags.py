@@ -24,7 +24,7 @@ _INT64_MAX = 2**63 - 1
 
 
 class Value(click.ParamType):  # pyright: ignore[reportMissingTypeArgument] - generic since 8.5
-    """A click type built from a parse function and the type name that help displays."""
+    """A click parameter type that wraps a parsing function."""
 
     def __init__(self, name: str, parse: Callable[[str], Any]) -> None:
         self.name = name
@@ -36,7 +36,7 @@ class Value(click.ParamType):  # pyright: ignore[reportMissingTypeArgument] - ge
         param: click.Parameter | None,  # noqa: ARG002 - click's signature
         ctx: click.Context | None,  # noqa: ARG002
     ) -> Any:
-        """Parse a string. Any other value is an already parsed default and is returned as is."""
+        """Parse a string value. Non-strings are already parsed and are returned unchanged."""
         if not isinstance(value, str):
             return value
         try:
@@ -49,7 +49,7 @@ class Value(click.ParamType):  # pyright: ignore[reportMissingTypeArgument] - ge
 
 
 class BadFlagValue(click.BadParameter):
-    """A flag's value can't be parsed. The message matches that of Go's parser."""
+    """Raised when a flag's value can't be parsed."""
 
     def __init__(self, text: str, reason: str) -> None:
         super().__init__(reason)
@@ -108,7 +108,7 @@ DECIMAL = Value("decimal", units.parse_cpus)
 
 
 def metavar(name: str) -> Value:
-    """Return a string type that help displays under another name, such as "mount"."""
+    """Return a string parameter type that appears as `name` in the help text."""
     return Value(name, str)
 
 

@@ -95,7 +95,7 @@ def _type_name(option: click.Option) -> str:
 
 
 def _default_note(option: click.Option) -> str:
-    """Return a suffix such as ` (default "vip")`. Like pflag, omit it for zero values."""
+    """Return a help suffix such as ` (default "vip")`, or "" for an empty or zero default."""
     default = cast("object", option.default)
     if option.multiple or not isinstance(default, str | int | float) or not default:
         return ""

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 @dataclass
 class Session:
-    """swarmctl's global options and its client. gRPC is imported on the first use of `client`."""
+    """Holds swarmctl's global options and a lazily created client."""
 
     hosts: Sequence[str] = ()
     certificate_files: Mapping[str, str] = field(default_factory=dict[str, str])

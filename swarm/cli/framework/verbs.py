@@ -51,9 +51,8 @@ def inspect_command(
 ) -> click.Command:
     """Return an `inspect` command.
 
-    With `to_text`, the command offers --pretty and prints an object only once, even if it is named
-    twice. `separator` goes between the pretty-printed objects. If `get_pretty_json` is given,
-    --pretty uses it instead of `get_json`.
+    Passing `to_text` adds a --pretty flag and removes duplicate objects from the output. With
+    --pretty, objects are joined by `separator` and fetched with `get_pretty_json`, if given.
     """
     summary = f"Display detailed information on one or more {noun}s"
 

@@ -115,10 +115,10 @@ def build_image(
     inline: str = "",
     quiet: bool = False,
 ) -> api.Image:
-    """Build an image on the node of the connected manager.
+    """Build an image on the manager that the client is connected to.
 
-    `file` is the value of -f. `inline` is Dockerfile text to use instead of a file. The image names
-    in `settings` are validated and get a default tag.
+    `file` is the Dockerfile's path. Alternatively, `inline` holds its contents. Image names in
+    `settings` are validated and given a default tag.
     """
     if not context.is_dir():
         raise CliError(f"unable to prepare context: path {str(context)!r} not found")
@@ -288,7 +288,7 @@ def _normalize_tag(text: str) -> str:
 def _build_from_stdin(
     client: Client, settings: api.BuildSettings, file: str | None, *, quiet: bool
 ) -> api.Image:
-    """Build from a Dockerfile or a tar archive on stdin. `file` names the archive's Dockerfile."""
+    """Build an image from stdin, which holds a Dockerfile or a tar archive containing `file`."""
     from swarm.build.archives import UnusableArchive, unpack
 
     if file == "-":

@@ -192,7 +192,7 @@ def prune(session: Session, all: bool, filter: tuple[str, ...], force: bool) -> 
         request.image_ids.extend(
             row.id for row in images if should_prune(row.created_at_ns, row.labels)
         )
-    # Skip the call if the filter matches nothing, because an empty list prunes all images.
+    # Don't send a prune request if no image matches, since an empty list means "all images".
     if request.image_ids or not filter:
         answer = session.client.images.prune(request)
     if answer.deleted:
@@ -301,9 +301,9 @@ def _created_ns(images: Iterable[api.Image], reference: str) -> int:
 
 
 def _matches_name(name: str, pattern: str) -> bool:
-    """Match an image name, with or without its tag, against a literal name or a glob.
+    """Return True if the image name, with or without its tag, matches `pattern`.
 
-    The literal comparison is needed for registries such as [::1]:5000.
+    The pattern is also compared literally, because a registry like [::1]:5000 looks like a glob.
     """
     names = (name, name.rpartition(":")[0])
     return pattern in names or any(_matches_pattern(text, pattern) for text in names)

@@ -50,7 +50,7 @@ def disconnect(session: Session, network: str, container: str) -> None:
 
 
 def connect_container(client: Client, network: str, container: str, aliases: Sequence[str]) -> None:
-    """Add a network to a container. Raise CliError if the container is already on it."""
+    """Connect a container to a network. Raise CliError if it is already connected."""
     network_id = client.networks.get(network).id
 
     def add_network(spec: api.ServiceSpec) -> None:
@@ -62,7 +62,7 @@ def connect_container(client: Client, network: str, container: str, aliases: Seq
 
 
 def disconnect_container(client: Client, network: str, container: str) -> None:
-    """Remove a network from a container. Raise CliError if the container isn't on it."""
+    """Disconnect a container from a network. Raise CliError if it isn't connected."""
     network_id = client.networks.get(network).id
 
     def remove_network(spec: api.ServiceSpec) -> None:
@@ -79,7 +79,7 @@ def _edit_container(
 ) -> None:
     """Change a container's spec, and wait until the change has taken effect.
 
-    For a service, raise a CliError that suggests the given flag of `service update`.
+    If `container` is actually a service, raise a CliError that points the user to `service update`.
     """
     try:
         view = find_container(client, container)
@@ -92,10 +92,10 @@ def _edit_container(
 
     def edit_spec(spec: api.ServiceSpec) -> None:
         change(spec)
-        # By default, an update ends only after the new task has been watched for five seconds.
+        # Skip the default five-second monitoring period, so that the command returns sooner.
         spec.update.monitor_ns = 0
         if has_exited:
-            # A new spec starts a new task, which would run a finished job a second time.
+            # Scale to zero. Otherwise, changing the spec would restart the exited container.
             spec.replicated.replicas = 0
 
     client.services.edit(view.service.id, edit_spec)

@@ -1,4 +1,4 @@
-"""The command `swarmctl network doctor`."""
+"""The `swarmctl network doctor` command, which diagnoses connectivity between nodes."""
 
 from __future__ import annotations
 

@@ -129,7 +129,7 @@ def prune_networks(
     names: list[str] = []
     for unused in find_networks(client, {"dangling": ["true"]}):
         if should_prune(unused.meta.created_at_ns, unused.spec.annotations.labels):
-            # A service still needs its previous network while it is being updated.
+            # A network that looks unused may still be in use by a service that is mid-update.
             with suppress(InUseError, NotFoundError):
                 client.networks.remove(unused.id)
                 names.append(unused.spec.annotations.name)

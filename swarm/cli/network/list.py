@@ -1,4 +1,4 @@
-"""`swarmctl network ls` and `inspect`, whose lookups the Engine API uses too."""
+"""The `swarmctl network ls` and `inspect` commands, and helpers shared with the Engine API."""
 
 from __future__ import annotations
 
@@ -70,9 +70,9 @@ def inspect(session: Session, references: Sequence[str], format: str | None, ver
 
 
 def find_networks(client: Client, filters: Mapping[str, Sequence[str]]) -> list[api.Network]:
-    """Return the networks that pass Docker's list filters, sorted by name.
+    """Return the networks that match the filters, sorted by name.
 
-    A network is "dangling" if no service uses it and it is neither predefined nor for ingress.
+    The "dangling" filter matches unused networks, except for predefined and ingress networks.
     """
     flags.filter_choices(filters, "type", ("builtin", "custom"))
     used_ids = set[str](PREDEFINED)
@@ -97,7 +97,7 @@ def find_networks(client: Client, filters: Mapping[str, Sequence[str]]) -> list[
 
 
 def inspect_network(client: Client, reference: str, *, verbose: bool = False) -> Json:
-    """Return a network's JSON with the containers of all nodes. `verbose` adds its services."""
+    """Return a network's JSON, including its containers and, if `verbose`, its services."""
     network = client.networks.get(reference)
     tasks = [
         view.task

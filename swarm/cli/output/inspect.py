@@ -20,8 +20,8 @@ def print_inspect(
 ) -> None:
     """Print objects as an indented JSON array, as compact JSON, or through a template.
 
-    Afterwards, raise one CliError for `errors` (such as failed lookups) and any template failures.
-    `absent` holds extra values that a template sees for keys missing from the JSON.
+    After printing, raise a single CliError that combines `errors` with any template errors.
+    `absent` gives templates default values for missing keys.
     """
     template = parse_template(format) if format and format != _JSON else None
     failed = list(errors)
@@ -45,7 +45,7 @@ def parse_template(source: str) -> Template:
 def _by_template(
     template: Template, objects: Sequence[object], absent: Mapping[str, object]
 ) -> tuple[str, list[str]]:
-    # Import this only when a template is used, because it loads protobuf, which is slow.
+    # Import lazily, because only templates need this module and it is slow to load.
     from swarm.model.docker.template_types import ZERO_VALUES, with_go_types
 
     absent = {**ZERO_VALUES, **absent}

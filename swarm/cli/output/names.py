@@ -71,7 +71,7 @@ def passes_filters(
     fits: Mapping[str, Callable[[str], bool]],
     labels: Mapping[str, str],
 ) -> bool:
-    """Return True if every filter has a matching value and all requested labels are present."""
+    """Return True if an object matches all filters, including label filters."""
     return all(any(map(fits[key], filters[key])) for key in fits if key in filters) and all(
         has_label(labels, text) for text in filters.get("label", ())
     )
@@ -80,12 +80,12 @@ def passes_filters(
 def matches_prefixes(
     filters: Mapping[str, Sequence[str]], object_id: str, name: str, labels: Mapping[str, str]
 ) -> bool:
-    """Apply the standard filters of swarm objects: `id` and `name` by prefix, and `label`."""
+    """Return True if an object matches the `id` prefix, `name` prefix and `label` filters."""
     return passes_filters(filters, {"id": object_id.startswith, "name": name.startswith}, labels)
 
 
 def label_fields(labels: Mapping[str, str]) -> dict[str, object]:
-    """Return the row fields behind `{{.Labels}}` and `{{.Label "name"}}` in list templates."""
+    """Return the values for `{{.Labels}}` and `{{.Label "name"}}` in --format templates."""
 
     def label(name: str) -> str:
         return labels.get(name, "")

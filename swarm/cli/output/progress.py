@@ -35,7 +35,7 @@ _UNLIMITED_WIDTH = 1000
 
 @dataclass(frozen=True)
 class SlotView:
-    """One task's line in the progress display. `name` is a slot such as "2/3", or a node ID."""
+    """One task's line in the progress display, labeled by replica ("2/3") or node ID."""
 
     name: str
     state: str = ""
@@ -72,7 +72,7 @@ def render(view: ServiceView, width: int = 80, *, bars: bool = True) -> list[str
         lines += [_slot_line(slot, view.job, bar_length, longest) for slot in view.slots]
     message = " ".join(view.message.split())
     if message and not any(line.endswith(f": {message}") for line in lines):
-        # Wrap the message instead of truncating it, because it may end with advice.
+        # Wrap the message, because truncating it could cut off a hint at the end.
         lines += wrap(f"pending: {message}", max(width, 1), subsequent_indent="  ")
     if view.rollback_message:
         lines.append(f"rollback: {_one_line(view.rollback_message, longest)}")
@@ -116,7 +116,7 @@ class ServiceProgress:
         self._shown = []
 
     def _new_lines(self, lines: Sequence[str]) -> str:
-        """Return the lines that weren't in the previous update."""
+        """Return the progress lines that have changed since the last update."""
         old = set(self._shown)
         return "".join(f"{line}\n" for line in lines if line not in old)
 

@@ -21,7 +21,7 @@ _FORMATTERS: Mapping[str, Callable[[int], str]] = {
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """One changed value in a spec. `old` is None if it was added, and `new` if it was removed."""
+    """One difference between two specs. `old` is None for additions, `new` for removals."""
 
     path: str
     old: str | None
@@ -39,7 +39,7 @@ class Difference:
 
 
 def diff_specs(old: Json, new: Json) -> list[Difference]:
-    """Return the changed values, sorted by path. Lists report their added and removed items."""
+    """Return the differences between two specs, sorted by path. Lists are diffed by item."""
     return list(_diff_values((), old, new))
 
 

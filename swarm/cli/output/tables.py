@@ -67,8 +67,8 @@ def print_list(
 def tabulate(lines: Iterable[Sequence[str]]) -> str:
     """Align cells in columns like Docker's tabwriter.
 
-    A column is 3 wider than its widest cell, and at least 10 wide. The last cell of a line isn't
-    padded. As in Go, a column only spans consecutive lines that have a cell at that position.
+    Columns have 3 spaces of padding and a minimum width of 10. The last cell in a line isn't
+    padded. As in Go, a line with fewer cells resets the widths of the columns that it lacks.
     """
     table = [list(line) for line in lines]
     widths = _column_widths(table)
@@ -155,7 +155,7 @@ _SHAPING_FUNCTIONS = ("json", "split", "join", "title", "lower", "upper", "trunc
 
 
 def _first_text(*arguments: Any) -> str:
-    """Return the first argument unchanged. This replaces template functions in the header row."""
+    """Return the first argument. This stands in for template functions in table headers."""
     return str(arguments[0]) if arguments else ""
 
 

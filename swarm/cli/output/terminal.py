@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
 
 DETACH_KEYS = "ctrl-p,ctrl-q"
-# Pressing Ctrl with the character at index N of this string sends the byte N.
+# Each character's index is its control code. For example, Ctrl-A sends byte 1.
 _CONTROL = "@abcdefghijklmnopqrstuvwxyz[\\]^_"
 _FATAL_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
 

@@ -45,7 +45,7 @@ def create(session: Session, image: str, command: tuple[str, ...], **flags: Any)
     from swarm.client.registry_logins import registry_auth
 
     if flags["plan"]:
-        # --check-index isn't sent, because managers reject a duplicate service name anyway.
+        # Creating a service needs no --check-index, since a duplicate name is rejected anyway.
         change = api.PlannedChange(create_service=api.CreateServiceRequest(spec=spec))
         return show_plan(session.client, [change], flags["format"])
     auth = registry_auth(session.environment, image) if flags["with_registry_auth"] else ""

@@ -1,7 +1,7 @@
-"""The table of flags that set a spec in `service create`, `service update` and `run`.
+"""Definitions of the flags shared by `service create`, `service update` and `run`.
 
-Command-line options, help texts and spec changes all follow from `FLAGS`. Names and help texts
-are those of docker/cli. See docs/contributing/add-a-flag.md.
+The `FLAGS` table drives option parsing, help output and changes to the service spec. Flag names and
+help texts match docker/cli. See docs/contributing/add-a-flag.md.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Flag:
     """A command-line flag and the spec field that it sets."""
 
     names: str
-    # The field's path in ServiceSpec. It is empty if spec.py or the command handles the flag.
+    # Dotted path of the ServiceSpec field to set, or "" if the flag needs custom handling.
     field: str
     parser: Value
     commands: int
@@ -76,9 +76,9 @@ class Flag:
 
 @dataclass(frozen=True)
 class ListFlag(Flag):
-    """A repeatable flag. If it has a field, `service update` gets --NAME-add and --NAME-rm."""
+    """A repeatable flag, which usually becomes --NAME-add and --NAME-rm in `service update`."""
 
-    # For the help text, `item` names one list entry and `rm_by` says how --NAME-rm identifies it.
+    # Help text fragments: the noun for one list entry, and the key that --NAME-rm matches on.
     item: str = ""
     rm_by: str = ""
     rm_parser: Value = LIST
@@ -97,7 +97,7 @@ class ListFlag(Flag):
 
 
 def spec_flags(command: int) -> Decorator[Any]:
-    """Return a decorator that adds the flags of CREATE, UPDATE or RUN to a click command."""
+    """Return a decorator that adds all service spec flags that `command` accepts."""
     flags = [flag for flag in FLAGS if flag.commands & command]
     return option_group(*(option for flag in flags for option in flag.click_options(command)))
 

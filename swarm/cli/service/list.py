@@ -61,7 +61,7 @@ def print_services(
 
 
 def _warn_of_quarantine(services: Iterable[api.ServiceView]) -> None:
-    """Print on stderr why services are quarantined. The reason is too long for the table."""
+    """Print a warning to stderr for each quarantined service, including the reason."""
     for view in services:
         if view.service.HasField("quarantine"):
             reason = view.service.quarantine.reason

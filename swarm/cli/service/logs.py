@@ -93,10 +93,10 @@ def print_logs(
     timestamps: bool,
     until_stopped: bool = False,
 ) -> None:
-    """Print the logs of services and tasks.
+    """Print the logs of services and tasks, or raise CliError.
 
-    With `follow`, keep printing until all of them have ended and won't restart. With
-    `until_stopped`, also return when they are scaled to 0. Raise CliError on failure.
+    With `follow`, keep printing until every task has exited and won't restart. With
+    `until_stopped`, also return once the services are scaled to zero.
     """
     options = log_options(since, until, tail)
     options.follow, options.until_stopped = follow, until_stopped
@@ -124,7 +124,7 @@ def log_options(since: str | None, until: str | None, tail: str) -> api.LogOptio
 class LogWriter:
     """Writes log lines to stdout or stderr, preserving their order across both streams.
 
-    The pieces of a split line are joined unless another line arrives between them.
+    A line that arrives in fragments is reassembled, unless another line interrupts it.
     """
 
     def __init__(self, prefix: Callable[[api.LogLine], bytes], *, raw: bool) -> None:
@@ -147,7 +147,7 @@ class LogWriter:
             output.flush()
 
     def close(self) -> None:
-        """End an unfinished last line with a newline, unless the output is raw."""
+        """Add a final newline if one is missing, except in raw mode."""
         if self._unfinished is not None and not self._raw:
             _output_for(self._unfinished.stream).buffer.write(b"\n")
             _output_for(self._unfinished.stream).flush()
@@ -219,7 +219,7 @@ class _Prefixer:
         return (text + (" " if self.options.details else "")).encode()
 
     def _slot_width(self, reference: str) -> int:
-        """Return the number of digits in the highest slot number.
+        """Return the number of digits in the service's highest replica number.
 
         Raise CliError if there is no such service or task.
         """

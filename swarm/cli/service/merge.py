@@ -36,7 +36,7 @@ def variables(current: _Texts, added: _Texts, removed: _Texts) -> list[str]:
 
 
 def hosts(current: _Texts, added: _Texts, removed: Collection[tuple[str, str]]) -> list[str]:
-    """Merge /etc/hosts lines in order, because resolvers use the first address of a name."""
+    """Add and remove /etc/hosts entries. Order is preserved because the first match wins."""
     kept: list[str] = []
     for line in current:
         address, *names = line.split()
@@ -56,7 +56,7 @@ def ulimits(
 def generic_resources(
     current: Iterable[api.GenericResource], added: Iterable[api.GenericResource], removed: _Texts
 ) -> list[api.GenericResource]:
-    """Merge reservations by kind. Raise CliError if a removed kind isn't reserved."""
+    """Add and remove generic resources. Raise CliError when removing an unknown resource."""
     by_kind = {resource.kind: resource for resource in (*current, *added)}
     gone = {text.partition("=")[0] for text in removed}
     if unknown := sorted(gone - set(by_kind)):
@@ -86,7 +86,7 @@ def mounts(
 def references(
     current: Iterable[_Reference], added: Iterable[_Reference], removed: _Texts
 ) -> list[_Reference]:
-    """Merge secrets or configs. A removal matches by name, or else by ID or target path."""
+    """Add and remove secrets or configs. Removals match by name, then by ID or target path."""
     left = list(current)
     for text in removed:
         gone = [r for r in left if text == _name_and_id(r)[0]] or [
@@ -99,9 +99,9 @@ def references(
 def networks(
     current: Sequence[api.NetworkReference], added: Sequence[api.NetworkReference], removed: _Texts
 ) -> list[api.NetworkReference]:
-    """Merge networks by name, or else by ID prefix. Adding one again replaces its aliases."""
+    """Add and remove a service's networks. Re-adding a network replaces its aliases."""
     gone = [n for text in removed for n in _match_networks(current, text)]
-    # An added name may belong to a new network, so it must not be mistaken for an ID prefix.
+    # Match added networks exactly, so that a new network's name isn't mistaken for an ID prefix.
     added_texts = {n.network_id for n in added}
     gone += [n for n in current if added_texts & {n.network_name, n.network_id}]
     return [*(n for n in current if n not in gone), *added]
@@ -116,7 +116,7 @@ def _match_networks(
 
 
 def ports(current: _Ports, added: Iterable[_Ports], removed: Iterable[_Ports]) -> _Ports:
-    """Merge published ports. A removal matches by protocol, target port and publish mode."""
+    """Add and remove published ports. Removals match on protocol, target port and mode."""
     gone = {_target(port) for port in chain(*removed)}
     by_text = {_port_text(port): port for port in current if _target(port) not in gone}
     for port in chain(*added):

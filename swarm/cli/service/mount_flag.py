@@ -24,7 +24,7 @@ _UNSUPPORTED_KEYS = (
     "tmpfs-opt",
 )
 _BOOL_KEYS = ("readonly", "ro", "volume-nocopy")
-# A tmpfs mount always has these options, so naming them changes nothing.
+# These tmpfs options are always enabled, so they are accepted and ignored.
 _TMPFS_DEFAULTS = ("rw", "noexec", "nosuid", "nodev")
 # "cached", "consistent" and "delegated" only have an effect on Docker Desktop.
 _VOLUME_OPTIONS = {"ro", "rw", "cached", "consistent", "delegated"}

@@ -115,7 +115,7 @@ def _plan_lines(
 
 
 def _omit_defaults(found: list[Difference]) -> list[Difference]:
-    """Remove the fields that have their default value from the diff of a new service."""
+    """Filter default values out of a new service's diff."""
     from swarm.model.defaults import with_defaults
 
     empty = api.ServiceSpec()

@@ -1,7 +1,7 @@
-"""Build or change a service spec according to the flags in the table of flags.py.
+"""Builds and updates service specs from command-line flags.
 
-`flags` maps each flag's key to its parsed value. A flag that wasn't given is None, or an empty
-tuple if it is repeatable. Invalid values and combinations raise CliError.
+The `flags` argument holds the parsed values, keyed by flag name. An omitted flag is None, or an
+empty tuple if it is repeatable. Invalid values and combinations raise CliError.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ Flags = Mapping[str, Any]
 
 
 def create_spec(flags: Flags, image: str, command: Sequence[str]) -> api.ServiceSpec:
-    """Return the spec that the arguments of `service create` describe."""
-    # Docker's CLI also sends `init` and these empty sections when no flag sets them.
+    """Build a service spec from the arguments of `service create`."""
+    # Like Docker's CLI, always send `init` and these sections of the spec, even if empty.
     task = api.TaskSpec(
         container=api.ContainerSpec(image=image, args=command, dns=api.DnsConfig(), init=False),
         resources=api.ResourceRequirements(limits=api.Resources(), reservations=api.Resources()),
@@ -51,7 +51,7 @@ def update_spec(spec: api.ServiceSpec, flags: Flags) -> api.ServiceSpec:
 
 
 def with_replicas(spec: api.ServiceSpec, replicas: int) -> api.ServiceSpec:
-    """Return a copy of `spec` with a new number of replicas, or of completions for a job."""
+    """Return a copy of `spec` with a new replica count (for a job, its total completions)."""
     new = copy.deepcopy(spec)
     if spec.HasField("replicated_job"):
         new.replicated_job.total_completions = replicas
@@ -63,7 +63,7 @@ def with_replicas(spec: api.ServiceSpec, replicas: int) -> api.ServiceSpec:
 
 
 def apply_flags(spec: api.ServiceSpec, flags: Flags, command: int) -> None:
-    """Write the flags that were given to CREATE, UPDATE or RUN into `spec`."""
+    """Apply a command's parsed flags to `spec` in place."""
     _add_default_policies(spec, flags)
     _toggle_health_check(spec.task.container, flags)
     for flag in FLAGS:
@@ -89,12 +89,12 @@ def removals_without_effect(spec: api.ServiceSpec, flags: Flags) -> list[str]:
     """Return the removal flags that match nothing in `spec`, such as "--env-rm A"."""
     unmatched: list[str] = []
     for flag in FLAGS:
-        # Removing an unknown generic resource is an error instead of a warning.
+        # Skip generic resources, because removing an unknown one already raises an error.
         if isinstance(flag, ListFlag) and flag.commands & UPDATE and flag.key != "generic_resource":
             for value in flags.get(f"{flag.key}_rm", ()):
                 new = copy.deepcopy(spec)
                 _apply_flag(new, flag, {f"{flag.key}_add": (), f"{flag.key}_rm": (value,)}, UPDATE)
-                # Compare sizes to see if anything was removed, since the order may change anyway.
+                # Detect a removal by the spec's size, since merging may also reorder entries.
                 if new.ByteSize() >= spec.ByteSize():
                     unmatched.append(f"{flag.names.split()[0]}-rm {_removal_text(value)}")
     return unmatched
@@ -127,7 +127,7 @@ def _any_given(flags: Flags, prefix: str) -> bool:
 
 
 def _add_default_policies(spec: api.ServiceSpec, flags: Flags) -> None:
-    """Fill in the defaults of each missing policy that the flags are about to change."""
+    """Create a default restart, update or rollback policy if a flag modifies a missing one."""
     if _any_given(flags, "restart_") and not spec.task.HasField("restart"):
         spec.task.restart.delay_ns = defaults.RESTART_DELAY_NS
     for name in ("update", "rollback"):
@@ -151,7 +151,7 @@ def _toggle_health_check(container: api.ContainerSpec, flags: Flags) -> None:
 def _set_mode(
     spec: api.ServiceSpec, mode: str | None, replicas: int | None, max_concurrent: int | None
 ) -> None:
-    """Set a new service's mode. Raise CliError if a flag such as --replicas doesn't suit it."""
+    """Set a new service's mode. Raise CliError if it conflicts with a flag like --replicas."""
     if max_concurrent is not None and mode != "replicated-job":
         raise CliError("max-concurrent can only be used with replicated-job mode")
     if replicas is not None and mode in ("global", "global-job"):

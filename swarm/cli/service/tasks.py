@@ -50,7 +50,7 @@ def list_tasks(
 ) -> None:
     filters = flags.parse_filters(filter, FILTERS)
     if "node" in filters:
-        # As in Docker, an unknown node is an error, because it may be a typo.
+        # As in Docker, filtering by an unknown node is an error. This catches typos.
         filters["node"] = [node_id(client, reference) for reference in filters["node"]]
     tasks = client.tasks.list(service_ids=request.service_ids, node_ids=request.node_ids)
     print_tasks(tasks, hostnames(client), filters=filters, **options)

@@ -171,7 +171,7 @@ def merge_env(variables: Iterable[str]) -> list[str]:
 
 
 def resolve_env(variables: Iterable[str], environment: Mapping[str, str]) -> list[str]:
-    """Fill in variables that have no value from the client's environment, if set there."""
+    """Look up the value of each bare variable name in the client's environment."""
     return [
         f"{variable}={environment[variable]}"
         if "=" not in variable and variable in environment

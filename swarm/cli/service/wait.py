@@ -48,7 +48,7 @@ _DEBOUNCE_S = 0.05
 class Convergence:
     """The progress of a service towards its desired state.
 
-    `failure` is the latest error in a slot that has no running task. `ended` says why the service
+    `failure` is the latest error from a replica that isn't running. `ended` says why the service
     will never converge, for example because its update was paused. Both may be empty.
     """
 
@@ -127,7 +127,7 @@ def check_convergence(
 def progress_of(
     service: api.ServiceView, tasks: Iterable[api.TaskView], *, rollback_requested: bool = False
 ) -> Convergence:
-    """Compute a service's progress from the service and task views that a manager returned."""
+    """Compute a service's progress from a manager's ServiceView and TaskView messages."""
     views = list(tasks)
     left_as_is = {view.task.id for view in views if view.left_as_is}
     return check_convergence(
@@ -143,7 +143,7 @@ def known_tasks(tasks: Iterable[api.TaskView]) -> list[api.Task]:
 def _not_restarted(
     service: api.ServiceView, tasks: Iterable[api.Task], current: Iterable[api.Task]
 ) -> list[api.Task]:
-    """Return the last task of each replica that has ended and won't be restarted."""
+    """Return the final task of every replica that has stopped for good."""
     filled = {slot_key(task) for task in current}
     ended = [
         task
@@ -160,7 +160,7 @@ def _ran_once(service: api.ServiceView, task: api.Task) -> bool:
 
 
 def _check_job(service: api.ServiceView, tasks: Iterable[api.Task]) -> Convergence:
-    """Compute a job's progress. It converges when every slot of its latest run is complete."""
+    """Compute a job's progress. A job converges when all replicas of its latest run complete."""
     of_iteration = [task for task in tasks if task.revision == service.service.task_revision]
     per_node = service.spec.HasField("global_job")
     current = furthest_per_slot(of_iteration)
@@ -199,9 +199,9 @@ def _update_failure(
     *,
     rollback_requested: bool,
 ) -> str:
-    """Return why an update failed, or "" if it didn't.
+    """Return a Docker-style error message if the update failed, otherwise "".
 
-    The message starts like Docker's. `old_running` counts the tasks that still run an older spec.
+    `old_running` is the number of tasks still running an older spec.
     """
     name, update = service.service.name, service.service.update
     why = _why_update_failed(update, tasks)
@@ -221,7 +221,7 @@ def _update_failure(
 
 
 def _why_update_failed(update: api.UpdateStatus, tasks: Iterable[api.Task]) -> str:
-    """Return the error of the task that failed the update, or else the update's message."""
+    """Return the task error that caused the update to fail, or the update's status message."""
     for task in filter(lambda task: task.id, tasks):
         _, named, rest = update.message.partition(task.id)
         if named and (error := _why_ended(task)):
@@ -248,7 +248,7 @@ def _why_ended(task: api.Task) -> str:
 
 
 def _exit_reasons(tasks: Iterable[api.Task]) -> dict[SlotKey, str]:
-    """Return, for each replica, the reason why its last finished task ended."""
+    """Return the most recent exit reason of each replica."""
     ended = (task for task in tasks if is_terminal(task))
     by_time = sorted(ended, key=lambda task: task.status.timestamp_ns)
     return {slot_key(task): _why_ended(task) for task in by_time}
@@ -273,7 +273,7 @@ def _count_unplaced(tasks: Iterable[api.Task]) -> int:
 
 
 def _one_per_slot(tasks: Iterable[api.Task], is_global: bool) -> list[api.Task]:
-    """Return the newest task of each slot, sorted by slot."""
+    """Return each replica's newest task, in replica order."""
     slots: dict[object, api.Task] = {}
     for task in sorted(tasks, key=lambda task: (task.meta.created_at_ns, task.id)):
         slots[task.node_id if is_global else task.slot] = task
@@ -286,10 +286,9 @@ def _slot_views(
     is_global: bool,
     ends: Mapping[SlotKey, str] = MappingProxyType({}),
 ) -> list[SlotView]:
-    """Build one progress line per slot, numbering replicas from 1.
+    """Build one progress line per replica, numbered from 1.
 
-    While a task waits out its restart delay, its line shows the previous task's exit reason from
-    `ends`.
+    A replica that is waiting to restart shows its last exit reason, taken from `ends`.
     """
     shown: list[SlotView] = []
     for number, task in enumerate(tasks, start=1):

@@ -1,4 +1,4 @@
-"""The cluster, its root certificate and `docker info` in Docker's JSON."""
+"""Conversion of cluster and TLS information to Docker's JSON format."""
 
 from __future__ import annotations
 

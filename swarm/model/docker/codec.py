@@ -1,7 +1,7 @@
-"""Conversion of a protobuf message to Docker's JSON and back, driven by its descriptor.
+"""Generic conversion between protobuf messages and Docker's JSON format.
 
-`schema.py` has the naming rule and its exceptions. As in Docker's Go types, the name and labels in
-`annotations` appear directly in the enclosing object.
+`schema.py` defines how field names map to JSON keys. As in Docker's Go types, the name and labels
+in `annotations` are flattened into the enclosing object.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class JsonField:
 
 
 def to_json(message: Any) -> Json:
-    """Return a protobuf message as the Docker Engine API would write it."""
+    """Convert a protobuf message to Docker Engine API JSON."""
     result = to_json(message.annotations) if hasattr(message, "annotations") else {}
     present = {descriptor.name for descriptor, _ in message.ListFields()}
     for field in _resolve_layout(message.DESCRIPTOR.name):
@@ -60,7 +60,7 @@ def to_json(message: Any) -> Json:
 def from_json(message_type: type[M], source: Json) -> M:
     """Build a protobuf message from Docker's JSON, or raise ApiError.
 
-    As in Go, keys match in any case and unknown keys are ignored.
+    As in Go, keys are case-insensitive and unknown keys are ignored.
     """
     for path in schema.UNSUPPORTED_KEYS.get(message_type, ()):
         parent, key = _find_parent(source, path)
@@ -114,7 +114,7 @@ def _find_parent(source: Json, path: str) -> tuple[Json, str]:
 
 @cache
 def _resolve_layout(message_name: str) -> list[JsonField | schema.Constant]:
-    """Return the JSON fields of a protobuf message type, in the order they are written."""
+    """Return the JSON fields of a protobuf message type, in output order."""
     message_type = getattr(api, message_name)
     unlisted = {field.name: field for field in message_type.DESCRIPTOR.fields}
     layout: list[JsonField | schema.Constant] = []
@@ -134,7 +134,7 @@ def _resolve_layout(message_name: str) -> list[JsonField | schema.Constant]:
 
 def _bind_field(field: FieldDescriptor, options: schema.Field) -> JsonField:
     key = "".join(schema.SPELLINGS.get(word, word.title()) for word in field.name.split("_"))
-    # Always write enum fields, because Docker encodes even their zero value as a name.
+    # Never omit enum fields, because even the zero value is a non-empty string in Docker's JSON.
     always = options.always or (field.enum_type is not None and not field.is_repeated)
     convert = _repeated_converter if field.is_repeated else _single_converter
     return JsonField(field, options, options.key or key, always, convert(field, options))
@@ -182,7 +182,7 @@ def _single_converter(field: FieldDescriptor, options: schema.Field) -> _Convert
 
 
 def generic_to_json(resources: Iterable[api.GenericResource]) -> list[Json]:
-    """Return Docker's GenericResources, with one entry for each count and each name."""
+    """Convert generic resources, such as GPUs, to Docker's GenericResources list."""
     shown: list[Json] = []
     for resource in resources:
         if resource.names:

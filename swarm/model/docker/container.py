@@ -1,6 +1,6 @@
-"""A container in the format of `docker container inspect`, with .Config and .HostConfig.
+"""Builds the JSON for `docker container inspect`, including .Config and .HostConfig.
 
-The values come from the service spec. The image's own command and variables are not included.
+All values come from the service spec, so defaults from the image are not included.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from swarm.model.networks import predefined_network_of
 
 
 def engine_json(view: api.ServiceView) -> Json:
-    """Describe the container of a service that `swarmctl run` created."""
+    """Return Docker's container JSON for a container created by `swarmctl run`."""
     spec, container = view.spec.task, view.spec.task.container
     limits = spec.resources.limits
     return {
@@ -44,7 +44,7 @@ def engine_json(view: api.ServiceView) -> Json:
 
 
 def published_ports(view: api.ServiceView) -> dict[str, list[dict[str, str]]]:
-    """Map each container port, such as "80/tcp", to the addresses that publish it."""
+    """Return the published host addresses, keyed by container port such as "80/tcp"."""
     found: dict[str, list[dict[str, str]]] = {}
     for port in view.service.ports:
         target = f"{port.target_port}/{PROTOCOL.name_of(port.protocol)}"

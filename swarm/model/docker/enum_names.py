@@ -33,7 +33,7 @@ class EnumNames(Generic[Member]):
         self._name_by_value = {int(value): name for name, value in self.by_name.items()}
 
     def name_of(self, member: int) -> str:
-        """Return Docker's name for the value, or "unknown" if a later version added it."""
+        """Return Docker's name for an enum value, or "unknown" if it isn't recognized."""
         return self._name_by_value.get(member, "unknown")
 
     def value_of(self, name: str) -> Member:

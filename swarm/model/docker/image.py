@@ -1,4 +1,4 @@
-"""Images in Docker's JSON."""
+"""Conversion of images to Docker's JSON format."""
 
 from __future__ import annotations
 

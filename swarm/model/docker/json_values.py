@@ -36,7 +36,7 @@ def without_empty(fields: Mapping[str, Any]) -> Json:
 
 
 def map_to_json(texts: Mapping[str, str]) -> dict[str, str]:
-    """Sort a map by key as Go does, because the order of protobuf maps is random."""
+    """Return a dict sorted by key, because protobuf maps have no stable order."""
     return dict(sorted(texts.items()))
 
 
@@ -62,7 +62,7 @@ def to_base64(data: bytes) -> str:
 
 
 def match_key(source: Mapping[str, Any], key: str) -> str:
-    """Return the spelling of `key` that `source` uses, since Go reads keys in any case."""
+    """Find `key` in `source` case-insensitively, as Go does, and return the actual key."""
     if key in source:
         return key
     return next((other for other in source if other.lower() == key.lower()), key)

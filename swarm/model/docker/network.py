@@ -1,4 +1,4 @@
-"""Networks in Docker's JSON, and the addresses that services and tasks have on them."""
+"""Conversion of networks and network attachments to and from Docker's JSON format."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from swarm.model.networks import HOST, INGRESS_NAME, NONE, PREDEFINED, ip_of
 from swarm.model.tasks import container_name_of, is_terminal
 
 OVERLAY = "overlay"
-# As in Docker, this driver option turns encryption on whatever its value is.
+# As in Docker, the presence of this driver option enables encryption, regardless of its value.
 ENCRYPTED_OPTION = "encrypted"
 
 
@@ -36,7 +36,7 @@ def scope_of(network: api.Network) -> str:
 
 
 def check_driver(driver: str, scope: str) -> None:
-    """Raise ApiError unless driver and scope are empty or describe an overlay network."""
+    """Raise ApiError if the requested network driver or scope isn't supported."""
     if driver not in ("", OVERLAY):
         raise ApiError(f"The network driver {driver} is not supported. Use --driver overlay.")
     if scope not in ("", "swarm"):
@@ -44,7 +44,7 @@ def check_driver(driver: str, scope: str) -> None:
 
 
 def network_spec_from_json(source: Json) -> api.NetworkSpec:
-    """Parse the body of POST /networks/create. Raise ApiError if it needs a missing feature."""
+    """Parse the body of POST /networks/create. Raise ApiError for unsupported options."""
     check_driver(get_text(source, "Driver"), get_text(source, "Scope"))
     reject_keys(source, ("EnableIPv6", "ConfigOnly", "ConfigFrom"))
     if get_value(source, "EnableIPv4") is False:
@@ -108,7 +108,7 @@ def members_to_json(
     services: Iterable[api.Service],
     nodes: Iterable[api.Node],
 ) -> Json:
-    """Return `Peers` and `Services` for `network inspect -v`. All `tasks` are on the network."""
+    """Build the `Peers` and `Services` fields of `network inspect -v` from a network's tasks."""
     description_by_id = {node.id: node.description for node in nodes}
     peer_by_node_id: dict[str, Json] = {}
     tasks_by_service_id: dict[str, list[Json]] = {}
@@ -145,7 +145,7 @@ def find_address(addresses: Iterable[api.NetworkAddress], network_id: str) -> ap
 
 
 def attachments_to_json(view: api.TaskView) -> list[Json]:
-    """Return a task's `NetworksAttachments`, from which proxies like Traefik read its addresses."""
+    """Return a task's `NetworksAttachments`, which proxies like Traefik use to find its IPs."""
     return [
         {
             "Network": {
@@ -182,6 +182,6 @@ def _endpoint_to_json(reference: api.NetworkReference, address: str) -> Json:
 
 
 def _find_reference(view: api.TaskView, address: api.NetworkAddress) -> api.NetworkReference:
-    """Return the spec's entry for an address's network. Only the ingress network has no entry."""
+    """Find the address's network in the task spec, which lists every network except ingress."""
     ingress = api.NetworkReference(network_id=address.network_id, network_name=INGRESS_NAME)
     return next((n for n in view.spec.task.networks if n.network_id == address.network_id), ingress)

@@ -1,4 +1,4 @@
-"""Nodes and their specs in Docker's JSON."""
+"""Conversion of nodes and node specs to Docker's JSON format."""
 
 from __future__ import annotations
 
@@ -27,6 +27,6 @@ def node_to_json(view: api.NodeView, tls_info: Json | None = None) -> Json:
 
 def node_spec_to_json(spec: api.NodeSpec) -> Json:
     shown = to_json(spec)
-    # "Drain" is our addition, because Docker has no rolling drains.
+    # The "Drain" key is an extension to Docker's API, which doesn't support rolling drains.
     drain = {"MaxUnavailable": spec.drain.max_unavailable} if spec.HasField("drain") else None
     return without_empty({"Name": shown.pop("Name"), "Drain": drain}) | shown

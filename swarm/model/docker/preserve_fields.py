@@ -1,7 +1,7 @@
-"""Preservation of fields that Docker's clients don't know when they update a spec.
+"""Preserves our own spec fields when a Docker client updates an object.
 
-A client reads a spec, changes it and sends all of it back. Without this module, the first `docker
-service scale` would erase every field that its JSON lacks.
+Docker clients read a spec, modify it and send it back, dropping any fields they don't recognize.
+Without this module, a command like `docker service scale` would erase those fields.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ _NEWER_CONTAINER_FIELDS = ("oom_score_adj",)
 
 
 def preserve_service_fields(spec: api.ServiceSpec, current: api.ServiceSpec) -> None:
-    """Copy the fields that Docker's clients drop from `current` into the updated `spec`."""
+    """Restore the fields that a Docker client dropped, copying them from `current` to `spec`."""
     for joined, known in product(spec.task.networks, current.task.networks):
         if joined.network_id in (known.network_id, known.network_name):
             joined.network_name, joined.implicit = known.network_name, known.implicit
             joined.encrypted = known.encrypted
     if not current.HasField("endpoint") and spec.endpoint == api.EndpointSpec():
-        # Responses always have an EndpointSpec, so an empty one that comes back is not a change.
+        # The client only echoed the empty EndpointSpec that we add to responses, so ignore it.
         spec.ClearField("endpoint")
     spec.aliases.extend(current.aliases)
     spec.depends_on.extend(current.depends_on)
@@ -36,7 +36,7 @@ def preserve_service_fields(spec: api.ServiceSpec, current: api.ServiceSpec) -> 
     container, before = spec.task.container, current.task.container
     _copy_unset(container, before, _NEWER_CONTAINER_FIELDS)
     container.attach_first = before.attach_first
-    # Docker's clients append ":latest" to an untagged image, which must not restart tasks.
+    # Docker's clients append ":latest" to untagged images. Undo that to avoid restarting tasks.
     if container.image == f"{before.image}:latest":
         container.image = before.image
 

@@ -1,7 +1,7 @@
-"""The places in which Docker's JSON differs from our protobuf messages.
+"""The mapping between our protobuf fields and Docker's JSON keys.
 
-Most fields need no entry here. By default, `stop_grace_period_ns` gets the key "StopGracePeriod"
-and is omitted when it is unset or empty. `codec.py` applies these rules in both directions.
+Only exceptions are listed here. By default, a field like `stop_grace_period_ns` becomes
+"StopGracePeriod" and is omitted when empty. `codec.py` applies the mapping in both directions.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from google.protobuf.message import Message
 from swarm import api
 from swarm.model import defaults
 
-# Docker's spelling of the words in field names that aren't simply capitalised.
+# Words that have a special spelling in Docker's JSON keys. All others are just capitalised.
 SPELLINGS = {
     "address": "Addr",
     "cpus": "CPUs",
@@ -30,14 +30,14 @@ class Field:
     name: str
     key: str = ""  # Dots in the JSON key create nested objects.
     always: bool = False  # If True, the field is written even when it is empty.
-    default: int = 0  # This value stands in for a missing key or an unset optional field.
+    default: int = 0  # The value to use if the JSON key or the protobuf field is missing.
     minimum: int = 0
     quoted: bool = False  # If True, the number is written as a string.
 
 
 @dataclass(frozen=True, slots=True)
 class Constant:
-    """A JSON key that has no protobuf field, because only one value is supported."""
+    """A JSON key with a fixed value and no corresponding protobuf field."""
 
     key: str
     value: str

@@ -1,4 +1,4 @@
-"""Secrets and configs in Docker's JSON."""
+"""Conversion of secrets and configs to Docker's JSON format."""
 
 from swarm import api
 from swarm.model.docker.codec import to_json

@@ -1,4 +1,4 @@
-"""Services and their specs in Docker's JSON."""
+"""Conversion of services and service specs to and from Docker's JSON format."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ def service_to_json(view: api.ServiceView, *, with_status: bool = False) -> Json
     service = view.service
     shown: Json = {"ID": service.id} | meta_to_json(service.meta)
     shown["Spec"] = service_spec_to_json(view.spec)
-    # Traefik reads the endpoint mode, so it is shown even if the spec leaves it at its default.
+    # Always include EndpointSpec, because Traefik reads the endpoint mode from it.
     shown["Spec"].setdefault("EndpointSpec", to_json(view.spec.endpoint))
     if view.HasField("previous_spec"):
         shown["PreviousSpec"] = service_spec_to_json(view.previous_spec)
     shown["Endpoint"] = _endpoint_to_json(view)
     if service.HasField("quarantine"):
-        # Report the error as a paused update, so that Docker's clients show it and stop waiting.
+        # Report a quarantine as a paused update, so Docker's CLI shows the error and stops waiting.
         shown["UpdateStatus"] = {
             "State": UPDATE_STATE.name_of(api.UPDATE_STATE_PAUSED),
             "StartedAt": rfc3339_nano(service.quarantine.since_ns),
@@ -56,7 +56,7 @@ def service_to_json(view: api.ServiceView, *, with_status: bool = False) -> Json
 
 
 def job_iteration(task_revision: int) -> Json:
-    """Return a job's iteration number, which every update of the job increases."""
+    """Return Docker's JobIteration, a counter that increases each time the job is updated."""
     return {"Index": task_revision - 1}
 
 
@@ -98,7 +98,7 @@ def readable_spec_to_json(spec: api.ServiceSpec) -> Json:
 
 
 def service_spec_from_json(source: Json) -> api.ServiceSpec:
-    """Parse Docker's ServiceSpec and fill in the defaults of its mode, or raise ApiError."""
+    """Parse Docker's ServiceSpec JSON and apply the service mode's defaults, or raise ApiError."""
     modes = [key for key, value in (get_object(source, "Mode") or {}).items() if value is not None]
     if len(modes) > 1:
         raise ApiError(f"Mode must be one of {', '.join(modes)}")

@@ -1,4 +1,4 @@
-"""Tasks in Docker's JSON."""
+"""Conversion of tasks to Docker's JSON format."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ DURATION_KEYS = frozenset(key for key, field in _SPEC_FIELDS if field.options.na
 _TIMES = ("CompletedAt", "CreatedAt", "LastExecution", "StartedAt", "Timestamp", "UpdatedAt")
 # These fields hold bytes, which JSON encodes in base64.
 _BYTES = ("Data",)
-# These maps have user-defined keys, so don't infer the type of a value from its key.
+# Types are normally inferred from JSON keys. Skip these maps, because their keys are user-defined.
 _USER_MAPS = ("Labels", "Options", "Sysctls")
 
 
@@ -57,7 +57,7 @@ class Time(str, Stringer):
 
 
 def with_go_types(value: object, name: str = "") -> object:
-    """Convert the durations, times and bytes in a JSON value whose key is `name`."""
+    """Recursively convert durations, times and bytes to Go-like types, based on their JSON keys."""
     if isinstance(value, dict):
         fields = cast("Mapping[str, Any]", value)
         if name in _USER_MAPS:
@@ -82,8 +82,8 @@ def _zero_value(field: FieldDescriptor) -> object:
     return Duration(0) if field.name.endswith("_ns") else field.default_value
 
 
-# The value that a template sees for each key that the JSON omits. Most are derived from our
-# protobuf messages. Those listed here aren't part of a spec, or have a different type in Go.
+# Default values that templates use for keys missing from the JSON. Most are derived from the
+# protobuf specs. Keys that aren't in a spec, or whose Go type differs, are listed by hand.
 ZERO_VALUES: Mapping[str, object] = {
     **{key: _zero_value(field.descriptor) for key, field in _SPEC_FIELDS if not field.always},
     **dict.fromkeys((

@@ -1,4 +1,4 @@
-"""Volumes in Docker's JSON, extended with the node that holds each one."""
+"""Conversion of volumes to Docker's JSON format, with added information about their node."""
 
 from __future__ import annotations
 
