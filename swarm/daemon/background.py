@@ -25,7 +25,6 @@ class Background:
         await self.wait()
 
     async def wait(self) -> None:
-        """Wait for the background tasks that are running now."""
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _done(self, task: "asyncio.Task[None]") -> None:

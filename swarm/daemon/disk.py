@@ -72,7 +72,6 @@ def is_no_space(error: OSError) -> bool:
 
 
 def fatal_error(doing: str, path: Path, error: OSError) -> FatalDiskError:
-    """Return the exception to raise after a failed write or fsync."""
     what_to_do = "Check the disk with dmesg and smartctl"
     if is_no_space(error):
         what_to_do = "Free some space there"

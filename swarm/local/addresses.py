@@ -23,8 +23,8 @@ NODES_MAX = 200
 _BLOCKS = 254 * 256  # Blocks start at 127.1.0.0/24, because hostnames often resolve to 127.0.*.*.
 _TRIES = 64
 _CLAIM_HOST = 254
-# No cluster uses this address. If a port is taken on it, some program such as Docker Swarm listens
-# on 0.0.0.0, and the port is taken on all addresses.
+# A loopback address that no cluster uses. If a port is in use even here, another program (such as
+# Docker Swarm) must be listening on 0.0.0.0.
 _PROBE_HOST = "127.0.254.254"
 _JOIN_PORTS = (JOIN_PORT, *range(12377, 65000, 10000))
 
@@ -57,7 +57,7 @@ class Claim:
         return not self.block
 
     def free_ports(self) -> None:
-        """Close the placeholder sockets, so that the nodes can bind their ports."""
+        """Close the sockets that reserve the ports, so that the nodes can bind to them."""
         for held in self._held[1:]:
             held.close()
 

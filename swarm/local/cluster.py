@@ -123,7 +123,7 @@ def _probe_runtime(folder: Path, runtime: str) -> Choice:
 
 
 def _probe_identity(folder: Path) -> Identity:
-    """Derive the test container's identity from the folder, so cleanup can find it later."""
+    """Derive stable ids for the runtime's test container, so that cleanup can find it later."""
     return Identity("local", hashlib.sha256(bytes(folder)).hexdigest()[:16])
 
 

@@ -28,7 +28,7 @@ def connect(cluster: LocalCluster) -> Generator[Client]:
 
 
 def get_info(node: LocalNode, timeout_s: float = _INFO_TIMEOUT_S) -> api.InfoResponse | None:
-    """Return the daemon's Info response, or None if it doesn't answer."""
+    """Return the daemon's status information, or None if it doesn't respond."""
     if not node.socket.exists():
         return None
     with Client(parse_endpoints([f"unix://{node.socket}"])) as client:
@@ -39,7 +39,7 @@ def get_info(node: LocalNode, timeout_s: float = _INFO_TIMEOUT_S) -> api.InfoRes
 
 
 def wait_for_daemons(nodes: Sequence[LocalNode], timeout_s: float) -> None:
-    """Wait until all daemons answer. Raise LocalError on timeout or if one exits."""
+    """Wait until all daemons respond. Raise LocalError on timeout or if a daemon exits."""
     deadline = time.monotonic() + timeout_s
     for node in nodes:
         while get_info(node) is None:
@@ -50,7 +50,7 @@ def wait_for_daemons(nodes: Sequence[LocalNode], timeout_s: float) -> None:
 
 
 def _check_running(nodes: Sequence[LocalNode]) -> None:
-    """Raise LocalError, quoting the end of its log, if any daemon has exited."""
+    """Raise LocalError if a daemon has exited. The message includes the end of the daemon's log."""
     for node in nodes:
         if processes.find_daemon(node) is None:
             raise LocalError(f"{node.name}: {processes.describe_exit(node)}")
@@ -90,9 +90,10 @@ def _init_and_join(cluster: LocalCluster) -> None:
 
 
 def wait_ready(cluster: LocalCluster, names: Collection[str], timeout_s: float) -> None:
-    """Wait until the nodes are Ready and the managers among them are reachable voters.
+    """Wait until the nodes are ready.
 
-    Raise LocalError on timeout, or immediately if one of their daemons exits.
+    Managers must also be reachable and have a vote in Raft. Raise LocalError on timeout, or
+    immediately if a node's daemon exits.
     """
     deadline = time.monotonic() + timeout_s
     problem = ""

@@ -52,7 +52,6 @@ def cut(cluster: LocalCluster, names: Sequence[str]) -> None:
 
 
 def heal(cluster: LocalCluster) -> None:
-    """Remove the network partition, if there is one."""
     if cluster.block and is_possible():
         table = _table_name(cluster)
         _run_nft(f"add table ip {table}\ndelete table ip {table}")

@@ -80,7 +80,6 @@ def _daemon_environment(cluster: LocalCluster) -> dict[str, str]:
 
 
 def find_daemon(node: LocalNode) -> ProcessId | None:
-    """Return the node's daemon process, or None if it isn't running."""
     with suppress(OSError, ValueError, TypeError):
         found = ProcessId(*json.loads((node.state_dir / _PID_FILE).read_text()))
         if is_alive(found):

@@ -48,7 +48,6 @@ class LocalNode:
 
     @property
     def runtime_dir(self) -> Path:
-        """The folder in which the node's container runtime keeps its state."""
         return self.state_dir / "worker" / "runtime"
 
 
@@ -139,7 +138,8 @@ def _try_lock(folder: Path) -> IO[str] | None:
         raise LocalError(f"{folder} contains no local cluster.") from None
     try:
         fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        # `local down` may have deleted the lock file, and a lock on a deleted file excludes nobody.
+        # Check that the lock file still exists. `local down` may have deleted it, and locking a
+        # deleted file wouldn't block other commands.
         if os.fstat(handle.fileno()).st_ino == (folder / LOCK).stat().st_ino:
             return handle
     except (BlockingIOError, FileNotFoundError):

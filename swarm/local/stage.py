@@ -1,4 +1,4 @@
-"""Building blocks for the demos: run commands visibly and wait for their effects."""
+"""Helpers for the demos that print and run commands, and wait for them to take effect."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Stage:
             raise LocalError(f"swarmctl {words[0]}: {' '.join(done.stderr.split())}")
 
     def wait_for_leader(self, timeout_s: float = 15.0, besides: str = "") -> LocalNode:
-        """Wait for a leader other than the node `besides`. Raise LocalError on timeout."""
+        """Wait until a node other than `besides` is the leader. Raise LocalError on timeout."""
 
         def look() -> LocalNode | None:
             found = members.find_leader(self.cluster, self.client)
@@ -93,7 +93,7 @@ class Stage:
         self._poll_until(look, timeout_s, problem, _TASKS_POLL_S)
 
     def fetch_page(self, url: str, timeout_s: float = 20.0) -> dict[str, str]:
-        """Fetch the demo service's page and return its fields, such as slot and node.
+        """Fetch the demo service's web page and parse its fields, such as the node name.
 
         Raise LocalError on timeout.
         """

@@ -1,4 +1,4 @@
-"""Kill or remove a node's tasks and its router while its daemon isn't running.
+"""Kill or remove a node's tasks and container networking while its daemon isn't running.
 
 `python -m swarm.local.tasks DIR` removes the tasks of the node whose state folder is DIR.
 """
@@ -23,7 +23,8 @@ def cut_power(node: LocalNode, docker_host: str) -> None:
     """Kill all tasks of a node whose daemon is already dead, or raise RuntimeFailed."""
     kill_node(node.runtime_dir)
     identity = identity_of(node.state_dir)
-    # The kernel would otherwise keep answering other nodes' pings and forwarding published ports.
+    # Take down the node's networking too. Otherwise the kernel would keep responding to pings and
+    # forwarding published ports.
     if problems := _remove_router(identity):
         raise RuntimeFailed(problems[0])
     for runtime in _used_runtimes(node.runtime_dir, identity, docker_host):
@@ -52,7 +53,7 @@ def remove_all(places: Mapping[Path, Identity | None], docker_host: str) -> list
 
 
 def _remove_router(identity: Identity | None) -> list[str]:
-    """Remove the node's router if it has one, and return any errors."""
+    """Remove the network namespace that routes the node's container traffic. Return any errors."""
     try:
         if identity is not None:
             remove_router(identity)

@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from swarm import api
 from swarm.client import Client, SwarmError
 
-# Each client starts a write this often, or immediately if its previous write took longer.
+# The interval between each client's writes. After a slower write, the next one starts immediately.
 _INTERVAL_S = 0.2
 
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """An acknowledged creation of a service. Times are in monotonic seconds."""
+    """A service creation that the cluster acknowledged. Times come from `time.monotonic`."""
 
     name: str
     began: float
@@ -86,14 +86,13 @@ class Writers:
 
 
 def find_lost(client: Client, writes: list[Write]) -> list[str]:
-    """Return the names of services that were acknowledged but don't exist."""
+    """Return the names of services that are missing although their creation was acknowledged."""
     services = client.services.list()
     known = {view.service.name for view in services}
     return [write.name for write in writes if write.name not in known]
 
 
 def remove_all(client: Client, prefix: str) -> None:
-    """Remove the services created by the writers with this name prefix."""
     services = client.services.list()
     for view in services:
         if view.service.name.startswith(f"{prefix}-"):

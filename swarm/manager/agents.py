@@ -34,7 +34,8 @@ _USAGE_TIMEOUT_S = 2.0
 _CONCURRENT_USAGE_CALLS = 100
 # Volume calls time out quickly because a user is waiting. Slow nodes finish in the background.
 _VOLUME_TIMEOUT_S = 4.0
-# An agent needs up to 10 s to examine a broken network, and clients wait for 30 s.
+# This timeout is longer than the 10 s that an agent needs to diagnose a broken network, and shorter
+# than the client's 30 s timeout.
 _EXAMINE_TIMEOUT_S = 20.0
 
 
@@ -47,7 +48,7 @@ class Agents:
         self._asking = Background()
 
     def addresses(self) -> dict[str, str]:
-        """Return the agent address of every ready node, by node id."""
+        """Return the agent addresses of all ready nodes, keyed by node id."""
         return {
             node.id: node.description.images.address
             for node in self._manager.store.nodes()
@@ -60,9 +61,9 @@ class Agents:
         call: Callable[[grpc.aio.Channel, str], Awaitable[Answer]],
         within_s: float,
     ) -> dict[str, Answer]:
-        """Run `call` for every node, and return the results that arrive in time by node id.
+        """Run `call` for every node and return the results, keyed by node id.
 
-        Calls that are slower or still queued continue in the background.
+        Calls that don't finish before the timeout are omitted, but continue in the background.
         """
         turns = asyncio.Semaphore(_CONCURRENT_CALLS)
         answers: dict[str, Answer] = {}
@@ -72,7 +73,7 @@ class Agents:
                 try:
                     answers[node_id] = await call(channel, node_id)
                 except grpc.aio.AioRpcError as error:
-                    # The node's error may span several lines, but should take only one in the log.
+                    # Collapse a multi-line error message into a single log line.
                     said = " ".join((error.details() or "").split())[:_ERROR_LENGTH_MAX]
                     log.warning("node %s failed to do what a manager asked: %s", node_id, said)
 
@@ -147,7 +148,7 @@ class NodeVolumes:
         self._agents = agents
 
     async def list(self) -> dict[str, Sequence[api.Volume]]:
-        """Return the volumes of every node that answers, by node id."""
+        """Return each node's volumes, keyed by node id. Nodes that don't respond are omitted."""
 
         async def ask(channel: grpc.aio.Channel, node_id: str) -> Sequence[api.Volume]:
             request = api.NodeVolumesRequest()
@@ -159,12 +160,14 @@ class NodeVolumes:
         return await self._agents.ask(self._agents.addresses(), ask, _VOLUME_TIMEOUT_S)
 
     async def remove(self, names: Mapping[str, Sequence[str]]) -> list[api.VolumeRemoval]:
-        """Remove the volumes listed for each node id. Return the results that arrive in time."""
+        """Remove the given volumes from each node. Results from nodes that time out are omitted."""
         began = time.monotonic()
 
         async def ask(channel: grpc.aio.Channel, node_id: str) -> Sequence[api.VolumeRemoval]:
             if time.monotonic() > began + _VOLUME_TIMEOUT_S:
-                return ()  # The request is stale, and a service may be using the volumes by now.
+                # This call was queued for too long. A service may have started using the volumes
+                # since.
+                return ()
             request = api.RemoveNodeVolumesRequest(names=names[node_id])
             answer = await VolumeNodeStub(channel).Remove(request, timeout=_VOLUME_TIMEOUT_S)
             for removal in answer.removals:
@@ -179,7 +182,7 @@ class NodeVolumes:
 async def examine_networks(
     agents: Agents, nodes: Iterable[api.Node]
 ) -> dict[str, api.ExamineNetworkResponse]:
-    """Let the nodes that have routers test each other. Return their reports by node id."""
+    """Ask the nodes to test their network connectivity. Return the reports, keyed by node id."""
     routed = {node.id for node in nodes if has_networks(node.description.data_path)}
     addresses = {key: address for key, address in agents.addresses().items() if key in routed}
     request = api.ExamineNetworkRequest(node_ids=addresses)

@@ -22,7 +22,7 @@ from swarm.manager.manager import AgentSession, Manager, Unavailable
 
 # A sender blocks when this many frames are queued.
 _WAITING_MAX = 8
-# Search this long for a task's agent, which may be reconnecting to another manager.
+# How long to keep looking for a task's agent, which may be reconnecting to another manager.
 _FOUND_WITHIN_S = 10.0
 _ASK_AGAIN_S = 0.2
 _ANSWER_S = 2.0
@@ -53,7 +53,7 @@ class AttachBroker:
     async def serve_agent(
         self, node_id: str, shown: AsyncIterator[api.AttachOutput]
     ) -> AsyncIterator[api.AttachInput]:
-        """Pass the agent's output to the client, and yield its input until it detaches."""
+        """Forward the agent's output to the client. Yield the client's input until it detaches."""
         first = await anext(shown, None)
         attachment = self._attachments.get(first.attached.attach_id) if first is not None else None
         if first is None or attachment is None or attachment.session.node_id != node_id:
@@ -69,16 +69,16 @@ class AttachBroker:
             _close_queue(attachment.shown)
 
     def session_closed(self, session: AgentSession) -> None:
-        """End attach requests that a disconnected agent never answered, so they can be retried."""
+        """Close a disconnected agent's pending attach requests, so that they can be retried."""
         for attachment in self._attachments.values():
             if attachment.session is session and not attachment.answered:
                 attachment.shown.put_nowait(None)
 
     async def attach_local(self, start: api.AttachStart, typed: InputQueue) -> OutputStream:
-        """Attach through a local agent session, and yield an empty frame and then the output.
+        """Attach to a task whose agent is connected to this manager, and yield its output.
 
-        `start.reference` must be a task id. Raise InvalidRequest if the task's agent isn't
-        connected to this manager.
+        The first frame is empty. `start.reference` must be a task id. Raise InvalidRequest if the
+        agent isn't connected here.
         """
         session = self._session_of(start.reference)
         if session is None:
@@ -105,7 +105,7 @@ class AttachBroker:
     async def serve_manager(
         self, inputs: AsyncIterator[api.AttachInput]
     ) -> AsyncIterator[api.AttachOutput]:
-        """Attach to a task on behalf of another manager, whose first message names the task."""
+        """Attach to a task on behalf of another manager. The first message identifies the task."""
         first = await anext(inputs, None)
         if first is None:
             return
@@ -142,7 +142,8 @@ class AttachBroker:
                             answered = True
                             yield output
                     except grpc.aio.AioRpcError:
-                        # Until the agent has answered, another manager can be tried.
+                        # Retrying through another manager is safe only if no output has arrived
+                        # yet.
                         if answered:
                             raise Unavailable(
                                 "The connection between the managers and the node was lost."
@@ -217,7 +218,7 @@ async def _forward_input(
             await call.write(message)
         await call.done_writing()
     except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
-        return  # the task that reads from this call reports the error
+        return  # the coroutine that reads the gRPC responses will report the error
 
 
 async def _fill_queue(source: AsyncIterator[_T], sink: "asyncio.Queue[_T | None]") -> None:
@@ -231,7 +232,6 @@ async def _fill_queue(source: AsyncIterator[_T], sink: "asyncio.Queue[_T | None]
 
 
 def _close_queue(frames: "asyncio.Queue[_T | None]") -> None:
-    """Discard all queued frames and mark the end of the queue."""
     while not frames.empty():
         frames.get_nowait()
     frames.put_nowait(None)

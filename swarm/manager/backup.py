@@ -34,7 +34,7 @@ _HEADER_BYTES = 48
 _FRAME = struct.Struct("<BI")
 _PLACE = struct.Struct("<BQ")
 _CHUNK_BYTES_MAX = 4 << 20
-# OWASP recommends these scrypt parameters. Each guess costs 128 MiB and about half a second.
+# These scrypt parameters follow OWASP. Trying one passphrase takes 128 MiB and about 0.5 s.
 _SCRYPT = (17, 8, 1)
 _SCRYPT_MAX = (19, 8, 4)
 _HINT = "Nothing was changed. Use another backup."
@@ -101,7 +101,10 @@ class BackupReader:
         self._restoration = Restoration()
 
     def feed(self, data: bytes) -> None:
-        """Process more bytes. Raise BackupError for damage or a wrong passphrase."""
+        """Decode the next bytes.
+
+        Raise BackupError if they are corrupt or the passphrase is wrong.
+        """
         self._buffer += data
         if self._encrypter is None:
             # The first few bytes are enough to reject a file that isn't a backup.

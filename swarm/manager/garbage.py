@@ -9,13 +9,13 @@ import gc
 from collections.abc import Generator
 from contextlib import contextmanager
 
-# The heap is frozen again after this many new rows.
+# Call `gc.freeze` again each time this many rows have been added to the store.
 _ROWS_MAX = 5_000
 
 
 @contextmanager
 def gc_paused() -> Generator[None]:
-    """Disable garbage collection inside the block, and freeze the heap afterwards."""
+    """Disable garbage collection inside the block, and call `gc.freeze` afterwards."""
     gc.disable()
     try:
         yield
@@ -31,7 +31,7 @@ def freeze_heap() -> None:
 
 
 class NewRows:
-    """Counts new rows, and freezes the heap before they slow down garbage collection."""
+    """Calls `gc.freeze` periodically as the store grows, to keep garbage collections short."""
 
     def __init__(self) -> None:
         self._count = 0

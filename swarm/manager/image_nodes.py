@@ -55,7 +55,6 @@ class Upload(Generic[Request]):
 
     @contextmanager
     def watch_call(self, call: Answering) -> Generator[None]:
-        """Watch the gRPC call for an early response while the block runs."""
         listening = asyncio.create_task(self._await_response(call))
         try:
             yield
@@ -81,11 +80,10 @@ class ImageNodes:
         return member.node_id if member is not None else ""
 
     def choose_peers(self, image: api.Image, node_id: str) -> list[api.ImagePeerAddress]:
-        """Return the peers from which the node should download the image."""
         return self._peers.find_peers(image, node_id, self._manager.store, time.monotonic())
 
     def ticket_for(self, node_id: str) -> bytes:
-        """Issue a ticket with which the node can download images from its peers."""
+        """Issue a signed ticket that authorizes the node to download images from other nodes."""
         return issue_ticket(self._bundle(), node_id, now=datetime.now(UTC))
 
     @asynccontextmanager
@@ -96,7 +94,7 @@ class ImageNodes:
             yield ImageNodeStub(channel)
 
     async def _own_address(self) -> str:
-        """Return where this node's agent serves images. The agent starts shortly after swarmd."""
+        """Return the address of the local agent's image server, waiting for the agent to start."""
         deadline = time.monotonic() + _AGENT_START_S
         while True:
             node = self._manager.store.node(self.own_node_id)

@@ -18,25 +18,26 @@ from swarm import api
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.manager.manager import AgentSession, Manager
 
-# A slow reader must not block the agent's session. When this much is buffered for a reader, its
-# subscriptions are paused until half has been read.
+# A slow client must not block the agent's connection. Once this many bytes of logs are buffered for
+# a client, its subscriptions are paused until it has read half of them.
 _WAITING_BYTES_MAX = 64 << 20
 # Resume at most this many log subscriptions at a time, which takes a few milliseconds. Resuming
 # 100,000 in one go would block the event loop long enough to trigger an election.
 _ASKED_PER_TURN = 500
-# The approximate memory overhead of a batch, excluding its lines.
+# The approximate memory used by a batch of log lines, in addition to the lines themselves.
 _BATCH_BYTES = 1 << 10
 # Log sources block when this many batches are queued for the reader.
 _QUEUE_MAX = 16
-# `logs --follow` opens more streams as new tasks appear. If there are more than this many, they are
-# replaced by one subscription for all tasks.
+# `logs --follow` opens additional streams as new tasks appear. Above this limit, the streams are
+# replaced by a single subscription for all tasks.
 _SOURCES_MAX = 100
-# When resubscribing, tasks are grouped by how long they have been silent, using these thresholds.
+# When log streams are reopened, these thresholds group the tasks by the age of their last line.
 _SILENCES_S = (10, 600)
-# Unless logs are followed, a resumed read ends at the request's time plus this clock skew margin.
+# Without --follow, a resumed log stream stops at the time of the original request. This margin is
+# added to that time to allow for clock skew.
 _CLOCK_SKEW_NS = 10 * 10**9
-# After losing an agent or manager, we resubscribe at this interval until the agents have had time
-# to reconnect.
+# When an agent or manager disconnects, log subscriptions are retried at this interval for a limited
+# time.
 _ROUND_S = 1.0
 _RESUBSCRIBE_WINDOW_S = 10.0
 
@@ -59,7 +60,7 @@ class _Reader:
     id: str
     options: api.LogOptions
     began_ns: int = field(default_factory=time.time_ns)
-    # The active subscriptions, by subscription id.
+    # The active log subscriptions, keyed by subscription id.
     asked: dict[str, _Subscription] = field(default_factory=dict[str, _Subscription])
     # These subscriptions are paused until the reader has caught up.
     held: deque[_Subscription] = field(default_factory=deque[_Subscription])
@@ -96,7 +97,7 @@ class _Reader:
         return batch
 
     def _resume_paused(self) -> None:
-        """Resume the oldest paused subscriptions, each task after its last received line."""
+        """Resume the oldest paused log subscriptions from where they left off."""
         enough = self._subscriptions + _ASKED_PER_TURN
         while self.held and self._subscriptions < enough:
             part = self.held.popleft()
@@ -113,7 +114,7 @@ class _Reader:
 
 @dataclass(slots=True)
 class _Round:
-    """The tasks whose logs are currently subscribed to, as of a given store version."""
+    """The set of tasks whose logs are being followed, and the store version it was read from."""
 
     tasks: set[str]
     store_version: int
@@ -225,7 +226,8 @@ class LogBroker:
             errors = set[str]()
             handed_out = dict(positions)
             if first and options.tail == 0:
-                # With --tail 0, later subscriptions must skip the old lines too.
+                # With --tail 0, remember the start time so that resubscribing doesn't return older
+                # lines.
                 options = _without_tail(options)
                 options.since_ns = max(options.since_ns, time.time_ns())
             first = False
@@ -261,7 +263,7 @@ class LogBroker:
         first: bool,
         queue: _BatchQueue,
     ) -> "list[asyncio.Task[None]]":
-        """Subscribe to each task from its last received line, or else from the beginning."""
+        """Subscribe to each task's logs, continuing after the last line received, if any."""
         whole = options if first else _without_tail(options)
         sources = self._start_sources([i for i in asked if i not in positions], whole, queue)
         known = {task_id: positions[task_id] for task_id in asked if task_id in positions}
@@ -317,9 +319,10 @@ class LogBroker:
     async def _fill_queue(
         self, batches: AsyncIterator[api.LogBatch], queue: _BatchQueue, address: str
     ) -> None:
-        """Copy batches into the queue, followed by None.
+        """Copy log batches into the queue, and add None to mark the end.
 
-        After cancellation nothing is added, because a full queue would block forever.
+        The end marker is skipped on cancellation, because adding it to a full queue would block
+        forever.
         """
         try:
             async with aclosing(batches):  # type: ignore[type-var]
@@ -335,16 +338,16 @@ class LogBroker:
 
 
 def _is_over(this: _Round, resubscribe_until: float) -> bool:
-    """Return True if it is time to resubscribe because agents may be reconnecting."""
+    """Return True if log subscriptions are due to be retried after a recent disconnection."""
     now = time.monotonic()
     return now < resubscribe_until and now - this.began > _ROUND_S
 
 
 def _group_by_idle_time(positions: dict[str, int]) -> Iterable[list[str]]:
-    """Group tasks whose last lines have a similar age.
+    """Group tasks by the age of their last log line.
 
-    A group resumes from its oldest position, so one quiet task would make busy ones resend many
-    lines.
+    Each group's logs resume from the oldest timestamp in the group. Mixing idle and busy tasks
+    would therefore resend many of the busy tasks' lines.
     """
     newest_ns = max(positions.values(), default=0)
     groups: dict[int, list[str]] = {}
@@ -355,12 +358,12 @@ def _group_by_idle_time(positions: dict[str, int]) -> Iterable[list[str]]:
 
 
 def _is_accepted(task: api.Task) -> bool:
-    """Return True if the agent has received the task, so that it can be asked for logs."""
+    """Return True if the task has reached its agent, so its logs can be requested."""
     return task.status.state > api.TASK_STATE_ASSIGNED
 
 
 def _without_tail(options: api.LogOptions, since_ns: int = 0) -> api.LogOptions:
-    """Return a copy of the options that asks for all lines, from `since_ns` on if it is given."""
+    """Copy the log options without the --tail limit, optionally starting at `since_ns`."""
     whole = copy(options)
     whole.tail, whole.since_ns = -1, since_ns or options.since_ns
     return whole

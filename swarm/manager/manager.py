@@ -34,7 +34,8 @@ from swarm.model.messages import copy_with
 log = logging.getLogger(__name__)
 
 TICK_S = 0.1
-# If a tick is this late, pending messages are handled first to avoid a needless election.
+# If the Raft timer fires this late, handle queued messages first. They may include a heartbeat that
+# prevents an unnecessary election.
 _LATE_S = 0.1
 _EVENTS_PER_TURN = 64
 _SNAPSHOT_RETRY_S = 1.0
@@ -80,7 +81,7 @@ class Manager:
         self.core = core
         self.watches = Watches()
         self.loop_lag_s = 0.0
-        # The members that were reachable before each of the last few ticks.
+        # The sets of reachable Raft members from the last few timer ticks.
         self._reachable_before: deque[frozenset[int]] = deque()
         self.new_rows = NewRows()
         self.disk = disk
@@ -107,7 +108,7 @@ class Manager:
         self._is_stopped = False
 
     async def start(self, known_members: Sequence[api.Member] = ()) -> None:
-        """Start the manager. It talks to `known_members` until its log lists the members."""
+        """Start the manager. Use `known_members` as peers until the Raft log has a member list."""
         self.disk.start(
             lambda number: self.submit(ev.Persisted(number)),
             lambda enough: self.submit(ev.DiskSpace(enough)),
@@ -148,7 +149,8 @@ class Manager:
 
     async def _run_ticker(self) -> None:
         loop = asyncio.get_running_loop()
-        # A peer counts as reachable for one heartbeat interval, plus a tick for its reply.
+        # Remember reachable peers for one heartbeat interval, plus one tick to allow for the
+        # response.
         ticks = self.core.consensus.timing.heartbeat_ticks + 1
         self._reachable_before = deque(maxlen=ticks)
         due = loop.time() + TICK_S
@@ -179,7 +181,7 @@ class Manager:
 
     @property
     def incarnation(self) -> int:
-        """A number that grows whenever the cluster is recreated, or 0 if it isn't known yet."""
+        """A counter that increases whenever the cluster is recreated, or 0 if not known yet."""
         cluster = self.store.cluster()
         return cluster.incarnation if cluster is not None else 0
 
@@ -234,7 +236,7 @@ class Manager:
         moved = copy_with(member, address=address, join_address=join_address)
         change = api.Change(replace=api.Object(member=moved), expected_version=member.meta.version)
         if (await self.propose(api.Transaction(changes=[change]))).code != api.RESULT_OK:
-            return  # the member changed concurrently, and the caller retries later
+            return  # the member was modified concurrently, so the caller will retry
         log.info("manager %x is now at %s (before: %s)", member.raft_id, address, member.address)
 
     async def role_change(self, timeout_s: float) -> None:
@@ -253,7 +255,6 @@ class Manager:
         )
 
     def introduce_peer(self, raft_id: int, address: str) -> None:
-        """Record the address that a connecting manager has announced."""
         self._transport.introduce_peer(raft_id, address)
 
     def receive_messages(self, messages: list[api.Message]) -> None:
@@ -298,7 +299,7 @@ class Manager:
         self._relay.reconnect()
 
     def submit(self, event: ev.Event) -> None:
-        """Queue an event. The core handles queued events in order, in batches."""
+        """Queue an event for the manager's state machine, which handles events in order."""
         self._events.append(event)
         if not self._scheduled:
             self._scheduled = True
@@ -400,7 +401,6 @@ class Manager:
         self.submit(ev.SnapshotSaved(effect.index))
 
     async def _ask_core(self, make_event: Callable[[int], ev.Event]) -> Any:
-        """Send a request to the manager's state machine and wait for its reply."""
         if self._is_stopped:
             raise Unavailable("this manager is stopping")
         token = self._token = self._token + 1

@@ -31,7 +31,7 @@ from swarm.security.key_lock import KeyLock
 
 _T = TypeVar("_T")
 
-# The snapshot thread sleeps this long after each piece (0.5 ms of work) to release the GIL.
+# After each chunk (about 0.5 ms of work), the snapshot thread sleeps this long to release the GIL.
 _PAUSE_S = 0.003
 
 log = logging.getLogger(__name__)
@@ -82,9 +82,9 @@ class RaftDisk:
 
     @staticmethod
     def create_empty(folder: Path, lock: KeyLock | None = None) -> None:
-        """Create an empty log for a joining manager, replacing any old one.
+        """Create an empty Raft log for a joining manager, replacing any old one.
 
-        This lets a later start tell a new log from a lost one.
+        After a restart, a missing log then always means that data was lost.
         """
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(mode=0o700, parents=True)
@@ -133,7 +133,8 @@ class RaftDisk:
     def discard_snapshot(self, writer: SnapshotWriter) -> None:
         """Discard a partial snapshot after its queued writes have finished.
 
-        If it were closed earlier, the log could reuse its file descriptor and receive those writes.
+        If the file were closed earlier, the Raft log could reuse its descriptor, and the queued
+        writes would corrupt the log.
         """
         if self._is_closed:
             writer.discard()

@@ -19,7 +19,7 @@ from swarm.manager.snapshots import Snapshots, SnapshotWriter
 from swarm.manager.wal import SEGMENT_BYTES, Wal
 from swarm.security.encryption import Encrypter
 
-# A full disk is polled at this interval, because no write would reveal that space was freed.
+# While the disk is full, nothing is written, so we poll for free space at this interval.
 DISK_SPACE_RETRY_S = 1.0
 
 
@@ -33,7 +33,7 @@ class OpenedFiles:
 
 
 class RaftFiles:
-    """A manager's log and snapshots, each of which may be used by a different thread."""
+    """A manager's Raft files. The log and the snapshots may be used from separate threads."""
 
     def __init__(self, log: Wal, snapshots: Snapshots) -> None:
         self.log = log
@@ -95,10 +95,10 @@ class RaftFiles:
         log.close()
 
     def write(self, work: Sequence[Persist | int]) -> int:
-        """Write all items with one sync, and return the number of the last Persist effect.
+        """Perform the queued log writes with one fsync.
 
-        An integer item compacts the log up to that index. Failures raise NoSpaceError or
-        FatalDiskError.
+        Return the sequence number of the last write. An integer in `work` compacts the log up to
+        that index. Raise NoSpaceError or FatalDiskError on failure.
         """
         number, must_sync = 0, False
         for item in work:
@@ -137,7 +137,6 @@ class RaftFiles:
             yield from reader
 
     def begin_snapshot(self, snapshot: api.Snapshot) -> SnapshotWriter:
-        """Open a writer for a snapshot that the leader is sending."""
         return self.snapshots.open_writer(snapshot.index, snapshot.term, snapshot.conf_state)
 
     def _earlier_snapshot_index(self) -> int:
@@ -156,7 +155,7 @@ def _save_first_snapshot(snapshots: Snapshots, beginning: NewCluster) -> None:
 
 @dataclass(slots=True)
 class WriteBatcher:
-    """Holds back writes that need no fsync until one arrives that does."""
+    """Buffers log writes that don't need an fsync, and flushes them with the next one that does."""
 
     _held: list[Persist] = field(default_factory=list[Persist])
 

@@ -45,7 +45,8 @@ _MAGIC = b"SWARMSNP\x01\0\0\0\0\0\0\0"
 _FRAME = struct.Struct("<II")
 _TRAILER = struct.Struct("<QQI")
 _CONTEXT = struct.Struct("<8sQQBQ")
-# A snapshot is synced in steps, so that the log's fdatasync never waits for all of it.
+# Sync a snapshot in increments of this size. One large sync at the end would stall writes to the
+# Raft log.
 _SYNC_BYTES = 8 << 20
 
 log = logging.getLogger(__name__)
@@ -72,18 +73,18 @@ class SnapshotInfo:
 
 
 class Snapshots:
-    """A folder of snapshots. Reading raises WrongKeyError if they use another key."""
+    """A folder of encrypted snapshots. Reading with the wrong key raises WrongKeyError."""
 
     def __init__(self, folder: Path, encrypter: Encrypter, *, disk: Disk = REAL_DISK) -> None:
         make_folder(folder, disk)
-        # After a crash, a snapshot's name may exist only in the page cache. Sync it before the log
-        # is compacted.
+        # After a crash, a snapshot's directory entry may not be on disk yet. Sync the folder before
+        # deleting any log entries that the snapshot replaces.
         fsync_folder(folder, disk)
         self._folder = folder
         self._encrypter = encrypter
         self._disk = disk
         self._attempts = itertools.count()
-        # These are the damaged files that `find_newest` skipped and that haven't been renamed yet.
+        # Corrupt snapshot files that were skipped and still need to be renamed to `*.broken`.
         self._broken: list[CorruptFileError] = []
         for unfinished in self._find_files("*.tmp"):
             self._disk.unlink(unfinished)
@@ -137,14 +138,13 @@ class Snapshots:
     def save(
         self, index: int, term: int, conf_state: api.ConfState, chunks: Iterable[bytes]
     ) -> SnapshotInfo:
-        """Write and commit a complete snapshot."""
         with self.open_writer(index, term, conf_state) as writer:
             for chunk in chunks:
                 writer.write(chunk)
             return writer.commit()
 
     def open_writer(self, index: int, term: int, conf_state: api.ConfState) -> "SnapshotWriter":
-        """Start writing a snapshot, either of the local store or from the leader."""
+        """Open a writer for a new snapshot, whether taken locally or received from the leader."""
         path = self._folder / f"{index:016x}-{term:016x}.snap"
         beside = path.with_suffix(f".{next(self._attempts)}.tmp")
         info = SnapshotInfo(index, term, conf_state, path)
@@ -292,8 +292,6 @@ class SnapshotWriter:
 
 
 class SnapshotReader:
-    """A context manager that reads a snapshot's metadata and chunks."""
-
     def __init__(self, path: Path, encrypter: Encrypter, disk: Disk = REAL_DISK) -> None:
         name = _NAME.fullmatch(path.name)
         if name is None:
@@ -364,7 +362,8 @@ class SnapshotReader:
         except OSError as error:
             if error.errno != errno.EIO:
                 raise fatal_error("reading", self._path, error) from error
-            # Treat a bad sector as damage, so that an older snapshot is tried.
+            # Treat a bad sector as file corruption, so that the caller falls back to an older
+            # snapshot.
             raise self._damage_error("the disk can't read it (see dmesg)") from error
 
     def _damage_error(self, problem: str, offset: int | None = None) -> CorruptFileError:

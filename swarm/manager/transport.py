@@ -30,11 +30,12 @@ _BACKOFF_FIRST_S = 0.1
 _BACKOFF_MAX_S = 1.0
 _SNAPSHOT_TIMEOUT_S = 600.0
 _STATUS_TIMEOUT_S = 1.0
-# An empty append only carries the commit index, so it waits this long to be batched with other
-# messages.
+# An append message without entries only updates the commit index and isn't urgent. It is delayed
+# this long so that it can be batched with other messages.
 _COMMIT_DELAY_S = 0.005
 
-# These headers give the caller's raft id and cluster incarnation to `membership.admission`.
+# These gRPC headers carry the caller's Raft id and cluster incarnation (which changes when the
+# cluster is recreated). The receiver uses them to reject former members.
 RAFT_ID_METADATA = "swarm-raft-id"
 INCARNATION_METADATA = "swarm-incarnation"
 # The caller also sends its address, because a lagging member may not have it in its log yet.
@@ -61,8 +62,8 @@ class Outbox:
     def put(self, message: api.Message) -> bool:
         """Queue a message, or return False if the outbox is already full.
 
-        The message's own size is ignored, because an entry that never fits would block replication
-        forever.
+        A message may push the outbox over its size limit. Otherwise an oversized entry could never
+        be replicated.
         """
         if len(self.messages) >= _OUTBOX_MESSAGES_MAX or self.size_bytes >= _OUTBOX_BYTES_MAX:
             return False
@@ -80,7 +81,6 @@ class Outbox:
             self.filled.set()
 
     async def next_batch(self) -> api.RaftBatch:
-        """Wait for messages and return as many as fit in a batch."""
         await self.filled.wait()
         self.filled.clear()
         batch = api.RaftBatch()
@@ -197,7 +197,8 @@ class Transport:
         self.unreachable = unreachable
         self.refused = refused
         self._peers: dict[int, _Peer] = {}
-        # `_members` holds the peers in the store, and `_introduced` others that connected to us.
+        # `_members` are the peers listed in the store. `_introduced` are peers that have connected
+        # to us but aren't listed yet.
         self._members: dict[int, api.Member] = {}
         self._introduced: dict[int, api.Member] = {}
         # Maps a raft id to the address that the member announced, if it differs from the stored
@@ -207,7 +208,6 @@ class Transport:
         self._is_closed = False
 
     def call_metadata(self) -> tuple[tuple[str, str], ...]:
-        """Return the gRPC metadata that identifies this manager."""
         return (
             (RAFT_ID_METADATA, str(self.raft_id)),
             (INCARNATION_METADATA, str(self._incarnation())),
@@ -276,7 +276,8 @@ class Transport:
                 call = RaftStub(channel).SendSnapshot(
                     metadata=self.call_metadata(), timeout=_SNAPSHOT_TIMEOUT_S
                 )
-                # We iterate ourselves, because gRPC would report a read error as a cancelled call.
+                # Write the chunks explicitly. Given an iterator, gRPC would report a disk read
+                # error as a cancelled call.
                 with suppress(asyncio.InvalidStateError):  # `await call` raises the real error
                     async for chunk in _snapshot_chunks(message, pieces):
                         await call.write(chunk)
@@ -351,7 +352,7 @@ class RelayStream:
             while True:
                 await call.write(await waiting.get())
         except (grpc.aio.AioRpcError, asyncio.InvalidStateError):
-            pass  # the next batch reconnects after the backoff
+            pass  # we reconnect when the next batch is sent, after a backoff delay
         finally:
             await channel.close()
         self._pause_s = next_pause_s(self._pause_s, time.monotonic() - began)

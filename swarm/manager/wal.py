@@ -45,14 +45,12 @@ log = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class _OpenSegment:
-    """The log segment that is currently being written."""
-
     fd: int
     path: Path
     sequence: int
     offset: int
     capacity: int
-    # The number of the segment's first record.
+    # The sequence number of the first record in this segment.
     first_number: int
 
 
@@ -145,8 +143,8 @@ class Wal:
                     f"entries {first} to {last} do not connect to a log that ends at "
                     f"{self.last_index}"
                 )
-            # Never write buffered entries that the new ones replace. A crash partway through the
-            # sync could otherwise leave the replaced entries on disk, marked as committed.
+            # Drop buffered entries that the new entries overwrite. Otherwise a crash during the
+            # sync could leave the obsolete entries on disk, marked as committed.
             while self._pending and self._pending[-1][0] >= first:
                 self._pending.pop()
             self._pending.extend(
@@ -199,7 +197,7 @@ class Wal:
         return self.has_room
 
     def compact(self, index: int) -> int:
-        """Delete the segments that have no entry above `index`, and return their number."""
+        """Delete the log segments with no entries after `index`. Return how many were deleted."""
         self._raise_if_failed()
         unneeded = self._segments[: position_for(self._segments, index) or 0]
         # Delete the oldest segment first, so that a crash can't leave a gap.
@@ -260,7 +258,7 @@ class Wal:
         self._append_record(self._open, RecordType.BATCH, plaintext)
 
     def _has_many_records(self) -> bool:
-        """Return True if the segment has reached its record limit and the next one is ready."""
+        """Return True if this segment has too many records and the next segment is allocated."""
         written = self._number - self._open.first_number + 1
         return written >= self._segment_records and self._next.is_ready
 
@@ -313,7 +311,6 @@ class Wal:
             self._disk.close(self._open.fd)
 
     def _resume_segment(self, segments: list[Segment], replay: Replay) -> None:
-        """Reopen the last segment for appending after the log has been replayed."""
         last = segments[-1]
         try:
             fd = self._disk.open(last.path, os.O_RDWR | os.O_CLOEXEC, 0)

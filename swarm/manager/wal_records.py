@@ -32,8 +32,6 @@ _ZEROS = bytes(1 << 20)
 
 
 class RecordType(IntEnum):
-    """Whether a record is a segment header or a batch of entries."""
-
     SEGMENT = 1
     BATCH = 2
 
@@ -65,7 +63,6 @@ def encode_record(record_type: RecordType, number: int, payload: bytes) -> bytes
 
 
 def encoded_size(payload_bytes: int) -> int:
-    """Return the size on disk of a record with a payload of this size."""
     return _HEADER_BYTES + payload_bytes + _padding_bytes(payload_bytes)
 
 
@@ -74,8 +71,8 @@ def scan(
 ) -> Iterator[Record]:
     """Yield a segment's intact records, and store their end offset in `scan_result`.
 
-    Only the `last` segment may end in a torn record. Other damage raises a CorruptFileError with
-    `recovery_hint`.
+    Only the last segment may end in a partially written record. Any other damage raises
+    CorruptFileError, with `recovery_hint` in its message.
     """
     offset, number = 0, None
     while offset < len(data):
@@ -138,20 +135,22 @@ def _is_torn(data: bytes, offset: int) -> bool:
     if header is None:
         if _is_zero(data, header_end, len(data)):
             return True
-        # The header's sector may have been lost although later sectors were written.
+        # Disks can reorder writes, so a crash may lose a record's header but keep its later
+        # sectors.
         return _misses_a_sector(data, offset, header_end) and not _has_header(data, header_end)
     length = header[1]
     end = header_end + length + _padding_bytes(length)
     if end > len(data):
         return True
     if not _is_zero(data, end, len(data)):
-        # More data follows, so this record was once completely synced and was damaged later.
+        # More data follows, so this record was fully synced. The damage is corruption, not an
+        # interrupted write.
         return False
     return _misses_a_sector(data, offset, end) or _is_cut_trailer(data[end - _ALIGNMENT : end])
 
 
 def _misses_a_sector(data: bytes, start: int, end: int) -> bool:
-    """Return True if the byte range is all zeros within some disk sector, as after a torn write."""
+    """Return True if any disk sector's part of the range is all zeros, indicating a torn write."""
     while start < end:
         sector_end = min(end, (start // _SECTOR + 1) * _SECTOR)
         if _is_zero(data, start, sector_end):

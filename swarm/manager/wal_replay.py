@@ -41,7 +41,6 @@ class SegmentHeader:
     restart: bool = False
 
     def pack(self, hard_state: api.HardState) -> bytes:
-        """Serialise the header together with the current hard state."""
         return _SEGMENT.pack(
             self.sequence,
             self.first_index,
@@ -59,7 +58,6 @@ def seal_context(sequence: int, number: int, record_type: int) -> bytes:
 
 
 def pack_batch(hard_state: api.HardState | None, entries: Sequence[bytes]) -> bytes:
-    """Combine an optional hard state and serialised entries into a record payload."""
     if hard_state is None:
         parts = [_HARD_STATE.pack(False, 0, 0, 0)]
     else:
@@ -71,7 +69,6 @@ def pack_batch(hard_state: api.HardState | None, entries: Sequence[bytes]) -> by
 
 
 def unpack_batch(plaintext: bytes) -> tuple[api.HardState | None, list[api.Entry]]:
-    """Parse a record payload into its optional hard state and its entries."""
     present, term, vote, commit = _HARD_STATE.unpack_from(plaintext)
     hard_state = api.HardState(term=term, vote=vote, commit=commit) if present else None
     entries: list[api.Entry] = []
@@ -163,7 +160,7 @@ class Replay:
         except OSError as error:
             if error.errno != errno.EIO:
                 raise fatal_error("reading", segment.path, error) from error
-            # Report a bad sector as damage, because a restart won't fix it.
+            # Report a bad sector as file corruption, because restarting won't fix it.
             problem = "the disk can't read it (see dmesg)"
             raise CorruptFileError(segment.path, 0, problem, self._hint) from error
         result = Scan()

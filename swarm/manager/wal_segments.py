@@ -35,7 +35,6 @@ class Segment:
 
 
 def name_of(sequence: int, first_index: int) -> str:
-    """Return the file name of a log segment."""
     return f"{sequence:016x}-{first_index:016x}.wal"
 
 
@@ -51,8 +50,8 @@ def list_segments(folder: Path, disk: Disk = REAL_DISK) -> list[Segment]:
 def position_for(segments: Sequence[Segment], index: int) -> int | None:
     """Return the position of the first segment needed to read all entries after `index`.
 
-    This is the last segment that was started while the log ended at or before `index`. All current
-    entries above `index` were written later, even if the log was overwritten.
+    This is the newest segment that was created when the log had no entries after `index`. Any such
+    entries in older segments have since been overwritten.
     """
     for position in range(len(segments) - 1, -1, -1):
         if segments[position].first_index <= index + 1:
@@ -71,7 +70,6 @@ class NextSegment:
 
     @property
     def is_ready(self) -> bool:
-        """Whether the next segment has been allocated."""
         return self._fd >= 0
 
     def allocate_file(self, size_bytes: int = 0) -> None:

@@ -1,4 +1,4 @@
-"""Delivers store changes to watchers in order, and cuts off watchers that fall behind."""
+"""Delivers store changes to watchers in order, and disconnects watchers that fall behind."""
 
 import asyncio
 from collections.abc import Sequence
@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from swarm.manager.core.effects import Changed
 from swarm.manager.core.store import StoreChange
 
-# To bound memory, a watcher with more unread changes is cut off and must list the objects again.
+# The maximum number of unread changes per watcher, which bounds memory use. A watcher that exceeds
+# it is disconnected and must list the objects again.
 _BEHIND_MAX = 50_000
 
 

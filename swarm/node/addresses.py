@@ -41,7 +41,8 @@ class Addresses:
     def own_node_address(self) -> str:
         """Return the address at which this machine can reach its own manager.
 
-        The advertised address may not work locally, because it can be a router's or out of date.
+        The advertised address may not work locally, because it may be outdated or belong to a NAT
+        gateway.
         """
         if not is_unspecified(self.listen_host):
             host = self.listen_host
@@ -100,7 +101,7 @@ def split_host_port(text: str, default_port: int) -> tuple[str, int]:
     elif text.count(":") == 1:
         host, _, port = text.partition(":")
     try:
-        # getaddrinfo() encodes the name in the same way, but fails with a confusing UnicodeError.
+        # Validate the host name now, because getaddrinfo() would raise a confusing UnicodeError.
         host.encode("idna")
     except UnicodeError:
         raise AddressError(
@@ -139,14 +140,13 @@ def is_local_address(host: str) -> bool:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
             probe.bind((host, 0))
     except OSError as error:
-        # We can't check without a free file descriptor. Addresses rarely disappear, so assume that
-        # this one is still local.
+        # We are out of file descriptors and can't test the address. Assume that it is still local,
+        # since addresses rarely change.
         return error.errno in (errno.EMFILE, errno.ENFILE)
     return True
 
 
 def _address_of(host: str) -> str:
-    """Resolve a host name or interface name to an IP address."""
     try:
         return str(ipaddress.ip_address(host))
     except ValueError:
@@ -177,10 +177,10 @@ def _interface_address(name: str) -> str:
 
 
 def address_towards(remotes: Iterable[str]) -> str:
-    """Return the local IP address that routes to the first routable remote, or "" if none is.
+    """Return the source IP address used to reach the first routable host in `remotes`.
 
-    Nodes may share a network that the default route doesn't lead to, so the default address isn't
-    always reachable. This sends no packet to the remote, but may block on a DNS lookup.
+    Return "" if there is no route to any of them. The result can differ from the default route's
+    address if the nodes share a private network. No packet is sent, but a DNS lookup may block.
     """
     for remote in remotes:
         try:

@@ -31,7 +31,7 @@ class AgentProcess:
         self._supervisor: asyncio.Task[None] | None = None
         self._stopping = asyncio.Event()
         self._stop_command: dict[str, Any] = {}
-        # True from a request to stop all tasks until the agent reports success or failure.
+        # True while the agent has been asked to stop all tasks and hasn't reported the result yet.
         self._has_tasks_to_stop = False
         # Maps the id of each stopping task to the event loop time at which its grace period ends.
         self._tasks_end_at: dict[str, float] = {}
@@ -76,7 +76,7 @@ class AgentProcess:
                 await self._supervisor
 
     async def _wait_for(self, supervisor: asyncio.Task[None], *, stop_tasks: bool) -> None:
-        """Wait for the agent to exit, but no longer than a healthy agent would need."""
+        """Wait for the agent process to exit, with a timeout in case it hangs."""
         clock = asyncio.get_running_loop().time
         began = clock()
         while not supervisor.done():
@@ -132,7 +132,8 @@ class AgentProcess:
             reason = f"cannot start the agent's process ({error.strerror or error})"
             self._handle_event({"event": "failed", "reason": reason})
             return 1
-        self._tasks_end_at.clear()  # the new agent reports its own deadlines
+        # the restarted agent will report the tasks' stop deadlines again
+        self._tasks_end_at.clear()
         self._send_command(self._config)
         if self._stopping.is_set():
             self._send_command(self._stop_command)

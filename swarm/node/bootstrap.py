@@ -118,7 +118,7 @@ def restore_cluster(
 async def recreate_cluster(
     folder: StateFolder, node_id: str, raft_id: int, addresses: Addresses, config: NodeConfig
 ) -> None:
-    """Turn this manager's log into that of a cluster whose only member is `raft_id`.
+    """Rewrite this manager's Raft log so that `raft_id` is the cluster's only member.
 
     The operation is idempotent. Raise NothingToRecover if the log contains no cluster.
     """
@@ -221,7 +221,8 @@ def _first_bundle(
 def placeholder_identity(state: StoredState) -> NodeBundle:
     """Create a throwaway certificate that no manager accepts.
 
-    A locked node can't read its real keys, but needs an agent to stop its tasks when it leaves.
+    To leave the cluster, a node needs a running agent to stop its tasks. The agent needs a
+    certificate, but a locked node can't decrypt its real key.
     """
     now = datetime.now(UTC)
     root, keys = certificates.create_root(state.cluster_id, now=now), certificates.create_request()
@@ -256,7 +257,7 @@ def _first_state(
 
 
 def describe_node(config: NodeConfig) -> api.NodeDescription:
-    """Return the description with which this machine enters a cluster."""
+    """Return the node description that this machine reports when it joins or creates a cluster."""
     description = api.NodeDescription(
         hostname=config.hostname,
         platform=api.Platform(architecture=platform.machine(), os=platform.system().lower()),

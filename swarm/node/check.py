@@ -361,5 +361,4 @@ def fsync_ms(folder: Path) -> tuple[float, float]:
 
 
 def nearest_existing(path: Path) -> Path:
-    """Return the path if it exists, or else its nearest existing parent."""
     return next(folder for folder in (path, *path.parents) if folder.exists())

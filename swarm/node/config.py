@@ -50,7 +50,7 @@ class NodeConfig:
     # Raft's timeouts are measured in ticks of 100 ms.
     election_ticks: int = 7
     heartbeat_ticks: int = 1
-    # These override the resources that the node reports. With 0, the real amount is reported.
+    # Overrides for the resources that the node reports. 0 means use the machine's actual capacity.
     cpus: float = 0.0
     memory_bytes: int = 0
     # Each resource is KIND=COUNT, or KIND=NAME for a named device.
@@ -183,7 +183,7 @@ def _read_list(values: Mapping[str, Any], name: str) -> tuple[str, ...]:
 
 @dataclass(frozen=True, slots=True)
 class Reloaded:
-    """The configuration after a reload, and the flag names of the settings that differed."""
+    """The reloaded configuration and the names of the settings that changed."""
 
     config: NodeConfig
     changed: tuple[str, ...]

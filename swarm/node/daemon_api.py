@@ -180,9 +180,9 @@ class ControlOnSocket:
 
 
 async def _stream_until(ended: asyncio.Event, answers: AsyncGenerator[Any]) -> AsyncGenerator[Any]:
-    """Yield the answers until the manager stops, then raise Unavailable.
+    """Yield responses until the manager stops, then raise Unavailable.
 
-    The unix socket outlives the manager, so a watching client would otherwise wait forever.
+    The unix socket stays open after the manager stops, so the client would otherwise wait forever.
     """
     over = asyncio.ensure_future(ended.wait())
     coming: asyncio.Future[Any] | None = None

@@ -17,7 +17,7 @@ class JoinError(NodeError):
 
 
 class ListenError(NodeError):
-    """An address can't be listened on. The message tells the user what to do."""
+    """The node can't listen on an address. The message tells the user what to do."""
 
 
 class StateError(NodeError):

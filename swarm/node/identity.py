@@ -70,7 +70,6 @@ class NodeIdentity:
 
     @property
     def is_worker(self) -> bool:
-        """Whether this node has loaded a worker's certificate."""
         return self.exists and self._bundle is not None and not self.is_manager
 
     @property
@@ -85,7 +84,6 @@ class NodeIdentity:
         return next((text for text in found if text), "")
 
     def refuse_if_exists(self) -> None:
-        """Raise NodeError if this node already belongs to a cluster."""
         if self.exists:
             raise NodeError(
                 "This node is already part of a swarm. Use `swarmctl leave` to leave this swarm "
@@ -98,10 +96,11 @@ class NodeIdentity:
         return self._addresses
 
     def listen_addr(self) -> str:
-        """Return the listen address that this node joined with, which other nodes know.
+        """Return the listen address that this node used when it joined the cluster.
 
-        If the machine has lost that address, fall back to the configured one so that swarmd can
-        start. Never fall back to 0.0.0.0, because the address may just be assigned late at boot.
+        If the machine no longer has that address, fall back to the configured one so that swarmd
+        can start. Never fall back to 0.0.0.0, because the original address may still appear during
+        boot.
         """
         old, configured = self.state.listen_addr, self.config.listen_addr
         if not old or old == configured or can_listen_on(old):
@@ -110,9 +109,9 @@ class NodeIdentity:
         return old if is_unspecified(host) or not can_listen_on(configured) else configured
 
     def forget_configured_address(self) -> None:
-        """Remove a stored advertise address that only repeats the configured one.
+        """Remove the saved advertise address if it equals the one in the configuration.
 
-        Earlier versions stored it, so changing the configuration had no effect.
+        Earlier versions saved a copy, which then overrode any later change to the configuration.
         """
         if self.state.advertise_addr and self.state.advertise_addr == self.config.advertise_addr:
             self._try_update_state(advertise_addr="")
@@ -126,15 +125,15 @@ class NodeIdentity:
         return self._addresses or self.resolve_addresses()
 
     def addresses_with(self, listen: str, advertise: str) -> Addresses:
-        """Resolve the given addresses, using the configured ones in place of empty strings."""
+        """Resolve the listen and advertise addresses. Empty arguments default to the settings."""
         return resolve_addresses(
             listen or self.config.listen_addr, advertise or self.config.advertise_addr
         )
 
     def resolve_data_path(self, requested: str) -> str:
-        """Resolve the requested address for overlay traffic, or else the configured one.
+        """Resolve the address for overlay network traffic, which defaults to the configured one.
 
-        Return "" if neither is set. Raise AddressError if the address is invalid.
+        Return "" if no address is set. Raise AddressError if it is invalid.
         """
         text = requested or self.config.data_path_addr
         return resolve_data_path(text) if text else ""
@@ -148,7 +147,7 @@ class NodeIdentity:
 
     @property
     def has_no_network(self) -> bool:
-        """Whether the node's auto-detected IP address is loopback or has left this machine."""
+        """Whether the node's auto-detected IP address is loopback or is no longer assigned."""
         if self.is_address_given:
             return False
         found = self.known_addresses
@@ -157,8 +156,8 @@ class NodeIdentity:
     def has_new_address(self) -> bool:
         """Return True if the machine has a new IP address to advertise to other nodes.
 
-        This may block. A lost address is replaced only by a routable one. Otherwise unplugging
-        a cable could permanently switch the node to the address of a container bridge.
+        This may block. Only a routable address can replace one that has disappeared. Otherwise,
+        unplugging a cable could permanently switch the node to a container bridge's address.
         """
         known = self.known_addresses.advertise_host
         found = self.addresses_with(self.listen_addr(), self.state.advertise_addr).advertise_host
@@ -215,7 +214,6 @@ class NodeIdentity:
         return True
 
     def set_identity(self, state: StoredState, bundle: NodeBundle) -> None:
-        """Save the node's state and start using the given certificate."""
         self._bundle = bundle
         if state != self.state:
             self.folder.save(state)
@@ -246,7 +244,6 @@ class NodeIdentity:
             log.info("this manager is %s", "locked when it starts" if unlock_key else "not locked")
 
     def forget_raft(self) -> None:
-        """Delete this node's Raft log and raft id."""
         self.folder.forget_raft()
         self.state = self.folder.load()
         self.problems.pop("manager", None)
@@ -258,14 +255,14 @@ class NodeIdentity:
         self.problems.clear()
 
     def remember_manager(self, address: str) -> None:
-        """Move a manager that is known to be alive to the front of the stored list."""
+        """Move a reachable manager to the front of the saved list of manager addresses."""
         known = self.state.managers
         if address and known[:1] != (address,):
             others = (other for other in known if other != address)
             self.set_managers((address, *others)[:_MANAGERS_REMEMBERED])
 
     def set_managers(self, addresses: tuple[str, ...]) -> None:
-        """Store the managers' addresses. Keep the old list if the write fails."""
+        """Save the managers' addresses to disk. If that fails, keep the previous addresses."""
         self._try_update_state(managers=addresses)
 
     def _try_update_state(self, **changes: object) -> None:

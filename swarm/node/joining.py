@@ -100,15 +100,15 @@ async def _join_any(
 
 
 def _is_busy(error: grpc.aio.AioRpcError) -> bool:
-    """Return True if the call hit gRPC's concurrency limit or the manager's join limit."""
+    """Return True if the join failed because the manager is handling too many requests."""
     details = error.details() or ""
     return TOO_MANY in details or "Concurrent RPC limit" in details
 
 
 async def _best_explanation(problem: str, address: str, error: grpc.aio.AioRpcError) -> str:
-    """Return the more informative of the previous `problem` and the new `error`.
+    """Choose the more helpful error message from two failed attempts to reach a manager.
 
-    A manager's answer is more informative than a failed connection.
+    An error response from a manager is preferred to a connection failure.
     """
     details = error.details() or ""
     clock = await asyncio.to_thread(clock_problem, address, details, now=datetime.now(UTC))
@@ -120,7 +120,6 @@ async def _best_explanation(problem: str, address: str, error: grpc.aio.AioRpcEr
 
 
 def explain_failure(target: str, error: grpc.aio.AioRpcError) -> str:
-    """Translate a gRPC error into a message for users."""
     details = error.details() or ""
     if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED or "timed out" in details:
         return f"{target} answers too slowly. Try again, or use another manager."
@@ -166,7 +165,7 @@ async def _join_at(
 
 
 def _as_worker_only(request: api.JoinClusterRequest, reason: str) -> api.JoinClusterRequest:
-    """Return a copy of the join request that fails with `reason` if it would add a manager."""
+    """Copy the join request, marking it so that a manager token is rejected with `reason`."""
     return copy_with(request, cannot_manage=request.cannot_manage or reason)
 
 

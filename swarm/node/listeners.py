@@ -40,8 +40,8 @@ _JOIN_MESSAGE_BYTES_MAX = 64 << 10
 _JOIN_CALLS_MAX = 32
 # Idle connections to the join port are closed so that they can't use up file descriptors.
 _JOIN_IDLE_MS = 20_000
-# A client that doesn't finish the TLS handshake in this time is dropped. Real nodes give up much
-# sooner.
+# Disconnect clients that don't finish the TLS handshake in this time. It is much longer than the
+# nodes' own connection timeout.
 _HANDSHAKE_MS = 20_000
 
 _SERVER_OPTIONS = (
@@ -145,7 +145,7 @@ def check_ports_free(addresses: Addresses) -> None:
 def check_listen_host(addresses: Addresses) -> None:
     """Raise ListenError if the listen address doesn't belong to this machine.
 
-    Workers need the address too, for their published ports.
+    This also applies to workers, which publish service ports on that address.
     """
     _probe_port(addresses.listen_host, addresses.join_port, any_port=True)
 
@@ -166,7 +166,8 @@ def _cannot_listen(host: str, port: int, error: OSError) -> ListenError:
             recovery_hint = "Stop that program, or choose another address with --listen-addr."
         case errno.EADDRNOTAVAIL:
             why = "it is not an address of this machine"
-            # Don't suggest 0.0.0.0. A node that joined with a specific address would ignore it.
+            # Don't suggest listening on 0.0.0.0, because a node keeps using the address that it
+            # joined with.
             recovery_hint = "Choose one of its addresses with --listen-addr."
         case errno.EACCES:
             why = "only root can use ports below 1024"

@@ -25,10 +25,11 @@ _LONGEST_NAME = peer_name(2**32 - 2, 10**9)
 
 
 class LocalSocket:
-    """Accepts users on `path` (mode 0660, owned by `group`) and forwards them to gRPC.
+    """Accepts connections on a unix socket and proxies them to the gRPC server.
 
-    gRPC must listen on the path `behind`. That path is in `folder`, or in a temporary folder if it
-    would be too long for a socket.
+    The socket is created at `path` with mode 0660 and belongs to `group`. The gRPC server must
+    listen at `self.behind`, which is in `folder`, or in a temporary folder if that path would be
+    too long.
     """
 
     def __init__(self, path: Path, folder: Path, group: str = "") -> None:

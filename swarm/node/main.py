@@ -40,7 +40,7 @@ GRPC_SETTINGS = {
 
 
 class _Command(click.Command):
-    """A command whose help ends with its example."""
+    """A click command that prints a usage example at the end of its help."""
 
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         from swarm.cli.framework.help import describe_example, example_of
@@ -137,7 +137,7 @@ def check(config: NodeConfig) -> None:
 
 
 def _run_daemon(config: NodeConfig, given: Mapping[str, Any]) -> None:
-    """Run swarmd until it is stopped. `given` holds the flags, which also apply after SIGHUP."""
+    """Run swarmd until it is stopped. `given` holds the command-line flags, kept for reloads."""
     supervisor = Supervisor(os.environ)
     try:
         lock = _lock_state_dir(config.state_dir)
@@ -159,8 +159,8 @@ def _run_daemon(config: NodeConfig, given: Mapping[str, Any]) -> None:
 
 
 async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Supervisor) -> int:
-    # gRPC reads these variables on import. It is imported late so that a wrong flag is reported
-    # quickly.
+    # Set gRPC's environment variables before importing it. Delaying the slow import also lets us
+    # report invalid flags quickly.
     os.environ.update(GRPC_SETTINGS | os.environ)
     from swarm.manager.api.authorization import check_certificates, refuse_nobody
     from swarm.manager.api.interceptor import Interceptor

@@ -72,7 +72,7 @@ class ManagerLifecycle:
         # The node's API, which remote administrators can call. Set it before starting the manager.
         self.daemon_api: DaemonServicer | None = None
         self._start_task: asyncio.Task[None] | None = None
-        # The background task that shuts down the last manager server that ran.
+        # The background task that is shutting down the previous manager server.
         self._stop_task: asyncio.Task[None] | None = None
         self._known_members: list[api.Member] = []
 
@@ -117,7 +117,8 @@ class ManagerLifecycle:
             try:
                 await self._recreate_cluster()
             except NothingToRecover as error:
-                # An interrupted --force-new-cluster can't be completed, so keep the old raft id.
+                # The log is unusable, so abandon the interrupted --force-new-cluster and keep the
+                # old Raft id.
                 log.warning("This manager's log can't be used for a new cluster: %s", error)
                 self._identity.update_state(new_raft_id=0)
         if self._identity.state.superseded:
@@ -130,9 +131,9 @@ class ManagerLifecycle:
             await self._rejoin_group()
 
     async def _rejoin_group(self) -> None:
-        """Restart under the stored raft id, or join the Raft group if there is none.
+        """Restart the manager with its saved Raft id, or join the Raft group if it has no id.
 
-        A member that has lost its log is blocked instead. With an empty log, it could vote for a
+        A member that has lost its log must not restart. With an empty log, it could vote for a
         candidate that lacks committed entries.
         """
         folder, raft_id = self._identity.folder, self._identity.state.raft_id
@@ -156,7 +157,6 @@ class ManagerLifecycle:
         log.error("%s", reason)
 
     async def _start_server(self) -> None:
-        """Open the Raft log and start the manager under the stored raft id."""
         identity = self._identity
         try:
             server: ManagerServer = ManagerServer(
@@ -261,8 +261,8 @@ class ManagerLifecycle:
             await self._recreate_cluster()
         except BaseException as error:
             if is_begun and isinstance(error, asyncio.CancelledError):
-                # swarmd is stopping while a thread still writes the new log. The next start
-                # completes the change.
+                # swarmd is shutting down while a thread is still rewriting the Raft log. The next
+                # start will finish creating the new cluster.
                 raise
             self._identity.restore_state(before)
             await self._resume_or_retry()
@@ -275,7 +275,7 @@ class ManagerLifecycle:
         log.warning("This node is now the cluster's only manager.")
 
     async def _recreate_cluster(self) -> None:
-        """Rewrite the log for the new raft id in node.json. This can be repeated after a crash."""
+        """Rewrite the Raft log for --force-new-cluster. This is safe to repeat after a crash."""
         identity = self._identity
         addresses, raft_id = identity.resolve_addresses(), identity.state.new_raft_id
         await recreate_cluster(
@@ -296,10 +296,10 @@ class ManagerLifecycle:
             self.start_manager()
 
     async def stop(self, *, resign: bool = True) -> None:
-        """Stop the manager and keep its log.
+        """Stop the manager and keep its Raft log.
 
-        If the caller is cancelled, the shutdown continues and the next call waits for it to release
-        the ports.
+        If the caller is cancelled, the shutdown continues in the background. Calling this again
+        waits until the manager's ports are released.
         """
         server, self.server = self.server, None
         if server is not None:
@@ -319,20 +319,20 @@ class ManagerLifecycle:
         self._identity.set_managers(tuple(managers) or self._identity.state.managers)
 
     async def mark_superseded(self) -> None:
-        """Block this manager because the cluster was recreated without it.
+        """Disable this manager because the cluster was recreated without it.
 
-        Its log may hold changes that the new cluster lacks, so only an operator may delete it.
+        Its Raft log may contain changes that the new cluster lacks, so only an operator may delete
+        the log.
         """
         self._identity.update_state(superseded=True)
         await self.stop(resign=False)
         await self.resume_manager()
 
     def forget_group(self) -> None:
-        """Delete the Raft log and the raft id, which is never used again."""
         self._identity.forget_raft()
         self.reset()
 
     def reset(self) -> None:
-        """Forget everything that is held in memory about the Raft group."""
+        """Clear all in-memory state about the Raft group."""
         self._known_members = []
         self._set_state(ManagerState.STOPPED)

@@ -72,7 +72,7 @@ class ManagerServer:
         self._daemon = daemon
         self._bundle = bundle
         opened = RaftDisk.open(folder.raft, folder.lock)
-        # A blank manager has never stored an entry or snapshot under this raft id.
+        # True if this manager hasn't stored any Raft log entry or snapshot yet.
         self.is_blank = opened.storage.last_index() == 0
         core = ManagerCore(
             raft_id=raft_id,
@@ -181,13 +181,13 @@ class ManagerServer:
         self.forwarding.reconnect()
 
     async def update_addresses(self, own: Addresses, *, is_given: bool) -> None:
-        """On the leader, store the new address of any manager that has moved.
+        """On the leader, record the new address of any manager whose address has changed.
 
-        A cluster's only manager changes its address if the user set one (`is_given`) or the old one
-        is gone. It ignores additional addresses, which may belong to a VPN.
+        A sole manager's address is updated only if the user set it (`is_given`) or the old address
+        has disappeared. An additional address is ignored, since it may belong to a VPN.
 
-        With several managers, a wrong address would cut one off. So a manager must answer at its
-        new address and not at its old one. Raise Unavailable if the change can't be committed.
+        With several managers, a wrong address would isolate one of them, so the manager must
+        respond at the new address and not at the old one. Raise Unavailable if the commit fails.
         """
         self.manager.set_address(own.node_address)
         if not self.manager.core.is_leader_ready:
@@ -202,7 +202,7 @@ class ManagerServer:
                 await self.manager.move_member(alone, own.node_address, own.join_address)
             return
         for member, address in self.manager.lost_members():
-            # A manager that still answers at its old address hasn't moved. It just has two.
+            # If the manager still responds at its old address, keep using that address.
             if await self._is_reachable(address, member.node_id) and not await self._is_reachable(
                 member.address, member.node_id
             ):
@@ -259,8 +259,9 @@ class ManagerServer:
     async def _reject_removed(self, caller: Caller, method: str) -> str:
         """Return an error message if the calling node was removed, and "" otherwise.
 
-        A removed node's certificate stays valid, so the store decides. A follower may not know a
-        new node yet, so it catches up with the leader before it rejects one.
+        A removed node's certificate stays valid, so we look the node up in the store. Before
+        rejecting an unknown node, a follower catches up with the leader in case the node has just
+        joined.
         """
         if not self._is_unknown(caller):
             return ""
@@ -280,10 +281,10 @@ class ManagerServer:
         )
 
     def _was_manager(self, caller: Caller) -> bool:
-        """Return True if the calling node was a Raft member and has been removed from Raft.
+        """Return True if the caller is a former member of the Raft group.
 
-        The check uses the certificate's node id, because a caller can claim any raft id. A member
-        whose node object was deleted still has a vote, which a quorum may need.
+        The caller is identified by its certificate, because a Raft id can be forged. Deleting a
+        node from the store doesn't end its Raft membership, and its vote may still be needed.
         """
         known = [m for m in self.manager.store.members() if m.node_id == caller.node_id]
         return bool(known) and all(member.removed for member in known)
@@ -298,9 +299,9 @@ class ManagerServer:
 
 
 def _exit_fatally(reason: str) -> None:
-    """Exit immediately because the Raft log or the core can no longer be trusted.
+    """Exit immediately because the Raft log or the manager's state may be corrupt.
 
-    No acknowledged write is lost, because a quorum has stored each one.
+    No acknowledged write is lost, because each one is stored on a majority of managers.
     """
     log.critical("%s. This manager stops now.", reason.rstrip("."))
     logging.shutdown()

@@ -209,17 +209,18 @@ class Node:
                 identity.keys.save(bundle, now=datetime.now(UTC))
                 await self._start_member(state, bundle)
             except BaseException:
-                # Keep the key, so that a repeated join gets the same node id.
+                # Keep the private key, because the node id is derived from it and must not change
+                # if the join is retried.
                 await self._tear_down()
                 raise
         if identity.is_manager:
             await self._wait_until_manager()
 
     def _addresses_to_join_with(self, request: api.JoinRequest) -> tuple[Addresses, str]:
-        """Return the addresses to join with, and the advertise address to store.
+        """Return this node's addresses for joining, and the advertise address to save.
 
-        An address is stored if the user asked for it, or if the managers aren't reached through the
-        machine's default address.
+        The advertise address is saved only if the user specified it, or if the route to the
+        managers doesn't use the machine's default address.
         """
         advertise = request.advertise_address or self.identity.config.advertise_addr
         usual = self.identity.addresses_with(request.listen_address, advertise)
@@ -279,7 +280,7 @@ class Node:
         async with self._changing:
             self._check_leave(force=force)
             if self.identity.is_locked:
-                # A locked node's tasks are still running, and only an agent can stop them.
+                # Tasks keep running while a node is locked, so start an agent to stop them.
                 state = self.identity.state
                 self.identity.set_identity(state, bootstrap.placeholder_identity(state))
                 self._start_agent()
@@ -439,9 +440,10 @@ class Node:
                 self._lifecycle.start_manager()
 
     def _sync_autolock(self) -> None:
-        """Lock or unlock the keys on disk to match the cluster's autolock setting.
+        """Encrypt or decrypt the keys on disk to match the cluster's autolock setting.
 
-        A worker is never locked. A manager that isn't running keeps its current lock.
+        A worker's keys are never encrypted. A manager's keys are left unchanged while it is
+        stopped.
         """
         server = self.manager_server
         if server is not None:
@@ -460,14 +462,12 @@ class Node:
         self._send_managers()
 
     def _on_removed(self, server: ManagerServer, removal: RemovedFromCluster) -> None:
-        """React to this manager's removal from the Raft group."""
         if removal.superseded:
             self._background.spawn(self._after_supersession(server))
         else:
             self._background.spawn(self._after_removal(server, removal.reason))
 
     async def _after_supersession(self, server: ManagerServer) -> None:
-        """Disable this node's manager after the cluster was recreated without it."""
         async with self._changing:
             if self.manager_server is server:
                 await self._lifecycle.mark_superseded()
@@ -482,8 +482,8 @@ class Node:
             except (errors.StateError, *errors.DISK_ERRORS) as error:
                 log.warning("%s", error)  # deleting the Raft log is retried before rejoining
         await self._change_role("worker")
-        # A manager that was removed only for being unreachable should rejoin. If it is being
-        # demoted, the leader refuses it.
+        # Try to rejoin, in case this manager was removed only for being unreachable. If it was
+        # demoted, the leader will reject the attempt.
         self._lifecycle.start_manager()
 
     async def _renewal_loop(self) -> None:
@@ -500,8 +500,9 @@ class Node:
     async def _until_due(self) -> None:
         """Wait until the certificate is due for renewal or is invalid.
 
-        This polls the wall clock, because the event loop's clock ignores time changes and
-        suspension. A certificate that isn't valid yet was signed while a clock was ahead.
+        This polls the wall clock, because the event loop's clock ignores clock changes and system
+        suspend. A certificate that isn't valid yet is renewed too, since its issuer's clock was
+        ahead.
         """
         certificate_pem = self.identity.bundle.certificate_pem
         due = renewal_time(certificate_pem, random.SystemRandom().random())
@@ -562,8 +563,8 @@ class Node:
                 # Resend the managers' addresses if they changed or the agent can't reach any.
                 self._send_managers()
             if self.identity.has_no_network:
-                # Shield the agent's restart, or a concurrent `leave` could find no agent to stop
-                # the tasks.
+                # Protect the agent's restart from cancellation. Otherwise a concurrent `leave`
+                # could be left without an agent to stop the tasks.
                 await self._run_shielded(self._look_for_network())
 
     async def _look_for_network(self) -> None:

@@ -71,7 +71,8 @@ class StateFolder:
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         content = asdict(state)
         if not state.data_path_addr:
-            # Versions without this setting reject the key, which would prevent a downgrade.
+            # Omit `data_path_addr` if it is unset. Older versions reject unknown keys, so writing
+            # it would prevent a downgrade.
             del content["data_path_addr"]
         text = json.dumps(content, indent=2) + "\n"
         write_durably(self._path, text.encode(), mode=0o600)
@@ -82,10 +83,11 @@ class StateFolder:
         return state
 
     def forget_raft(self) -> None:
-        """Delete the Raft log, its key and the raft id, which is never used again."""
+        """Delete the Raft log, its encryption key and this node's Raft id."""
         known = self.load()
         forgotten = replace(known, raft_id=0, new_raft_id=0, superseded=False)
-        # Avoid a needless write, because the disk may be full until the log is deleted.
+        # Save node.json only if it has changed, because the disk may be full until the log is
+        # deleted.
         if forgotten != known:
             self.save(forgotten)
         shutil.rmtree(self.raft, ignore_errors=True)

@@ -209,7 +209,6 @@ def identity_of(certificate_pem: bytes) -> Identity:
 
 
 def validity_of(certificate_pem: bytes) -> tuple[datetime, datetime]:
-    """Return the start and end of the certificate's validity period."""
     certificate = load_certificates(certificate_pem)[0]
     return certificate.not_valid_before_utc, certificate.not_valid_after_utc
 
@@ -231,7 +230,6 @@ def check_validity(certificate_pem: bytes, *, now: datetime) -> None:
 
 
 def is_valid(certificate_pem: bytes, *, now: datetime) -> bool:
-    """Return True if `now` is within the certificate's validity period."""
     start, end = validity_of(certificate_pem)
     return start <= now <= end
 
@@ -278,7 +276,6 @@ def renewal_time(certificate_pem: bytes, fraction: float) -> datetime:
 
 
 def load_certificates(pem: bytes) -> list[x509.Certificate]:
-    """Parse one or more PEM certificates."""
     try:
         return x509.load_pem_x509_certificates(pem)
     except ValueError:

@@ -17,7 +17,8 @@ _TIMEOUT_S = 2.0
 _HANDSHAKE_RECORD, _SERVER_HELLO = 22, 2
 # The server's time follows the record header (5 bytes), message header (4) and version (2).
 _TIME_AT = slice(11, 15)
-# gRPC uses these phrases if the peer's certificate is invalid by the local clock.
+# gRPC's error message contains one of these phrases if the peer's certificate has expired or isn't
+# valid yet.
 _NOT_VALID_NOW = ("certificate is not yet valid", "certificate has expired")
 
 
@@ -52,12 +53,12 @@ def clock_lead(host: str, port: int, certificate_pem: bytes, *, now: datetime) -
 
 
 def lead_over_issuer(certificate_pem: bytes, *, now: datetime) -> timedelta:
-    """Return how far `now` is ahead of the clock that has just issued this certificate."""
+    """Estimate how far our clock is ahead of the issuer's, given a newly issued certificate."""
     return now - (validity_of(certificate_pem)[0] + BACKDATE)
 
 
 def lead_text(lead: timedelta, target: str) -> str:
-    """Return the difference in words: "this machine's clock is 3 hours behind that of TARGET"."""
+    """Describe the clock skew between this machine and `target` for an error message."""
     difference = human_duration(round(abs(lead).total_seconds()) * NS_PER_SECOND).lower()
     direction = "ahead of" if lead > timedelta() else "behind"
     return f"this machine's clock is {difference} {direction} that of {target}"

@@ -47,7 +47,7 @@ def generate_key() -> bytes:
 
 
 class Encrypter:
-    """Encrypts with the current key and decrypts with it or an older one. It is thread-safe."""
+    """Encrypts data with the current key, and decrypts data from any known key. Thread-safe."""
 
     overhead = _HEADER_BYTES + _TAG_BYTES
 
@@ -140,7 +140,7 @@ def rewrite_key(raft_folder: Path, lock: "KeyLock") -> None:
 
 
 def _lost_key_hint(raft_folder: Path) -> str:
-    """Return advice for a lost log key, which is never part of a cluster backup."""
+    """Return recovery advice for when the Raft log's encryption key is lost."""
     return (
         f"move {raft_folder} away, start swarmd again, and run `swarmctl node demote` and "
         "`swarmctl node promote` for this node on another manager"

@@ -14,4 +14,4 @@ class WrongKeyError(SecurityError):
 
 
 class Unreachable(SecurityError):  # noqa: N818 - the field's term
-    """No TLS server answers at the address, so the caller may try another one."""
+    """No TLS server responded at the address. The caller may try a different address."""

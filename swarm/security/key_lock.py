@@ -27,7 +27,7 @@ def generate_unlock_key() -> str:
 
 
 class KeyLock:
-    """The autolock of a state folder. If it is off, key files are stored unencrypted."""
+    """Encrypts and decrypts a node's key files when autolock is enabled."""
 
     def __init__(self, folder: Path, disk: Disk = REAL_DISK) -> None:
         self._path = folder / "autolock"
@@ -89,7 +89,7 @@ class KeyLock:
         self.lock()
 
     def protect(self, content: bytes, what: bytes) -> bytes:
-        """Encrypt a key file if autolock is on. Pass the same `what` to `reveal` to decrypt it."""
+        """Encrypt a key file if autolock is on. Decrypting it needs the same label, `what`."""
         if self._sealer is None:
             return content
         return _SEALED + base64.b64encode(self._sealer.seal(content, what)) + b"\n"

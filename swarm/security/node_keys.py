@@ -43,7 +43,7 @@ class NodeBundle:
     root_pem: bytes
 
     def to_texts(self) -> dict[str, str]:
-        """Return the bundle as strings that can be sent to the agent as JSON."""
+        """Return the key and certificates as strings, for sending to the agent as JSON."""
         return {
             "key": self.key_pem.decode(),
             "certificate": self.certificate_pem.decode(),
@@ -57,7 +57,6 @@ class NodeBundle:
 
     @cached_property
     def identity(self) -> Identity:
-        """The node id, role and cluster id in the certificate."""
         return certificates.identity_of(self.certificate_pem)
 
 
@@ -89,9 +88,9 @@ class NodeKeys:
         return NodeBundle(self._lock.reveal(key, _KEY_OF_NODE), certificate, root)
 
     def pending_request(self) -> Request:
-        """Return a certificate request whose key stays on disk until a certificate is saved.
+        """Return a certificate signing request, reusing its key until a certificate is saved.
 
-        A join that is repeated after a crash therefore gets the same node id.
+        The node id is derived from the key, so retrying a join after a crash gives the same id.
         """
         make_folder(self._folder, self._disk)
         pending = self._folder / _PENDING
@@ -121,7 +120,6 @@ class NodeKeys:
             self._remove_all_but(current)
 
     def remove(self) -> None:
-        """Delete all of the node's keys and certificates."""
         if self._folder.exists():
             shutil.rmtree(self._folder)
             fsync_folder(self._folder.parent, self._disk)

@@ -37,7 +37,6 @@ class Caller:
 
 @lru_cache(maxsize=256)
 def local_caller(uid: int | None = None) -> Caller:
-    """Return the Caller for a user of the unix socket."""
     return Caller(Role.LOCAL, "", "", "local socket" if uid is None else f"uid {uid}")
 
 

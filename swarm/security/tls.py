@@ -67,11 +67,11 @@ def _dynamic_credentials(
 
 
 class ServerCertificate:
-    """Gives gRPC a server's certificate only when it has changed.
+    """Supplies a gRPC server's certificate, replacing it only after a renewal.
 
     gRPC frees the old certificate even if a handshake in another thread is about to use it
     (https://github.com/grpc/grpc/issues/36693). Replacing it for every handshake would crash the
-    process when two clients connect together.
+    process when two clients connect at the same time.
     """
 
     def __init__(self, current: Callable[[], NodeBundle]) -> None:
@@ -186,8 +186,8 @@ def presented_certificate(host: str, port: int, *, timeout: float) -> bytes:
 def pin_root(root_pem: bytes, token: JoinToken, certificate_pem: bytes, *, now: datetime) -> None:
     """Verify a root certificate that was fetched over an unverified connection.
 
-    Raise SecurityError unless it matches the token's digest and has issued `certificate_pem`, the
-    server's certificate, to a manager.
+    The root must match the digest in the join token, and `certificate_pem` must be a manager's
+    certificate signed by that root. Otherwise, raise SecurityError.
     """
     tokens.check_root(root_pem, token)
     certificates.verify_chain(certificate_pem, root_pem, now=now, name=Role.MANAGER.value)

@@ -36,7 +36,6 @@ def root_digest(root_pem: bytes) -> bytes:
 
 
 def generate_token(root_pem: bytes) -> str:
-    """Return a join token with a new random secret."""
     return format_token(root_pem, secrets.token_bytes(_SECRET_BYTES))
 
 
@@ -51,7 +50,7 @@ def format_token(root_pem: bytes, secret: bytes) -> str:
 
 
 def parse_token(text: str) -> JoinToken:
-    """Parse a join token. If it is invalid, raise a SecurityError that doesn't quote it."""
+    """Parse a join token, or raise SecurityError. The error message never includes the token."""
     parts = text.strip().split("-")
     if parts[:2] != ["SWMTKN", "1"]:
         raise SecurityError(f"The join token must begin with SWMTKN-1-. {_HINT}")

@@ -17,11 +17,11 @@ from typing import Any, Protocol
 
 # An idle UDP flow is closed after this long, like Linux's nf_conntrack_udp_timeout_stream.
 IDLE_S = 120.0
-# If a port has more flows than this, the least recently used one is closed.
+# The maximum number of UDP flows per port. At the limit, the least recently used flow is closed.
 FLOWS_MAX = 4096
 _BYTES_MAX = 65_535
 _PER_TURN = 64
-# A removed backend keeps its existing clients as long as it answers them within this time.
+# Existing clients keep using a removed backend until it fails to respond within this time.
 _ANSWERS_WITHIN_S = 1.0
 _IP_PKTINFO = 8  # Python's socket module lacks this constant
 _V4_INFO = struct.Struct("=i4s4s")
@@ -58,7 +58,7 @@ class _Flow:
     sock: socket.socket
     target: Target
     spoken_at: float
-    # The time of the oldest unanswered datagram, or 0 if all were answered.
+    # When the client started waiting for a response from the backend, or 0 if it isn't waiting.
     unanswered_since: float = 0.0
 
 
@@ -90,7 +90,7 @@ class DatagramRelay:
         self._sweep = self._loop.call_later(IDLE_S / 4, self._expire_flows)
 
     def set_targets(self, targets: Container[Target]) -> None:
-        """Set the active backends. Removed ones keep their clients while they still answer."""
+        """Set the active backends. Clients stay with a removed backend while it responds."""
         self._wanted = targets
 
     def stop_accepting(self) -> None:
@@ -104,7 +104,7 @@ class DatagramRelay:
         self.close_flows()
 
     def close_flows(self) -> None:
-        """Forget all clients, so that each gets a new backend with its next datagram."""
+        """Close all UDP flows. Each client is assigned a backend again when it next sends data."""
         for key in list(self._flows):
             self._close_flow(key)
 

@@ -17,10 +17,10 @@ _EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 
 def allow_many_connections() -> None:
-    """Raise the limit on open files.
+    """Increase the process's limit on open files.
 
-    The usual limit is 1,024. If connections used it up, a manager couldn't open its next log
-    segment.
+    Connections could exhaust the usual limit of 1,024, leaving a manager unable to open its Raft
+    log files.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, _OPEN_FILES)
@@ -57,7 +57,7 @@ class Listener:
         return int(self._sock.getsockname()[1])
 
     def close(self) -> None:
-        """Accept all queued connections, which the kernel would reset, and then close."""
+        """Close the socket, first accepting queued connections so the kernel doesn't reset them."""
         self._loop.remove_reader(self._sock)
         while self._accept_one():
             pass

@@ -13,8 +13,8 @@ WRITE_BUFFER_BYTES = 256 * 1024
 # A connection counts as busy until it has been silent for this long, because a request or the rest
 # of a response may still arrive.
 PAUSE_S = 0.5
-# TCP keepalive detects peers that vanish, such as a closed laptop. The other peer can't detect that
-# itself, because its probes only reach this proxy.
+# Use TCP keepalive to detect a peer that disappears without closing its connection. The proxy must
+# do this, because keepalive probes from the client or backend don't pass through it.
 _KEEPALIVE = ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 15), (socket.TCP_KEEPCNT, 4))
 
 
@@ -134,10 +134,10 @@ class Relay:
 
     @property
     def awaits_answer(self) -> bool:
-        """Whether the client sent data last, or data is still buffered.
+        """Whether the client appears to be waiting for a response.
 
-        This heuristic needs no knowledge of the protocol. If the server sent last, as on an idle
-        keep-alive connection, closing loses nothing.
+        This is assumed if the client was the last to send, or if data is still buffered. Otherwise
+        the connection is probably idle and safe to close.
         """
         return self.spoke_last is self.client or any(
             side.transport is not None and side.transport.get_write_buffer_size() > 0

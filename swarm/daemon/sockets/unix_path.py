@@ -59,7 +59,6 @@ def listen_at(path: Path, group: str = "", *, mode: int = 0o660) -> socket.socke
 
 
 def is_listening(path: Path) -> bool:
-    """Return True if a process is listening on the unix socket."""
     with socket.socket(socket.AF_UNIX) as probe:
         probe.setblocking(False)
         try:

@@ -13,7 +13,7 @@ from swarm.manager.attach import AttachBroker
 from swarm.manager.core.validate import ErrorCode, InvalidRequest, resolve
 from swarm.model.tasks import is_desired_running, is_terminal
 
-# After a task ends, wait only this long for its output, because it may never have produced any.
+# How long to wait for output after a task has ended. The task may not have produced any.
 _OUTPUT_GRACE_S = 2.0
 _NOT_RUNNING = api.AttachExit(message="the container is not running")
 
@@ -52,7 +52,8 @@ class AttachMethods(ControlRequests):
             while output is not None:
                 no_code = output.HasField("exit") and not output.exit.HasField("exit_code")
                 if no_code and not is_exec:
-                    # The task's stored status explains best why the container never ran.
+                    # There is no exit code, so use the task's status to explain why the container
+                    # never ran.
                     await self._wait_until_ended(task_id, _OUTPUT_GRACE_S)
                     output = api.AttachOutput(exit=_stored_exit(self.store.task(task_id)))
                 yield output
@@ -85,7 +86,6 @@ class AttachMethods(ControlRequests):
         await asyncio.sleep(_OUTPUT_GRACE_S)
 
     async def _wait_until_ended(self, task_id: str, timeout_s: float | None) -> None:
-        """Wait until the task has ended or is deleted, or until the timeout expires."""
         store = self.store
 
         def look() -> bool | None:
@@ -113,7 +113,7 @@ class AttachMethods(ControlRequests):
 
 
 def _stored_exit(task: api.Task | None) -> api.AttachExit:
-    """Build an exit message from the task's stored status, for when no agent sends one."""
+    """Build an exit message from the task's status. This is used if the agent doesn't send one."""
     if task is None:
         return api.AttachExit(message="the container was removed")
     end = api.AttachExit(message=task.status.err or task.status.message)

@@ -49,7 +49,7 @@ ALLOWED: Final[Mapping[str, Collection[Role]]] = {
     # Backup and Attach are never forwarded to the leader, so only users may call them.
     _CONTROL + "Backup": _USERS,
     _CONTROL + "Attach": _USERS,
-    # Only managers may register images, after their own node has stored the data.
+    # Only managers may register an image. They do so once the image is stored on their own node.
     _CONTROL + "RegisterImages": _MANAGERS,
     # Image transfers run on the node that receives the request and are never forwarded.
     **{_CONTROL + name: _USERS for name in ("LoadImage", "SaveImage", "PullImage", "BuildImage")},
@@ -57,7 +57,7 @@ ALLOWED: Final[Mapping[str, Collection[Role]]] = {
 
 RAFT_METHODS: Final = frozenset(name for name in ALLOWED if name.startswith("/swarm.api.v1.Raft/"))
 
-# This header names the user behind a forwarded request. It is trusted only from managers.
+# This header identifies the user who made a forwarded request. Only managers may set it.
 FORWARDED_FOR: Final = "swarm-forwarded-for"
 
 
@@ -70,7 +70,7 @@ def caller_of(context: "grpc.aio.ServicerContext[object, object]") -> roles.Call
 
 
 def who_of(context: "grpc.aio.ServicerContext[object, object]") -> tuple[str, bool]:
-    """Return the user behind the call, and whether another manager forwarded it."""
+    """Return the user who made the call, and whether another manager forwarded it."""
     caller = caller_of(context)
     metadata = dict(context.invocation_metadata() or ())
     forwarded_for = metadata.get(FORWARDED_FOR)
@@ -101,7 +101,7 @@ def check_certificates(
 
 
 async def refuse_nobody(caller: roles.Caller, method: str) -> str:  # noqa: ARG001
-    """Deny no caller. This is for the unix socket, whose callers can't be removed nodes."""
+    """Accept every caller. The unix socket uses this, since its callers are local users."""
     return ""
 
 

@@ -25,12 +25,13 @@ from swarm.manager.core.validate import InvalidRequest
 # A batch is sent once it reaches this size. A larger request uses its own gRPC call, because it
 # would delay the other calls and could break the shared stream.
 _MESSAGE_BYTES = 1 << 20
-# One response must stay below gRPC's message limit, to leave room for others in its batch.
+# The maximum size of one response. It is below gRPC's message size limit, because several responses
+# may share a message.
 _ANSWER_BYTES_MAX = 30 << 20
 # At most this many calls are started or completed per event loop iteration.
 _CALLS_PER_TURN = 32
-# These codes mean that the stream was never accepted. After any other error, the outcome of its
-# calls is unknown.
+# These status codes mean that the server rejected the stream, so none of its calls ran. After any
+# other error, the calls may or may not have run.
 _REJECTIONS = frozenset(
     {
         grpc.StatusCode.PERMISSION_DENIED,
@@ -257,7 +258,7 @@ class _Stream:
         self, stream: "grpc.aio.StreamStreamCall[api.CallBatch, api.CallAnswerBatch]"
     ) -> None:
         while together := await _next_batch(self._calls):
-            # Drop the calls whose callers gave up while they were queued.
+            # Skip calls that were cancelled or timed out while queued.
             wanted = [call for call in together if call.number in self._waiting]
             if wanted:
                 await stream.write(api.CallBatch(calls=wanted))
@@ -273,7 +274,7 @@ class _Stream:
 
 
 async def _next_batch(queue: "asyncio.Queue[_Item | None]") -> list[_Item]:
-    """Wait for an item and return it with others that are queued. Return [] at the end."""
+    """Wait for at least one item and return a batch. Return [] once the queue is closed."""
     items: list[_Item] = []
     size = 0
     item = await queue.get()

@@ -84,7 +84,8 @@ class ClusterMethods(ControlRequests):
         made = cluster.admin_certificate(
             key_id, request.name, request.lifetime_ns, time.time_ns(), who
         )
-        # Record the certificate before issuing it, so that no unrecorded certificate can exist.
+        # Commit a record of the certificate before signing it, so that the cluster knows about
+        # every certificate it has issued.
         await self.commit(request.request_id, lambda: cluster.record_certificate(self.store, made))
         found = self.require_cluster()
         return api.CreateAdminCertificateResponse(
@@ -95,7 +96,6 @@ class ClusterMethods(ControlRequests):
 
 
 def _issue_recorded(found: api.Cluster, csr_pem: bytes) -> bytes:
-    """Sign an admin certificate with the details that were recorded for it in the store."""
     key_id = node_id_of(csr_pem)
     noted = next(made for made in found.admin_certificates if made.id == key_id)
     try:

@@ -75,7 +75,7 @@ class DispatcherApi(DispatcherServicer):
     async def _read_messages(
         self, session: AgentSession, messages: AsyncIterator[api.AgentMessage]
     ) -> None:
-        """Read an agent's messages at a limited rate. Flow control slows down a faster agent."""
+        """Read an agent's messages at a limited rate, so that gRPC applies backpressure."""
         bucket = TokenBucket(AGENT_MESSAGES)
         try:
             async for message in messages:

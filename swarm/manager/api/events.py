@@ -22,7 +22,8 @@ class EventMethods(ControlRequests):
         await self.read(context)
         watch = self.manager.watches.open()
         try:
-            # An await between opening the watch and reading the store could duplicate events.
+            # Don't await between subscribing to changes and reading past events, or an event could
+            # be sent twice.
             past, missed = self._past_changes(request)
             reached = self.store.store_version
             yield api.EventsResponse(missed=missed)

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 # This timeout applies to callers that set no deadline of their own.
 _DEADLINE_S = 15.0
-# Give up this long before the caller's deadline, so it gets a reason and not just a timeout.
+# Time out this long before the client's deadline, so that the client gets a descriptive error.
 _ANSWER_S = 0.3
 
 Request = TypeVar("Request")
@@ -51,9 +51,10 @@ class Forwarding:
         method: str,
         timeout_s: float = 3600.0,
     ) -> Response:
-        """Call `here(request, who)` if this manager leads, or else the leader's RPC `method`.
+        """Handle the request locally if this manager is the leader, and forward it otherwise.
 
-        If there is no leader, wait until the caller's deadline, but at most `timeout_s`.
+        `here` is the local handler, and `method` is the RPC to call on the leader. If there is no
+        leader, wait for one until the caller's deadline, but at most `timeout_s`.
         """
         who, forwarded = who_of(context)
         if getattr(request, "request_id", None) == "":

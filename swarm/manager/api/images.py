@@ -16,7 +16,7 @@ from swarm.manager.core.validate.images import Removal
 from swarm.manager.image_nodes import ImageNodes, Upload
 from swarm.manager.manager import Unavailable
 
-# Fetching an image's config is optional, so a stuck agent delays `inspect` only this long.
+# How long `inspect` waits for the agent to return an image's config before continuing without it.
 _CONFIG_S = 3.0
 
 
@@ -134,7 +134,7 @@ class ImageMethods(ControlRequests):
     async def _with_bases(
         self, requests: AsyncIterator[api.BuildImageRequest]
     ) -> AsyncIterator[api.BuildImageRequest]:
-        """Pass the build requests through, adding the digests of base images in the cluster."""
+        """Forward the build requests, adding the digests of base images stored in the cluster."""
         async for request in requests:
             if request.HasField("settings"):
                 found = [(name, images.find(self.store, name)) for name in request.settings.bases]

@@ -9,7 +9,7 @@ from swarm.manager.core.validate import InvalidRequest
 from swarm.model.limits import AGENT_MESSAGE_BYTES_MAX, FROM_NODE, FROM_USER
 from swarm.model.message_limits import clamp_message
 
-# Users' requests that exceed a limit are rejected. Requests from nodes are truncated.
+# Oversized requests are rejected if they come from a user, and truncated if they come from a node.
 _REFUSED = ("/swarm.api.v1.Control/", "/swarm.api.v1.Daemon/")
 _CUT = (
     "/swarm.api.v1.Join/",
@@ -17,8 +17,8 @@ _CUT = (
     "/swarm.api.v1.Dispatcher/FindImage",
     "/swarm.api.v1.Managers/JoinRaft",
 )
-# Field limits for agent sessions are in `swarm.manager.core.state_machine`, so that the
-# simulator covers them.
+# The size limits for agents' messages are enforced in `swarm.manager.core.state_machine`, so that
+# the simulator tests them too.
 _FROM_AGENTS = "/swarm.api.v1.Dispatcher/"
 
 
@@ -52,6 +52,5 @@ def check_request(request: Any, method: str) -> Any:
 
 
 async def check_stream(requests: AsyncIterator[Any], method: str) -> AsyncIterator[Any]:
-    """Apply `check_request` to each message of a stream."""
     async for request in requests:
         yield check_request(request, method)

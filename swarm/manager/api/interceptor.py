@@ -1,7 +1,7 @@
 """The gRPC interceptor that authorizes calls and converts exceptions to status codes.
 
-Handlers raise `InvalidRequest`, `Unavailable` or `SecurityError`, which become one-line errors. Any
-other exception is a bug. It is logged, and the caller gets no traceback.
+`InvalidRequest`, `Unavailable` and `SecurityError` become one-line error messages. Unexpected
+exceptions are logged, and their tracebacks are never sent to the client.
 """
 
 import logging
@@ -34,7 +34,8 @@ _Handler = Callable[[Any, Context], Any]
 Check = Callable[[Context, str], Awaitable[None]]
 
 
-# Clients accept 8 KiB of headers. gRPC percent-encodes all bytes outside _UNESCAPED.
+# An error message travels in gRPC headers, which clients limit to 8 KiB. It must fit after
+# percent-encoding.
 _STATUS_BYTES_MAX = 6 * 1024
 _UNESCAPED = frozenset(range(0x20, 0x7F)) - {ord("%")}
 
@@ -120,7 +121,6 @@ def _truncate_status(said: str) -> str:
 
 
 def status_of(error: Exception, method: str) -> tuple[grpc.StatusCode, str]:
-    """Return the gRPC status code and message for an exception."""
     match error:
         case InvalidRequest():
             return _STATUS[error.code], str(error)
@@ -146,7 +146,7 @@ def status_of(error: Exception, method: str) -> tuple[grpc.StatusCode, str]:
 
 
 def _is_grpcs_own(error: Exception) -> bool:
-    """Return True for gRPC's internal errors, or a group of them, as raised during shutdown."""
+    """Return True for an internal gRPC exception (or exception group), as seen during shutdown."""
     if isinstance(error, ExceptionGroup):
         return error.split(grpc.aio.BaseError)[1] is None
     return isinstance(error, grpc.aio.BaseError)

@@ -68,7 +68,7 @@ class JoinApi(ControlRequests, JoinServicer):
             await self.manager.role_change(0.1)
 
     def _count_request(self) -> None:
-        """Raise Unavailable if all callers together exceed the join listener's rate limit."""
+        """Count a join request, and raise Unavailable if the overall rate limit is exceeded."""
         if not self.limit.try_acquire(time.monotonic()):
             raise Unavailable(TOO_MANY)
 
@@ -139,7 +139,7 @@ class CertificatesApi(CertificatesServicer):
 
 
 def renew_certificate(view: View, node_id: str, csr_pem: bytes) -> api.RenewCertificateResponse:
-    """Issue a certificate with the node's stored role. Raise InvalidRequest if it was removed."""
+    """Issue a certificate for the node's current role. Raise InvalidRequest for a removed node."""
     found: api.Node | None = view.node(node_id)
     cluster = view.cluster()
     if found is None or cluster is None:

@@ -11,7 +11,7 @@ from swarm.manager.attach import AttachBroker
 from swarm.manager.logs import LogBroker
 from swarm.manager.manager import Manager, Unavailable
 
-# If the manager can't catch up with a leader in this time, it answers from its local state.
+# How long a manager tries to catch up with the leader before responding from its local state.
 _CATCH_UP_S = 0.5
 
 

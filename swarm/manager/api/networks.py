@@ -56,11 +56,13 @@ class NetworkMethods(ControlRequests):
         focus = {node.id for node in nodes}
         if request.service:
             service = resolve.service(self.store, request.service)
-            # A service with an ingress port depends on every node.
+            # Ingress ports are published on every node, so narrow the diagnosis to the service's
+            # own nodes only if it has no such port.
             if not any(port.publish_mode == api.PUBLISH_MODE_INGRESS for port in service.ports):
                 tasks = self.store.tasks_of_service(service.id)
                 placed = {t.node_id for t in tasks if t.desired_state <= api.TASK_STATE_RUNNING}
-                # A task without a node may be waiting because of a fault on any node.
+                # If a task is still unscheduled, a fault on any node could be the cause, so check
+                # them all.
                 focus = focus if "" in placed else placed
         reports = await examine_networks(self.agents, nodes)
         return api.DiagnoseNetworksResponse(faults=list_faults(nodes, reports, focus))

@@ -11,7 +11,7 @@ from swarm.manager.core.validate import node, resolve
 
 class NodeMethods(requests.ControlRequests):
     async def GetNode(self, request: api.GetNodeRequest, context: Context) -> api.GetNodeResponse:
-        """Return a node. If it is a manager whose reachability is unknown here, ask the leader."""
+        """Return a node, asking the leader if necessary to learn whether a manager is reachable."""
         await self.read(context)
         found = node_view(self._resolve_node(request.reference), self.manager)
         if not found.HasField("manager") or found.manager.reachability != api.REACHABILITY_UNKNOWN:
@@ -27,7 +27,7 @@ class NodeMethods(requests.ControlRequests):
     async def ListNodes(
         self, request: api.ListNodesRequest, context: Context
     ) -> api.ListNodesResponse:
-        """List the nodes on the leader, because only it knows which managers are reachable."""
+        """List all nodes. This runs on the leader, since only it knows which managers are up."""
         return await self.forwarding.on_leader(
             context, request, self._list_nodes, "ListNodes", requests.READ_TIMEOUT_S
         )

@@ -38,9 +38,9 @@ class PlanMethods(ControlRequests):
     ) -> _Answer:
         """Run `work` in a thread on a copy of the store.
 
-        `work` also gets a function that tells whether the caller is still waiting. Only one runs at
-        a time, because each copy needs as much memory as the store. The thread slows down the event
-        loop, so each run is followed by a pause of the same length.
+        `work` also receives a callback to check whether the client is still waiting. Jobs run one
+        at a time to limit memory use. They slow down the event loop, so each job is followed by a
+        pause as long as the job itself.
         """
         await self._plan_lock.acquire()
         awaited = [True]

@@ -17,7 +17,7 @@ from swarm.manager.manager import Manager, Unavailable
 
 # A read fails if it finds no leader within this time.
 READ_TIMEOUT_S = 5.0
-# Give up this long before the caller's deadline, so it gets a reason and not just a timeout.
+# Time out this long before the client's deadline, so that the client gets a descriptive error.
 _ANSWER_S = 0.3
 # Yield to the event loop after this many rows (a few ms), so that Raft's heartbeats aren't late.
 _ROWS_PER_TURN = 500
@@ -33,11 +33,9 @@ class _Removal(Protocol):
 
 @dataclass
 class ControlRequests:
-    """Base class for the groups of control API methods."""
-
     manager: Manager
     forwarding: Forwarding
-    # Requests that create networks take turns. Otherwise they would all choose the same subnet.
+    # Networks are created one at a time, because concurrent requests would choose the same subnet.
     subnet_lock: asyncio.Lock = field(init=False, default_factory=asyncio.Lock)
 
     @property
@@ -60,7 +58,7 @@ class ControlRequests:
         await self.manager.read(min(timeout_s, READ_TIMEOUT_S))
 
     async def commit(self, request_id: str, build: Callable[[], api.Transaction]) -> api.Result:
-        """Propose the transaction from `build`, with the retries of `core.requests.commit`."""
+        """Commit the transaction that `build` returns, retrying if necessary."""
         attempts = requests.commit(request_id, lambda: self.store, build)
         try:
             transaction = next(attempts)
@@ -74,12 +72,12 @@ class ControlRequests:
         return requests.earlier_success(self.manager.store, request_id) is not None
 
     async def create_object(self, request_id: str, build: Callable[[Ids], api.Transaction]) -> str:
-        """Commit a creation and return the new object's id, which is the same for every retry."""
+        """Create an object and return its id. Retrying the request returns the same id."""
         await self.commit(request_id, lambda: build(requests.RequestIds(request_id)))
         return requests.RequestIds(request_id).new()
 
     async def remove_object(self, row_type: type[StoreObject], request: _Removal, who: str) -> str:
-        """Remove an object and return its id. A retry returns the name or id that it was given."""
+        """Remove an object and return its id, or `request.reference` for a duplicate request."""
         if self.is_done(request.request_id):
             return request.reference
         key = resolve.find_object(self.store, row_type, request.reference).id
@@ -89,12 +87,12 @@ class ControlRequests:
         return key
 
     async def read_object(self, row_type: type[Row], reference: str, context: Context) -> Row:
-        """Look up an object with a linearizable read, and return it without its secret field."""
+        """Look up an object with a linearizable read, and return it with secrets redacted."""
         await self.read(context)
         return redacted(resolve.find_object(self.store, row_type, reference))
 
     def written_object(self, row_type: type[Row], key: str) -> Row:
-        """Return a just-written object without its secrets, or an empty one if it is gone."""
+        """Return an object with secrets redacted, or an empty object if it has been deleted."""
         return redacted(self.store.get(row_type, key) or row_type())
 
 

@@ -14,7 +14,8 @@ from swarm.manager.core.validate import resolve, service
 from swarm.manager.core.validate.service_spec import warnings_about
 from swarm.model.modes import is_per_node
 
-# Services are listed in smaller batches than other rows, because each includes two specs.
+# Services are listed in smaller batches than other objects, because each one contains both its
+# current and its previous spec.
 _SERVICES_PER_TURN = 50
 
 
@@ -41,7 +42,7 @@ class ServiceMethods(ControlRequests):
         answer = api.GetServiceResponse(service=service_view(found, store))
         if is_per_node(answer.service.spec) or found.HasField("pending"):
             nodes, demand = list(store.nodes()), demand_of(answer.service.spec)
-            # Finding out why no node fits the service may scan every node, so use a thread.
+            # Explaining why a service can't be scheduled may scan every node, so do it in a thread.
             answer.service.no_node = await asyncio.to_thread(why_no_node, nodes, demand)
         return answer
 
@@ -95,6 +96,6 @@ class ServiceMethods(ControlRequests):
         return api.RemoveServiceResponse(service_id=key)
 
     def _current_view(self, service_id: str) -> api.ServiceView:
-        """Return the service's current view, or an empty one if it has been removed."""
+        """Return the service's API representation, which is empty if the service was removed."""
         found = self.store.service(service_id)
         return api.ServiceView() if found is None else service_view(found, self.store)

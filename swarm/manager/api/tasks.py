@@ -21,7 +21,7 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True, slots=True)
 class _LogSource:
-    """The services and tasks whose logs are read. They are held by id, as names can be reused."""
+    """The services and tasks to read logs from, identified by id because names can be reused."""
 
     store: View
     service_ids: list[str] = field(default_factory=list[str])
@@ -39,7 +39,7 @@ class _LogSource:
         ]
 
     def has_ended(self, until_stopped: bool) -> bool:
-        """Return True if no more logs will be written, unless a user restarts a service."""
+        """Return True if the selected services and tasks have finished producing logs."""
         tasks = map(self.store.task, self.task_ids)
         return all(task is None or is_terminal(task) for task in tasks) and all(
             self._service_has_ended(service_id, until_stopped) for service_id in self.service_ids
@@ -121,7 +121,6 @@ class TaskMethods(ControlRequests):
                 yield api.StatsResponse(tasks=tasks)
 
     def _filter_tasks(self, request: api.ListTasksRequest) -> Iterable[api.Task]:
-        """Return the tasks that match the request's service and node filters."""
         store = self.store
         services, nodes = set(request.service_ids), set(request.node_ids)
         if services:

@@ -18,7 +18,8 @@ class VolumeMethods(ControlRequests):
         self, request: api.ListVolumesRequest, context: Context
     ) -> api.ListVolumesResponse:
         found = await self.node_volumes.list()
-        # Read the store after the nodes answer, so that a new service's volumes show as in use.
+        # Read the services after the nodes have responded, so that the volumes of a service created
+        # in the meantime are shown as in use.
         await self.read(context)
         store = self.store
         needed = volumes.NeededVolumes(store)

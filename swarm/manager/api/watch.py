@@ -11,7 +11,7 @@ from swarm.manager.core.store.objects import wrap
 from swarm.manager.manager import Unavailable
 
 _PAGE = 200
-# A watch can filter these tables by service.
+# The object types that a watch request can filter by service.
 _SERVICE_TABLES = (api.TABLE_SERVICE, api.TABLE_SERVICE_REVISION, api.TABLE_TASK)
 
 
@@ -22,7 +22,8 @@ class WatchMethods(ControlRequests):
         await self.read(context)
         watch = self.manager.watches.open()
         try:
-            # An await between opening the watch and reading the store could duplicate changes.
+            # Don't await between subscribing to changes and reading the store, or a change could be
+            # sent twice.
             for page in self._initial_pages(request):
                 yield page
             while (changes := await watch.next()) is not None:
@@ -34,7 +35,7 @@ class WatchMethods(ControlRequests):
             self.manager.watches.close(watch)
 
     def _initial_pages(self, request: api.WatchRequest) -> Iterator[api.WatchResponse]:
-        """Yield the changes that a resuming client missed, or else the current rows in pages."""
+        """Yield all current objects in pages, or only the missed changes if the client resumes."""
         store = self.store
         if request.after_store_version:
             missed = store.changes_since(request.after_store_version)
@@ -55,7 +56,7 @@ def to_object(row: StoreObject) -> api.Object:
 
 
 def _current_rows(store: Store, request: api.WatchRequest) -> Iterable[StoreObject]:
-    """Yield the current rows of the requested tables."""
+    """Yield all stored objects of the requested types."""
     tables, service_id = set(request.tables), request.service_id
     for kind in KINDS:
         if kind.table in tables and kind.table not in _SERVICE_TABLES:

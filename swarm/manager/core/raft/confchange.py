@@ -14,12 +14,12 @@ ConfigAndProgress = tuple[TrackerConfig, dict[int, Progress]]
 
 
 def leaves_joint(change: api.ConfChange) -> bool:
-    """Return True if the change leaves a joint configuration."""
+    """Return True if the change ends joint consensus."""
     return change.transition == api.CONF_CHANGE_TRANSITION_AUTO and not change.changes
 
 
 def enters_joint(change: api.ConfChange) -> bool:
-    """Return True if the change needs or requests a joint configuration."""
+    """Return True if the change requires joint consensus or explicitly asks for it."""
     return change.transition != api.CONF_CHANGE_TRANSITION_AUTO or len(change.changes) > 1
 
 
@@ -34,7 +34,6 @@ class Changer:
         self.last_index = last_index
 
     def change(self, change: api.ConfChange) -> ConfigAndProgress:
-        """Apply a simple change, or enter or leave a joint configuration."""
         if leaves_joint(change):
             return self.leave_joint()
         if enters_joint(change):
@@ -56,7 +55,7 @@ class Changer:
     def enter_joint(
         self, auto_leave: bool, changes: Iterable[api.ConfChangeSingle]
     ) -> ConfigAndProgress:
-        """Enter a joint configuration of the current voters and the changed voters."""
+        """Enter joint consensus, in which both the old and the new voters must reach a majority."""
         draft = self._checked_copy()
         if draft.outgoing:
             raise ValueError("config is already joint")
@@ -121,7 +120,6 @@ class _Draft:
         self.auto_leave = False
 
     def checked_result(self) -> ConfigAndProgress:
-        """Check the invariants and return the new configuration and progress map."""
         self._check_invariants()
         config = TrackerConfig(
             voters=JointConfig(self.incoming, self.outgoing),
@@ -167,8 +165,8 @@ class _Draft:
             del self.progress[node]
 
     def _add_progress(self, node: int, *, is_learner: bool) -> None:
-        # A new node starts as active. Otherwise CheckQuorum could depose the leader before the node
-        # has answered.
+        # Mark a new node as active. Otherwise the leader's quorum check could fail before the node
+        # has had time to respond.
         self.progress[node] = Progress(
             match=0,
             next=max(self._last_index, 1),
@@ -218,7 +216,7 @@ def restore(tracker: ProgressTracker, last_index: int, state: api.ConfState) -> 
 
 
 def _incoming_changes(state: api.ConfState) -> list[api.ConfChangeSingle]:
-    """Return the changes that lead from the outgoing voters to the given joint state."""
+    """Return the membership changes that turn the old set of voters into `state`."""
     removed = [(api.CONF_CHANGE_REMOVE_NODE, node) for node in state.voters_outgoing]
     voters = [(api.CONF_CHANGE_ADD_NODE, node) for node in state.voters]
     learners = [

@@ -18,7 +18,7 @@ class Rng(Protocol):
 
 
 class ReadOnlyOption(enum.Enum):
-    """How the leader makes sure that it still leads before it answers a read."""
+    """How a leader confirms that it is still the leader before serving a read."""
 
     SAFE = "safe"
     """A quorum confirms the leadership after each read request. This is the default."""
@@ -46,9 +46,15 @@ class Config:
     storage: Storage
     rng: Rng
     applied: int = 0
-    """The last index applied before a restart. The storage's ConfState must match it."""
+    """The last log index applied before a restart.
+
+    The storage must return the membership as of this index.
+    """
     async_storage_writes: bool = False
-    """Allow several Readys in progress. Entries are then applied only after the local write."""
+    """Whether the node may continue while earlier disk writes are still in progress.
+
+    If so, entries are applied only after they are on the local disk.
+    """
     max_size_per_msg: int = 1 << 20
     max_committed_size_per_ready: int = 0
     """The maximum size of the entries being applied at one time. 0 means max_size_per_msg."""
@@ -61,11 +67,11 @@ class Config:
     pre_vote: bool = False
     read_only: ReadOnlyOption = ReadOnlyOption.SAFE
     disable_proposal_forwarding: bool = False
-    """A follower drops proposals instead of sending them to the leader."""
+    """Whether a follower drops proposals instead of forwarding them to the leader."""
     disable_conf_change_validation: bool = False
-    """Skip the validation of configuration changes. The caller must then serialise them."""
+    """Whether to skip validating membership changes. If so, propose only one at a time."""
     step_down_on_removal: bool = False
-    """A leader steps down immediately when it is removed or demoted."""
+    """Whether a leader steps down immediately when it is removed or demoted."""
 
     def __post_init__(self) -> None:
         if not 0 < self.id < 2**64:

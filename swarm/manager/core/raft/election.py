@@ -11,26 +11,23 @@ from swarm.manager.core.raft.ready import Role
 from swarm.manager.core.raft.replication import append_entries, broadcast_append
 
 CAMPAIGN_TRANSFER = b"CampaignTransfer"
-"""Marks the vote requests of a leadership transfer, which override the leader's lease."""
+"""Marks vote requests from a leadership transfer, which may depose a healthy leader."""
 
 _RESPONSES = {api.MSG_VOTE: api.MSG_VOTE_RESP, api.MSG_PRE_VOTE: api.MSG_PRE_VOTE_RESP}
 
 
 class Campaign(enum.Enum):
-    """The kind of election that a node starts."""
-
     PRE_ELECTION = "pre-election"
     ELECTION = "election"
     TRANSFER = "transfer"
 
 
 def start_election(raft: Raft) -> None:
-    """Start an election, with a pre-vote round if that is enabled."""
     start_campaign(raft, Campaign.PRE_ELECTION if raft.config.pre_vote else Campaign.ELECTION)
 
 
 def start_campaign(raft: Raft, kind: Campaign) -> None:
-    """Request votes, unless this node leads, can't vote or has an unapplied config change."""
+    """Request votes from the other members if this node is eligible to start an election."""
     if raft.role is not Role.LEADER and raft.promotable() and not _has_unapplied_change(raft):
         _request_votes(raft, kind)
 
@@ -89,7 +86,7 @@ def handle_vote_request(raft: Raft, message: api.Message) -> None:
     if not may_vote or not raft.log.up_to_date(message.index, message.log_term):
         reject_vote(raft, message)
         return
-    # Reply with the requested term, because in a pre-vote it differs from this node's term.
+    # Respond with the request's term. In a pre-vote, it differs from this node's own term.
     raft.send(api.Message(type=_RESPONSES[message.type], to=message.from_, term=message.term))
     if not pre_vote:
         raft.election_elapsed = 0
@@ -99,8 +96,8 @@ def handle_vote_request(raft: Raft, message: api.Message) -> None:
 def reject_vote(raft: Raft, message: api.Message) -> None:
     """Reject a vote request, and include this node's commit index as raft-rs does.
 
-    A candidate may not know that a node's removal was committed, and still need that node's vote.
-    If the removed node has the longer log, no leader could be elected without this hint.
+    The index lets the candidate learn that a member's removal was committed. Otherwise it could
+    wait forever for the vote of a removed member whose log is longer.
     """
     committed = raft.log.committed
     hint = (committed, raft.log.known_term(committed))
@@ -118,8 +115,8 @@ def reject_vote(raft: Raft, message: api.Message) -> None:
 def learn_commit(raft: Raft, rejection: api.Message) -> None:
     """Adopt the commit index from a vote rejection if the log has the matching entry.
 
-    This is safe in any term. A candidate that discovers a configuration change steps back, and
-    later campaigns with the new configuration.
+    This is safe in any term. If it commits a membership change, the candidate becomes a follower
+    and campaigns again later with the new members.
     """
     context = rejection.context
     if raft.role is Role.LEADER or len(context) != 16:
@@ -150,9 +147,9 @@ def handle_vote_response(raft: Raft, message: api.Message) -> None:
 
 def _start_leading(raft: Raft) -> None:
     raft.become_leader()
-    # A new leader's log may hold an unapplied membership change. Rather than search for one, block
-    # new changes until the existing log is applied. Waiting for this term's first entry (Ongaro,
-    # raft-dev 2015) is unnecessary, because changes take effect only once committed.
+    # A new leader's log may contain an unapplied membership change, so block further changes until
+    # the whole log is applied. Changes take effect only once committed, so we don't also need to
+    # wait for a commit in this term (Ongaro, raft-dev 2015).
     raft.pending_conf_index = raft.log.last_index()
     # A leader can commit older entries only together with an entry of its own term (Raft, 8).
     append_entries(raft, [api.Entry()])

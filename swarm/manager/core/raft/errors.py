@@ -42,7 +42,7 @@ class Unavailable(StorageError):  # noqa: N818 - etcd's ErrUnavailable
 
 
 class SnapshotOutOfDate(StorageError):  # noqa: N818 - etcd's ErrSnapOutOfDate
-    """The storage already holds a snapshot that is as new or newer."""
+    """The storage already has a snapshot that is at least as recent as the given one."""
 
 
 class SnapshotTemporarilyUnavailable(StorageError):  # noqa: N818 - etcd's name

@@ -14,7 +14,6 @@ from swarm.manager.core.raft.ready import ReadState, Role
 
 
 def step_candidate(raft: Raft, message: api.Message) -> None:
-    """Handle a message of the current term as a candidate or pre-candidate."""
     if message.type in _FROM_LEADER:
         # Another node has won the election for this term.
         raft.become_follower(message.term, message.from_)
@@ -26,7 +25,6 @@ def step_candidate(raft: Raft, message: api.Message) -> None:
 
 
 def step_follower(raft: Raft, message: api.Message) -> None:
-    """Handle a message of the current term as a follower."""
     kind = message.type
     if kind in _FROM_LEADER:
         raft.election_elapsed = 0
@@ -59,8 +57,8 @@ def forget_leader(raft: Raft) -> None:
 def _forward_to_leader(raft: Raft, message: api.Message) -> None:
     """Forward a request to the leader, keeping its original sender.
 
-    A request that returns to its sender is dropped, because two nodes may each think that the other
-    leads.
+    Drop a request that has come back to its sender. Otherwise it would loop between two nodes that
+    each believe the other is the leader.
     """
     if raft.lead == NOBODY or (message.to == raft.id and message.from_ == raft.id):
         return
@@ -74,7 +72,8 @@ def _forward_to_leader(raft: Raft, message: api.Message) -> None:
 def _handle_append(raft: Raft, message: api.Message) -> None:
     log = raft.log
     if message.index < log.committed:
-        # This append is outdated. The logs are known to match up to the commit index.
+        # The message is outdated. Tell the leader that our logs already match up to our commit
+        # index.
         raft.send(api.Message(type=api.MSG_APP_RESP, to=message.from_, index=log.committed))
         return
     last_new = log.maybe_append(message.index, message.log_term, message.entries, message.commit)
@@ -117,7 +116,7 @@ def _restore_snapshot(raft: Raft, snapshot: api.Snapshot) -> bool:
     if snapshot.index <= raft.log.committed:
         return False
     if raft.log.match_term(snapshot.index, snapshot.term):
-        # The log already has these entries, so only the commit index needs to advance.
+        # The log already contains everything in the snapshot, so just advance the commit index.
         raft.log.commit_to(snapshot.index)
         return False
     begin_restore(raft, snapshot)

@@ -13,7 +13,6 @@ from swarm.manager.core.raft.replication import broadcast_append, send_append
 
 
 def step_leader(raft: Raft, message: api.Message) -> None:
-    """Handle a message of the current term as the leader."""
     if message.type == api.MSG_PROP:
         handle_proposal(raft, message)
     elif message.type == api.MSG_READ_INDEX:
@@ -71,7 +70,8 @@ def _handle_acknowledgement(raft: Raft, message: api.Message, progress: Progress
     elif progress.state is ProgressState.PROBE:
         progress.become_replicate()
     elif progress.match + 1 >= raft.log.first_index():
-        # The follower has caught up with the start of our log, so it no longer needs a snapshot.
+        # The entries that the follower needs next are still in our log, so it no longer needs a
+        # snapshot.
         progress.become_probe()
         progress.become_replicate()
     told = advance_commit(raft)
@@ -137,14 +137,14 @@ def check_quorum(raft: Raft) -> None:
 
 
 def peer_unreachable(raft: Raft, peer: int) -> None:
-    """Switch a peer from pipelining to probing, because messages to it were lost."""
+    """Fall back to sending a peer one append at a time, because messages to it were lost."""
     progress = raft.tracker.progress.get(peer)
     if progress is not None and progress.state is ProgressState.REPLICATE:
         progress.become_probe()
 
 
 def snapshot_finished(raft: Raft, peer: int, *, delivered: bool) -> None:
-    """Return a peer to probing after a snapshot was delivered or has failed."""
+    """Resume log replication to a peer after a snapshot transfer has succeeded or failed."""
     progress = raft.tracker.progress.get(peer)
     if progress is None or progress.state is not ProgressState.SNAPSHOT:
         return

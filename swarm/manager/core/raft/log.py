@@ -18,10 +18,10 @@ from swarm.manager.core.raft.unstable import Unstable
 
 
 class RaftLog:
-    """The log and its indexes, with applied <= applying <= committed <= last index.
+    """The Raft log and its indexes, with applied <= applying <= committed <= last index.
 
-    Entries up to `applying` have been given to the driver, which has confirmed those up to
-    `applied`. At most `max_applying_size` bytes, or a single batch, lie between the two.
+    Entries up to `applying` have been passed to the application, which has finished those up to
+    `applied`. The unfinished entries are limited to `max_applying_size` bytes or one batch.
     """
 
     def __init__(self, storage: Storage, max_applying_size: int = NO_LIMIT) -> None:
@@ -72,19 +72,18 @@ class RaftLog:
             return 0
 
     def match_term(self, index: int, term: int) -> bool:
-        """Return True if the log has an entry with this index and term."""
         try:
             return self.term(index) == term
         except (Compacted, Unavailable):
             return False
 
     def up_to_date(self, index: int, term: int) -> bool:
-        """Return True if a log ending at (index, term) isn't behind this one (Raft, 5.4.1)."""
+        """Return True if the given log position is at least as recent as ours (Raft, 5.4.1)."""
         last_term = self.last_term()
         return term > last_term or (term == last_term and index >= self.last_index())
 
     def slice(self, lo: int, hi: int, max_size: int = NO_LIMIT) -> list[api.Entry]:
-        """Return the entries in [lo, hi) that fit in `max_size` bytes, but at least one."""
+        """Return the entries in [lo, hi), up to `max_size` bytes but at least one entry."""
         if lo >= hi:
             return []
         if lo < self.first_index():
@@ -105,7 +104,7 @@ class RaftLog:
         return self.slice(index, self.last_index() + 1, max_size)
 
     def append(self, entries: Sequence[api.Entry]) -> None:
-        """Add entries, replacing a conflicting tail. Nothing committed may be replaced."""
+        """Append entries, overwriting any uncommitted entries that conflict with them."""
         if entries[0].index <= self.committed:
             raise RaftCorrupt(
                 f"entry {entries[0].index} would replace a committed one (commit {self.committed})"
@@ -137,10 +136,10 @@ class RaftLog:
         return len(entries)
 
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """Return the last (index, term) in this log that exceeds neither argument.
+        """Find the last entry whose index and term are at most `index` and `term`.
 
-        This is the last point at which the log could match a peer's. The term is 0 if it is
-        unknown.
+        This is the last point at which the log could match a peer's. Return the entry's index and
+        term, with term 0 if it is unknown.
         """
         while index > 0:
             try:
@@ -193,7 +192,7 @@ class RaftLog:
         return self.slice(self.applying + 1, hi, self._max_applying_size - self._applying_size)
 
     def accept_applying(self, entries: Sequence[api.Entry], *, allow_unstable: bool) -> None:
-        """Record that the driver is applying these entries, and pause at the size limit."""
+        """Mark these entries as being applied, and count them towards `max_applying_size`."""
         size = sum([entry_size(entry) for entry in entries])
         self.applying = entries[-1].index
         self._applying_size += size
@@ -204,7 +203,7 @@ class RaftLog:
         )
 
     def accept_snapshot(self, index: int) -> None:
-        """Record that the driver is applying a snapshot at this index."""
+        """Record that the snapshot at this log index is being applied."""
         self.applying = max(self.applying, index)
 
     def applied_to(self, index: int) -> int:

@@ -19,10 +19,10 @@ def apply_conf_change(raft: Raft, change: api.ConfChange) -> api.ConfState:
 
 
 def begin_restore(raft: Raft, snapshot: api.Snapshot) -> None:
-    """Replace the log with a snapshot, but defer its configuration until it is applied.
+    """Replace the log with a snapshot, but keep the old membership until it is applied.
 
-    The driver may still be applying earlier changes, which need the old configuration. The node
-    doesn't campaign in the meantime. Raise ValueError if the configuration is invalid.
+    The application may still be applying earlier changes, which need the old membership. The node
+    doesn't campaign in the meantime. Raise ValueError if the snapshot's membership is invalid.
     """
     fresh = ProgressTracker(
         max_inflight=raft.tracker.max_inflight, max_inflight_bytes=raft.tracker.max_inflight_bytes
@@ -47,12 +47,13 @@ def _switch_to_config(raft: Raft, new: ConfigAndProgress) -> api.ConfState:
         return state
     own = raft.own_progress
     if own is None or own.is_learner:
-        # By default, a removed leader keeps leading without a vote until another node is elected.
+        # By default, a leader that was removed stays leader until another node is elected, but no
+        # longer counts towards the quorum.
         if raft.config.step_down_on_removal:
             raft.become_follower(raft.term, NOBODY)
         return state
     if not advance_commit(raft):
-        # Probe new nodes now, instead of waiting for the next heartbeat or proposal.
+        # Start replicating to new members now, instead of at the next heartbeat or proposal.
         for node in raft.tracker.peer_ids(raft.id):
             send_append(raft, node, even_if_empty=False)
     answer_confirmed_reads(raft)

@@ -24,13 +24,13 @@ class Inflights:
         self._window: deque[tuple[int, int]] = deque()
 
     def add(self, last_index: int, size_bytes: int) -> None:
-        """Record a sent append that ends at `last_index`. Call this only if `full` is False."""
+        """Record an append message that was sent. The in-flight limit must not be reached yet."""
         assert not self.full(), "an append was sent into a full window"
         self._window.append((last_index, size_bytes))
         self._bytes += size_bytes
 
     def free_le(self, index: int) -> None:
-        """Forget the messages whose last entry is at or below `index`."""
+        """Stop tracking the messages that the follower has acknowledged up to log index `index`."""
         window = self._window
         while window and window[0][0] <= index:
             self._bytes -= window.popleft()[1]
@@ -40,11 +40,9 @@ class Inflights:
         return len(self._window) >= self.size or 0 < self.max_bytes <= self._bytes
 
     def count(self) -> int:
-        """Return the number of unacknowledged appends."""
         return len(self._window)
 
     def clone(self) -> Inflights:
-        """Return an independent copy of this record of unacknowledged appends."""
         copied = Inflights(self.size, self.max_bytes)
         copied._window.extend(self._window)
         copied._bytes = self._bytes
@@ -86,14 +84,13 @@ class Progress:
     sent_commit: int = 0
 
     def become_probe(self) -> None:
-        """Switch to probing, starting after the pending snapshot if there is one."""
+        """Switch to sending one append at a time, to find where the follower's log matches."""
         after_snapshot = self.pending_snapshot if self.state is ProgressState.SNAPSHOT else 0
         self._reset_state(ProgressState.PROBE)
         self.next = max(self.match, after_snapshot) + 1
         self._cap_sent_commit()
 
     def become_replicate(self) -> None:
-        """Switch to pipelined replication, now that the logs are known to match."""
         self._reset_state(ProgressState.REPLICATE)
         self.next = self.match + 1
 
@@ -105,7 +102,7 @@ class Progress:
         self.sent_commit = index
 
     def sent_entries(self, count: int, size_bytes: int) -> None:
-        """Account for an append of `count` entries that was just sent."""
+        """Record that `count` entries were just sent to the follower."""
         if self.state is ProgressState.REPLICATE:
             if count:
                 self.next += count
@@ -129,10 +126,10 @@ class Progress:
         return True
 
     def maybe_decrease(self, rejected: int, match_hint: int) -> bool:
-        """Move `next` back after a rejected append.
+        """Lower the next index to send after the follower has rejected an append.
 
         Return False if the rejection is stale. `match_hint` is the highest index at which the logs
-        may match. Rejections of pipelined appends all fall back to `match`.
+        may match. During pipelined replication, restart after the last acknowledged entry instead.
         """
         if self.state is ProgressState.REPLICATE:
             if rejected <= self.match:
@@ -148,11 +145,11 @@ class Progress:
         return True
 
     def is_paused(self) -> bool:
-        """Return True if the leader must wait for an answer before it sends more entries."""
+        """Return True if the leader must wait for a response before sending more entries."""
         return self.paused or self.state is ProgressState.SNAPSHOT
 
     def clone(self) -> Progress:
-        """Return a shallow copy that shares the window of unacknowledged appends."""
+        """Return a shallow copy, which shares its `Inflights` object with the original."""
         return copy.copy(self)
 
     def _reset_state(self, state: ProgressState) -> None:

@@ -82,10 +82,10 @@ def conf_change_obstacle(raft: Raft, change: api.ConfChange) -> str | None:
 
 
 def propose_leaving_joint(raft: Raft) -> None:
-    """Propose leaving an applied joint configuration that has `auto_leave` set.
+    """Propose ending joint consensus if it has been applied and should end automatically.
 
-    This runs after every apply and after a cancelled transfer, so a new leader finishes its
-    predecessor's change.
+    This runs whenever entries are applied or a leadership transfer is cancelled, so a new leader
+    completes a membership change that its predecessor started.
     """
     if (
         raft.role is Role.LEADER

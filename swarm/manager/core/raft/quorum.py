@@ -6,12 +6,13 @@ import enum
 from collections.abc import Iterable, Mapping
 
 UNBOUNDED = 2**64 - 1
-"""The commit index of an empty set of voters. It is so high that it never delays a commit."""
+"""The commit index reported for an empty set of voters.
+
+It is the largest possible index, so taking the minimum with another set's index ignores it.
+"""
 
 
 class VoteResult(enum.Enum):
-    """The current outcome of an election."""
-
     PENDING = "pending"
     LOST = "lost"
     WON = "won"
@@ -66,11 +67,9 @@ class JointConfig:
 
     @property
     def joint(self) -> bool:
-        """Whether a joint configuration change is in progress."""
         return bool(self.outgoing)
 
     def ids(self) -> frozenset[int]:
-        """Return the ids of all old and new voters."""
         return self.incoming | self.outgoing if self.outgoing else self.incoming
 
     def committed_index(self, acked: Mapping[int, int]) -> int:
@@ -79,7 +78,7 @@ class JointConfig:
         return min(committed, self.outgoing.committed_index(acked)) if self.outgoing else committed
 
     def vote_result(self, votes: Mapping[int, bool]) -> VoteResult:
-        """Return WON if both majorities are won, LOST if either is lost, or else PENDING."""
+        """Return the election's outcome. Winning needs a majority of both old and new voters."""
         halves = {self.incoming.vote_result(votes), self.outgoing.vote_result(votes)}
         if VoteResult.LOST in halves:
             return VoteResult.LOST

@@ -28,7 +28,7 @@ _AFTER_APPEND = frozenset({api.MSG_APP_RESP, api.MSG_VOTE_RESP, api.MSG_PRE_VOTE
 
 @dataclass(frozen=True, slots=True)
 class Restoring:
-    """The configuration of a snapshot that is not applied yet."""
+    """The membership from a snapshot that has been received but not yet applied."""
 
     index: int
     config: TrackerConfig
@@ -73,8 +73,8 @@ class Raft:
         hard_state, conf_state = self.config.storage.initial_state()
         self.term = hard_state.term
         self.vote = hard_state.vote
-        # The stored commit index is only a hint, because the leader sends it again. Clamp it
-        # between the applied index and the end of the log.
+        # The stored commit index may be inaccurate, so clamp it between the applied index and the
+        # end of the log. The leader will send the current value.
         applied, last_index = self.config.applied, self.log.last_index()
         if applied > last_index:
             raise ValueError(
@@ -90,7 +90,7 @@ class Raft:
 
     @property
     def own_progress(self) -> Progress | None:
-        """This node's own Progress, or None if it isn't in the configuration."""
+        """This node's own replication progress, or None if it isn't a member."""
         return self.tracker.progress.get(self.id)
 
     def soft_state(self) -> SoftState:
@@ -107,7 +107,7 @@ class Raft:
         )
 
     def in_lease(self) -> bool:
-        """Return True if the leader was active so recently that vote requests are ignored."""
+        """Return True if vote requests should be ignored because the leader was recently active."""
         return (
             self.config.check_quorum
             and self.lead != NOBODY
@@ -115,7 +115,7 @@ class Raft:
         )
 
     def send(self, message: api.Message) -> None:
-        """Queue a message. Votes and append responses wait for the disk write."""
+        """Queue a message. Responses to votes and appends are held until our state is on disk."""
         if not message.from_:
             message.from_ = self.id
         kind = message.type
@@ -168,7 +168,6 @@ class Raft:
         self.role = Role.PRE_CANDIDATE
 
     def become_candidate(self) -> None:
-        """Start a new term and vote for this node."""
         assert self.role is not Role.LEADER
         self.reset(self.term + 1)
         self.vote = self.id

@@ -119,10 +119,10 @@ class RawNode:
         step(self.raft, message)
 
     def read_index(self, ctx: bytes) -> None:
-        """Request the index that a linearizable read must wait for.
+        """Request the log index that a linearizable read must wait for.
 
-        The answer is a ReadState with the same `ctx`, which must be unique. No answer comes if
-        there is no leader or it changes, so the caller must retry.
+        The result arrives later as a ReadState with the same `ctx`, which must be unique. The
+        request is lost if there is no leader or the leader changes, so the caller must retry.
         """
         step(self.raft, api.Message(type=api.MSG_READ_INDEX, context=ctx))
 
@@ -171,9 +171,10 @@ class RawNode:
         )
 
     def ready(self) -> Ready:
-        """Return the pending work, which is handed out only once.
+        """Return the next batch of data to write, send and apply.
 
-        Without async_storage_writes, the previous Ready must be acknowledged first.
+        Each batch is returned only once. Without async_storage_writes, the previous batch must be
+        acknowledged first.
         """
         assert not self._allow_unstable or not self._unwritten, "the last Ready is under way"
         raft, unstable = self.raft, self.raft.log.unstable
@@ -199,9 +200,9 @@ class RawNode:
         return ready
 
     def persisted(self, ready: Ready) -> None:
-        """Report that this Ready and all earlier ones are durable.
+        """Report that this batch and all earlier ones have been written to disk.
 
-        Only then does the node count its own vote and its own entries.
+        The node's own vote and log entries count towards a quorum only after this call.
         """
         while self._unwritten and self._unwritten[0][0] <= ready.number:
             _, promises = self._unwritten.popleft()
@@ -218,7 +219,7 @@ class RawNode:
         propose_leaving_joint(raft)
 
     def advance(self, ready: Ready) -> None:
-        """Report that a Ready has been both persisted and applied."""
+        """Report that a batch returned by `ready()` has been both written to disk and applied."""
         self.persisted(ready)
         index = ready.last_applied_index()
         if index:
@@ -274,7 +275,8 @@ class RawNode:
 
     def _fill_responses(self, ready: Ready) -> None:
         own: list[api.Message] = []
-        # With synchronous storage, every message waits for the disk, so all go in one list.
+        # With synchronous storage, all messages are sent after the disk write, so they can share
+        # one list.
         to_others = ready.messages if self._allow_unstable else ready.messages_after_append
         for message in self.raft.messages_after_append:
             (own if message.to == self.raft.id else to_others).append(message)

@@ -16,7 +16,7 @@ class ReadOnly:
     """
 
     def __init__(self) -> None:
-        # These requests wait until the leader has committed an entry in its own term.
+        # Read requests are held here until the leader has committed an entry in its own term.
         self.held: list[api.Message] = []
         self._unconfirmed: list[tuple[api.Message, int]] = []
         self._confirmed = 0
@@ -28,11 +28,11 @@ class ReadOnly:
         self._acked[own_id] = self._last_number()
 
     def heartbeat_context(self) -> bytes:
-        """Return the newest request number for a heartbeat, or b"" if no read is waiting."""
+        """Encode the latest read request's sequence number, or return b"" if no read is pending."""
         return self._last_number().to_bytes(_ROUND_BYTES, "big") if self._unconfirmed else b""
 
     def record_ack(self, node: int, context: bytes) -> None:
-        """Record the request number from a follower's heartbeat response."""
+        """Record which read requests a follower has confirmed with its heartbeat response."""
         if len(context) == _ROUND_BYTES:
             number = min(int.from_bytes(context, "big"), self._last_number())
             self._acked[node] = max(self._acked.get(node, 0), number)

@@ -22,7 +22,6 @@ def request_read(raft: Raft, request: api.Message) -> None:
 
 
 def release_held_reads(raft: Raft) -> None:
-    """Process the reads that were waiting for the leader's first commit."""
     if raft.reads.held and _may_answer(raft):
         held, raft.reads.held = raft.reads.held, []
         _confirm_reads(raft, held)
@@ -35,13 +34,13 @@ def _confirm_reads(raft: Raft, requests: list[api.Message]) -> None:
         return
     for request in requests:
         raft.reads.add_request(request, raft.log.committed, raft.id)
-    answer_confirmed_reads(raft)  # a single voter is its own quorum
+    answer_confirmed_reads(raft)  # a sole voter doesn't need confirmation from other nodes
     if raft.reads.heartbeat_context():
         broadcast_heartbeat(raft)
 
 
 def answer_confirmed_reads(raft: Raft) -> None:
-    """Answer all requests that a quorum has confirmed by now."""
+    """Respond to the read requests for which a quorum has confirmed this node's leadership."""
     for request, index in raft.reads.pop_confirmed(raft.tracker.config.voters):
         _answer_read(raft, request, index)
 

@@ -9,8 +9,6 @@ from swarm import api
 
 
 class Role(enum.Enum):
-    """A node's current role in the Raft protocol."""
-
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
     CANDIDATE = "candidate"
@@ -27,7 +25,7 @@ class SoftState:
 
 @dataclass(frozen=True, slots=True)
 class ReadState:
-    """The answer to a read request, which may be served once `index` is applied."""
+    """The log index that must be applied before a linearizable read can be served."""
 
     index: int
     request_ctx: bytes
@@ -48,15 +46,14 @@ class Ready:
     hard_state: api.HardState | None = None
     """The term, vote and commit index if they have changed. Write them after the entries."""
     entries: list[api.Entry] = field(default_factory=list[api.Entry])
-    """Entries to append. They replace any stored entries from their first index on."""
+    """Entries to append to the log, overwriting any stored entries at the same or later indexes."""
     snapshot: api.Snapshot | None = None
     """A snapshot that replaces the log and state. Sync it even if `must_sync` is False."""
     committed_entries: list[api.Entry] = field(default_factory=list[api.Entry])
-    """Entries to apply to the state machine, in order."""
     messages: list[api.Message] = field(default_factory=list[api.Message])
     """Messages to send once the entries are on disk, or at any time with async_storage_writes."""
     messages_after_append: list[api.Message] = field(default_factory=list[api.Message])
-    """With async_storage_writes, messages to send once all Readys up to this one are durable."""
+    """Messages to send once this and all earlier batches are on disk (async writes only)."""
     must_sync: bool = False
     """True if the entries, term or vote have changed and must be flushed with fsync."""
 

@@ -29,8 +29,8 @@ def append_entries(raft: Raft, entries: Sequence[api.Entry]) -> bool:
             for offset, entry in enumerate(entries)
         ]
     )
-    # The leader acknowledges its own entries with this message, which is delivered after the disk
-    # write.
+    # The leader sends itself an acknowledgement, which is delivered once the new entries are on its
+    # disk.
     raft.send(api.Message(type=api.MSG_APP_RESP, to=raft.id, index=last + len(entries)))
     return True
 
@@ -44,8 +44,8 @@ def broadcast_append(raft: Raft) -> None:
 def send_append(raft: Raft, to: int, *, even_if_empty: bool) -> bool:
     """Send a follower its next entries, or a snapshot if they have been compacted.
 
-    With `even_if_empty`, a follower whose window is full still gets an empty append. Its answer
-    restarts replication if all earlier appends were lost.
+    With `even_if_empty`, send an empty append even if too many appends are unacknowledged. If those
+    were all lost, the follower's response gets replication going again.
     """
     progress = raft.tracker.progress[to]
     if progress.is_paused():

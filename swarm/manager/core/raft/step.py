@@ -38,7 +38,7 @@ def step(raft: Raft, message: api.Message) -> None:
 
 
 def _handle_higher_term(raft: Raft, message: api.Message) -> bool:
-    """Move to a message's higher term if required. Return False to ignore the message."""
+    """Handle a message with a higher term than ours. Return False if it should be ignored."""
     kind = message.type
     if kind in _VOTE_REQUESTS and message.context != election.CAMPAIGN_TRANSFER and raft.in_lease():
         return False
@@ -49,14 +49,14 @@ def _handle_higher_term(raft: Raft, message: api.Message) -> bool:
 
 
 def _answer_lower_term(raft: Raft, message: api.Message) -> None:
-    """Reply to a message from an older term if its sender would otherwise stay stuck."""
+    """Respond to a message from an older term if the sender needs to learn the current term."""
     if message.type == api.MSG_PRE_VOTE:
         election.reject_vote(raft, message)
     elif message.type in (api.MSG_APP, api.MSG_HEARTBEAT) and (
         raft.config.check_quorum or raft.config.pre_vote
     ):
-        # With leases or pre-votes, the old leader never learns our higher term from a vote request.
-        # Without this reply, both nodes would ignore each other forever.
+        # Tell the outdated leader about our higher term. With leases or pre-votes enabled, it
+        # wouldn't learn the term from our vote requests, and we would ignore each other forever.
         raft.send(api.Message(type=api.MSG_APP_RESP, to=message.from_))
 
 

@@ -14,9 +14,10 @@ NO_LIMIT = 2**64 - 1
 
 
 class Storage(Protocol):
-    """Read access to the log entries that the driver has stored.
+    """Read access to the stored Raft log.
 
-    Entries before `first_index()` are in the snapshot. Returned entries must not be modified.
+    Entries before `first_index()` have been compacted into the snapshot. Returned entries must not
+    be modified.
     """
 
     def initial_state(self) -> tuple[api.HardState, api.ConfState]:
@@ -24,9 +25,10 @@ class Storage(Protocol):
         ...
 
     def entries(self, lo: int, hi: int, max_size: int) -> list[api.Entry]:
-        """Return the entries in [lo, hi) that fit in `max_size` bytes, but at least one.
+        """Return the entries in [lo, hi), limited to `max_size` bytes.
 
-        Raise Compacted or Unavailable if part of the range is missing.
+        The first entry is always included. Raise Compacted or Unavailable if part of the range is
+        missing.
         """
         ...
 
@@ -51,7 +53,7 @@ class Storage(Protocol):
 
 
 class MemoryStorage:
-    """An in-memory copy of the log. The driver is responsible for also writing it to disk."""
+    """An in-memory copy of the Raft log. The caller is responsible for writing the log to disk."""
 
     def __init__(self) -> None:
         self._hard_state = api.HardState()
@@ -105,9 +107,10 @@ class MemoryStorage:
         return self._snapshot
 
     def append(self, entries: Sequence[api.Entry]) -> None:
-        """Append entries, replacing any overlapping tail and skipping compacted ones.
+        """Append entries to the log, overwriting existing entries from the same index onwards.
 
-        Raise RaftCorrupt if they leave a gap.
+        Entries that were already compacted are skipped. Raise RaftCorrupt if the log would have a
+        gap.
         """
         first = self.first_index()
         entries = [entry for entry in entries if entry.index >= first]
@@ -172,12 +175,11 @@ def entry_size(entry: api.Entry) -> int:
 
 
 def payload_size(entries: Sequence[api.Entry]) -> int:
-    """Return the total size of the entries' data in bytes."""
     return sum([len(entry.data) for entry in entries])
 
 
 def count_fitting(entries: Sequence[api.Entry], max_size: int) -> int:
-    """Return how many leading entries fit in `max_size` bytes. The first one always fits."""
+    """Count how many entries from the start fit in `max_size` bytes, always including the first."""
     size = 0
     for count, entry in enumerate(entries):
         size += entry_size(entry)

@@ -23,7 +23,6 @@ class TrackerConfig:
     auto_leave: bool = False
 
     def conf_state(self) -> api.ConfState:
-        """Return the configuration as a protobuf message, with sorted ids."""
         return api.ConfState(
             voters=sorted(self.voters.incoming),
             learners=sorted(self.learners),
@@ -58,7 +57,6 @@ class ProgressTracker:
     max_inflight_bytes: int = 0
 
     def new_inflights(self) -> Inflights:
-        """Return an empty flow control window with the configured limits."""
         return Inflights(self.max_inflight, self.max_inflight_bytes)
 
     def committed(self) -> int:

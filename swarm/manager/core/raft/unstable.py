@@ -1,4 +1,4 @@
-"""The end of the log that is not known to be durable yet."""
+"""The most recent Raft log entries, which may not be on disk yet."""
 
 from __future__ import annotations
 
@@ -11,19 +11,17 @@ from swarm import api
 
 @dataclass(slots=True)
 class _Write:
-    """The log entries and snapshot of one disk write that is in progress."""
-
     number: int
     last_index: int
     snapshot_index: int
 
 
 class Unstable:
-    """Holds a snapshot and the entries from `offset` on until they are durable.
+    """Holds new log entries and snapshots until they are on disk.
 
-    Several writes may be in progress, and truncating the log lowers the last index of each. A late
-    acknowledgement of overwritten entries is therefore ignored, even if another leader has brought
-    back the same entries (etcd-io/raft, async_storage_writes_append_aba_race).
+    If entries are overwritten while their disk write is in progress, finishing that write doesn't
+    mark their replacements as durable. This holds even if a later leader restores identical entries
+    (etcd-io/raft, async_storage_writes_append_aba_race).
     """
 
     __slots__ = ("_snapshot_handed_out", "_writes", "entries", "handed_out", "offset", "snapshot")
@@ -38,13 +36,13 @@ class Unstable:
         self._writes: deque[_Write] = deque()
 
     def last_index(self) -> int | None:
-        """Return the last index that isn't durable yet, or None if everything is."""
+        """Return the last log index that isn't on disk yet, or None if the whole log is on disk."""
         if self.entries:
             return self.offset + len(self.entries) - 1
         return self.snapshot.index if self.snapshot is not None else None
 
     def term(self, index: int) -> int | None:
-        """Return the term of an unstable entry or snapshot, or None if `index` is neither."""
+        """Return the term at `index` if that entry or snapshot isn't on disk yet, or else None."""
         position = index - self.offset
         if position >= 0:
             return self.entries[position].term if position < len(self.entries) else None
@@ -89,7 +87,7 @@ class Unstable:
             self.offset = last_index + 1
 
     def append(self, entries: Sequence[api.Entry]) -> None:
-        """Append entries, replacing any existing ones from their first index on."""
+        """Append entries, overwriting existing entries from the same index onwards."""
         first = entries[0].index
         assert first <= self.offset + len(self.entries), "entries leave a gap in the log"
         if first < self.offset + len(self.entries):
@@ -97,7 +95,7 @@ class Unstable:
         self.entries.extend(entries)
 
     def restore(self, snapshot: api.Snapshot) -> None:
-        """Replace all unstable entries with a snapshot."""
+        """Replace all entries that aren't on disk yet with a snapshot."""
         self.offset = self.handed_out = snapshot.index + 1
         self.entries = []
         self.snapshot = snapshot
