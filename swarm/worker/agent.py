@@ -40,7 +40,7 @@ VOLUME_REMOVAL_S = 2.0
 
 @dataclass(frozen=True, slots=True)
 class Stopping:
-    """A notice that a task will be killed in `within_s` seconds. 0 means it has stopped."""
+    """A notice that a task will be killed within `within_s` seconds, or has stopped if it is 0."""
 
     task_id: str
     within_s: float
@@ -70,7 +70,7 @@ class AgentDependencies:
     # Maximum number of tasks that the runtime prepares at once, not counting image downloads.
     parallel_prepares: int = 4
     images: NodeImages | None = None
-    # The router is None if this node can't have networks. The caller must close it.
+    # The caller is responsible for closing the router, which is None if networking is unsupported.
     router: Router | None = None
 
 

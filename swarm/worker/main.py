@@ -53,8 +53,7 @@ from swarm.worker.runtime.select import Choice, choose_runtime, explain_choice
 log = logging.getLogger(__name__)
 
 _PR_SET_PDEATHSIG = 1
-# The endpoints of all published tasks arrive in one message. With 50,000 tasks, that exceeds gRPC's
-# default size limit.
+# Lift gRPC's message size limit, which the list of endpoints exceeds in a cluster of 50,000 tasks.
 CHANNEL_OPTIONS = (("grpc.max_receive_message_length", -1),)
 # Maximum number of tasks that can wait for their images at the same time.
 IMAGES_AWAITED = 32
@@ -182,7 +181,7 @@ class Process:
             await asyncio.to_thread(remove_router, self._identity)
 
     async def _open_router(self, runtime: Runtime, stack: AsyncExitStack) -> None:
-        """Open the node's router until `stack` closes, or record why the node can't have one."""
+        """Open the node's router and register its cleanup on `stack`, or record why it failed."""
         config = self._config
         host = config.data_path_host or config.advertise_host
         try:

@@ -70,9 +70,9 @@ class ManagerStreams:
         stream.outgoing.put_nowait((message, True))
 
     def open_side_channel(self, session: int) -> grpc.aio.Channel | None:
-        """Open a second channel to the session's manager, for calls that may outlive it.
+        """Open a separate channel to the current manager, for calls that may outlive a session.
 
-        Return None if the session has ended.
+        Return None if the session has already ended.
         """
         stream = self._streams.get(session)
         return self._open_channel(stream.address) if stream is not None else None

@@ -31,7 +31,7 @@ class VolumeNode(VolumeNodeServicer):
         async with self._guard(context, "VolumeNode", "Remove"):
             try:
                 removals = await asyncio.gather(*map(self._remove_volume, request.names))
-            finally:  # Report the removals even if the manager's call timed out.
+            finally:  # Notify the agent of removed volumes even if the gRPC call timed out.
                 self._removed()
             return api.RemoveNodeVolumesResponse(removals=removals)
 

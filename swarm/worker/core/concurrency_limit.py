@@ -9,7 +9,7 @@ class ConcurrencyLimit:
             raise ValueError(f"a concurrency limit must be at least 1, not {limit}")
         self._limit = limit
         self._inside: set[str] = set()
-        self._waiting: dict[str, None] = {}  # The dict serves as an ordered set.
+        self._waiting: dict[str, None] = {}
 
     def enter(self, task_id: str) -> None:
         if task_id not in self._inside:

@@ -140,7 +140,7 @@ class TaskPort:
     endpoint: Endpoint
     host_port: int | None = None
     preferred: int = 0
-    # True if `endpoint` can be reached only from inside the node's router.
+    # True if `endpoint` is reachable only from the router's network namespace.
     in_router: bool = False
 
 
@@ -175,7 +175,7 @@ class UpdateIngress:
 
 @dataclass(frozen=True, slots=True)
 class UpdateTopology:
-    """Replace the networks and nodes that the DNS server and the proxy know."""
+    """Send the current list of networks and nodes to the DNS server and the proxy."""
 
     networks: Sequence[api.Network]
     nodes: Sequence[api.PeerNode]
@@ -183,9 +183,9 @@ class UpdateTopology:
 
 @dataclass(frozen=True, slots=True)
 class SetLocalTask:
-    """Tell the DNS server about a task of this node. A task without addresses has ended.
+    """Register a local task with the DNS server, or unregister it if `addresses` is empty.
 
-    `nameservers` are the task's own DNS servers, which resolve everything except service names.
+    `nameservers` are the task's custom DNS servers for external names.
     """
 
     task_id: str
@@ -195,9 +195,9 @@ class SetLocalTask:
 
 @dataclass(frozen=True, slots=True)
 class ReadRouter:
-    """Give the router the node's number and the port for VXLAN, then read the kernel's facts.
+    """Configure the router, then read its routes and nftables entries from the kernel.
 
-    The number is 0 until a manager has sent it. The result is RouterRead or RouterFailed.
+    `number` is the node number, or 0 if unknown. The result is RouterRead or RouterFailed.
     """
 
     number: int
@@ -206,17 +206,17 @@ class ReadRouter:
 
 @dataclass(frozen=True, slots=True)
 class ChangeRouter:
-    """Perform steps in the kernel. The result is RouterChanged or RouterFailed."""
+    """Apply changes to the node's router. The result is RouterChanged or RouterFailed."""
 
     steps: Sequence[Step]
 
 
 @dataclass(frozen=True, slots=True)
 class ForgetConnections:
-    """Make the kernel choose a task again for some clients. No event reports the result.
+    """Delete conntrack entries so that the affected flows are load-balanced again.
 
-    This affects UDP flows and unanswered TCP connections to the tasks at `addresses`, and all flows
-    through the published `udp_ports`.
+    This covers UDP flows and unanswered TCP connections to `addresses`, and all flows to the
+    published `udp_ports`. No event reports the result.
     """
 
     addresses: Sequence[str]
@@ -225,14 +225,14 @@ class ForgetConnections:
 
 @dataclass(frozen=True, slots=True)
 class WatchPeers:
-    """Ping exactly the nodes with these numbers from now on. PeersSilent events follow."""
+    """Set which nodes to ping. Unresponsive nodes are reported in PeersSilent events."""
 
     numbers: Sequence[int]
 
 
 @dataclass(frozen=True, slots=True)
 class WaitUntilQuiet:
-    """Wait until a task has answered its clients and they are silent. The result is TaskQuiet."""
+    """Wait until a task's client connections are idle. The result is TaskQuiet."""
 
     task_id: str
     pid: int
@@ -290,7 +290,7 @@ class SessionDown:
 
 @dataclass(frozen=True, slots=True)
 class RoleChanged:
-    """The node's role differs from the role in its certificate, which must be renewed."""
+    """The node was promoted or demoted, so its certificate must be renewed."""
 
     role: api.NodeRole.ValueType
 

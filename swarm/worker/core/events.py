@@ -125,7 +125,7 @@ class Described:
 
 @dataclass(frozen=True, slots=True)
 class DataPathChanged:
-    """Other nodes must now reach this node's router differently, for example with a new key."""
+    """The node's overlay network settings, such as its MTU or WireGuard key, have changed."""
 
     data_path: api.DataPath
 
@@ -246,7 +246,7 @@ class PortsDrained:
 
 @dataclass(frozen=True, slots=True)
 class TaskQuiet:
-    """A task's connections through the router are idle, or the wait for this has timed out."""
+    """A stopping task's connections have become idle, or draining them has timed out."""
 
     task_id: str
 
@@ -258,12 +258,12 @@ class RouterRead:
 
 @dataclass(frozen=True, slots=True)
 class RouterChanged:
-    """The kernel has accepted all steps of a ChangeRouter effect."""
+    """All requested changes to the node's router were applied successfully."""
 
 
 @dataclass(frozen=True, slots=True)
 class RouterFailed:
-    """Reading or changing the router has failed. Some of the steps may have been performed."""
+    """Reading or updating the router failed. An update may have been partially applied."""
 
     error: str
 
@@ -275,7 +275,7 @@ class RouterDisturbed:
 
 @dataclass(frozen=True, slots=True)
 class PeersSilent:
-    """The nodes with these numbers don't answer pings. All other watched nodes do."""
+    """The current set of nodes that are not responding to pings."""
 
     numbers: Set[int]
 

@@ -47,7 +47,7 @@ class Piece:
 
 @dataclass(frozen=True, slots=True)
 class Begin:
-    """An image download starts. `here` lists the pieces that are already on disk."""
+    """The event that starts an image download. `here` lists the pieces already on disk."""
 
     here: Mapping[str, Iterable[int]] = field(default_factory=dict[str, Iterable[int]])
 
@@ -153,7 +153,7 @@ class FetchTimes:
     find_s: float = 1.0
     find_max_s: float = 8.0
     peer_again_s: float = 1.0  # A lost peer is contacted again after this delay.
-    # After this long with nothing to download, request pieces that other nodes were meant to fetch.
+    # After being idle for this long, also request image pieces assigned to other downloaders.
     idle_s: float = 0.5
     patience_s: float = 60.0  # The download fails if no piece arrives within this time.
     # The download fails if all listed peers report no pieces for this long. Managers need about a
@@ -172,7 +172,7 @@ class _Peer:
     # `has` is how many pieces the peer has. `offers` lists the ones we need, in random order.
     has: int = 0
     offers: dict[Piece, None] = field(default_factory=dict[Piece, None])
-    # True if the peer offers only pieces that other nodes are responsible for fetching.
+    # True if all image pieces available from this peer are assigned to other downloaders.
     nothing_mine: bool = False
 
 
@@ -195,7 +195,7 @@ class Fetch:
         self._holders: dict[Piece, int] = {}
         self._owners: dict[Piece, str] = {}
         self._owners_among: tuple[str, ...] = ()
-        # The time after which the download counts as idle because it is requesting no pieces.
+        # If no piece has been requested by this time, the download is considered idle.
         self._idle_at = float("inf")
         self._peers: dict[str, _Peer] = {}
         self._asked: dict[Piece, str] = {}

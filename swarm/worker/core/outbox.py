@@ -27,7 +27,7 @@ class Outbox:
 
     def put(self, task_id: str, status: api.TaskStatus) -> None:
         kept = copy_with(status)
-        # Managers truncate long statuses. Do the same, so that we recognize the acknowledged one.
+        # Truncate the status as the manager will, so that it matches the manager's acknowledgement.
         clamp_message(kept, FROM_NODE)
         self._unacknowledged[task_id] = kept
         self._unsent[task_id] = None

@@ -63,12 +63,12 @@ class Rotation:
         return [OpenPorts(self._task_id, ports)]
 
     def enter_router(self) -> None:
-        """Record that the router may send connections to the task, so that they must be drained."""
+        """Record that the task receives traffic through the router and so needs draining."""
         if self._router_state is _State.CLOSED:
             self._router_state = _State.OPEN
 
     def on_opened(self, endpoints: Sequence[api.PortEndpoint]) -> bool:
-        """Record that the listeners are open. Return False if they were not being opened."""
+        """Mark the task's listeners as open. Return False if no open request was pending."""
         if self._state is not _State.OPENING:
             return False
         self._state = _State.OPEN

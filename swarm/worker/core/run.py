@@ -63,7 +63,7 @@ def stop_grace_s(spec: api.ServiceSpec) -> float:
 
 
 def published_ports(spec: api.ServiceSpec) -> list[tuple[Port, int | None]]:
-    """Return each distinct pair of target port and host port, which is None for ingress."""
+    """Return the distinct (target port, host port) pairs. Ingress ports have no host port."""
     ports: dict[tuple[Port, int | None], None] = {}
     for config in spec.endpoint.ports:
         port = Port(config.target_port, _PROTOCOL_NAMES[config.protocol])
@@ -155,10 +155,10 @@ def task_labels(task: api.Task, node_id: str) -> dict[str, str]:
 
 
 def _use_router_dns(dns: api.DnsConfig) -> None:
-    """Make a container ask the router's DNS server, which passes other names on to its own."""
+    """Point a container's DNS configuration at the node's built-in DNS server."""
     dns.nameservers[:] = [DNS_ADDRESS]
     if not any(option.startswith("ndots:") for option in dns.options):
-        # As in Docker, "web" is looked up as a service before any search domain is appended.
+        # As in Docker, resolve short names as service names before trying search domains.
         dns.options.append("ndots:0")
 
 
@@ -187,7 +187,7 @@ def _generic_env(task: api.Task) -> tuple[str, ...]:
 
 
 def _demo_env(task: api.Task, container: api.ContainerSpec, node: NodeFacts) -> tuple[str, ...]:
-    """Return the variables with which the demo image shows its service, slot and node."""
+    """Return the environment variables that tell the demo app which task and node it is on."""
     if not is_demo(container.image):
         return ()
     return (

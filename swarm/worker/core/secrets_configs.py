@@ -51,7 +51,7 @@ class Dependencies:
 
     @property
     def logins(self) -> Mapping[str, str]:
-        """Docker's X-Registry-Auth value for each service, by service ID."""
+        """Registry credentials in Docker's X-Registry-Auth format, keyed by service ID."""
         return self._logins
 
     def stage_message(self, message: api.Dependencies) -> None:

@@ -37,7 +37,7 @@ class SessionTimes:
     silent_periods: int = 3
     silent_min_s: float = 2.0
     status_batch_s: float = 0.02  # The minimum interval between status reports.
-    # Retry this often to renew the node's certificate after its role has changed.
+    # The interval between attempts to renew the node's certificate after a role change.
     role_again_s: float = 10.0
 
 
@@ -197,7 +197,7 @@ class Session:
         return self._send_message(api.AgentMessage(logs=batch))
 
     def deregister(self) -> list[effects.Effect]:
-        """Send the remaining statuses and a deregistration, and never reconnect."""
+        """Send any remaining task statuses, deregister the node and stop reconnecting."""
         sends = self.flush_statuses() + self._send_message(
             api.AgentMessage(goodbye=api.SessionGoodbye())
         )
@@ -379,7 +379,7 @@ class Session:
         return self._received_at + max(silence, self._times.silent_min_s)
 
     def _extend_deadlines(self, now: float) -> None:
-        """Extend the timeouts after the agent has stalled, so that it doesn't blame the manager."""
+        """Extend the session's timeouts by the time that the agent itself was stalled."""
         if self._expected_wakeup is not None and now > self._expected_wakeup:
             self._received_at += now - self._expected_wakeup
             self._answer_by += now - self._expected_wakeup

@@ -39,7 +39,6 @@ from swarm.worker.core.timers import Retries, Wakeups
 from swarm.worker.core.volumes import Volumes
 from swarm.worker.runtime.port import Found
 
-# The agent's database has these kinds of rows.
 TASK = "task"
 REVISION = "revision"
 MANAGERS = "managers"  # This database row holds the last known list of managers.
@@ -83,7 +82,7 @@ class AgentCore:
         # The dict serves as an ordered set, so the order of effects doesn't depend on hashing.
         self._assigned: dict[str, None] = {}
         self._revisions: dict[str, api.ServiceRevision] = {}
-        # The containers found at startup that are not yet matched with a task, by task ID.
+        # Containers found at startup that haven't been matched to a task yet, keyed by task ID.
         self._found: dict[str, Found] | None = None
         self._has_all_assignments = False
         self._stopping_all = False
@@ -94,7 +93,7 @@ class AgentCore:
 
     @property
     def tasks(self) -> Mapping[str, TaskStateMachine]:
-        """The state machine of each task, by task ID. Callers must not modify them."""
+        """The tasks' state machines, keyed by task ID. Callers must not modify them."""
         return self._tasks
 
     @property
@@ -141,7 +140,7 @@ class AgentCore:
         self._dispatch_event(event, now, now_ns)
         self._out += self._volumes.handle(event, now)
         if self._volumes.changed:
-            # Managers must learn of a new volume before they get the status of its task.
+            # Report a new volume to the managers before the status of the task that created it.
             self._set_description(self._description, now, now_ns)
         self._wake_tasks(now, now_ns)
         self._serve_network(now, now_ns)

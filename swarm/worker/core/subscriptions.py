@@ -30,7 +30,7 @@ class Subscriptions:
         self._waiting_for: dict[str, set[str]] = {}
 
     def add(self, session: int, wanted: api.LogSubscription) -> list[str]:
-        """Create or extend a subscription, and return the IDs of the tasks new to it."""
+        """Create or extend a log subscription, and return the IDs of the newly added tasks."""
         known = self._by_id.get(wanted.id)
         if known is None:
             known = self._by_id[wanted.id] = _Subscription(session, wanted.options)
@@ -57,9 +57,9 @@ class Subscriptions:
         return effects
 
     def skip_task(self, task_id: str, *, following: bool, error: str = "") -> None:
-        """Stop waiting for a task that has no output.
+        """Stop waiting for logs from a task that has produced none.
 
-        Subscriptions in follow mode keep waiting unless `following` is True.
+        Subscriptions that use `--follow` are affected only if `following` is True.
         """
         waiting = self._waiting_for.get(task_id, set())
         for subscription_id in list(waiting):

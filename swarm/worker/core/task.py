@@ -117,7 +117,7 @@ class TaskStateMachine:
         self.spec = spec
         self.phase = Phase.UNKNOWN
         self.withdrawn = spec is None
-        # Secrets are lost when the agent restarts. This is True once a manager has resent them.
+        # True once a manager has sent the task's secrets, which don't survive an agent restart.
         self.served = False
         self._dependencies = dependencies or Dependencies()
         self._node = node
@@ -164,7 +164,7 @@ class TaskStateMachine:
 
     @property
     def needs_links(self) -> bool:
-        """True until the task has ended and its runtime can no longer be creating links for it."""
+        """True if the task needs network interfaces, because it is active or being prepared."""
         return self.status.state < api.TASK_STATE_COMPLETE or self.phase is Phase.PREPARING
 
     def row(self) -> bytes:
@@ -410,7 +410,7 @@ class TaskStateMachine:
 
     @property
     def _is_ending(self) -> bool:
-        """True if the task should stop, has a fault or has reached a terminal state."""
+        """True if the task was asked to stop, has failed or is in a terminal state."""
         return self._to_stop or bool(self._fault) or self.status.state >= api.TASK_STATE_COMPLETE
 
     @property
@@ -497,7 +497,7 @@ class TaskStateMachine:
         ports: list[effects.TaskPort] = []
         for port, host_port in published_ports(self.spec):
             endpoint = self._started.endpoints.get(port)
-            # Other nodes need no listener to reach a task that has an address on a network.
+            # Skip ingress ports if the task has an overlay address, which is directly reachable.
             if endpoint is not None and (host_port is not None or not self.task.addresses):
                 preferred = before.get((port.target, protocol_number(port)), 0)
                 in_router = endpoint.host in routed

@@ -26,14 +26,14 @@ class Withdrawn:
 
 @dataclass(frozen=True, slots=True)
 class Compared:
-    """The agent has looked up the task's container. `found` is None if there is none."""
+    """The result of looking up the task's container. `found` is None if it doesn't exist."""
 
     found: Found | None
 
 
 @dataclass(frozen=True, slots=True)
 class Connected:
-    """The node's router is ready for the task, whose container gets these `networks`."""
+    """Networking is ready for the task, so its container can be attached to `networks`."""
 
     task_id: str
     networks: tuple[TaskNetwork, ...]
@@ -41,7 +41,7 @@ class Connected:
 
 @dataclass(frozen=True, slots=True)
 class Admitted:
-    """It is the task's turn to run a step that only a few tasks may run at the same time."""
+    """The concurrency limit now allows the task's container to be created, started or removed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +81,7 @@ class ReportStatus:
 
 @dataclass(frozen=True, slots=True)
 class DrainTask:
-    """Make the router refuse new connections, and send TaskQuiet when the open ones are idle."""
+    """Stop routing new connections to the task, and send TaskQuiet once open ones are idle."""
 
     timeout_s: float
 

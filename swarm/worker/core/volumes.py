@@ -1,4 +1,4 @@
-"""Tracking of this node's volumes, and cleanup of the anonymous ones of removed services."""
+"""Track this node's volumes, and delete anonymous volumes belonging to removed services."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SCAN_S = 5.0
 SCAN_MAX_S = 60.0
 SCAN_SHARE = 0.005  # Volume scans should take about this fraction of the agent's time.
 
-# Managers report a removed service only once, so the agent records it in a row of this kind.
+# Managers report a service's removal only once, so the agent saves it in its database.
 REMOVED_SERVICE = "removed_service"
 
 

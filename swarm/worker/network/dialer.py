@@ -1,4 +1,4 @@
-"""The proxy's outgoing sockets, which start either in the machine's namespace or in the router."""
+"""Create the proxy's outgoing sockets in either the host's or the router's network namespace."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _IP_BIND_ADDRESS_NO_PORT = 24  # Python 3.11's socket module lacks this constant
 
 
 class Dialer:
-    """Creates sockets to tasks. A task's own address is reachable only from inside the router."""
+    """Opens sockets to tasks, from inside the router's network namespace when necessary."""
 
     def __init__(self) -> None:
         self.router: RouterLocation | None = None
@@ -30,9 +30,9 @@ class Dialer:
         with closing(Namespace(Path(self.router.namespace_path))) as namespace, namespace.entered():
             sock = socket.socket(socket.AF_INET, kind)
         try:
-            # Choosing the source port later lets connections to different tasks share a port.
+            # Defer choosing the source port until connect(), so that source ports can be reused.
             sock.setsockopt(socket.IPPROTO_IP, _IP_BIND_ADDRESS_NO_PORT, 1)
-            # The inner address is the router's only address that other nodes have a route to.
+            # Bind to the router's overlay address, so that other nodes can route their replies.
             sock.bind((self.router.inner_address, 0))
         except OSError:
             sock.close()

@@ -1,7 +1,7 @@
-"""The router's DNS server, which resolves the names of services and tasks over UDP and TCP.
+"""A DNS server that resolves service and task names over UDP and TCP.
 
-The sender's address says which task asks. Other names are forwarded from the machine's namespace,
-to the task's configured DNS servers or else to the node's.
+The querying task is identified by its source address. Queries for external names are forwarded to
+the task's custom DNS servers, or to the host's DNS servers by default.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ import dns.rrset
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.core.network.names import REVERSE_DOMAIN, NameTable
 
-# The TTL is short because tasks are replaced often, although a service's address is stable.
+# Keep the DNS TTL short, because task addresses change whenever tasks are replaced.
 TTL_S = 5
 UPSTREAM_TIMEOUT_S = 2.0
-# Each forwarded query holds a socket, so these limits keep tasks from exhausting the agent's file
-# descriptors, or each other's share of them. Excess queries are dropped, and clients retry them.
+# Limit concurrent DNS queries, in total and per task, because each forwarded query uses a file
+# descriptor. Excess queries are dropped, and clients retry them.
 QUESTIONS_MAX = 2048
 QUESTIONS_PER_TASK_MAX = 256
 _TCP_IDLE_S = 10.0
@@ -150,7 +150,7 @@ class DnsServer(asyncio.DatagramProtocol):
             writer.close()
 
     async def answer(self, wire: bytes, sender: str) -> dns.message.Message | None:
-        """Return the response to a query from the address `sender`, or None if it is invalid."""
+        """Return the response to a DNS query from `sender`, or None if the query is malformed."""
         try:
             query = dns.message.from_wire(wire)
         except dns.exception.DNSException:
@@ -169,7 +169,7 @@ class DnsServer(asyncio.DatagramProtocol):
         answer.flags |= dns.flags.AA
         kind = dns.rdatatype.PTR if name.endswith(REVERSE_DOMAIN) else dns.rdatatype.A
         if values and question.rdtype == kind:
-            # A task's name is left out if it isn't valid in DNS, for example if it is too long.
+            # Omit the record if the task's name is too long or otherwise invalid in DNS.
             with suppress(dns.exception.DNSException):
                 texts = values if kind == dns.rdatatype.A else [f"{value}." for value in values]
                 answer.answer.append(dns.rrset.from_text(question.name, TTL_S, "IN", kind, *texts))
@@ -187,7 +187,7 @@ class DnsServer(asyncio.DatagramProtocol):
                 continue
             answer.request_payload = query.payload
             return answer
-        # A name without dots was most likely meant as a service, so asking again wouldn't help.
+        # A name without dots is probably an unknown service, so return NXDOMAIN to prevent retries.
         may_exist = servers and "." in query.question[0].name.to_text(omit_final_dot=True)
         return _build_response(query, dns.rcode.SERVFAIL if may_exist else dns.rcode.NXDOMAIN)
 

@@ -1,4 +1,4 @@
-"""An agent's part of `network doctor`. It examines its router, its firewall and its tunnels."""
+"""The agent's side of `network doctor`, which checks the node's router, firewall and tunnels."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from swarm.worker.network.kernel.programs import run_program
 from swarm.worker.network.probes import Prober
 from swarm.worker.network.router import Router
 
-# A difference between the router and the store is a fault only if it outlasts this much repair.
+# Give the agent this long to repair a misconfigured router before reporting a fault.
 REPAIR_WAIT_S = 2.0
 _RESTART = "systemctl restart swarmd"
 
 
 class Doctor:
-    """Looks for faults. `request_repair` makes the agent compare its router with `plan`."""
+    """Diagnoses network problems on this node."""
 
     def __init__(self, router: Router, plan: Plan, request_repair: Callable[[], None]) -> None:
         self._router = router
@@ -32,7 +32,7 @@ class Doctor:
         self._request_repair = request_repair
 
     async def examine_node(self, peer_ids: Iterable[str]) -> api.ExamineNetworkResponse:
-        """Examine this node, and its paths to the given nodes."""
+        """Check this node's network configuration and its connectivity to the given nodes."""
         report = api.ExamineNetworkResponse()
         try:
             report.faults.extend(await self._examine_router())
@@ -51,7 +51,7 @@ class Doctor:
             await asyncio.sleep(REPAIR_WAIT_S)
             wrong &= await self._find_wrong_facts()
         faults = list(self._find_lost_links(wrong))
-        # A task's link is also missing while the task waits for its image, which is no fault.
+        # Ignore task interfaces here, because they don't exist yet while an image is downloading.
         if others := [fact for fact in wrong if not _is_about_link(fact)]:
             problem = (
                 "The router differs from the cluster's state, for example in "
@@ -133,7 +133,7 @@ class Doctor:
         return api.NetworkFault(problem=problem, command=command)
 
     async def _name_interface(self) -> str:
-        """Return the interface with the data path address, or a placeholder if NAT hides it."""
+        """Return the name of the interface for overlay traffic, or a placeholder if not found."""
         command = ("ip", "-oneline", "address", "show", "to", self._router.data_path.address)
         words = (await asyncio.to_thread(run_program, *command)).split()
         return words[1] if words else "INTERFACE"
@@ -144,7 +144,7 @@ def _is_about_link(fact: Fact) -> bool:
 
 
 class NetworkNode(NetworkNodeServicer):
-    """The gRPC service through which managers call the doctor."""
+    """The gRPC service that lets managers run network diagnostics on this node."""
 
     def __init__(self, doctor: Doctor, guard: Guard) -> None:
         self._doctor = doctor

@@ -34,7 +34,7 @@ class Published(NamedTuple):
 
 
 class RouterLocation(NamedTuple):
-    """The node's router. Its inner address is empty until the node has a number."""
+    """The router's network namespace and its overlay address, which is empty until assigned."""
 
     namespace_path: str
     inner_address: str
@@ -42,10 +42,10 @@ class RouterLocation(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Paths:
-    """The ways from this node to tasks that have an address on a network."""
+    """The routing information that the proxy needs to reach tasks on overlay networks."""
 
     router: RouterLocation | None = None
-    # A node without a router uses the published ports of these nodes, which have one.
+    # If this node has no router, it forwards connections to the published ports of these hosts.
     host_by_node_id: Mapping[str, str] = field(default_factory=dict[str, str])
     silent_node_numbers: frozenset[int] = frozenset()
 
@@ -59,7 +59,7 @@ class Via(Enum):
 
 
 class Backend(NamedTuple):
-    """A task's target port, and the host and port that lead to it."""
+    """A load-balancing target, with the host and port at which the proxy reaches the task."""
 
     task_id: str
     node_number: int
@@ -165,8 +165,8 @@ class IngressTable:
     def _find_way(
         self, task: api.IngressBackend, port: api.PortConfig
     ) -> tuple[Via, str, int] | None:
-        """Return how to reach a task's port, or None if the task must get no connections."""
-        # Only ready tasks are listed with endpoints. Managers of older versions never set `ready`.
+        """Return how to reach a task's port, or None if the task is unreachable or not ready."""
+        # A task with endpoints is ready. Don't check `ready`, which older managers never set.
         for endpoint in task.endpoints:
             if endpoint.target_port == port.target_port and endpoint.protocol == port.protocol:
                 return Via.FORWARDER, endpoint.host, endpoint.port

@@ -1,4 +1,4 @@
-"""The I/O of a node's network: its published ports, its DNS server and its router."""
+"""The I/O layer for a node's published ports, DNS server and router."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ QUIET_S = 0.1
 async def open_router(
     identity: Identity, runtime: Runtime, data_path_host: str, listen_host: str
 ) -> Router:
-    """Create or adopt the node's router, and hand it to the runtime.
+    """Create or reopen the node's router and pass it to the container runtime.
 
-    Raise RouterError with the reason if this node can't have networks.
+    Raise RouterError if this node doesn't support container networking.
     """
     if not runtime.capabilities.runs_containers:
         raise RouterError(f"the {runtime.name} runtime can't connect tasks to networks")
@@ -43,9 +43,9 @@ async def open_router(
 
 
 class NodeNetwork:
-    """Performs the agent's network effects, and passes their results to `deliver`.
+    """Performs the agent's network I/O and passes the results to `deliver`.
 
-    `router` is None if the node can't have networks. The caller must close it.
+    The caller is responsible for closing `router`, which is None if networking is unsupported.
     """
 
     def __init__(
@@ -88,7 +88,7 @@ class NodeNetwork:
                 self._perform_on_router(self._router, effect)
 
     async def close(self) -> None:
-        """Close the agent's own sockets. Traffic through the kernel keeps flowing."""
+        """Close the agent's sockets. Traffic routed by the kernel is not affected."""
         for task in self._running:
             task.cancel()
         await asyncio.gather(*self._running, return_exceptions=True)
@@ -131,7 +131,7 @@ class NodeNetwork:
         self._deliver(events.PortsDrained(effect.task_id))
 
     async def _report_result(self, request: Coroutine[Any, Any, events.RouterResult]) -> None:
-        """Deliver a result even after a bug, because all later router changes wait for it."""
+        """Report a router request's result or exception, so that later requests can proceed."""
         try:
             result = await request
         except Exception as error:
@@ -144,7 +144,7 @@ class NodeNetwork:
             self._deliver(events.DataPathChanged(self._data_path))
 
     async def _read_router(self, router: Router, effect: effects.ReadRouter) -> events.RouterRead:
-        # A DNS server that started before the agent had loaded its database would deny all names.
+        # Start the DNS server only after its records are loaded, or it would refuse valid queries.
         self._dns = self._dns or await _start_dns_server(router, self._names)
         await router.configure(effect.number, effect.port)
         if router.inner_address != self._inner_address:
@@ -171,7 +171,7 @@ class NodeNetwork:
 
     async def _wait_until_quiet(self, router: Router, effect: effects.WaitUntilQuiet) -> None:
         try:
-            # If the time is up or the kernel gives no answer, the task is stopped anyway.
+            # Stop the task even if draining its connections times out or fails.
             with suppress(TimeoutError, OSError):
                 async with asyncio.timeout(effect.timeout_s):
                     await _wait_for_clients(router, effect)

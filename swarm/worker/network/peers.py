@@ -1,7 +1,7 @@
-"""Pings between routers, which find a node that is cut off long before the managers do.
+"""Ping other nodes to detect unreachable ones sooner than the managers can.
 
-The other node's kernel answers the pings, so a node doesn't count as silent while its agent
-restarts. A node is reported after at most 0.8 s, which is before a client repeats its first SYN.
+The remote kernel replies to pings, so an agent restart doesn't cause a false alarm. Detection takes
+at most 0.8 s, which is less than the time before a TCP client retransmits its SYN.
 """
 
 from __future__ import annotations
@@ -15,21 +15,21 @@ from swarm.worker.core.network.facts import inner_address
 
 PERIOD_S = 0.5
 ANSWER_TIMEOUT_S = 0.1
-# A node counts as silent after this many unanswered pings in a row, as single packets get lost.
+# Occasional packet loss is normal, so a node is unreachable only after this many missed pings.
 ATTEMPTS = 3
 
-# The groups are ICMP's type and code, its checksum, an identifier and a sequence number (RFC 792).
+# An ICMP echo packet consists of a type, code, checksum, identifier and sequence number (RFC 792).
 _ECHO_REQUEST = bytes.fromhex("0800 f7fe 0001 0000")
 _ECHO_REPLY = bytes.fromhex("0000 fffe 0001 0000")
 _PACKET_BYTES_MAX = 128
-# Tasks can flood the router with ICMP, so one read of the socket takes at most this many packets.
+# Read at most this many packets at a time, so that an ICMP flood can't stall the event loop.
 _PACKETS_PER_READ = 4096
 
 
 class PeerWatcher:
-    """Pings other nodes, and reports the numbers of the silent ones whenever they change.
+    """Pings other nodes and calls `report` whenever the set of unresponsive nodes changes.
 
-    The watcher owns `icmp`, a non-blocking raw socket that is bound to the router's inner address.
+    The watcher takes ownership of `icmp`, a non-blocking raw socket bound to the router's address.
     """
 
     def __init__(self, icmp: socket.socket, report: Callable[[frozenset[int]], None]) -> None:
@@ -64,15 +64,15 @@ class PeerWatcher:
         self._unanswered = set(self._number_by_address)
         for _ in range(ATTEMPTS):
             for address in list(self._unanswered):
-                # A node to which no packet can be sent stays unanswered.
+                # Treat a failure to send like a lost ping.
                 with suppress(OSError):
                     self._socket.sendto(_ECHO_REQUEST, (address, 0))
-                # The answers of hundreds of nodes would overflow the socket's buffer.
+                # Read after each ping, or replies from hundreds of nodes would overflow the socket.
                 self._read_answers()
             if not self._unanswered:
                 break
             await asyncio.sleep(ANSWER_TIMEOUT_S)
-            # If the agent was busy, answers that arrived in time may still wait in the socket.
+            # If the event loop was busy, replies that arrived in time may still be unread.
             self._read_answers()
         return frozenset(self._number_by_address[address] for address in self._unanswered)
 

@@ -26,7 +26,7 @@ def holder_of(port: int, proc: Path = Path("/proc"), *, host: str = "", udp: boo
 
 
 def _conflicting_hosts(host: str) -> frozenset[str]:
-    """Return the addresses that conflict with `host`, in /proc format. Empty means all do."""
+    """Return the /proc-format addresses that conflict with `host`, or an empty set if all do."""
     try:
         address = socket.inet_aton(host)
     except OSError:

@@ -1,7 +1,7 @@
-"""The agent's side of published ports. It binds their sockets and lends them to the proxy process.
+"""Bind the sockets for published ports and pass them to the proxy process.
 
-The agent never reads from these sockets. As it keeps them open, clients wait in the kernel's queue
-while the proxy starts or restarts, and no task's start has to wait for the proxy.
+The agent keeps the sockets open but never reads from them. While the proxy starts or restarts,
+clients wait in the listen backlog, so tasks can start without waiting for the proxy.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from swarm.worker.network.proxy_process import ProxyProcess
 
 RETRY_BIND_S = 2.0
 REPLY_TIMEOUT_S = 2.0  # A proxy that hangs must not keep a task from stopping.
-# After the last port is removed, open connections get this long before the proxy is stopped.
+# After the last port is unpublished, keep the proxy running this long so connections can finish.
 IDLE_EXIT_S = 60.0
 
 
@@ -42,7 +42,7 @@ class PortError(Exception):
 
 
 class NodePorts:
-    """Holds the node's ports on `listen_host`, and runs a proxy process while there are any."""
+    """Owns the sockets of the node's published ports, and runs the proxy process on demand."""
 
     def __init__(
         self, node_id: str, listen_host: str, advertise_host: str, warn: Callable[[str], None]
@@ -62,23 +62,23 @@ class NodePorts:
         self._closing_proxies: set[asyncio.Task[None]] = set()
 
     def set_router(self, namespace_path: str, inner_address: str) -> None:
-        """Let the proxy reach tasks from inside the node's router."""
+        """Tell the proxy which network namespace and source address to use for reaching tasks."""
         self._set_paths(replace(self._paths, router=RouterLocation(namespace_path, inner_address)))
 
     def update_nodes(self, nodes: Iterable[api.PeerNode]) -> None:
-        """Replace the list of nodes, through which a node without a router reaches tasks."""
+        """Update the peer nodes to which the proxy forwards traffic if this node has no router."""
         hosts = {n.node_id: n.data_path.address for n in nodes if has_networks(n.data_path)}
-        # Nodes that are listed with a router never pass a connection on, so none can go in circles.
+        # To prevent loops, only nodes without a router forward to other nodes' published ports.
         is_needed = self._paths.router is None and self._node_id not in hosts
         self._set_paths(replace(self._paths, host_by_node_id=hosts if is_needed else {}))
 
     def set_silent_nodes(self, numbers: Iterable[int]) -> None:
-        """Replace the nodes that don't answer pings. The proxy tries their tasks last."""
+        """Tell the proxy which nodes aren't responding to pings, so it tries their tasks last."""
         self._paths = replace(self._paths, silent_node_numbers=frozenset(numbers))
         self._send_command(SetRoutes(self._paths))
 
     def update_services(self, services: Iterable[api.IngressService], *, complete: bool) -> None:
-        """Open and close published ports. If `complete`, all other services are removed."""
+        """Update the given services' published ports. If `complete`, drop all other services."""
         changed = self._list_changes(services, complete=complete)
         if not changed:
             return
@@ -156,10 +156,10 @@ class NodePorts:
     def _list_changes(
         self, services: Iterable[api.IngressService], *, complete: bool
     ) -> list[api.IngressService]:
-        """Return the entries that differ from the known ones. A removed service has no ports.
+        """Return the services that have changed, representing removed ones as having no ports.
 
-        Each new session resends all services. With 100,000 tasks, applying them all would stall
-        the proxy for a second.
+        Managers resend every service when the agent reconnects. With 100,000 tasks, reapplying them
+        all would stall the proxy for a second.
         """
         known = self._services_by_id
         entries = {key: api.IngressService(service_id=key) for key in known} if complete else {}
@@ -169,7 +169,7 @@ class NodePorts:
         ]
 
     def _store_service(self, service: api.IngressService) -> list[Published]:
-        """Record a service's entry, and return the ports that it had or has."""
+        """Store a service and return both its previous and its current published ports."""
         old_ports = _list_ports(self._services_by_id.pop(service.service_id, api.IngressService()))
         for published in old_ports:
             # Another service may have taken over the port.
@@ -184,7 +184,7 @@ class NodePorts:
         return (bind_datagrams if published.is_udp else bind)(self._listen_host, published.port)
 
     async def _bind_after_proxy(self, published: Published) -> socket.socket:
-        """Bind a port that the proxy may still hold for a service or task that just left."""
+        """Bind a port. On failure, let the proxy finish closing old sockets and retry once."""
         with suppress(OSError):
             return self._bind_port(published)
         if self._proxy is not None:
@@ -244,12 +244,12 @@ class NodePorts:
                 return sock
 
     def _send_command(self, command: Command, sock: socket.socket | None = None) -> None:
-        """Tell a running proxy about a change. One that starts later receives the whole state."""
+        """Send a command to the proxy if it is running. A new proxy gets the full state anyway."""
         if self._proxy is not None:
             self._proxy.send_command(command, sock)
 
     def _reconcile_proxy(self) -> None:
-        """Start the proxy if the node has ports, and otherwise schedule its end."""
+        """Start the proxy if any ports are published. Otherwise, schedule its shutdown."""
         if self._idle_timer is not None:
             self._idle_timer.cancel()
         if not self._services_by_id and not self._sockets_by_task:

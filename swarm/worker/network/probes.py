@@ -1,4 +1,4 @@
-"""Test packets from this node's router to other routers, whose kernels answer them."""
+"""Send ICMP and TCP probes to test the connectivity between this node and other nodes."""
 
 from __future__ import annotations
 
@@ -10,29 +10,29 @@ from collections.abc import Callable
 from contextlib import suppress
 
 ANSWER_TIMEOUT_S = 0.3
-ATTEMPTS = 3  # Single packets get lost on healthy networks too.
+ATTEMPTS = 3  # Retry probes, because even a healthy network occasionally loses a packet.
 SMALL_PACKET_BYTES = 64
-# Several packet sizes are tried together, because each round with a lost packet takes a second.
+# Probe several packet sizes in parallel, because waiting for a lost ping takes about a second.
 _SIZES_PER_ROUND = 12
 
 _IP_HEADER_BYTES = 20
-# An ICMP echo has a type, a code, a checksum, and four bytes that the answer repeats (RFC 792).
+# An ICMP echo header has a type, a code, a checksum and four bytes copied into the reply (RFC 792).
 _ECHO = struct.Struct("!BBH4s")
 _ECHO_REQUEST, _ECHO_REPLY = 8, 0
-_DISCARD_PORT = 9  # No router listens on this TCP port.
+_DISCARD_PORT = 9  # TCP probes need a closed port, and routers never listen on this one.
 # Python's socket module lacks these constants.
 _IP_MTU_DISCOVER, _IP_PMTUDISC_PROBE = 10, 3
 _TCP_FASTOPEN_NO_COOKIE = 34
 
 
 class Prober:
-    """Sends test packets. `create_socket` takes a type and a protocol, as the router's does."""
+    """Sends ICMP and TCP probes, using sockets from `create_socket(type, protocol)`."""
 
     def __init__(self, create_socket: Callable[[int, int], socket.socket]) -> None:
         self._create_socket = create_socket
         self._answered_by_token: dict[bytes, asyncio.Event] = {}
         self._icmp = create_socket(socket.SOCK_RAW, socket.IPPROTO_ICMP)
-        # Fragments of a large ping would pass a link that drops large packets.
+        # Disable fragmentation, which would hide MTU problems.
         self._icmp.setsockopt(socket.IPPROTO_IP, _IP_MTU_DISCOVER, _IP_PMTUDISC_PROBE)
         asyncio.get_running_loop().add_reader(self._icmp, self._read_answers)
 
@@ -41,11 +41,11 @@ class Prober:
         self._icmp.close()
 
     async def ping_address(self, address: str, packet_bytes: int = SMALL_PACKET_BYTES) -> bool:
-        """Return True if an IP packet of this size gets to the address and back."""
+        """Return True if the address replies to a ping of `packet_bytes` bytes."""
         token = secrets.token_bytes(4)
         answered = self._answered_by_token[token] = asyncio.Event()
         for _ in range(ATTEMPTS):
-            with suppress(OSError):  # Either sending failed, or the time is up.
+            with suppress(OSError):  # Retry if the ping can't be sent or times out.
                 self._icmp.sendto(_build_ping(token, packet_bytes), (address, 0))
                 self._read_answers()
                 async with asyncio.timeout(ANSWER_TIMEOUT_S):
@@ -53,7 +53,7 @@ class Prober:
         return answered.is_set()
 
     async def measure_mtu(self, address: str, expected: int) -> int:
-        """Return the size of the largest ping that is answered, up to `expected` bytes."""
+        """Measure the path MTU to an address with pings of up to `expected` bytes."""
         if await self.ping_address(address, expected):
             return expected
         passing, failing = SMALL_PACKET_BYTES, expected
@@ -64,10 +64,10 @@ class Prober:
         return passing
 
     async def send_segment(self, address: str) -> bool:
-        """Return True if a TCP segment with data arrives intact.
+        """Return True if a TCP segment with a payload reaches the address intact.
 
-        Network cards compute the checksums of TCP but not of pings, and some get them wrong inside
-        VXLAN. The segment goes to a closed port, which refuses it only if its checksum is right.
+        Some network cards miscompute TCP checksums inside VXLAN, which pings can't detect. The
+        segment is sent to a closed port, so a reset in response proves that the checksum was valid.
         """
         for _ in range(ATTEMPTS):
             with self._create_socket(socket.SOCK_STREAM, 0) as sock:
@@ -85,7 +85,8 @@ class Prober:
         return False
 
     def _read_answers(self) -> None:
-        with suppress(OSError, struct.error):  # The socket is empty, or a packet is too short.
+        # Stop when the socket is empty or a packet is truncated.
+        with suppress(OSError, struct.error):
             for _ in range(len(self._answered_by_token) + 1):
                 packet = self._icmp.recv(SMALL_PACKET_BYTES)
                 kind, _, _, token = _ECHO.unpack_from(packet, _IP_HEADER_BYTES)
@@ -94,7 +95,7 @@ class Prober:
 
 
 def _build_ping(token: bytes, packet_bytes: int) -> bytes:
-    # The padding consists of zeros, so only the header counts for the checksum (RFC 1071).
+    # Zero padding doesn't affect the checksum, so compute it over the header only (RFC 1071).
     checksum = -int.from_bytes(_ECHO.pack(_ECHO_REQUEST, 0, 0, token)) % 0xFFFF
     header = _ECHO.pack(_ECHO_REQUEST, 0, checksum, token)
     return header.ljust(packet_bytes - _IP_HEADER_BYTES, b"\0")

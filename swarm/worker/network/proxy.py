@@ -31,7 +31,7 @@ GIVE_UP_S = 10.0
 
 
 class IngressProxy:
-    """Serves the sockets of all published ports."""
+    """Forwards traffic from the node's published ports to running tasks."""
 
     def __init__(self, dialer: Dialer, task_ports: TaskPorts) -> None:
         self._dialer = dialer
@@ -49,7 +49,7 @@ class IngressProxy:
                 listener.set_targets(self._table.backends(published))
                 service_id = self._table.service_id(published)
                 if self._service_id_by_port[published] != service_id:
-                    # The port's clients would otherwise stay with the previous service's tasks.
+                    # The UDP port now belongs to another service, so close the old service's flows.
                     listener.close_flows()
                     self._service_id_by_port[published] = service_id
 

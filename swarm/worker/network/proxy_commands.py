@@ -18,7 +18,7 @@ _LENGTH = struct.Struct("!I")
 
 @dataclass(frozen=True, slots=True)
 class SetRoutes:
-    """Replace the tasks behind these services' ports. A removed service has no ports."""
+    """Update the proxy's backends for the given services. A service without ports is removed."""
 
     paths: Paths
     services: Sequence[api.IngressService] = ()
@@ -40,7 +40,7 @@ class ReleasePort:
 
 @dataclass(frozen=True, slots=True)
 class ServeTask:
-    """Forward the socket that is sent with this command to a task on this node."""
+    """Forward traffic from the socket passed with this command to a local task."""
 
     task_id: str
     port: TaskPort
@@ -48,14 +48,14 @@ class ServeTask:
 
 @dataclass(frozen=True, slots=True)
 class Flush:
-    """Do nothing. The reply shows that the proxy has received all earlier commands."""
+    """A no-op command whose reply confirms that the proxy has received all earlier commands."""
 
 
 Command = SetRoutes | ServePort | ReleasePort | ServeTask | ClosePorts | Flush
 
 
 class Message(NamedTuple):
-    """A command. Unless `ticket` is 0, the proxy prints the ticket when the command is done."""
+    """A command for the proxy, which reports completion by printing `ticket` if it is nonzero."""
 
     command: Command
     sock: socket.socket | None = None

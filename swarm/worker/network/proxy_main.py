@@ -33,7 +33,7 @@ from swarm.worker.network.task_ports import TaskPorts
 
 
 class Proxy:
-    """Serves the published ports and the listeners of single tasks, as the agent commands."""
+    """Executes the agent's commands to start and stop forwarding ports to tasks."""
 
     def __init__(self) -> None:
         self._dialer = Dialer()
@@ -76,7 +76,7 @@ async def _serve_agent(channel: socket.socket) -> None:
     async with asyncio.TaskGroup() as commands:
         while await readable.wait():
             readable.clear()
-            # All queued commands are read together, so that waiting clients get the newest routes.
+            # Read all queued commands first, so that pending connections use the latest routes.
             while select.select([channel], [], [], 0)[0]:
                 message = receive_message(channel)
                 if message is None:
@@ -86,7 +86,7 @@ async def _serve_agent(channel: socket.socket) -> None:
 
 
 def main() -> None:
-    # Ctrl-C reaches every process of a terminal, but the agent decides when its proxy ends.
+    # Ignore Ctrl-C, because the agent is responsible for stopping the proxy.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     logging.basicConfig(format="%(levelname)s %(name)s: %(message)s")
     gc.freeze()

@@ -1,4 +1,4 @@
-"""The agent's handle on its proxy, which runs as a child process (`proxy_main.py`)."""
+"""Start and control the proxy, which runs as a child process of the agent."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from contextlib import nullcontext, suppress
 
 from swarm.worker.network.proxy_commands import Command, Message, send_message
 
-RESTART_DELAY_S = 0.5  # A proxy that crashes at every start must not occupy a whole core.
+RESTART_DELAY_S = 0.5  # Delay restarts so that a proxy in a crash loop doesn't hog the CPU.
 
 
 class ProxyProcess:
@@ -29,11 +29,11 @@ class ProxyProcess:
         self._supervising = asyncio.create_task(self._supervise_child(on_exit))
 
     def send_command(self, command: Command, sock: socket.socket | None = None) -> None:
-        """Queue a command, and with it a copy of `sock`."""
+        """Queue a command for the proxy, passing along a duplicate of `sock` if given."""
         self._sender.submit(self._write_message, Message(command, sock and sock.dup()))
 
     async def run_command(self, command: Command, timeout_s: float) -> None:
-        """Send a command, and wait until it is done, the proxy is closed or the time is up."""
+        """Send a command and wait until it completes, times out or the proxy is closed."""
         ticket = next(self._tickets)
         done = self._done_by_ticket[ticket] = asyncio.Event()
         self._sender.submit(self._write_message, Message(command, ticket=ticket))
@@ -45,7 +45,7 @@ class ProxyProcess:
             del self._done_by_ticket[ticket]
 
     async def close(self) -> None:
-        """Kill the process, which ends all its connections."""
+        """Kill the proxy process, which closes all of its connections."""
         self._supervising.cancel()
         await asyncio.gather(self._supervising, return_exceptions=True)
         self._other_end.close()
@@ -55,7 +55,7 @@ class ProxyProcess:
             done.set()
 
     def _write_message(self, message: Message) -> None:
-        # Writing fails if the proxy has exited. Its successor receives the whole state again.
+        # Ignore write errors if the proxy has exited. It is sent the full state when it restarts.
         with suppress(OSError), message.sock or nullcontext():
             send_message(self._channel, message)
 

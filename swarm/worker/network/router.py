@@ -1,7 +1,7 @@
-"""A node's router: the network namespace that connects its tasks to each other and to the world.
+"""An async interface to a node's router, the network namespace that connects its tasks.
 
-`Router` is the agent's handle. It does the work in `kernel/` on a thread of its own, in the order
-of the calls. pyroute2 takes 0.2 s and 13 MB to import, so only a node with a router imports it.
+Blocking kernel calls run in order on a dedicated thread. pyroute2 is imported lazily, because
+importing it takes 0.2 s and 13 MB.
 """
 
 from __future__ import annotations
@@ -36,7 +36,10 @@ class RouterError(OSError):
 
 
 class Router:
-    """The handle of a router, which outlives the agent. Its methods raise RouterError."""
+    """A handle to the network namespace that routes tasks' traffic and outlives the agent.
+
+    Methods raise RouterError on failure.
+    """
 
     def __init__(self, identity: Identity, thread: Executor, kernel: KernelRouter) -> None:
         self._identity = identity
@@ -46,9 +49,9 @@ class Router:
 
     @classmethod
     async def open(cls, identity: Identity, data_path_address: str, listen_host: str) -> Router:
-        """Create the node's router, or adopt it without disturbing its traffic.
+        """Create the node's router, or reopen an existing one without interrupting traffic.
 
-        If the machine can't have a router, the error's text says what it lacks.
+        Raise RouterError if the host lacks a required feature.
         """
         thread = ThreadPoolExecutor(1, "router")
         try:
@@ -59,7 +62,7 @@ class Router:
         return cls(identity, thread, kernel)
 
     async def close(self) -> None:
-        """Release the handle. The router stays, and keeps carrying traffic."""
+        """Close this handle, leaving the router in place so that traffic keeps flowing."""
         if self._closed:
             return
         self._closed = True
@@ -69,18 +72,18 @@ class Router:
         self._thread.shutdown(wait=False)
 
     async def remove(self) -> None:
-        """Release the handle, and remove the router from the machine."""
+        """Close this handle and delete the router from the host."""
         await self.close()
         await _run_on(None, remove_router, self._identity)
 
     @property
     def data_path(self) -> api.DataPath:
-        """How other nodes reach this router. `configure` and `read_facts` can change it."""
+        """The current address, port, MTU and public key that other nodes use to reach this one."""
         return self._kernel.data_path
 
     @property
     def inner_address(self) -> str:
-        """The address at which other routers reach this one. It is empty before `configure`."""
+        """The router's address on the overlay, or "" until `configure` has been called."""
         return self._kernel.inner_address
 
     @property
@@ -90,7 +93,7 @@ class Router:
 
     @property
     def machine_device(self) -> str:
-        """The machine's end of its link to the router, such as "swarm0"."""
+        """The name of the host's interface to the router, such as "swarm0"."""
         return self._kernel.uplink.device
 
     @property
@@ -98,9 +101,9 @@ class Router:
         return str(NAMESPACES / _name_router(self._identity).namespace)
 
     async def configure(self, number: int, port: int) -> None:
-        """Set the node's number and the UDP port for VXLAN. The number 0 means that it has none.
+        """Set the node number and the VXLAN port, which tunnels to other nodes require.
 
-        Facts about other nodes need both. Existing devices are adjusted by the next `read_facts`.
+        Do nothing if `number` is 0. Existing tunnels are updated by the next call to `read_facts`.
         """
         await self._run(self._kernel.configure, number, port)
 
@@ -115,46 +118,46 @@ class Router:
             asyncio.get_running_loop().add_reader(watch.socket, read_reports, watch)
 
     async def read_facts(self) -> set[Fact]:
-        """Repair the router's devices and fixed rules, and return the facts in the kernel."""
+        """Repair the router's basic setup, then return its routes and other kernel entries."""
         return await self._run(self._kernel.read_facts)
 
     async def perform_steps(self, steps: Sequence[Step]) -> None:
-        """Perform all steps that the kernel accepts, then raise the first error if there was one.
+        """Apply as many router changes as possible, then raise the first error, if any.
 
-        A tunnel's device is created when a fact first needs it. Facts about a task's link are
-        skipped while the link doesn't exist, as is the removal of a fact that is already gone.
+        Tunnel devices are created on demand. Changes to missing task interfaces are skipped, and so
+        are removals of entries that no longer exist.
         """
         await self._run(self._kernel.perform_steps, steps)
 
     async def create_link(self, device: str, network: TaskNetwork, peer: str, netns: str) -> None:
-        """Connect a task to the router, as `TaskLinks.create_link` describes."""
+        """Connect a task to the router with a veth pair. See `TaskLinks.create_link`."""
         await self._run(self._kernel.create_link, device, network, peer, netns)
 
     async def delete_link(self, device: str) -> None:
-        """Delete both ends of a task's link, if it exists."""
+        """Delete a task's veth pair if it exists."""
         await self._run(self._kernel.delete_link, device)
 
     def create_socket(self, kind: int, protocol: int = 0) -> socket.socket:
-        """Return a non-blocking IPv4 socket inside the router. This takes microseconds."""
+        """Return a non-blocking IPv4 socket in the router's network namespace."""
         with self._kernel.namespace.entered():
             return socket.socket(socket.AF_INET, kind | socket.SOCK_NONBLOCK, protocol)
 
     async def count_packets(self, address: str) -> int:
-        """Return how many packets a task has exchanged with its clients while in `leaving`."""
+        """Return the number of packets a task has exchanged with clients since draining began."""
         return await self._run(self._kernel.count_packets, address)
 
     async def forget_unanswered(self, addresses: Collection[str]) -> None:
-        """Let connections that these tasks never answered choose a task again."""
+        """Delete the conntrack entries of connections that the given tasks never replied to."""
         if addresses:
             await self._run(self._kernel.forget_unanswered, frozenset(addresses))
 
     async def forget_udp(self, addresses: Collection[str]) -> None:
-        """Let UDP flows to these tasks choose a task again."""
+        """Delete the conntrack entries of UDP flows to these tasks, so that they are rerouted."""
         if addresses:
             await self._run(self._kernel.forget_udp, frozenset(addresses))
 
     async def forget_udp_port(self, port: int) -> None:
-        """Let UDP flows to a published port choose again between the proxy and the tasks."""
+        """Delete the conntrack entries of a published UDP port, so that its flows are rerouted."""
         await self._run(self._kernel.forget_udp_port, port)
 
     async def _run(self, work: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
@@ -164,12 +167,12 @@ class Router:
 
 
 def remove_router(identity: Identity) -> None:
-    """Remove a node's router, if it has one. Its agent must not be using it. Raise OSError."""
+    """Delete a node's router, which must not be in use. Raise OSError on failure."""
     names = _name_router(identity)
     if (NAMESPACES / names.namespace).exists() or names.key_file.exists():
         from swarm.worker.network.kernel.router import dismantle_router
 
-        # pyroute2 runs an event loop, which is impossible on a thread that already runs one.
+        # Use a separate thread, because pyroute2 runs its own event loop.
         with ThreadPoolExecutor(1) as thread:
             thread.submit(dismantle_router, names).result()
 

@@ -60,7 +60,7 @@ class _Task:
 
 
 class TaskPorts:
-    """Serves the listeners of this node's tasks, and drains them."""
+    """Forwards connections to local tasks, and drains the connections when a task stops."""
 
     def __init__(self, dialer: Dialer) -> None:
         self._dialer = dialer
@@ -68,7 +68,7 @@ class TaskPorts:
         self._running: set[asyncio.Task[None]] = set()
 
     def serve_port(self, task_id: str, port: TaskPort, sock: socket.socket) -> None:
-        """Forward the clients of a bound socket to a task's port."""
+        """Forward incoming traffic on `sock` to a task's port."""
         task = self._tasks.setdefault(task_id, _Task())
         if port.port.protocol == "udp":
             task.datagrams.append(self._relay_udp(port, sock))
@@ -108,7 +108,7 @@ class TaskPorts:
         task.leaving = True
         self._close_listeners(task)
         if cut:
-            # The task no longer answers, and its replacement may need the port.
+            # Release the exited task's UDP ports now, because its replacement may need them.
             task.close_datagrams()
         loop = asyncio.get_running_loop()
         deadline = loop.time() + drain_s
@@ -143,7 +143,7 @@ class TaskPorts:
         return Listener(sock, on_accept)
 
     def _relay_udp(self, port: TaskPort, sock: socket.socket) -> DatagramRelay:
-        """Relay UDP to a task. Each node's proxy opens a separate flow for each of its clients."""
+        """Return a relay that forwards UDP datagrams from `sock` to a task."""
 
         def create_socket(target: Endpoint) -> socket.socket:
             return self._dialer.create_socket(

@@ -1,1 +1,1 @@
-"""Decisions about the node's router, the network namespace that connects its tasks."""
+"""The I/O-free logic for a node's router, the network namespace that connects its tasks."""

@@ -1,7 +1,7 @@
-"""The state of a node's router as a set of facts, and the steps from one such set to another.
+"""A model of the kernel state of a node's router, and the diff between two such states.
 
-A fact is one entry in the kernel, such as a route. The wanted state and the state that is read
-from the kernel have the same form, so a change and a repair are the same operation.
+A `Fact` is one kernel entry, such as a route or an nftables element. The desired state and the
+actual state are both sets of entries, so the same diff handles updates and repairs.
 """
 
 from __future__ import annotations
@@ -13,19 +13,19 @@ from dataclasses import dataclass
 from swarm import api
 from swarm.model.networks import LOCAL_SUBNET
 
-UPLINK = "up"  # This device connects the router to its machine.
-VOID = "void"  # This device takes the packets for addresses that no task has.
-VXLAN = "vx0"  # This device leads to the routers of other machines.
-ENCRYPTED_VXLAN = "vxe"  # This device leads to other machines through WireGuard.
-LAN = "vxl"  # This device leads to the other routers of the same machine.
+UPLINK = "up"  # This device connects the router's namespace to the host.
+VOID = "void"  # Packets for unassigned addresses are routed to this device and rejected.
+VXLAN = "vx0"  # This device carries unencrypted traffic to other hosts.
+ENCRYPTED_VXLAN = "vxe"  # This device carries traffic to other hosts over WireGuard.
+LAN = "vxl"  # This device carries traffic to other nodes on the same host.
 WIREGUARD = "wg"
-LINK_PREFIX = "t-"  # The router's end of every task's link has a name that starts like this.
+LINK_PREFIX = "t-"  # The router's end of each task's veth pair is named with this prefix.
 
 DNS_ADDRESS = "198.18.0.1"  # Every router's DNS server has the same address.
-MAIN_TABLE = 254  # Linux gives this number to its default routing table.
-NODE_MARK_MASK = 0xFFFF0000  # These bits of a packet's mark hold a node's number.
+MAIN_TABLE = 254  # The ID of the main routing table in Linux.
+NODE_MARK_MASK = 0xFFFF0000  # These bits of a packet's firewall mark store a node number.
 
-# Tasks without a network of their own are on `local`, which never leaves their node.
+# Tasks that aren't attached to any network use this node-local default network.
 LOCAL_NETWORK = api.Network(id="local", subnet=LOCAL_SUBNET, gateway="10.213.0.1")
 
 VXLAN_HEADER_BYTES = 50
@@ -38,10 +38,10 @@ ELEMENTS_PER_STEP = 1000
 
 @dataclass(frozen=True, slots=True)
 class Port:
-    """The router's end of a task's link.
+    """The router's end of a task's veth pair.
 
-    Only the task's runtime can create the link. Adding this fact brings the link up if it exists,
-    and removing the fact deletes the link.
+    The container runtime creates the pair. Adding a `Port` only brings the device up, while
+    removing a `Port` deletes the device.
     """
 
     device: str
@@ -49,7 +49,7 @@ class Port:
 
 @dataclass(frozen=True, slots=True)
 class Chain:
-    """An nftables chain that elements lead to. `rules.chain_rules` derives its rules."""
+    """An nftables chain whose rules are generated from its name by `rules.chain_rules`."""
 
     name: str
 
@@ -84,7 +84,7 @@ class Forward:
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """A routing rule, which selects a table for the packets that carry a node's mark."""
+    """A policy routing rule that selects a routing table by a packet's firewall mark."""
 
     mark: int
     table: int
@@ -94,7 +94,7 @@ class Rule:
 class Route:
     """A route to a prefix such as "10.0.1.31/32" or "0.0.0.0/0".
 
-    `via` is empty if the destination is directly on the device. An `mtu` of 0 means the device's.
+    `via` is the gateway, or empty for a direct route. If `mtu` is 0, the device's MTU applies.
     """
 
     destination: str
@@ -122,19 +122,18 @@ class Element:
 
 Fact = Port | Chain | Peer | Neighbour | Forward | Rule | Route | Element
 
-# A fact may rely on facts of the kinds before its own.
+# Kernel entries are added in this order, because later types can depend on earlier ones.
 _KINDS = (Port, Chain, Peer, Neighbour, Forward, Rule, Route, Element)
 
-# These sets are in the machine's own nftables table. All others are in the router's.
+# These nftables sets live in the host's network namespace instead of the router's.
 HOST_SETS = frozenset({"published", "machines", "machines6", "subnets"})
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A change that the kernel makes completely or not at all.
+    """An atomic change to the router's kernel state.
 
-    A step has either any number of elements of one table, or it removes, adds or replaces a single
-    fact of another kind.
+    It is either one nftables transaction or a change to a single entry, such as a route.
     """
 
     removed: tuple[Fact, ...] = ()
@@ -142,10 +141,10 @@ class Step:
 
 
 def steps(have: Set[Fact], want: Set[Fact]) -> list[Step]:
-    """Return the steps that turn `have` into `want`.
+    """Return the changes that take the kernel from the state `have` to the state `want`.
 
-    The order ensures that no connection is sent to a task without a route. Facts that are in both
-    sets may be left out of both.
+    The changes are ordered so that the route to a task exists before the task receives traffic.
+    Callers may omit entries that are common to both sets.
     """
     removed, added = sorted(have - want, key=_rank_fact), sorted(want - have, key=_rank_fact)
     outdated = {identify_fact(fact): fact for fact in removed}
@@ -168,7 +167,7 @@ def steps(have: Set[Fact], want: Set[Fact]) -> list[Step]:
 
 
 def identify_fact(fact: Fact) -> Hashable:
-    """Return the key under which the kernel stores a fact. It holds one fact for each key."""
+    """Return the key that uniquely identifies a route or other entry in the kernel."""
     match fact:
         case Element():
             return Element, fact.map, fact.key
@@ -189,10 +188,10 @@ def _rank_fact(fact: Fact) -> tuple[int, str]:
 
 
 def _change_elements(changed: list[Element], want: Set[Fact]) -> Iterator[Step]:
-    """Yield the transactions that add the changed elements in `want` and remove the others."""
+    """Yield nftables transactions that add each element if it is in `want`, or else delete it."""
     on_host = [element for element in changed if element.map in HOST_SETS]
     in_router = [element for element in changed if element.map not in HOST_SETS]
-    # The machine may send a port to the router only while the router has tasks for that port.
+    # Order the changes so that the host never forwards a port that has no backends in the router.
     for elements in (
         [element for element in on_host if element not in want],
         in_router,
@@ -206,7 +205,7 @@ def _change_elements(changed: list[Element], want: Set[Fact]) -> Iterator[Step]:
 
 
 def _batch_elements(elements: list[Element]) -> Iterator[list[Element]]:
-    """Split elements into transactions. A virtual address or port stays together with its tasks."""
+    """Split nftables elements into batches, keeping each virtual IP or port with its backends."""
     groups: dict[Fields, list[Element]] = {(): []}
     for element in elements:
         shared_fields = {"vips": 1, "slots": 1, "ports": 2, "port_slots": 2}.get(element.map, 0)
@@ -222,17 +221,17 @@ def _batch_elements(elements: list[Element]) -> Iterator[list[Element]]:
 
 
 def router_mark(cluster_id: str, node_id: str) -> str:
-    """Return ten hexadecimal digits that tell a node's router from the others on its machine."""
+    """Return a short hash that distinguishes this node's router from others on the same host."""
     return hashlib.sha256(f"{cluster_id}\0{node_id}".encode()).hexdigest()[:10]
 
 
 def link_device(task_id: str, network_id: str) -> str:
-    """Return the name of the router's end of a task's link. Linux allows 15 characters."""
+    """Return the router-side name of a task's veth pair, within Linux's 15-character limit."""
     return LINK_PREFIX + hashlib.sha256(f"{task_id}\0{network_id}".encode()).hexdigest()[:12]
 
 
 def strip_prefix(address: str) -> str:
-    """Return "10.0.1.31" for "10.0.1.31/24"."""
+    """Remove the prefix length from an address, so "10.0.1.31/24" becomes "10.0.1.31"."""
     return address.partition("/")[0]
 
 
@@ -252,22 +251,22 @@ def wireguard_address(node_number: int) -> str:
 
 
 def wireguard_port(data_path_port: int) -> int:
-    """Return the UDP port for WireGuard, which is the one below the port for VXLAN."""
+    """Return WireGuard's UDP port, which is the VXLAN port minus one."""
     return data_path_port - 1
 
 
 def node_mac(node_number: int) -> str:
-    """Return the MAC that a node's router has on all devices that lead to other routers."""
+    """Return the MAC address shared by all of a node's tunnel devices."""
     return "02:53:57:00:" + node_number.to_bytes(2).hex(":")
 
 
 def node_mark(node_number: int) -> int:
-    """Return the mark of connections whose answers must return through this node."""
+    """Return the firewall mark that routes reply packets back through the given node."""
     return node_number << 16
 
 
 def node_table(node_number: int) -> int:
-    """Return the number of the routing table that sends all packets to this node."""
+    """Return the ID of the routing table whose default route points to the given node."""
     return 1000 + node_number
 
 

@@ -1,6 +1,6 @@
-"""The names of services and tasks, and which of this node's tasks may look them up.
+"""DNS records for services and tasks.
 
-A name exists on a network, and only the tasks on that network see it.
+Each record belongs to a network and is visible only to the tasks attached to that network.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from swarm.worker.core.network.facts import DNS_ADDRESS, LOCAL_NETWORK
 
 REVERSE_DOMAIN = ".in-addr.arpa"
 
-_Key = tuple[str, str]  # A record is found by its network's id and its lowercase name.
+_Key = tuple[str, str]  # DNS records are keyed by network ID and lowercase name.
 
 
 @dataclass(frozen=True, slots=True)
 class Asker:
-    """A task on this node. `nameservers` are the DNS servers that its service specifies."""
+    """A local task that sends DNS queries, with its networks and its custom DNS servers."""
 
     task_id: str
     network_ids: tuple[str, ...]
@@ -27,12 +27,12 @@ class Asker:
 
 
 class NameTable:
-    """The records of the router's DNS server. A change of a service costs only its own records."""
+    """The DNS records for services and tasks, updated incrementally as services change."""
 
     def __init__(self) -> None:
         self._networks_by_id: dict[str, api.Network] = {}
         self._services_by_id: dict[str, api.IngressService] = {}
-        # Several services can share an alias, so each name holds its values by service id.
+        # Several services can share a DNS alias, so a name's records are keyed by service ID.
         self._records: dict[_Key, dict[str, list[str]]] = {}
         self._asker_by_address: dict[str, Asker] = {}
         self._addresses_by_task: dict[str, list[str]] = {}
@@ -41,7 +41,7 @@ class NameTable:
         self._networks_by_id = {network.id: network for network in networks}
 
     def update_services(self, services: Iterable[api.IngressService], *, complete: bool) -> None:
-        """Replace the records of these services. If `complete`, all others are removed."""
+        """Update the given services' DNS records. If `complete`, drop all other services."""
         entries: dict[str, api.IngressService | None] = {}
         if complete:
             entries = dict.fromkeys(self._services_by_id)
@@ -58,9 +58,9 @@ class NameTable:
     def set_task(
         self, task_id: str, addresses: Iterable[api.NetworkAddress], nameservers: Sequence[str] = ()
     ) -> None:
-        """Record a task of this node, or forget the task if it has no addresses."""
+        """Register a local task as a DNS client, or unregister it if `addresses` is empty."""
         for address in self._addresses_by_task.pop(task_id, ()):
-            # A newer task may already have the address of one that has ended.
+            # The IP address may already have been reassigned to another task.
             if (holder := self.find_asker(address)) and holder.task_id == task_id:
                 del self._asker_by_address[address]
         if network_id_by_address := {ip_of(each): each.network_id for each in addresses}:
@@ -70,14 +70,13 @@ class NameTable:
             self._asker_by_address |= dict.fromkeys(network_id_by_address, asker)
 
     def find_asker(self, address: str) -> Asker | None:
-        """Return the task of this node that has an IP address, if any."""
+        """Return the local task with the given IP address, or None."""
         return self._asker_by_address.get(address)
 
     def resolve_name(self, asker: Asker, name: str) -> list[str] | None:
-        """Return the addresses of a name, or None if none of the task's networks has the name.
+        """Resolve a name on the querying task's networks, or return None if it is unknown.
 
-        If several have it, the first network by name answers. A name in `REVERSE_DOMAIN` leads to
-        a task's name instead of addresses.
+        Networks are searched in alphabetical order. A reverse lookup returns a task name.
         """
         name = name.lower()
         values: list[str] | None = None
@@ -90,9 +89,9 @@ class NameTable:
         return values
 
     def may_ask_outside(self, asker: Asker) -> bool:
-        """Return False if all of a task's networks are internal.
+        """Return True if the task's DNS queries may be forwarded to external servers.
 
-        Such a task could otherwise send data out inside of names (CVE-2024-29018).
+        A task with only internal networks could use such queries to leak data (CVE-2024-29018).
         """
         return LOCAL_NETWORK.id in asker.network_ids or any(
             not network.spec.internal for network in self._list_networks(asker)
@@ -130,7 +129,7 @@ def _build_records(service: api.IngressService) -> dict[_Key, list[str]]:
 def _list_names(
     service: api.IngressService, network: api.NetworkReference
 ) -> Iterator[tuple[str, list[str]]]:
-    """Yield the names of a service and of its ready tasks on one network, with their values."""
+    """Yield (name, values) DNS records for a service and its ready tasks on one network."""
 
     def pick_addresses(addresses: Iterable[api.NetworkAddress]) -> list[str]:
         return [ip_of(each) for each in addresses if each.network_id == network.network_id]

@@ -1,4 +1,4 @@
-"""The facts that a node's router should have, kept up to date at the cost of each change only."""
+"""Incremental computation of the routes and nftables entries that a node's router needs."""
 
 from __future__ import annotations
 
@@ -13,29 +13,29 @@ from swarm.worker.core.network.topology import LocalTask, Topology
 
 _Row = TypeVar("_Row")
 _Planner = Callable[[str], Iterator[Fact]]
-# A part of the plan is a `plan_…` method of the topology, and the id to call it with.
+# The unit of recomputation is one call to a `Topology.plan_*` method, stored as (method, argument).
 _Part = tuple[_Planner, str]
 
 
 class Changes(NamedTuple):
-    """A change of the wanted facts. `steps(*changes)` returns the steps that make it."""
+    """The routes and other kernel entries to remove from and add to the router."""
 
     removed: set[Fact]
     added: set[Fact]
 
 
 class Plan:
-    """The wanted facts of one router.
+    """The desired kernel state of a node's router, such as its routes and nftables entries.
 
-    The facts depend only on the current `topology`, and not on the order in which the plan learned
-    of it. Callers may read `topology`, but change it only through this class.
+    The state depends only on the current `topology`, regardless of the order of updates. Callers
+    must treat `topology` as read-only.
     """
 
     def __init__(self, node_id: str) -> None:
         self.topology = Topology(node_id)
         self._wanted = _CountedFacts()
         self._facts_by_part: dict[_Part, set[Fact]] = {}
-        # An input is an address, or the id of a node, network or task, that a part depends on.
+        # Track dependencies on addresses and IDs, so that updates can be incremental.
         self._inputs_by_part: dict[_Part, set[str]] = {}
         self._parts_by_input: dict[str, set[_Part]] = {}
         self._dirty: set[_Part] = {(self.topology.plan_network, LOCAL_NETWORK.id)}
@@ -43,18 +43,18 @@ class Plan:
 
     @property
     def facts(self) -> Set[Fact]:
-        """All wanted facts. The set changes with the plan, so copy it to keep it."""
+        """The kernel entries that the router should have. This is a live view, not a copy."""
         self._refresh_parts()
         return self._wanted.facts
 
     def take_changes(self) -> Changes:
-        """Return how the wanted facts have changed since the last call."""
+        """Return the changes to the router's desired state since the last call."""
         self._refresh_parts()
         changes, self._wanted.changes = self._wanted.changes, Changes(set(), set())
         return changes
 
     def list_balanced_nodes(self) -> list[api.PeerNode]:
-        """Return the other nodes that have a router and ready tasks, including silent nodes."""
+        """Return the remote nodes to which this node's router can load-balance connections."""
         return [
             self.topology.nodes[node_id]
             for node_id in sorted(self._ready_tasks_by_node)
@@ -62,7 +62,7 @@ class Plan:
         ]
 
     def apply_assignments(self, assignments: api.Assignments) -> None:
-        """Record the nodes, networks and services in a manager's message."""
+        """Update the known nodes, networks and services from a manager's message."""
         known, complete = self.topology, assignments.complete
         nodes = {node.node_id: node for node in assignments.nodes}
         for node_id in {*nodes, *(known.nodes if complete else assignments.removed_node_ids)}:
@@ -82,16 +82,16 @@ class Plan:
         addresses: Iterable[api.NetworkAddress],
         host_ports: Iterable[api.PortConfig] = (),
     ) -> None:
-        """Record a task of this node. Call this before its runtime creates its links."""
+        """Register a local task. Call this before its network interfaces are created."""
         task = LocalTask(tuple(addresses), tuple(host_ports))
         self._store_row(self.topology.tasks, task_id, task, self.topology.plan_task)
 
     def remove_task(self, task_id: str) -> None:
-        """Forget a task of this node, so that its links are deleted."""
+        """Unregister a local task, which causes its network interfaces to be deleted."""
         self._store_row(self.topology.tasks, task_id, None, self.topology.plan_task)
 
     def set_leaving(self, addresses: Iterable[str]) -> None:
-        """Replace the addresses on this node that must get no new connections."""
+        """Set the addresses of stopping local tasks, which must not receive new connections."""
         leaving = frozenset(map(strip_prefix, addresses))
         for address in leaving ^ self.topology.leaving_addresses:
             self._dirty.add((self.topology.plan_leaving, address))
@@ -99,7 +99,7 @@ class Plan:
         self.topology.leaving_addresses = leaving
 
     def set_silent_nodes(self, node_ids: Iterable[str]) -> None:
-        """Replace the nodes whose tasks are avoided because the nodes don't answer pings."""
+        """Set which nodes are not responding to pings, so that load balancing avoids them."""
         silent = frozenset(node_ids)
         for node_id in silent ^ self.topology.silent_node_ids:
             self._mark_dependents(node_id)
@@ -108,7 +108,7 @@ class Plan:
     def _store_service(self, service_id: str, service: api.IngressService | None) -> None:
         known = self.topology
         if service is not None and not service.backends:
-            service = None  # A service without tasks needs no facts, just like a removed one.
+            service = None  # Treat a service without tasks as removed, since it needs no routes.
         self._ready_tasks_by_node.update(_list_ready_node_ids(service))
         for node_id in _list_ready_node_ids(known.services.get(service_id)):
             self._ready_tasks_by_node[node_id] -= 1
@@ -119,7 +119,7 @@ class Plan:
     def _store_row(
         self, rows: dict[str, _Row], row_id: str, row: _Row | None, planner: _Planner
     ) -> None:
-        """Store a row, or delete it if it is None, and mark the parts that this affects."""
+        """Store or delete a node, network, service or task, and mark its dependents as dirty."""
         if rows.get(row_id) == row:
             return
         if row is None:
@@ -131,7 +131,7 @@ class Plan:
         self._mark_dependents(row_id)
 
     def _list_inputs(self, row: object) -> Iterator[str]:
-        """Yield the ids and addresses whose changes can affect the facts of a row."""
+        """Yield the IDs and addresses that the routing for a node, task or service depends on."""
         own_id = self.topology.node_id
         if isinstance(row, api.PeerNode):
             yield own_id
@@ -178,11 +178,11 @@ def _list_ready_node_ids(service: api.IngressService | None) -> list[str]:
 
 
 class _CountedFacts:
-    """The facts that at least one part of the plan needs.
+    """A reference-counted set of the kernel entries that the router needs.
 
-    Parts can contradict each other. For example, a node that was down may still run a task whose
-    address now belongs to a task elsewhere. The kernel holds only one of the two routes, so the
-    fact whose text sorts last wins. In the example, this is the route through the other node.
+    Entries can conflict. For example, a stale local task and a new remote task may have the same
+    address, but the kernel holds only one route to it. The entry whose `repr` sorts last wins,
+    which in this case is the route to the remote task.
     """
 
     def __init__(self) -> None:
@@ -191,7 +191,7 @@ class _CountedFacts:
         self._counts_by_key: dict[Hashable, dict[Fact, int]] = {}
 
     def count_fact(self, fact: Fact, difference: int) -> None:
-        """Add `difference` to the number of parts that need a fact."""
+        """Adjust the reference count of a kernel entry by `difference`."""
         key = identify_fact(fact)
         counts = self._counts_by_key.setdefault(key, {})
         old = _choose_winner(counts)

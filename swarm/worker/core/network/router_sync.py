@@ -1,4 +1,4 @@
-"""Keeping the kernel's facts equal to the plan's, with one request to the router at a time."""
+"""Keep the router's kernel state in sync with its desired state, one request at a time."""
 
 from __future__ import annotations
 
@@ -8,22 +8,21 @@ from swarm.worker.core import effects, events
 from swarm.worker.core.network.facts import Element, Fact, Route, steps, strip_prefix
 from swarm.worker.core.network.plan import Changes, Plan
 
-# Netlink doesn't report every change by another program, so the agent also compares periodically.
+# Netlink doesn't report every external change, so the agent also checks the router periodically.
 REPAIR_PERIOD_S = 300.0
-# The pause before the next repair doubles with each failure, within these limits.
+# Failed router updates are retried with exponential backoff between these limits.
 RETRY_MIN_S = 0.05
 RETRY_MAX_S = 10.0
 
 
 class RouterSync:
-    """Sends the plan's changes to the router, and repairs the router after failures.
+    """Applies pending changes to the router, and resynchronizes it after a failure.
 
-    The work happens in rounds. A round takes all changes that the plan has at its start. It also
-    ends if it fails, so a step that the kernel always rejects doesn't hold up later changes.
+    Changes are applied in numbered batches called rounds. A failed round still counts as finished,
+    so a change that the kernel always rejects can't block later ones.
     """
 
     def __init__(self, plan: Plan) -> None:
-        # The number of the last round that has ended.
         self.ended_round = 0
         self._plan = plan
         self._started_round = 0
@@ -31,10 +30,10 @@ class RouterSync:
         self._has_read = False
         self._repair_at = 0.0
         self._retry_s = RETRY_MIN_S
-        # The changes of the current round, or None if no steps are being performed.
+        # The changes that are being applied to the router, or None if none are in flight.
         self._changes: Changes | None = None
         self._is_repair = False
-        # The kernel may lack these facts, because no round has added them successfully yet.
+        # Routes and other entries that are not yet confirmed to exist in the kernel.
         self._doubtful: set[Fact] = set()
         self._is_plan_trusted = False
         self._has_postponed_repair = False
@@ -42,25 +41,24 @@ class RouterSync:
 
     @property
     def next_round(self) -> int:
-        """The number of the round that will include all changes made to the plan so far."""
+        """The sequence number of the next batch of router changes."""
         return self._started_round + 1
 
     def is_doubtful(self, fact: Fact) -> bool:
-        """Return True if the kernel may lack a wanted fact although its round has ended."""
+        """Return True if a route or other entry is not yet confirmed to exist in the kernel."""
         return not self._has_read or fact in self._doubtful
 
     def next_wakeup(self) -> float | None:
         return None if self._is_busy else self._repair_at
 
     def request_repair(self) -> None:
-        """Compare the kernel with the plan as soon as the current round has ended."""
+        """Schedule a full resync of the router, to run after any update in progress."""
         self._repair_at = 0.0
 
     def trust_plan(self) -> None:
-        """Allow repairs to remove facts from the kernel.
+        """Allow a resync to delete unexpected routes and nftables entries from the kernel.
 
-        A restarted agent plans from its database, which can be older than the kernel's facts. It
-        therefore leaves these facts in place until it has a reason to call this method.
+        Deletion is disabled after a restart, because the agent's database may be out of date.
         """
         self._is_plan_trusted = True
         if self._has_postponed_repair:
@@ -68,9 +66,9 @@ class RouterSync:
             self.request_repair()
 
     def start_round(self, number: int, port: int, now: float) -> list[effects.Effect]:
-        """Start a round unless one is running. A round without changes ends immediately.
+        """Start applying the next batch of router changes, unless one is in progress.
 
-        `number` is the node's number, and `port` is the cluster's UDP port for VXLAN.
+        `number` is this node's number, and `port` is the cluster's VXLAN port.
         """
         if self._is_busy:
             return []
@@ -105,7 +103,7 @@ class RouterSync:
     def _start_repair(self, found: Set[Fact]) -> list[effects.Effect]:
         self._has_read = True
         self._doubtful.clear()
-        self._plan.take_changes()  # The full comparison finds these changes too.
+        self._plan.take_changes()  # Discard pending changes, since the full diff includes them.
         wanted = self._plan.facts
         changes = Changes(removed=set(found - wanted), added=set(wanted - found))
         self._has_postponed_repair = bool(changes.removed) and not self._is_plan_trusted
@@ -115,7 +113,7 @@ class RouterSync:
         return self._send_changes(changes, is_repair=True)
 
     def _skip_changes(self, changes: Changes) -> None:
-        """End a round without any step, and leave its changes to the next repair."""
+        """Postpone a batch of changes until the next full resync of the router."""
         self._doubtful |= changes.added
         self.ended_round = self._started_round = self.next_round
 
@@ -145,10 +143,10 @@ class RouterSync:
 
 
 def _forget_outdated_connections(changes: Changes) -> list[effects.Effect]:
-    """Return the effect that makes clients choose again if their task gets no more traffic.
+    """Return an effect that deletes the conntrack entries pointing to removed tasks.
 
-    The kernel chooses a task only for a connection's first packet. A UDP client that never pauses
-    would otherwise send to a task that has gone forever (kubernetes#139628).
+    The kernel load-balances only the first packet of a flow. Without this cleanup, a busy UDP
+    client would keep sending to a removed task indefinitely (kubernetes#139628).
     """
     removed, added = changes
     addresses = _find_balanced_addresses(removed) - _find_balanced_addresses(added)

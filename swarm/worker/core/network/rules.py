@@ -1,7 +1,7 @@
-"""The nftables tables of a router and of its machine, in the language of `nft`.
+"""The nftables rules for a node's router and its host, in `nft` syntax.
 
-The rules are the same for any number of services. Services only add elements to maps and sets, so
-a new connection always costs the same few lookups.
+Services are stored as elements of maps and sets instead of as rules, so the cost of a new
+connection doesn't grow with the number of services.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from swarm.worker.core.network.facts import (
 )
 
 ROUTER_TABLE = "ip swarm"
-# Inside WireGuard, VXLAN uses its standard port. The chain `guard` has the same number.
+# VXLAN uses its standard port inside WireGuard. Keep this in sync with the `guard` chain below.
 ENCRYPTED_VXLAN_PORT = 4789
 
 ROUTER_RULES = """
@@ -148,17 +148,17 @@ table ip swarm {
 
 
 def host_table(mark: str) -> str:
-    """Return the family and name of a node's table in the machine's own namespace."""
+    """Return the family and name of the node's nftables table in the host namespace."""
     return f"inet swarm_{mark}"
 
 
 def format_host_rules(
     mark: str, *, device: str, router_address: str, listen_address: str, vxlan_port: int
 ) -> str:
-    """Return the table that connects a router to the world outside its machine.
+    """Return the host's nftables rules, which connect the router to external networks.
 
-    `device` is the machine's end of the link to the router, and `router_address` is at the other
-    end. Ports are published on the IPv4 address `listen_address`, or on all if it is empty.
+    `device` is the host's interface to the router. Ports are published on `listen_address`, or on
+    all IPv4 addresses if `listen_address` is empty.
     `vxlan_port` is 0 if the router has no tunnel to other machines.
     """
     is_for_node = f"ip daddr {listen_address}" if listen_address else "fib daddr type local"
@@ -220,21 +220,21 @@ class Access(NamedTuple):
 
 
 def name_network_chain(network: api.Network) -> str:
-    """Return a name such as "net_10.0.1.0_24_open", from which the chain's rules follow."""
+    """Return an nftables chain name that encodes the network's subnet and access policy."""
     kind = "ingress" if network.spec.ingress else "internal" if network.spec.internal else "open"
     return f"net_{network.subnet.replace('/', '_')}_{kind}"
 
 
 def parse_network_chain(name: str) -> Access:
-    """Return the access that a chain named by `name_network_chain` grants."""
+    """Parse the subnet and access policy from a chain name such as "net_10.0.1.0_24_open"."""
     _, address, length, kind = name.split("_")
     return Access(f"{address}/{length}", each_other=kind != "ingress", outside=kind != "internal")
 
 
 def chain_rules(name: str) -> list[str]:
-    """Return the rules of a `Chain` fact, or nothing if no such fact can have this name."""
-    # Services share chains, so a counter would give the same task to a client that calls two
-    # services alternately. The random number is kept in the mark, as a key can't contain `numgen`.
+    """Generate an nftables chain's rules from its name. Return [] for an unrecognized name."""
+    # Pick backends at random, because a round-robin counter would be shared between services. The
+    # number is stored in the packet mark, since nftables doesn't allow `numgen` in a map key.
     choose = "meta mark set numgen random mod"
     match name.split("_"):
         case ["of", count]:
@@ -247,7 +247,7 @@ def chain_rules(name: str) -> list[str]:
             return [
                 *([f"ip daddr {access.subnet} accept"] if access.each_other else []),
                 *(['oifname "up" accept'] if access.outside else []),
-                # The kernel limits the rate of ICMP errors, but not of resets.
+                # Reject TCP with a reset, because the kernel rate-limits ICMP errors.
                 "meta l4proto tcp reject with tcp reset",
                 "reject with icmp type admin-prohibited",
             ]
@@ -256,7 +256,7 @@ def chain_rules(name: str) -> list[str]:
 
 
 def format_step(step: Step, table: str) -> str:
-    """Return the transaction for a step's chains and elements, in a table such as "ip swarm"."""
+    """Return the `nft` commands that apply a change to the given table."""
     lines = [
         *_format_elements("delete", step.removed, table),
         *_format_elements("add", step.added, table),

@@ -1,4 +1,4 @@
-"""Finds the chains of a machine's firewall that can block swarm, in `nft list ruleset`'s output."""
+"""Parse the output of `nft list ruleset` to find firewall chains that may block cluster traffic."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ _DROPS_ALL = re.compile(r"policy drop|^\s*(counter )?(drop|reject)\b", re.MULTIL
 
 
 class _Chain(NamedTuple):
-    name: str  # The name starts with the family and the table, as in "inet filter input".
+    name: str  # The fully qualified chain name, such as "inet filter input".
     text: str
     table_text: str
 
 
 def find_forward_faults(ruleset: str, device: str) -> Iterator[api.NetworkFault]:
-    """Yield a fault for each chain that drops the packets from and to the router's `device`."""
+    """Yield a fault for each firewall chain that drops traffic forwarded through `device`."""
     for chain in _list_chains(ruleset, "forward", "ip"):
         if _DROPS_ALL.search(chain.text) and not re.search(
             rf'"({device}|swarm\*)"', chain.table_text
@@ -57,7 +57,7 @@ def _format_opening(chain: _Chain, port: int) -> str:
 
 
 def _list_chains(ruleset: str, hook: str, family: str) -> Iterator[_Chain]:
-    """Yield other programs' chains that see the packets of an IP family at a netfilter hook."""
+    """Yield the firewall chains for a netfilter hook and IP family, excluding swarm's own."""
     for table, table_text in _TABLE.findall(ruleset):
         if table.split()[0] in (family, "inet") and " swarm_" not in table:
             for name, text in _CHAIN.findall(table_text):

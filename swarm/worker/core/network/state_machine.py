@@ -1,8 +1,8 @@
-"""The state machine of a node's network, which `AgentCore` drives.
+"""The state machine for a node's networking, driven by `AgentCore`.
 
-It tells the plan about assignments, local tasks and silent nodes. Some work must wait until the
-kernel has the resulting facts. A task is created only when the router accepts its packets, and its
-draining starts only when the router refuses new connections to it.
+It keeps the node's router up to date and makes tasks wait for router changes. A container is
+created only after the router accepts its packets. Draining starts only after the router has stopped
+sending it new connections.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ LEAVING_AFTER_END_S = 10.0
 
 @dataclass(frozen=True, slots=True)
 class _Links:
-    """The addresses of a task on this node, and the host-mode ports that lead to it."""
+    """A local task's IP addresses and the ports that it publishes in host mode."""
 
     addresses: Sequence[api.NetworkAddress]
     host_ports: Sequence[api.PortConfig]
 
 
 class NetworkCore:
-    """The agent's decisions about its router. Callers may read `plan`, but must not change it."""
+    """Decides how to configure the node's router. Callers must treat `plan` as read-only."""
 
     def __init__(self, node_id: str, journal: Journal) -> None:
         self.plan = Plan(node_id)
@@ -49,12 +49,12 @@ class NetworkCore:
         self._stored = StoredNetwork(journal)
         self._sync = RouterSync(self.plan)
         self._links_by_task: dict[str, _Links] = {}
-        # Maps each task that waits for its facts to the round of steps that adds them.
+        # The sequence number of the router update that each task is waiting for, keyed by task ID.
         self._round_by_waiting_task: dict[str, int] = {}
-        # A manager can send a task a moment before the services on its networks. The tasks with
-        # these ids wait for those services, because their first DNS lookup would otherwise fail.
+        # Tasks that arrived before their service's DNS records. They are held back so that their
+        # first DNS lookup doesn't fail.
         self._early_task_ids: set[str] = set()
-        # Each of these effects is held back until the round with its number has ended.
+        # Effects that are waiting for a router update, each with that update's sequence number.
         self._deferred: deque[tuple[int, effects.Effect]] = deque()
         self._leaving_addresses: set[str] = set()
         self._leaving_ends = Wakeups()
@@ -68,7 +68,7 @@ class NetworkCore:
         return min((at for at in times if at is not None), default=None)
 
     def load_rows(self, loaded: events.Loaded) -> None:
-        """Continue with the assignments that the previous agent has stored."""
+        """Restore the network state from the agent's database after a restart."""
         self._data_path = loaded.description.data_path
         self.has_router = has_networks(self._data_path)
         stored = self._stored.load_assignments(list(loaded.rows))
@@ -97,20 +97,20 @@ class NetworkCore:
                 self._out += self._sync.handle_result(event, now)
 
     def track_task(self, machine: TaskStateMachine, now: float) -> None:
-        """Bring the plan up to date with a task. Call this whenever the task may have changed."""
+        """Update the router's desired state for a task. Call this whenever the task changes."""
         if machine.spec is None or not machine.needs_links:
             self._remove_task(machine.id, now)
         elif self.has_router:
             links = self._links_by_task.get(machine.id) or self._add_task(
                 machine.task, machine.spec
             )
-            # A task is RUNNING only after the agent has bound its host-mode ports. Redirecting a
-            # port earlier could take it away from another program.
+            # Redirect host-mode ports only once the task is RUNNING, when the agent has bound them.
+            # Doing so earlier could steal traffic from another program that uses the same port.
             is_running = machine.status.state == api.TASK_STATE_RUNNING
             self.plan.set_task(machine.id, links.addresses, links.host_ports if is_running else ())
 
     def drain_task(self, task: api.Task, timeout_s: float) -> None:
-        """Keep new connections from a task, then wait until its open connections are quiet."""
+        """Stop routing new connections to a task, then wait for its open ones to become idle."""
         links = self._links_by_task.get(task.id)
         addresses = [ip_of(link) for link in links.addresses] if links else []
         self._leaving_addresses.update(addresses)
@@ -119,7 +119,7 @@ class NetworkCore:
         self._defer_effect(effects.WaitUntilQuiet(task.id, pid, addresses, timeout_s))
 
     def take_outputs(self, now: float) -> list[effects.Effect | Connected]:
-        """Return the effects to carry out, and a message for each task that may now be created."""
+        """Return pending effects, plus a `Connected` for each task whose network is ready."""
         if self.has_router:
             while (address := self._leaving_ends.pop_due(now)) is not None:
                 self._leaving_addresses.discard(address)
@@ -133,12 +133,12 @@ class NetworkCore:
         return outputs
 
     def _get_router_settings(self) -> tuple[int, int]:
-        """Return the node's number and the port for VXLAN. Each is 0 while it is unknown."""
+        """Return the node number and the VXLAN port, with 0 for a value that isn't known yet."""
         own = self._stored.nodes.rows.get(self._node_id)
         return own.number if own else 0, self._stored.data_path_port
 
     def _trust_stored_rows(self) -> None:
-        """Let the router follow the database, because a change can't wait for a manager."""
+        """Allow router updates based on locally saved state, without waiting for a manager."""
         if self._stored.nodes.rows:
             self._sync.trust_plan()
 
@@ -146,7 +146,7 @@ class NetworkCore:
         self._deferred.append((self._sync.next_round, effect))
 
     def _spread_assignments(self, news: api.Assignments) -> None:
-        """Pass assignments on to the proxy, the DNS server, the plan and the pings."""
+        """Pass a manager's update to the proxy, the DNS server, the router and the peer pinger."""
         has_removals = news.complete or news.removed_network_ids or news.removed_node_ids
         if has_removals or news.networks or news.nodes:
             networks, nodes = self._stored.networks.rows, self._stored.nodes.rows
@@ -167,7 +167,7 @@ class NetworkCore:
     def _add_task(self, task: api.Task, spec: api.ServiceSpec) -> _Links:
         links = self._links_by_task[task.id] = self._choose_links(task, spec)
         for address in map(ip_of, links.addresses):
-            # On a small network, the address may belong to a task that has just ended.
+            # The address may be reused from a task that just exited, so unblock traffic to it.
             self._leaving_addresses.discard(address)
             self._leaving_ends.set(address, None)
         self._round_by_waiting_task[task.id] = self._sync.next_round
@@ -189,8 +189,8 @@ class NetworkCore:
         address = self._stored.choose_local_address(task.id)
         if task.status.state < api.TASK_STATE_PREPARING:
             self._stored.local_addresses.put_row(task.id, address)
-        # A container without a stored address may be older than the router and have no link to it.
-        # The agent's own listeners then serve its host-mode ports.
+        # A container with no saved IP address may have been created before the node had a router.
+        # In that case, its host-mode ports are served by the proxy.
         is_linked = task.id in self._stored.local_addresses.rows
         return _Links([address], host_ports if is_linked else ())
 
@@ -224,12 +224,12 @@ class NetworkCore:
                 yield Connected(task_id, tuple(map(self._describe_link, addresses)))
 
     def _is_link_doubtful(self, task_id: str, link: api.NetworkAddress) -> bool:
-        """Return True if the router may still drop the packets that come from a task's link."""
+        """Return True if the nftables entry that allows a task's traffic may still be missing."""
         device = link_device(task_id, link.network_id)
         return self._sync.is_doubtful(Element("own", (device, ip_of(link))))
 
     def _describe_link(self, link: api.NetworkAddress) -> TaskNetwork:
-        # No row exists for `local`, or for a network that was removed a moment ago.
+        # Fall back to defaults for the built-in `local` network and for recently removed networks.
         network = self._stored.networks.rows.get(link.network_id, api.Network())
         return TaskNetwork(
             network_id=link.network_id,

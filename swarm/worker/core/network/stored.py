@@ -1,4 +1,4 @@
-"""The network's rows in the agent's database, which let it restart without a manager."""
+"""Network state saved in the agent's database, so that the agent can restart without a manager."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _Message = TypeVar("_Message", bound=Message)
 
 
 class Table(Generic[_Message]):
-    """The rows of one kind. They are kept in memory, and only changes are written to disk."""
+    """An in-memory cache of one kind of database row that writes changes through to disk."""
 
     def __init__(self, journal: Journal, kind: str, message_type: type[_Message]) -> None:
         self.rows: dict[str, _Message] = {}
@@ -45,7 +45,7 @@ class Table(Generic[_Message]):
     def update_rows(
         self, rows: Mapping[str, _Message], removed: Iterable[str], *, complete: bool
     ) -> None:
-        """Store `rows` and delete the keys in `removed`, or all other keys if `complete`."""
+        """Store `rows` and delete the keys in `removed`. If `complete`, replace all rows."""
         for key in list(self.rows if complete else removed):
             if key not in rows:
                 self.delete_row(key)
@@ -54,13 +54,13 @@ class Table(Generic[_Message]):
 
 
 class StoredNetwork:
-    """The services, networks and nodes that managers have sent, and the addresses on `local`."""
+    """The agent's saved copy of services, networks, nodes and locally assigned IP addresses."""
 
     def __init__(self, journal: Journal) -> None:
         self.services = Table(journal, "ingress", api.IngressService)
         self.networks = Table(journal, "network", api.Network)
         self.nodes = Table(journal, "node", api.PeerNode)
-        # The key of an address is the id of its task.
+        # IP addresses on the node-local network, keyed by task ID.
         self.local_addresses = Table(journal, "local_address", api.NetworkAddress)
         self._settings = Table(journal, "network_settings", api.NetworkSettings)
 
@@ -71,7 +71,7 @@ class StoredNetwork:
         return settings.data_path_port if settings else 0
 
     def load_assignments(self, rows: list[Row]) -> api.Assignments:
-        """Load the database's rows, and return them as if a manager had sent them."""
+        """Load the saved network state and return it as a complete `Assignments` message."""
         tables = self.services, self.networks, self.nodes, self.local_addresses, self._settings
         for table in tables:
             table.load_rows(rows)
@@ -100,16 +100,16 @@ class StoredNetwork:
         return any(backend.task_id == task.id for backend in service.backends)
 
     def choose_local_address(self, task_id: str) -> api.NetworkAddress:
-        """Return the task's stored address on `local`, or else a free one.
+        """Return the task's IP address on the node-local network, picking a free one if needed.
 
-        The search starts at a hash of the id. An agent that has lost its database therefore almost
-        always finds the address that a running task already has.
+        The address is derived from a hash of the task ID, so a running task almost always gets the
+        same address even if the agent's database is lost.
         """
         stored = self.local_addresses.rows
         if task_id in stored:
             return stored[task_id]
         taken = {row.address for row in stored.values()}
-        # Tasks can't have the subnet's first address, its gateway or its last address.
+        # Exclude the network, gateway and broadcast addresses.
         count = _LOCAL_SUBNET.num_addresses - 3
         start = zlib.crc32(task_id.encode())
         candidates = (

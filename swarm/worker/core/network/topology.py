@@ -1,4 +1,4 @@
-"""An agent's knowledge of nodes, networks, services and tasks, and the facts that each needs."""
+"""Derive routes and nftables entries from the cluster's nodes, networks, services and tasks."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from swarm.worker.core.network.rules import name_network_chain
 
 @dataclass(frozen=True)
 class LocalTask:
-    """A task on this node, with one link for each address. `host_ports` lead to the primary one."""
+    """A local task's addresses. Its `host_ports` are forwarded to the primary address."""
 
     addresses: Sequence[api.NetworkAddress]
     host_ports: Sequence[api.PortConfig] = ()
@@ -32,7 +32,7 @@ class LocalTask:
 
 @dataclass
 class Topology:
-    """Everything that determines the facts of the router of the node `node_id`, indexed by id."""
+    """One node's view of the cluster, from which its router configuration is derived."""
 
     node_id: str
     nodes: dict[str, api.PeerNode] = field(default_factory=dict[str, api.PeerNode])
@@ -43,7 +43,7 @@ class Topology:
     silent_node_ids: frozenset[str] = frozenset()
 
     def choose_device(self, node_id: str, *, encrypted: bool = False) -> str | None:
-        """Return the device that leads to another node's router, or None if there is no way."""
+        """Return the network device used to reach another node, or None if it is unreachable."""
         own, other = self.nodes.get(self.node_id), self.nodes.get(node_id)
         if own is None or other is None or own is other:
             return None
@@ -53,13 +53,13 @@ class Topology:
         if here.machine == there.machine:
             return facts.LAN
         if (":" in here.address) != (":" in there.address):
-            return None  # A VXLAN device uses either IPv4 or IPv6.
+            return None  # VXLAN can't connect an IPv4 host to an IPv6 host.
         if not encrypted:
             return facts.VXLAN
         return facts.ENCRYPTED_VXLAN if here.wireguard_key and there.wireguard_key else None
 
     def plan_node(self, node_id: str) -> Iterator[Fact]:
-        """Yield the facts for reaching another node's router and for answering through it."""
+        """Yield the routes and other kernel entries needed to exchange traffic with a node."""
         device = self.choose_device(node_id)
         if device is None:
             return
@@ -75,7 +75,7 @@ class Topology:
             yield Element("machines6" if ":" in address else "machines", (address,))
 
     def plan_network(self, network_id: str) -> Iterator[Fact]:
-        """Yield the facts that isolate a network from the others."""
+        """Yield the route and nftables entries that isolate a network from other networks."""
         is_local = network_id == facts.LOCAL_NETWORK.id
         network = facts.LOCAL_NETWORK if is_local else self.networks.get(network_id)
         if network is None:
@@ -89,7 +89,7 @@ class Topology:
             yield Element("secret", (network.subnet,))
 
     def plan_task(self, task_id: str) -> Iterator[Fact]:
-        """Yield the facts for the links and host-mode ports of a task on this node."""
+        """Yield the kernel entries for a local task's interfaces and host-mode ports."""
         task = self.tasks.get(task_id)
         if task is None:
             return
@@ -104,12 +104,12 @@ class Topology:
                     yield from _plan_port(port, [address])
 
     def plan_leaving(self, address: str) -> Iterator[Fact]:
-        """Yield the fact that keeps new connections from an address, if its task is stopping."""
+        """Yield an nftables entry that blocks new connections if the address is being drained."""
         if address in self.leaving_addresses:
             yield Element("leaving", (address,))
 
     def plan_service(self, service_id: str) -> Iterator[Fact]:
-        """Yield the routes to a service's tasks, and the facts that balance among them."""
+        """Yield the routes and load-balancing entries for a service's tasks."""
         service = self.services.get(service_id)
         if service is None:
             return
@@ -123,7 +123,7 @@ class Topology:
             targets = [ip_of(link) for link in links if link.network_id == virtual.network_id]
             yield from _plan_virtual_address(ip_of(virtual), targets)
         targets = [ip_of(link) for link in links if self._carries_ports(link)]
-        # If the router can't reach some task, the proxy serves the ports, so that all get a share.
+        # Load-balance in the kernel only if it can reach every task. Otherwise the proxy does it.
         if targets and len(targets) == len(backends):
             for port in service.ports:
                 yield from _plan_port(port, targets)
@@ -137,12 +137,12 @@ class Topology:
                     yield from _plan_tunnel(node, device)
 
     def _choose_backends(self, service: api.IngressService) -> list[api.IngressBackend]:
-        """Return the tasks that get new connections. Tasks on silent nodes are the last resort."""
+        """Return a service's ready tasks, skipping those on unresponsive nodes if possible."""
         ready = [each for each in service.backends if each.ready and not self._has_left(each)]
         return [each for each in ready if each.node_id not in self.silent_node_ids] or ready
 
     def _has_left(self, backend: api.IngressBackend) -> bool:
-        """Return True if a task of this node is stopping or gone, which managers learn later."""
+        """Return True if the backend is a local task that is stopping or has already exited."""
         return backend.node_id == self.node_id and any(
             backend.task_id not in self.tasks or ip_of(link) in self.leaving_addresses
             for link in backend.addresses
@@ -169,7 +169,7 @@ class Topology:
     def _build_route(
         self, destination: str, node: api.PeerNode, device: str, table: int = facts.MAIN_TABLE
     ) -> Route:
-        """Return a route through another node, with an MTU that both nodes can carry."""
+        """Return a route via another node, using the smaller of the two nodes' MTUs."""
         mtu = min(
             facts.overlay_mtu(end.data_path, encrypted=device == facts.ENCRYPTED_VXLAN)
             for end in (self.nodes[self.node_id], node)
@@ -182,7 +182,7 @@ def _has_router(node: api.PeerNode) -> bool:
 
 
 def _plan_tunnel(node: api.PeerNode, device: str) -> Iterator[Fact]:
-    """Yield the facts that carry a packet from a device of this router to another node's router."""
+    """Yield the ARP, VXLAN and WireGuard entries needed to reach a node through `device`."""
     mac, path = facts.node_mac(node.number), node.data_path
     yield Neighbour(facts.inner_address(node.number), mac, device)
     if device == facts.VXLAN:
@@ -198,7 +198,7 @@ def _plan_virtual_address(address: str, targets: list[str]) -> Iterator[Fact]:
         return
     yield Chain(f"of_{len(targets)}")
     yield Element("vips", (address,), (f"goto of_{len(targets)}",))
-    # Sorting gives each task the same slot after a restart of the agent or a change of leader.
+    # Sort the backends so that their indexes are stable across agent restarts and leader changes.
     for slot, target in enumerate(sorted(targets)):
         yield Element("slots", (address, slot), (target,))
 

@@ -1,1 +1,1 @@
-"""Blocking calls to Linux's networking, with which `router.Router` builds a node's router."""
+"""Blocking wrappers around the Linux networking APIs used to build a node's router."""

@@ -1,7 +1,6 @@
-"""Delete entries from the kernel's connection tracking.
+"""Delete entries from the kernel's connection tracking (conntrack) table.
 
-The kernel chooses a task for a connection's first packet, and remembers the choice in an entry.
-If the entry is deleted, the next packet gets a new choice.
+An entry pins a connection to one task. Once it is deleted, the next packet is load-balanced again.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from pyroute2.netlink.nfnetlink.nfctsocket import IPS_SEEN_REPLY, NFCTAttrTuple,
 from swarm.worker.network.kernel.namespace import Namespace
 from swarm.worker.network.kernel.netlink import MISSING, netlink_errors
 
-# These are paths to attributes of an entry. Replies come from the task that was chosen.
+# Netlink attribute paths in a conntrack entry. The source address of replies identifies the task.
 _TASK = ("CTA_TUPLE_REPLY", "CTA_TUPLE_IP", "CTA_IP_V4_SRC")
 _PROTOCOL = ("CTA_TUPLE_ORIG", "CTA_TUPLE_PROTO", "CTA_PROTO_NUM")
 _PORT = ("CTA_TUPLE_ORIG", "CTA_TUPLE_PROTO", "CTA_PROTO_DST_PORT")
@@ -23,7 +22,7 @@ _DESTINATION = ("CTA_TUPLE_ORIG", "CTA_TUPLE_IP", "CTA_IP_V4_DST")
 
 
 def forget_unanswered(namespace: Namespace, addresses: Collection[str]) -> None:
-    """Delete the entries of connections to these task addresses that never got an answer."""
+    """Delete the conntrack entries of connections to `addresses` that never received a reply."""
     _delete_entries(
         namespace,
         lambda entry: (
@@ -35,8 +34,8 @@ def forget_unanswered(namespace: Namespace, addresses: Collection[str]) -> None:
 
 
 def forget_udp(namespace: Namespace, addresses: Collection[str]) -> None:
-    """Delete the entries of UDP flows to these task addresses."""
-    # The kernel can filter by one address only, and each request searches its whole table.
+    """Delete the conntrack entries of UDP flows to the given task addresses."""
+    # The kernel's filter accepts only one address. With several, dump all UDP flows in one request.
     only = next(iter(addresses)) if len(addresses) == 1 else None
     _delete_entries(
         namespace,
@@ -46,7 +45,7 @@ def forget_udp(namespace: Namespace, addresses: Collection[str]) -> None:
 
 
 def forget_udp_port(namespace: Namespace, destinations: Collection[str], port: int) -> None:
-    """Delete the entries of UDP flows that clients sent to this port of one of `destinations`."""
+    """Delete the conntrack entries of UDP flows to `port` on any of the `destinations`."""
     _delete_entries(
         namespace,
         lambda entry: (
@@ -60,15 +59,15 @@ def forget_udp_port(namespace: Namespace, destinations: Collection[str], port: i
 def _delete_entries(
     namespace: Namespace, matches: Callable[[Any], bool], **kernel_filter: object
 ) -> None:
-    """Delete the entries for which `matches` is true.
+    """Delete the conntrack entries for which `matches` returns True.
 
-    `kernel_filter` only saves time. Kernels before 5.15 ignore some filters and return everything.
+    `kernel_filter` is only an optimization, because kernels before 5.15 ignore some filters.
     """
     with namespace.entered(), netlink_errors("conntrack"):
         conntrack = cast("Any", NFCTSocket())
         with conntrack:
             for entry in [each for each in conntrack.dump(**kernel_filter) if matches(each)]:
-                # Only the reply direction of an entry is always in the default conntrack zone.
+                # Delete by the reply tuple, which is always in the default conntrack zone.
                 key = NFCTAttrTuple.from_netlink(socket.AF_INET, entry.get("CTA_TUPLE_REPLY"))
                 with netlink_errors("conntrack del", ignore=MISSING):
                     conntrack.entry("del", tuple_reply=key)

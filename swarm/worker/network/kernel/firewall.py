@@ -1,7 +1,7 @@
-"""Make the machine's own firewall forward packets from and to the router.
+"""Configure the host's firewall to forward traffic to and from the node's router.
 
-In nftables, a packet that one table accepts can still be dropped by another. So these exceptions
-can't be in swarm's table. They must be in the firewall that would drop the packets.
+In nftables, a packet accepted by one table can still be dropped by another. The accept rules must
+therefore be added to the firewall's own table instead of swarm's.
 """
 
 import shlex
@@ -16,10 +16,10 @@ _FIREWALLD_STATE = Path("/run/firewalld")
 
 
 def allow_forwarding(device: str, owner: str) -> None:
-    """Accept packets from and to `device` if the firewall drops forwarded packets by default.
+    """Add firewall rules that allow forwarding through `device`, tagged with `owner`.
 
-    Docker and ufw set it up like this. Our rules come last, so the administrator's rules still
-    apply, for example those in DOCKER-USER. `owner` becomes the comment of our rules.
+    Docker and ufw both block forwarding by default. The new rules go last, so that the
+    administrator's rules, such as those in DOCKER-USER, take precedence.
     """
     _change_trusted_zone(f"--change-interface={device}")
     policy, rules = _read_forward_chain()
@@ -34,7 +34,7 @@ def allow_forwarding(device: str, owner: str) -> None:
 
 
 def revoke_forwarding(device: str | None, owner: str) -> None:
-    """Undo `allow_forwarding`. `device` is None if it no longer exists."""
+    """Remove the firewall rules added by `allow_forwarding`. Pass None for a deleted device."""
     if device is not None:
         _change_trusted_zone(f"--remove-interface={device}")
     _, rules = _read_forward_chain()
@@ -44,7 +44,7 @@ def revoke_forwarding(device: str | None, owner: str) -> None:
 
 
 def _read_forward_chain() -> tuple[str, list[str]]:
-    """Return the policy and the rules of iptables' chain FORWARD."""
+    """Return the policy and rules of the iptables FORWARD chain."""
     try:
         lines = run_program(*_IPTABLES, "-S", "FORWARD").splitlines()
     except OSError:
@@ -55,5 +55,5 @@ def _read_forward_chain() -> tuple[str, list[str]]:
 
 def _change_trusted_zone(option: str) -> None:
     if _FIREWALLD_STATE.exists() and shutil.which("firewall-cmd"):
-        with suppress(OSError):  # firewalld is installed, but stopped.
+        with suppress(OSError):  # The command fails if firewalld is installed but not running.
             run_program("firewall-cmd", "--zone=trusted", option)

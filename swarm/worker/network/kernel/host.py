@@ -1,4 +1,4 @@
-"""The machine's side of a router: the interface for overlay traffic, and the link to the router."""
+"""Host-side network setup, including the veth pair that connects the host to a node's router."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from swarm.worker.core.network import facts
 from swarm.worker.network.kernel.namespace import SYSCTLS
 from swarm.worker.network.kernel.netlink import Netlink
 
-# The link swarmN has the N-th /31 of this range.
+# Each veth pair between the host and a router is assigned a /31 subnet from this range.
 _UPLINK_RANGE = ipaddress.IPv4Network("198.18.128.0/17")
 _UPLINK_PREFIX = "swarm"
 _ETHERNET_MTU = 1500
 _LOOPBACK_INDEX = 1
-# All namespaces share one ARP table, in which a task needs an entry for each task that it talks to.
-# The kernel's default limit of 1,024 entries would make a busy node drop packets.
+# Raise the size limit of the ARP table, which all network namespaces share. With the default of
+# 1,024 entries, a node with many tasks would drop packets.
 _ARP_TABLE_LIMITS = {"gc_thresh2": 16_384, "gc_thresh3": 32_768}
 
 
 class Underlay(NamedTuple):
-    """The address at which a node receives overlay traffic. Behind NAT, it isn't local."""
+    """The address and MTU for a node's overlay traffic. `is_local` is False behind NAT."""
 
     address: str
     is_local: bool
@@ -33,13 +33,13 @@ class Underlay(NamedTuple):
 
 
 class Uplink(NamedTuple):
-    """The link between a machine and one of its routers."""
+    """The veth pair that connects the host to a router's network namespace."""
 
     number: int
 
     @property
     def device(self) -> str:
-        """The name of the machine's end."""
+        """The name of the host-side interface, such as "swarm0"."""
         return f"{_UPLINK_PREFIX}{self.number}"
 
     @property
@@ -52,13 +52,13 @@ class Uplink(NamedTuple):
 
 
 def identify_machine(host: Netlink) -> str:
-    """Return a text that is equal for nodes in the same namespace of the same running kernel."""
+    """Return a host ID built from the kernel's boot ID and the host's network namespace."""
     boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     return f"{boot_id}/{os.fstat(host.namespace.descriptor).st_ino}"
 
 
 def resolve_host(name: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
-    """Return the address of a host name or of an address in text form. IPv4 is preferred."""
+    """Resolve a hostname or IP literal to an IP address, preferring IPv4."""
     try:
         results = socket.getaddrinfo(name.strip("[]"), None)
     except socket.gaierror as error:
@@ -67,12 +67,12 @@ def resolve_host(name: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
 
 
 def find_underlay(host: Netlink, name: str) -> Underlay:
-    """Describe the interface that has the data path address `name`, or that leads to it."""
+    """Resolve the address for overlay traffic, and look up the MTU of its interface."""
     address = resolve_host(name)
     owners = [each.device_index for each in host.list_addresses() if each.address.ip == address]
     index = owners[0] if owners else _LOOPBACK_INDEX
     if not owners:
-        with suppress(OSError):  # The machine has no route to the address.
+        with suppress(OSError):  # The lookup fails if the host has no route to the address.
             index = host.request("route", "get", dst=str(address))[0].get("RTA_OIF")
     if index == _LOOPBACK_INDEX:
         return Underlay(str(address), bool(owners), _ETHERNET_MTU)
@@ -81,17 +81,17 @@ def find_underlay(host: Netlink, name: str) -> Underlay:
 
 
 def prepare_machine(host: Netlink) -> None:
-    """Turn on IP forwarding, and make room in the ARP table."""
+    """Enable IP forwarding and raise the size limit of the ARP table."""
     host.namespace.set_sysctls({"ipv4/ip_forward": 1})
     for name, limit in _ARP_TABLE_LIMITS.items():
         path = SYSCTLS / "ipv4/neigh/default" / name
-        with suppress(OSError):  # A node that runs in a container can't change these limits.
+        with suppress(OSError):  # The ARP table limits can't be changed from inside a container.
             if int(path.read_text()) < limit:
                 path.write_text(str(limit))
 
 
 def find_uplink(host: Netlink, router: Netlink) -> Uplink | None:
-    """Return the link between the machine and this router, if it exists."""
+    """Return the veth pair between the host and the router, or None if it doesn't exist."""
     if not router.find_index(facts.UPLINK):
         return None
     name = host.list_devices().get(router.read_device(facts.UPLINK).get("IFLA_LINK"), "")
@@ -100,7 +100,7 @@ def find_uplink(host: Netlink, router: Netlink) -> Uplink | None:
 
 
 def ensure_uplink(host: Netlink, router: Netlink, mtu: int) -> Uplink:
-    """Create or complete the link between the machine and a router, with its default route."""
+    """Ensure that the router has a veth pair to the host and a default route through it."""
     uplink = find_uplink(host, router) or _create_uplink(host, router)
     host.namespace.set_sysctls({f"ipv6/conf/{uplink.device}/disable_ipv6": 1})
     for netlink, device, address in (
@@ -114,10 +114,9 @@ def ensure_uplink(host: Netlink, router: Netlink, mtu: int) -> Uplink:
 
 
 def _create_uplink(host: Netlink, router: Netlink) -> Uplink:
-    """Create the link with the lowest free number.
+    """Create a veth pair between the host and the router, using the first free name swarmN.
 
-    Nodes that start together need no lock. The kernel gives a device name to only one of them, and
-    the addresses follow from the name.
+    Concurrent agents need no lock, because the kernel rejects duplicate device names.
     """
     router.delete_device(facts.UPLINK)
     taken = {str(each.address.ip) for each in host.list_addresses()}
@@ -129,7 +128,7 @@ def _create_uplink(host: Netlink, router: Netlink) -> Uplink:
                     "add",
                     kind="veth",
                     ifname=uplink.device,
-                    # udev would replace a random MAC, perhaps after the router has learned it.
+                    # Set the MAC explicitly, or udev may change it and leave a stale ARP entry.
                     address=facts.task_mac(uplink.host_address),
                     peer={"ifname": facts.UPLINK, "net_ns_fd": router.namespace.descriptor},
                 )

@@ -1,6 +1,6 @@
-"""The bridge between a cluster's routers on one machine.
+"""A Linux bridge that connects the routers of nodes running on the same host.
 
-They can't use VXLAN, because the kernel drops routed VXLAN packets that stay on the machine.
+These nodes can't use VXLAN, because the kernel drops routed VXLAN packets that stay on the host.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ _SYSCTLS = {"bridge/bridge-nf-call-iptables": 0, "ipv6/conf/default/disable_ipv6
 
 
 def join_lan(router: Netlink, names: RouterNames, mac: str, mtu: int) -> None:
-    """Connect a router to the bridge unless it is connected. The first one creates the bridge."""
+    """Connect a router to the bridge shared by nodes on this host, creating it if needed."""
     with _open_lan(names) as lan:
         lan.namespace.set_sysctls(_SYSCTLS)
         lan.request("link", "add", ifname=_BRIDGE, kind="bridge", ignore=EXISTING)
         lan.set_device(_BRIDGE, state="up")
         if not (lan.find_index(names.lan_port) and router.find_index(facts.LAN)):
-            # If only one end is here, it leads to a namespace that has been replaced.
+            # Delete any stale veth pair that still points to an old namespace.
             lan.delete_device(names.lan_port)
             router.delete_device(facts.LAN)
             peer = {"ifname": facts.LAN, "address": mac, "net_ns_fd": router.namespace.descriptor}
@@ -36,7 +36,7 @@ def join_lan(router: Netlink, names: RouterNames, mac: str, mtu: int) -> None:
 
 
 def leave_lan(names: RouterNames) -> None:
-    """Disconnect a router from the bridge. The last one removes the bridge."""
+    """Disconnect a router from the shared bridge, and delete the bridge if it is now unused."""
     if not namespace_exists(names.lan_namespace):
         return
     with _open_lan(names) as lan:

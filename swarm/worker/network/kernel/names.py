@@ -1,15 +1,15 @@
-"""The names of everything that a router leaves on its machine."""
+"""The names of the namespaces, devices and files that belong to a node's router."""
 
 from dataclasses import dataclass
 from pathlib import Path
 
-# /run is in memory. A reboot empties it, and removes the routers too.
+# /run is cleared on reboot, so these files disappear together with the network namespaces.
 ROUTER_FILES = Path("/run/swarm-routers")
 
 
 @dataclass(frozen=True, slots=True)
 class RouterNames:
-    """Names that follow from a cluster's id and from a node's `facts.router_mark`."""
+    """The names of a router's namespaces, devices and files, unique to its cluster or node."""
 
     cluster_id: str
     mark: str
@@ -20,7 +20,7 @@ class RouterNames:
 
     @property
     def lan_namespace(self) -> str:
-        """The namespace with the bridge between the cluster's routers on this machine."""
+        """The network namespace of the bridge that connects the cluster's nodes on this host."""
         return f"swarm-lan-{self.cluster_id}"
 
     @property
@@ -29,10 +29,10 @@ class RouterNames:
 
     @property
     def wireguard_go(self) -> str:
-        """The name of wireguard-go's control socket, and the first name of its device."""
+        """The name of wireguard-go's control socket, which is also its device's initial name."""
         return f"wg-{self.mark}"
 
     @property
     def key_file(self) -> Path:
-        """The file with the node's private key for WireGuard."""
+        """The path of the node's WireGuard private key."""
         return ROUTER_FILES / f"{self.mark}.key"

@@ -20,7 +20,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 class Namespace:
-    """An open network namespace. The kernel keeps it at least until `close` is called."""
+    """A handle to a network namespace, which keeps the namespace alive while it is open."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -28,7 +28,7 @@ class Namespace:
 
     @classmethod
     def ensure(cls, name: str) -> Namespace:
-        """Open the namespace that `ip netns` lists under this name, and create it if necessary."""
+        """Open the named network namespace, creating it if necessary."""
         if not namespace_exists(name):
             # A crash between creating the file and mounting the namespace leaves an empty file.
             remove_namespace(name)
@@ -36,7 +36,7 @@ class Namespace:
         return cls(NAMESPACES / name)
 
     def restore_name(self) -> None:
-        """Undo an `ip netns delete`, so that the namespace outlives this process."""
+        """Re-attach the namespace if its name was deleted, so that it outlives this process."""
         if not self._path.exists():
             with self.entered():
                 thread = str(threading.get_native_id())
@@ -44,9 +44,9 @@ class Namespace:
 
     @contextmanager
     def entered(self) -> Generator[None]:
-        """Move the calling thread into the namespace for a block, which must not `await`.
+        """Run the body of a `with` block inside this network namespace.
 
-        Sockets and processes that are created in the block stay in the namespace.
+        Sockets and processes created in the block remain there. The block must not `await`.
         """
         with closing(Namespace(CURRENT)) as previous:
             _set_namespace(self.descriptor)
@@ -78,13 +78,13 @@ def namespace_exists(name: str) -> bool:
 
 
 def remove_namespace(name: str) -> None:
-    """Remove a namespace's name if it exists. The kernel frees the namespace in the background."""
+    """Delete a named network namespace if it exists. The kernel frees it asynchronously."""
     if (NAMESPACES / name).exists():
         run_program("ip", "netns", "delete", name)
 
 
 def _set_namespace(descriptor: int) -> None:
-    # `os.setns` needs Python 3.12.
+    # Call libc directly, because `os.setns` requires Python 3.12.
     if _libc.setns(descriptor, _CLONE_NEWNET) != 0:
         code = ctypes.get_errno()
         raise OSError(code, f"can't enter a network namespace: {os.strerror(code)}")

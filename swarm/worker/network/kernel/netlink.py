@@ -15,7 +15,7 @@ from pyroute2.netlink.exceptions import NetlinkDumpInterrupted, NetlinkError
 
 from swarm.worker.network.kernel.namespace import Namespace
 
-# The kernel answers with one of these if an object that we delete doesn't exist.
+# The error codes that the kernel returns when asked to delete an object that doesn't exist.
 MISSING = (errno.ENOENT, errno.ESRCH, errno.ENODEV, errno.EADDRNOTAVAIL)
 EXISTING = (errno.EEXIST,)
 
@@ -27,7 +27,7 @@ class DeviceAddress(NamedTuple):
 
 @contextmanager
 def netlink_errors(action: str, ignore: Collection[int] = ()) -> Generator[None]:
-    """Turn pyroute2's errors into OSError, except for the error numbers in `ignore`."""
+    """Convert pyroute2 errors to OSError, and suppress those whose errno is in `ignore`."""
     try:
         yield
     except NetlinkError as error:
@@ -37,7 +37,7 @@ def netlink_errors(action: str, ignore: Collection[int] = ()) -> Generator[None]
 
 
 class Netlink:
-    """A routing socket in a namespace. Only the thread that created it may use it."""
+    """An rtnetlink socket in a network namespace. Only the thread that created it may use it."""
 
     def __init__(self, namespace: Namespace) -> None:
         self.namespace = namespace
@@ -50,30 +50,30 @@ class Netlink:
 
     @property
     def port_id(self) -> int:
-        """The number with which the kernel labels notifications about this socket's changes."""
+        """The socket's netlink port ID, which identifies our own changes in notifications."""
         return self._socket.asyncore.socket.getsockname()[0]
 
     def request(
         self, noun: str, verb: str, *, ignore: Collection[int] = (), **arguments: object
     ) -> Any:
-        """Do what `ip NOUN VERB` does, and return the kernel's messages.
+        """Send the netlink equivalent of `ip NOUN VERB` and return the response.
 
-        Return None if the kernel's error number is in `ignore`. Raise OSError for other errors.
+        On failure, return None if the errno is in `ignore`. Otherwise raise OSError.
         """
         with netlink_errors(f"{noun} {verb}", ignore):
             return getattr(self._socket, noun)(verb, **arguments)
 
     def dump(self, noun: str, **arguments: object) -> list[Any]:
-        """Return the kernel's messages for `ip NOUN show`."""
+        """List kernel objects such as routes or links, like `ip NOUN show`."""
         while True:
             with netlink_errors(f"{noun} show"):
                 try:
                     return list(getattr(self._socket, noun)("dump", **arguments))
                 except NetlinkDumpInterrupted:
-                    continue  # Another program changed the list while we read it.
+                    continue  # A concurrent change interrupted the netlink dump, so retry.
 
     def list_devices(self) -> dict[int, str]:
-        """Return the names of all devices by index."""
+        """Return the names of all network devices, keyed by interface index."""
         with self.namespace.entered():
             return dict(socket.if_nameindex())
 
@@ -91,7 +91,7 @@ class Netlink:
                 return None
 
     def read_device(self, device: str) -> Any:
-        """Return the kernel's message about a device, with attributes such as IFLA_MTU."""
+        """Return a device's netlink attributes, such as IFLA_MTU."""
         return self.request("link", "get", index=self.index_of(device))[0]
 
     def set_device(self, device: str, **settings: Any) -> None:
@@ -104,7 +104,8 @@ class Netlink:
 
     def supports_kind(self, kind: str) -> bool:
         """Return True if the kernel can create devices of this kind, such as "vxlan"."""
-        # The kernel looks for the driver before it rejects the name, so nothing is created.
+        # Probe with an invalid device name so that nothing is created. The kernel reports a missing
+        # driver before it validates the name.
         try:
             self.request("link", "add", ifname="in/valid", kind=kind)
         except OSError as error:
@@ -125,7 +126,7 @@ class Netlink:
         ]
 
     def add_address(self, device: str, address: str, **settings: object) -> None:
-        """Give a device an address such as "10.0.1.31/24", unless it has it already."""
+        """Add an address such as "10.0.1.31/24" to a device, unless it is already assigned."""
         interface = ipaddress.IPv4Interface(address)
         self.request(
             "addr",

@@ -12,12 +12,12 @@ from swarm.worker.core.network.facts import Chain, Element, Fact, Fields, Step
 from swarm.worker.core.network.rules import chain_rules, format_step
 from swarm.worker.network.kernel.namespace import Namespace
 
-# With this flag, listings have protocol numbers, and don't depend on the file /etc/protocols.
+# This flag makes nftables print protocols as numbers, so parsing doesn't depend on /etc/protocols.
 _OUTPUT_NUMERIC_PROTOCOL = 1 << 7
 _PROTOCOL_BY_NUMBER: dict[str | int, str] = {6: "tcp", 17: "udp"}
 
-# This set holds a checksum of the table's fixed rules. It tells a restarted agent that they are
-# current and undamaged, so that it doesn't load them again.
+# This nftables set stores a checksum of the static rules, so that a restarted agent can skip
+# reloading them if they haven't changed.
 _CHECKSUM_SET = "checksum"
 
 _CHAIN = re.compile(r"^\tchain (\S+) \{\n(.*?)^\t\}", re.MULTILINE | re.DOTALL)
@@ -39,7 +39,7 @@ def load_library() -> ctypes.CDLL:
 
 
 class Table:
-    """One table, such as "ip swarm". It has fixed rules, and chains and elements that are facts."""
+    """An nftables table with static rules plus dynamically managed chains and set elements."""
 
     def __init__(self, namespace: Namespace, name: str) -> None:
         self._namespace = namespace
@@ -56,7 +56,7 @@ class Table:
         self._library.nft_ctx_free(self._context)
 
     def ensure_rules(self, rules: str) -> set[Fact]:
-        """Load the table's definition unless it is intact, and return the table's facts."""
+        """Reload the static rules if they changed, and return the dynamic chains and elements."""
         listing = self._list_table()
         chains = dict(_CHAIN.findall(listing))
         elements = set(_parse_elements(listing))
@@ -76,7 +76,7 @@ class Table:
         return {*self._elements, *complete}
 
     def perform_step(self, step: Step) -> None:
-        """Change chains or elements in one transaction. Removing a missing one is no error."""
+        """Apply a change as one nftables transaction, ignoring removals of missing entries."""
         removed = tuple(f for f in step.removed if isinstance(f, Chain) or f in self._elements)
         commands = [f"add chain {self._name} {f.name}" for f in removed if isinstance(f, Chain)]
         self._run_commands(*commands, format_step(Step(removed, step.added), self._name))
@@ -84,7 +84,7 @@ class Table:
         self._elements.update(fact for fact in step.added if isinstance(fact, Element))
 
     def count_packets(self, set_name: str) -> dict[str, int]:
-        """Return for each element of a set with counters how many packets have matched it."""
+        """Return the packet counters of an nftables set, keyed by element."""
         listing = self._run_commands(f"list set {self._name} {set_name}")
         return {key: int(packets) for key, packets in _COUNTER.findall(listing)}
 
@@ -93,14 +93,14 @@ class Table:
         self._run_commands(f"add table {self._name}", f"delete table {self._name}")
 
     def _load_rules(self, rules: str, existing_chains: list[str]) -> None:
-        """Replace the fixed rules in one transaction, so that traffic isn't disturbed."""
+        """Replace the static nftables rules atomically, so that traffic isn't interrupted."""
         flushes = [f"flush chain {self._name} {name}" for name in existing_chains]
-        # A deleted table returns with its sets filled, or its rules would lock out other nodes.
+        # Refill the sets of a deleted nftables table, or its rules would block other nodes.
         lost = () if existing_chains else tuple(e for e in self._elements if not e.value)
         try:
             self._run_commands(*flushes, rules, format_step(Step(added=lost), self._name))
         except OSError:
-            # Another version of swarm may have given another type to a set or chain.
+            # The table may be from an incompatible version of swarm, so recreate it.
             self.delete()
             self._run_commands(rules)
 
@@ -122,7 +122,7 @@ class Table:
         text = "\n".join(commands).encode()
         with self._namespace.entered():
             status = self._library.nft_run_cmd_from_buffer(self._context, text)
-        # Reading a buffer also empties it for the next command.
+        # Always read both libnftables buffers, since reading clears them for the next command.
         output = self._library.nft_ctx_get_output_buffer(self._context).decode(errors="replace")
         errors = self._library.nft_ctx_get_error_buffer(self._context).decode(errors="replace")
         if status != 0:
@@ -133,16 +133,16 @@ class Table:
 
 
 def _compute_checksum(rules: str, fixed_chains: list[str], listing_by_chain: dict[str, str]) -> int:
-    """Return a number that changes with the wanted rules and with the kernel's listing of them.
+    """Return a checksum over both the desired nftables rules and the currently loaded ones.
 
-    The two texts can't be compared directly, because each version of nft prints rules differently.
+    The rules can't be compared as text, because each version of nft formats them differently.
     """
     listings = (listing_by_chain.get(name, "") for name in fixed_chains)
     return zlib.crc32("\0".join([rules, *listings]).encode())
 
 
 def _is_damaged(chain: str, listing: str) -> bool:
-    """Return True if another program has added or deleted rules in one of the plan's chains."""
+    """Return True if one of our nftables chains has an unexpected number of rules."""
     expected = chain_rules(chain)
     return bool(expected) and len(listing.splitlines()) != len(expected)
 

@@ -1,8 +1,7 @@
-"""Finding out whether a task still owes its clients an answer.
+"""Detect whether a task is still processing requests from its clients.
 
-A slow request causes no packets while the task works on it, so packet counters can't show it. The
-task's TCP sockets know which side sent data last, which needs no knowledge of the protocol.
-
+Packet counters miss slow requests, which cause no traffic while they are processed. Instead, a TCP
+connection counts as busy if the client was the last to send data.
 Source: sock_diag(7), and `struct tcp_info` in linux/tcp.h.
 """
 
@@ -23,11 +22,12 @@ _DUMP_REQUEST = 0x301
 _INET_DIAG_INFO = 2
 _ESTABLISHED, _CLOSE_WAIT, _LISTEN = 1, 8, 10
 
-_HEADER = struct.Struct("=IHH8x")  # The fields are the length, the type and the flags.
-_REQUEST = struct.Struct("=BBBxI48x")  # The fields are family, protocol, extensions and states.
-_SOCKET = struct.Struct("=xB2x2s54xI8x")  # The fields are the first three of `_Socket`.
-_ATTRIBUTE = struct.Struct("=HH")  # The fields are the length and the type.
-_TCP_INFO = struct.Struct("=44xI4xII68xQ")  # The fields are the last four of `_Socket`.
+_HEADER = struct.Struct("=IHH8x")  # The length, type and flags fields of `struct nlmsghdr`.
+_REQUEST = struct.Struct("=BBBxI48x")  # The layout of the kernel's `struct inet_diag_req_v2`.
+# Unpacks a socket's state, local port and send queue size.
+_SOCKET = struct.Struct("=xB2x2s54xI8x")
+_ATTRIBUTE = struct.Struct("=HH")  # A netlink attribute starts with its length and type.
+_TCP_INFO = struct.Struct("=44xI4xII68xQ")  # Unpacks idle times and bytes received from `tcp_info`.
 
 # If it is unclear whether a client is waiting, its connection counts as busy for this long.
 _BENEFIT_OF_DOUBT_MS = 5000
@@ -49,14 +49,14 @@ class _Socket(NamedTuple):
         if not self.received_bytes:
             # The client has connected, and its first request may be on the way.
             return self.ms_since_received < _BENEFIT_OF_DOUBT_MS
-        # The kernel's clock ticks only every few milliseconds, so both times can be equal. A later
-        # acknowledgement from the client then shows that the task sent data last.
+        # The last send and receive can fall in the same kernel clock tick. In that case, a later
+        # ACK from the client shows that the task has already responded.
         is_unclear = self.ms_since_sent == self.ms_since_received == self.ms_since_acknowledged
         return is_unclear and self.ms_since_sent < _BENEFIT_OF_DOUBT_MS
 
 
 def has_open_requests(pid: int) -> bool:
-    """Return True if a server in the process's network namespace has a request to answer."""
+    """Return True if a TCP server in the process's network namespace has a request in progress."""
     try:
         with closing(Namespace(Path(f"/proc/{pid}/ns/net"))) as namespace, namespace.entered():
             sockets = [*_list_sockets(socket.AF_INET), *_list_sockets(socket.AF_INET6)]
@@ -87,7 +87,7 @@ def _list_sockets(family: int) -> Iterator[_Socket]:
 
 
 def _split_records(data: bytes, header: struct.Struct) -> Iterator[tuple[int, bytes]]:
-    """Yield the type and content of netlink messages or attributes, which align to four bytes."""
+    """Yield the type and payload of each netlink message or attribute in `data`."""
     offset = 0
     while offset < len(data):
         length, kind, *_ = header.unpack_from(data, offset)

@@ -2,7 +2,7 @@
 
 import subprocess
 
-# These programs need milliseconds. The limit keeps a stuck one from blocking the router forever.
+# Commands normally finish in milliseconds. The timeout stops a hung one from blocking the router.
 TIMEOUT_S = 20.0
 
 
@@ -17,7 +17,7 @@ def run_program(*command: str) -> str:
             errors="replace",
             timeout=TIMEOUT_S,
             check=False,
-            # A daemon that the command starts must not get the signals of the agent's terminal.
+            # Use a new session so that Ctrl-C doesn't reach daemons started by the command.
             start_new_session=True,
         )
     except FileNotFoundError:

@@ -1,7 +1,7 @@
-"""Build a router in the kernel, read its facts, and perform steps on it.
+"""Create, inspect and update the network namespace that acts as a node's router.
 
-Every operation can be repeated. So the same code creates a router after a reboot, completes one
-that a crash left half built, adopts one after a restart, and repairs one that was damaged.
+Every operation is idempotent, so the same code creates a new router, adopts an existing one after a
+restart, and repairs one that is incomplete or damaged.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ log = logging.getLogger(__name__)
 _RT_SCOPE_HOST = 254
 _SYSCTLS = {
     "ipv4/ip_forward": 1,
-    # A new namespace inherits these from the machine. They would break routing by marks and ARP.
+    # Reset sysctls inherited from the host, which could break policy routing and proxy ARP.
     **{
         f"ipv4/conf/{devices}/{name}": 0
         for devices in ("all", "default")
         for name in ("rp_filter", "send_redirects", "arp_ignore", "arp_filter")
     },
-    # Senders must learn immediately that they are refused, however often they try.
+    # Disable ICMP rate limiting, so that rejected connections always fail immediately.
     "ipv4/icmp_ratemask": 0,
     "ipv6/conf/default/disable_ipv6": 1,
-    # A late TCP segment would otherwise skip NAT, and reset its connection (kubernetes#74839).
+    # Accept out-of-window TCP segments, which would otherwise cause resets (kubernetes#74839).
     "netfilter/nf_conntrack_tcp_be_liberal": 1,
     # After this many seconds without an answer, a repeated SYN chooses a task again. The agent
     # usually forgets such a connection sooner, but it may be restarting.
@@ -47,7 +47,7 @@ _SYSCTLS = {
 
 
 class KernelRouter:
-    """The blocking half of `Router`, which documents the methods. It belongs to one thread."""
+    """The blocking implementation behind `Router`. It must be used from a single thread."""
 
     def __init__(self, names: RouterNames, data_path_address: str, listen_host: str) -> None:
         self._names = names
@@ -131,15 +131,15 @@ class KernelRouter:
                 "mtu": network.mtu,
                 "net_ns_fd": namespace.descriptor,
             }
-            # A veth silently drops packets above its other end's MTU, so both need the same.
+            # Use the same MTU on both ends, because a veth silently drops oversized packets.
             self._router.request(
                 "link", "add", kind="veth", ifname=device, mtu=network.mtu, peer=other_end
             )
-        # The router answers ARP requests for all other tasks, without the usual random delay.
+        # Enable proxy ARP without a delay, so that traffic between tasks goes through the router.
         self.namespace.set_sysctls(
             {f"ipv4/conf/{device}/proxy_arp": 1, f"ipv4/neigh/{device}/proxy_delay": 0}
         )
-        # A task with several networks expects the router's packets to come from the link's subnet.
+        # Add the gateway address, so that the router's packets come from the task's own subnet.
         self._router.add_address(device, f"{network.gateway}/32")
         address = facts.strip_prefix(network.address)
         routing.add_fact(self._router, Route(f"{address}/32", "", device))
@@ -172,10 +172,10 @@ class KernelRouter:
         ]
 
     def _restore_base(self) -> set[Fact]:
-        """Set up the parts that every router has, and return the facts in its two tables."""
+        """Set up the router's basic devices and rules, and return its current nftables entries."""
         self.namespace.restore_name()
         self._wireguard_key = self._wireguard.ensure_key()
-        # The rules come first, so that the router never forwards a packet without them.
+        # Load the firewall rules before enabling forwarding, so that no packet goes unfiltered.
         in_router = self._table.ensure_rules(rules.ROUTER_RULES)
         self.namespace.set_sysctls(_SYSCTLS)
         self._restore_loopback()
@@ -194,13 +194,13 @@ class KernelRouter:
 
     def _restore_loopback(self) -> None:
         self._router.set_device("lo", state="up")
-        # All routers have the DNS address. With this scope, the kernel never picks it as a source.
+        # Every router uses the same DNS address. Host scope prevents its use as a source IP.
         self._router.add_address("lo", f"{facts.DNS_ADDRESS}/32", scope=_RT_SCOPE_HOST)
         if self.inner_address:
             self._router.add_address("lo", f"{self.inner_address}/32")
 
     def _restore_host_table(self) -> set[Fact]:
-        # A router without VXLAN guards no port, because another cluster's node may be using it.
+        # Filter the VXLAN port only while we use it, since another cluster may need it.
         port = read_vxlan_setting(self._router, facts.VXLAN, "vxlan_port") or 0
         return self._host_table.ensure_rules(
             rules.format_host_rules(
@@ -219,7 +219,7 @@ class KernelRouter:
                 try:
                     self._ensure_tunnel(device)
                 except OSError:
-                    # The device takes its facts along. The steps that add them report the error.
+                    # Delete the broken tunnel. The error is reported when its routes are re-added.
                     self._router.delete_device(device)
 
     def _ensure_tunnel(self, device: str) -> None:
@@ -255,20 +255,20 @@ class KernelRouter:
 
 
 def dismantle_router(names: RouterNames) -> None:
-    """Remove whatever exists of a router. The namespace goes last, so that a retry finds it."""
+    """Tear down a router. Its namespace is deleted last, so a failed teardown can be retried."""
     with (
         closing(Namespace(CURRENT)) as machine,
         closing(Netlink(machine)) as outside,
         closing(Namespace.ensure(names.namespace)) as namespace,
         closing(Netlink(namespace)) as router,
     ):
-        # The kernel frees a namespace's devices late, but their ports and names must be free now.
+        # Namespace cleanup is asynchronous, so delete devices now to free their ports and names.
         router.delete_device(facts.VXLAN)
         WireGuard(outside, router, names).remove()
         leave_lan(names)
         uplink = host.find_uplink(outside, router)
         firewall.revoke_forwarding(uplink.device if uplink else None, names.namespace)
-        # A machine on which nftables doesn't work has no table to delete.
+        # Ignore errors, because there is no table to delete if nftables is unavailable.
         with suppress(OSError), closing(Table(machine, rules.host_table(names.mark))) as table:
             table.delete()
         router.delete_device(facts.UPLINK)
@@ -279,5 +279,5 @@ def _choose_listen_address(listen_host: str) -> str:
     """Return the IPv4 address on which the kernel publishes ports, or "" for all addresses."""
     if not listen_host or (address := host.resolve_host(listen_host)).is_unspecified:
         return ""
-    # The proxy serves IPv6 clients. The rules ignore loopback, so this address matches nothing.
+    # IPv6 is left to the proxy. Returning loopback disables the NAT rules, which never match it.
     return str(address) if address.version == 4 else "127.0.0.1"

@@ -1,4 +1,4 @@
-"""Read and write the facts that decide a packet's way: links, routes, rules and neighbours."""
+"""Read and write a router's interfaces, routes, routing rules and neighbour entries."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from swarm.worker.network.kernel.netlink import EXISTING, MISSING, Netlink
 
 RoutingFact = Port | Neighbour | Forward | Rule | Route
 
-# Routes that are facts carry this protocol number, which no routing daemon uses.
+# Our routes are tagged with this protocol number, which no routing daemon uses.
 ROUTE_PROTOCOL = 77
-# The kernel tries routing rules in the order of these numbers.
+# The kernel evaluates routing rules with lower priority numbers first.
 _UNMARKED_RULE_PRIORITY = 100
 _NODE_RULE_PRIORITY = 200
 
@@ -25,13 +25,13 @@ _RT_SCOPE_LINK = 253
 
 
 def add_unmarked_rule(netlink: Netlink) -> None:
-    """Let packets without a node's mark skip the list of routing rules, which has one per node."""
+    """Add a routing rule that lets packets without a firewall mark skip the per-node rules."""
     rule = _describe_rule(Rule(0, facts.MAIN_TABLE), _UNMARKED_RULE_PRIORITY)
     netlink.request("rule", "add", ignore=EXISTING, **rule)
 
 
 def read_facts(netlink: Netlink) -> Iterator[RoutingFact]:
-    """Yield the routing facts that are in the kernel."""
+    """Yield the router's current task interfaces, routes, neighbour entries and routing rules."""
     devices = netlink.list_devices()
     yield from (Port(name) for name in devices.values() if name.startswith(facts.LINK_PREFIX))
     yield from _read_routes(netlink, devices)
@@ -45,11 +45,11 @@ def read_facts(netlink: Netlink) -> Iterator[RoutingFact]:
 
 
 def add_fact(netlink: Netlink, fact: RoutingFact) -> None:
-    """Put a fact into the kernel, where it replaces any fact with the same key."""
+    """Add a route or other routing entry to the kernel, replacing any conflicting entry."""
     if isinstance(fact, Rule):
         netlink.request("rule", "add", ignore=EXISTING, **_describe_rule(fact))
     elif isinstance(fact, Port) or fact.device.startswith(facts.LINK_PREFIX):
-        # A task's link disappears when the task ends, which can happen at any moment.
+        # Tolerate a missing interface, because its task can exit at any moment.
         if index := netlink.find_index(fact.device):
             netlink.request("link", "set", index=index, state="up", ignore=MISSING)
             if not isinstance(fact, Port):
@@ -61,7 +61,7 @@ def add_fact(netlink: Netlink, fact: RoutingFact) -> None:
 
 
 def remove_fact(netlink: Netlink, fact: RoutingFact) -> None:
-    """Take a fact out of the kernel if it is there."""
+    """Remove a route or other routing entry from the kernel, if it exists."""
     if isinstance(fact, Rule):
         netlink.request("rule", "del", ignore=MISSING, **_describe_rule(fact))
     elif isinstance(fact, Port):
@@ -105,7 +105,7 @@ def _describe_rule(rule: Rule, priority: int = _NODE_RULE_PRIORITY) -> dict[str,
 def _describe_entry(
     fact: Neighbour | Forward | Route, device_index: int
 ) -> tuple[str, dict[str, Any]]:
-    """Return pyroute2's noun and arguments for a fact that belongs to a device."""
+    """Return the pyroute2 method name and arguments for a route, ARP entry or FDB entry."""
     if isinstance(fact, Route):
         return "route", _describe_route(fact, device_index)
     entry = {"ifindex": device_index, "lladdr": fact.mac, "state": _NUD_PERMANENT}

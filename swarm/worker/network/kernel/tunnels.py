@@ -21,9 +21,9 @@ TUNNELS = (VXLAN, LAN, ENCRYPTED_VXLAN)
 
 @dataclass(frozen=True)
 class Tunnels:
-    """Creates the devices in `TUNNELS` for a node with this number and this UDP port for VXLAN.
+    """Creates the tunnel devices that connect this node's router to other nodes.
 
-    `guard_port` is called before the port is opened, and must keep strangers away from it.
+    `guard_port` is called before the VXLAN port opens, and must block hosts outside the cluster.
     """
 
     host: Netlink
@@ -36,7 +36,7 @@ class Tunnels:
     guard_port: Callable[[], object]
 
     def ensure_device(self, device: str) -> None:
-        """Create or complete a device. Replace it if it was made with other settings."""
+        """Ensure that a tunnel device exists, recreating it if its settings have changed."""
         mac = facts.node_mac(self.number)
         if self.router.find_index(device) and self.router.read_device(device).get("address") != mac:
             self.router.delete_device(device)
@@ -48,7 +48,7 @@ class Tunnels:
             self._ensure_encrypted_vxlan()
 
     def _ensure_plain_vxlan(self) -> None:
-        # Other nodes accept VXLAN packets only from the data path address.
+        # Send from our advertised address, because other nodes drop VXLAN from unknown sources.
         source = self.underlay.address if self.underlay.is_local else None
         if ":" in self.underlay.address:
             self._ensure_vxlan(self.host, VXLAN, vxlan_port=self.port, vxlan_local6=source or "::")
@@ -58,7 +58,7 @@ class Tunnels:
         try:
             self.router.set_device(VXLAN, mtu=self._compute_mtu(encrypted=False), state="up")
         except OSError:
-            # The guard must not stay on a port that belongs to another program.
+            # Another program may own the VXLAN port, so remove our firewall rule for that port.
             self.router.delete_device(VXLAN)
             self.guard_port()
             raise
@@ -77,7 +77,7 @@ class Tunnels:
         self.router.set_device(ENCRYPTED_VXLAN, mtu=mtu, state="up")
 
     def _ensure_vxlan(self, creator: Netlink, device: str, **settings: Any) -> None:
-        """Put a VXLAN device into the router. Its UDP socket is in the namespace of `creator`."""
+        """Ensure that the router has a VXLAN device whose socket is in `creator`'s namespace."""
         if self.router.find_index(device):
             # The kernel doesn't report the unspecified address "::".
             wanted = {name: None if value == "::" else value for name, value in settings.items()}

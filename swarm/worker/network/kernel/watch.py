@@ -1,7 +1,7 @@
-"""Notice when another program changes a router, for example by reloading the firewall.
+"""Detect external changes to a node's router, such as a firewall reload.
 
-The kernel also reports each of our own changes. Only the headers of its messages are decoded,
-because pyroute2 would need as much time for a report as for the change itself.
+Our own changes also trigger netlink notifications. Parsing them all with pyroute2 would be slow, so
+this module decodes only their headers.
 """
 
 from __future__ import annotations
@@ -14,20 +14,22 @@ from typing import NamedTuple
 
 from swarm.worker.network.kernel.namespace import Namespace
 
-# nftables reports the name of the thread that made a transaction.
+# nftables notifications include the thread name, which lets us recognize our own changes.
 _THREAD_NAME = b"swarm-router"
 
-_HEADER = struct.Struct("=IH6xI")  # struct nlmsghdr: length, type and the sender's port
-_LINK = struct.Struct("=4xiII")  # struct ifinfomsg: index, flags and changed flags
-_DEVICE_INDEX = struct.Struct("=4xi")  # Messages about links, addresses and neighbours start so.
+_HEADER = struct.Struct("=IH6xI")  # The length, type and port ID fields of `struct nlmsghdr`.
+_LINK = struct.Struct("=4xiII")  # The index, flags and change fields of `struct ifinfomsg`.
+# Link, address and neighbour messages all store the interface index at the same offset.
+_DEVICE_INDEX = struct.Struct("=4xi")
 _DATAGRAM_BYTES_MAX = 65_536
-_BUFFER_BYTES = 4 << 20  # The reports about some thousand changes fit into this.
+_BUFFER_BYTES = 4 << 20  # The receive buffer holds a few thousand netlink notifications.
 _SO_RCVBUFFORCE = 33
 
 _NETLINK_NETFILTER = 12
 _NFTABLES_GROUP = 1 << 6
 _NFT_MSG_NEWGEN = 0x0A0F
-_ROUTING_GROUPS = 0x01 | 0x04 | 0x10 | 0x40 | 0x80  # links, neighbours, addresses, routes, rules
+# Subscribe to netlink notifications for links, neighbours, addresses, routes and rules.
+_ROUTING_GROUPS = 0x01 | 0x04 | 0x10 | 0x40 | 0x80
 _RTM_NEWLINK, _RTM_DELLINK, _RTM_DELADDR, _RTM_DELNEIGH = 16, 17, 21, 29
 _ROUTE_AND_RULE_TYPES = (24, 25, 32, 33)
 _IFF_UP = 0x1
@@ -41,12 +43,12 @@ class Report(NamedTuple):
 
 
 def mark_thread_as_ours() -> None:
-    """Name the calling thread, so that watches ignore its nftables transactions."""
+    """Set the calling thread's name, so that its nftables changes are recognized as our own."""
     Path("/proc/thread-self/comm").write_bytes(_THREAD_NAME)
 
 
 class Watch:
-    """A non-blocking socket on which the kernel reports changes."""
+    """A non-blocking netlink socket that receives change notifications from the kernel."""
 
     def __init__(
         self, namespace: Namespace, protocol: int, groups: int, is_foreign: Callable[[Report], bool]
@@ -57,7 +59,7 @@ class Watch:
             self.socket = socket.socket(socket.AF_NETLINK, kind, protocol)
         try:
             self.socket.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _BUFFER_BYTES)
-        except PermissionError:  # Root in a user namespace can't exceed the machine's limit.
+        except PermissionError:  # In a user namespace, the buffer is capped at net.core.rmem_max.
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_BYTES)
         self.socket.bind((0, groups))
 
@@ -65,7 +67,7 @@ class Watch:
         self.socket.close()
 
     def read_reports(self) -> bool:
-        """Read the waiting reports. Return True if another program may have changed the router."""
+        """Read pending notifications, and return True if another program may have made changes."""
         disturbed = False
         while True:
             try:
@@ -73,19 +75,19 @@ class Watch:
             except BlockingIOError:
                 return disturbed
             except OSError:
-                return True  # The buffer was full, so the kernel has dropped reports.
+                return True  # The socket buffer overflowed, so we may have missed a change.
             for report in _split_reports(datagram):
                 disturbed |= self._is_foreign(report)
 
 
 def watch_nftables(namespace: Namespace, *names: str) -> Watch:
-    """Watch for other programs' transactions that touch tables or chains with these names."""
+    """Watch for changes that other programs make to the named nftables tables or chains."""
     patterns = [name.encode() + b"\0" for name in names]
     touched = False
 
     def is_foreign(report: Report) -> bool:
         nonlocal touched
-        if report.type != _NFT_MSG_NEWGEN:  # This type ends a transaction and names its author.
+        if report.type != _NFT_MSG_NEWGEN:  # Each nftables transaction ends with a NEWGEN message.
             touched = touched or any(pattern in report.body for pattern in patterns)
             return False
         was_touched, touched = touched, False
@@ -95,19 +97,19 @@ def watch_nftables(namespace: Namespace, *names: str) -> Watch:
 
 
 def watch_routing(namespace: Namespace, own_port: int, is_fixed: Callable[[int], bool]) -> Watch:
-    """Watch for changes of routes and rules that don't come from the netlink socket `own_port`.
+    """Watch for changes that other programs make to routes, routing rules and devices.
 
-    Also watch for damage to the devices whose index `is_fixed`. Tasks' links come and go.
+    `own_port` is our netlink port ID. A device is watched only if `is_fixed(index)` returns True.
     """
 
     def is_foreign(report: Report) -> bool:
         if report.sender == own_port:
             return False
         if report.type in _ROUTE_AND_RULE_TYPES:
-            return report.sender != 0  # The kernel itself keeps the routes to local addresses.
+            return report.sender != 0  # Ignore route changes made by the kernel itself.
         if report.type == _RTM_NEWLINK:
             index, flags, changed = _LINK.unpack_from(report.body)
-            # A device that has just been created is down too, but all its flags count as changed.
+            # Ignore newly created devices, which start out down and report all flags as changed.
             return is_fixed(index) and changed != _ALL_FLAGS and bool(changed & ~flags & _IFF_UP)
         if report.type in (_RTM_DELLINK, _RTM_DELADDR, _RTM_DELNEIGH):
             return is_fixed(*_DEVICE_INDEX.unpack_from(report.body))

@@ -1,6 +1,6 @@
-"""The WireGuard device that carries a node's encrypted networks.
+"""Manage the WireGuard device that carries the traffic of encrypted networks.
 
-The device comes from the kernel, or else from the program wireguard-go. `wg` configures both.
+The kernel's implementation is used if available, with wireguard-go as the fallback.
 """
 
 from __future__ import annotations
@@ -23,24 +23,24 @@ log = logging.getLogger(__name__)
 
 _PREFIX_LENGTH = 17
 _SUBNET = f"{facts.wireguard_address(0)}/{_PREFIX_LENGTH}"
-# With keepalives, a new device greets its peers immediately. They would otherwise keep using their
-# sessions with the previous device for 15 s. WireGuard's manual recommends this interval.
+# Keepalives make a recreated device handshake immediately. Without them, peers would keep using
+# stale sessions for 15 s. WireGuard's manual recommends this interval.
 _KEEPALIVE_S = 25
 _CONTROL_SOCKETS = Path("/run/wireguard")
 
 
 class WireGuard:
-    """A router's WireGuard. Its device exists only after an encrypted network has needed it."""
+    """Manages a router's WireGuard device, created when an encrypted network first needs it."""
 
     def __init__(self, host: Netlink, router: Netlink, names: RouterNames) -> None:
         self._host, self._router, self._names = host, router, names
         self._in_kernel = router.supports_kind("wireguard")
 
     def ensure_key(self) -> bytes:
-        """Return the node's public key, or nothing if the node can't use WireGuard.
+        """Return the node's public key, or b"" if WireGuard is unavailable.
 
-        The private key never reaches a disk. It lasts until the next reboot, so a restarted agent
-        or wireguard-go is still known to its peers, even if no manager is running.
+        The private key is stored in /run, so it never reaches the disk but survives agent restarts.
+        Peers therefore still accept this node after such a restart, even if no manager is running.
         """
         if not (shutil.which("wg") and (self._in_kernel or shutil.which("wireguard-go"))):
             return b""
@@ -53,8 +53,8 @@ class WireGuard:
         return key.public_key().public_bytes_raw()
 
     def ensure_device(self, node_number: int, port: int, mtu: int) -> None:
-        """Create or complete the device. Its UDP socket is in the machine's own namespace."""
-        # If the device dies, this route keeps its packets from taking the default route in clear.
+        """Create and configure the WireGuard device, with its UDP socket in the host namespace."""
+        # If the WireGuard device disappears, this route stops traffic from leaving unencrypted.
         self._router.request("route", "replace", dst=_SUBNET, type="unreachable", priority=1000)
         if not self._router.find_index(WIREGUARD):
             self._create_device()
@@ -102,9 +102,9 @@ class WireGuard:
         )
         name = self._names.wireguard_go
         if not self._host.find_index(name):
-            # It forks a daemon that outlives the agent, and that would keep our pipes for its log.
+            # With LOG_LEVEL set, the wireguard-go daemon would keep our output pipes open.
             run_program("env", "--unset=LOG_LEVEL", "wireguard-go", name)
-        # The daemon looks for its device by name while it starts. An answer shows that it is done.
+        # Wait for wireguard-go to respond before renaming its device, which it looks up at startup.
         self._run_wg("show", "listen-port")
         self._host.set_device(name, net_ns_fd=router, ifname=WIREGUARD)
 
