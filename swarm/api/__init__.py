@@ -1,6 +1,6 @@
-"""All messages and enum values of the API: `from swarm import api`, then `api.ServiceSpec`.
+"""Re-exports all API messages and enum values, for example as `api.ServiceSpec`.
 
-The gRPC stubs stay in `swarm.api.v1`, so that the cores can import this module without gRPC.
+The gRPC stubs stay in `swarm.api.v1`, so that importing this module doesn't load gRPC.
 """
 
 # ruff: noqa: F403

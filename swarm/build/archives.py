@@ -1,4 +1,4 @@
-"""Safe extraction of untrusted tar archives."""
+"""Safely extracts untrusted tar archives."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ class UnusableArchive(Exception):  # noqa: N818
 
 
 def unpack(archive: IO[bytes], folder: Path) -> None:
-    """Extract an archive into `folder` with its file modes. Raise UnusableArchive or OSError."""
+    """Extract an archive into `folder`, preserving file modes.
+
+    Raise UnusableArchive or OSError on failure.
+    """
 
     def checked_members(tar: tarfile.TarFile) -> Iterator[tarfile.TarInfo]:
         # Check each path right before extraction, since earlier members may have added symlinks.

@@ -1,4 +1,4 @@
-"""Matching of `.dockerignore` patterns, which exclude files from a build context.
+"""Decides which files `.dockerignore` excludes from a build context.
 
 Patterns use Go's filepath.Match syntax plus `**`. The last pattern that matches a file or one of
 its parent folders wins, and `!` includes the file again. Source: moby patternmatcher.
@@ -42,7 +42,7 @@ class Ignore:
 
     @property
     def has_exceptions(self) -> bool:
-        """True if a `!` pattern exists, so ignored folders may still contain included files."""
+        """True if any pattern starts with `!`, which can re-include an ignored file."""
         return any(pattern.is_negated for pattern in self._patterns)
 
     def matches(self, path: str) -> bool:

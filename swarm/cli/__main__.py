@@ -11,7 +11,8 @@ import sys
 from collections.abc import Sequence
 
 _CAUGHT = signal.getsignal(signal.SIGINT)
-if _CAUGHT is signal.default_int_handler:  # Background jobs must keep ignoring SIGINT.
+# Shells start background jobs with SIGINT ignored, so only replace Python's default handler.
+if _CAUGHT is signal.default_int_handler:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 

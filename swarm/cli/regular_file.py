@@ -1,4 +1,4 @@
-"""Safe reading and atomic writing of files named on the command line."""
+"""Safely reads and atomically writes files named on the command line."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import BinaryIO
 
 from swarm.cli.framework.errors import CliError
 
-# The file size limit is far above that of any valid Compose file, Dockerfile, secret or config.
+# This limit is far larger than any valid Compose file, Dockerfile, secret or config.
 BYTES_MAX = 8 << 20
 _OWN_DESCRIPTORS = ("/dev/fd/", "/proc/self/fd/", "/dev/stdin")
 
@@ -55,7 +55,7 @@ def read_all(file: BinaryIO) -> bytes:
 
 
 def write_atomically(path: Path, content: bytes, mode: int) -> None:
-    """Atomically replace a file with a new one created with permissions `mode`."""
+    """Replace a file atomically. The new file gets the permissions in `mode`."""
     try:
         with open_atomic(path, mode) as file:
             file.write(content)

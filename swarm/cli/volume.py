@@ -137,7 +137,10 @@ def all_volumes(client: Client) -> list[api.Volume]:
 
 
 def remove_volumes(client: Client, volumes: Sequence[api.Volume]) -> None:
-    """Remove volumes, or raise CliError. Remove nothing if any volume is known to be in use."""
+    """Remove volumes, or raise CliError.
+
+    If any of them is known to be in use, fail before removing anything.
+    """
     _, errors = _try_remove(client, volumes, dangling=False)
     if errors:
         raise CliError("\n".join(errors))

@@ -20,7 +20,7 @@ Spec = TypeVar("Spec")
 
 # Starting a manager can be slow, because it must first load or catch up with the Raft log.
 _START_TIMEOUT_S = 120.0
-# Leaving the cluster can take very long, because each task gets its full stop grace period.
+# Leaving the cluster can take a long time, because each task gets its full stop grace period.
 _LEAVE_TIMEOUT_S = 24 * 3600.0
 _RESTORE_TIMEOUT_S = 600.0
 _LOAD_TIMEOUT_S = 3600.0
@@ -56,7 +56,10 @@ class Client(Connection):
         hosts: Sequence[str] = (),
         context: str = "",
     ) -> Self:
-        """Return a client for the cluster that swarmctl would use, given `-H` or `--context`."""
+        """Return a client for the cluster that swarmctl would connect to.
+
+        `hosts` and `context` correspond to the `-H` and `--context` flags.
+        """
         return cls(*find_managers(environment, hosts, context, {}))
 
 

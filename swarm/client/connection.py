@@ -351,7 +351,7 @@ class _Attempts:
         return time.monotonic() < self.deadline
 
     def pause_after_round(self) -> None:
-        """Sleep briefly each time all endpoints have been tried."""
+        """Sleep briefly after each full pass through the endpoints."""
         if self.tried % self.size == 0:
             time.sleep(max(0.0, min(_ROUND_PAUSE_S, self.deadline - time.monotonic())))
 

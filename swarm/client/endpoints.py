@@ -1,4 +1,4 @@
-"""Parsing of manager addresses, and lookup of the client certificate."""
+"""Parses manager addresses and locates the client certificate."""
 
 from __future__ import annotations
 

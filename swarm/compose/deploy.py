@@ -1,4 +1,4 @@
-"""Conversion of a Compose service's `deploy` section and legacy keys such as `mem_limit`."""
+"""Applies Compose's `deploy` section and legacy keys like `mem_limit` to a spec."""
 
 from __future__ import annotations
 

@@ -62,7 +62,7 @@ def parse(
 
 
 def _lines_of_quotes(value: str, lines: Sequence[str], following: int) -> int:
-    """Return how many more lines a quoted value spans, or -1 if the quote is never closed."""
+    """Count a quoted value's continuation lines. Return -1 if the quote is never closed."""
     if _end_of_quotes(value, value[0], 1) >= 0:
         return 0
     for number in range(following, len(lines)):

@@ -1,4 +1,4 @@
-"""Resolution of external inputs to Compose files, such as `env_file` and secret contents."""
+"""Reads the external inputs of Compose files, such as `env_file` and secrets."""
 
 from __future__ import annotations
 
@@ -77,8 +77,8 @@ class Environment:
     ) -> tuple[Contents, list[Note]]:
         """Read the contents of the project's secrets and configs.
 
-        If one can't be read and a service uses it, raise ComposeError. If no service uses it,
-        remove it from `sections` with a warning.
+        An unreadable secret or config raises ComposeError if a service uses it. Otherwise it is
+        removed from `sections` with a warning.
         """
         found: Contents = {}
         left_out: list[Note] = []

@@ -32,7 +32,10 @@ class Fields:
         self._inner: list[Fields] = []
 
     def pop_node(self, key: str) -> Node | None:
-        """Mark the key as read and return its node, or None if it is missing, null or ""."""
+        """Mark the key as read and return its YAML node.
+
+        Return None if the value is missing, null or an empty string.
+        """
         node = self._left.pop(key, None)
         return None if isinstance(node, Scalar) and node.value in (None, "") else node
 
@@ -128,7 +131,10 @@ class Fields:
         return Note(self.node.place_of(key), f"{self.path_of(key)} {text}")
 
     def unread_notes(self, why: dict[str, str]) -> list[Note]:
-        """Return a warning for every unread key, including nested ones, in line order."""
+        """Return warnings for the keys that were never read, sorted by line number.
+
+        Keys in nested mappings are included.
+        """
         notes = [self.note(key, _ignored_text(why.get(key))) for key in self._left]
         for inner in self._inner:
             notes += inner.unread_notes({})

@@ -1,7 +1,7 @@
-"""Normalisation of Compose's alternative syntaxes into one canonical long form.
+"""Rewrites Compose's alternative syntaxes into one canonical long form.
 
-Merging and conversion work only on this form. Paths are made absolute here, because each file's
-paths may be relative to a different folder.
+The rest of the package only has to handle the long form. Paths are made absolute here, because each
+file's paths may be relative to a different folder.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class _Paths:
         self._home = home
 
     def make_absolute(self, node: Node) -> Node:
-        """Make a path absolute. Nodes that are not strings are returned unchanged."""
+        """Make the path in a YAML node absolute. Return non-string nodes unchanged."""
         if not isinstance(node, Scalar) or not isinstance(node.value, str) or not node.value:
             return node
         return replace(node, value=self.resolve_path(node.value))

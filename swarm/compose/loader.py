@@ -31,7 +31,7 @@ _DEPTH_MAX = 30
 _EXTENDS_MAX = 100
 _SECTIONS = ("services", "volumes", "networks", "secrets", "configs")
 _NAME_VARIABLE = "COMPOSE_PROJECT_NAME"
-# Maps each unsupported top-level Compose key to the warning shown when it is ignored.
+# The warning to show for each unsupported top-level Compose key.
 _UNUSED = {"models": "models are not supported", "jobs": "use deploy.mode for jobs"}
 
 

@@ -1,4 +1,4 @@
-"""Merging of Compose files, following the "Merge" section of the specification.
+"""Merges Compose files, following the "Merge" section of the specification.
 
 Mappings merge key by key, and lists are concatenated. Commands are replaced, and so are items that
 must be unique, such as ports and mount targets. `!reset` removes a value, and `!override` replaces
@@ -47,7 +47,7 @@ def merge(base: Mapping, over: Mapping) -> Mapping:
 
 
 def merge_services(base: Mapping, over: Mapping) -> Mapping:
-    """Merge the service `over` onto the service `base` that it extends."""
+    """Merge two services for `extends`, with `over` taking precedence over `base`."""
     merged = _merge_nodes(base, over, ("services", "*"))
     assert isinstance(merged, Mapping), "two mappings merge into one"
     return merged

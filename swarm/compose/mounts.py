@@ -1,4 +1,4 @@
-"""Conversion of a Compose service's volumes and tmpfs entries to mounts."""
+"""Converts a Compose service's volumes and tmpfs entries to mounts."""
 
 from __future__ import annotations
 

@@ -23,7 +23,10 @@ _NOT_IN_A_NAME = re.compile(r"[^a-z0-9_-]")
 
 
 def project_name_of(folder: str) -> str:
-    """Derive a possibly empty project name from a folder, as docker compose does."""
+    """Derive a project name from a folder, as Docker Compose does.
+
+    The result is empty if the folder's name has no usable characters.
+    """
     return _NOT_IN_A_NAME.sub("", posixpath.basename(folder).lower()).lstrip("_-")
 
 

@@ -1,4 +1,4 @@
-"""Conversion of Compose networks to network specs and service attachments."""
+"""Converts Compose networks to network specs and service attachments."""
 
 from __future__ import annotations
 
@@ -69,7 +69,10 @@ def parse_networks(
 
 
 def _read_definition(project: Project, key: str) -> Fields:
-    """Return a network's top-level definition, which is empty for an undeclared `default`."""
+    """Return a network's top-level definition.
+
+    If the `default` network isn't declared, its definition is empty.
+    """
     return Fields(project.networks.get(key, Mapping({}, project.tree.place)), f"networks.{key}")
 
 

@@ -1,4 +1,4 @@
-"""Conversion of a Compose service's published ports."""
+"""Converts a Compose service's `ports` to published ports in the service spec."""
 
 from __future__ import annotations
 

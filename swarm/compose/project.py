@@ -15,7 +15,7 @@ Contents: TypeAlias = dict[tuple[str, str], bytes]
 
 @dataclass(frozen=True, slots=True)
 class Note:
-    """A warning about a part of a Compose file that was ignored or defaulted."""
+    """A warning that a Compose setting was ignored or that a default was used."""
 
     place: Place
     text: str

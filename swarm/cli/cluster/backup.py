@@ -1,4 +1,4 @@
-"""`swarmctl cluster`: backs up the cluster's state to a file and restores it."""
+"""`swarmctl cluster`: backs up and restores the cluster's state."""
 
 from __future__ import annotations
 

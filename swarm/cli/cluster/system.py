@@ -188,7 +188,8 @@ def version(session: Session, format: str | None) -> None:
         try:
             _print_formatted({"Client": client, "Server": server}, format)
         except SwarmError as error:
-            # A connection failure can also break the template, so report the root cause.
+            # The template may have failed only because the server was unreachable, so prefer the
+            # connection error.
             raise failure or error from None
     else:
         lines = ["Client:", *_version_lines(client)]

@@ -73,7 +73,8 @@ def locate_errors(stack: Stack) -> Generator[None]:
 def keep_images(stack: Stack, running: Iterable[api.ServiceView]) -> None:
     """Reuse the deployed image for services whose `image` setting hasn't changed.
 
-    This applies even if the tag now points to a newer image, but not to images that we build.
+    The image is kept even if its tag now points to a newer one. Services that build their own image
+    are skipped.
     """
     built = {build.image for build in stack.builds}
     before = {view.service.name: view.spec for view in running}
@@ -99,7 +100,8 @@ def deploy(
     credentials for an image.
     """
     build_images(client, stack.builds)
-    # Skip services that others need to complete first. Waiting for the dependents covers them.
+    # Don't wait for services that must complete before their dependents start. Waiting for the
+    # dependents is enough.
     completing = {
         dependency.service_name
         for spec in stack.services
@@ -144,7 +146,10 @@ def wait_for_services(
 
 
 def diff(client: Client, stack: Stack, *, prune: bool) -> bool:
-    """Print the diff between the deployed stack and its Compose files. Return True if any."""
+    """Compare the deployed stack with its Compose files and print the differences.
+
+    Return True if they differ.
+    """
     request = deploy_request(stack, prune=prune, plan=True)
     with locate_errors(stack):
         changes = client.stacks.deploy(request).changes

@@ -22,7 +22,8 @@ from swarm.model.units import NS_PER_SECOND
 
 # Seconds to wait for tasks to disappear, on top of their stop grace period.
 _TASKS_GONE_S = 30.0
-# Seconds to retry removing a volume, which stays in use until its container is deleted.
+# How many seconds to keep trying to remove a volume. A volume stays in use until its container is
+# deleted.
 _CONTAINERS_GONE_S = 10.0
 _POLL_S = 0.2
 

@@ -29,7 +29,10 @@ Command = Callable[..., Any]
 
 
 def file_flags(*names: str) -> Callable[[Command], Command]:
-    """Add --profile, --env-file and a Compose file option whose spellings are `names`."""
+    """Add --profile, --env-file and an option for choosing Compose files.
+
+    `names` gives that option's long and short names.
+    """
     about = 'Path to a Compose file, or "-" to read from stdin'
     return option_group(
         click.option(*names, "files", type=LIST, multiple=True, help=about),

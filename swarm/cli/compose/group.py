@@ -250,7 +250,10 @@ def ps(
 
 
 def _is_active(view: api.TaskView) -> bool:
-    """Return True for an unfinished task that should be running, unless its node is down."""
+    """Return True if the task should be running and has yet to complete.
+
+    Return False if its node is down.
+    """
     task = view.task
     is_wanted = task.desired_state <= api.TASK_STATE_RUNNING and not view.node_down
     return is_wanted and task.status.state != api.TASK_STATE_COMPLETE

@@ -205,7 +205,7 @@ class Attachment:
         return not self._detached
 
     def _send_size(self) -> None:
-        """Send the terminal size, or 0x0 without a terminal.
+        """Send the terminal size, or zero rows and columns if there is no terminal.
 
         The remote command waits for this message before it starts.
         """

@@ -123,7 +123,7 @@ def ps(
 
 
 def _list_containers(client: Client) -> list[tuple[api.ServiceView, api.TaskView | None]]:
-    """Return each container with its newest task, newest container first."""
+    """Return all containers, newest first, each paired with its latest task."""
     services = client.services.list()
     ran = [view for view in services if RUN_LABEL in view.spec.annotations.labels]
     newest: dict[str, api.TaskView] = {}

@@ -37,7 +37,7 @@ def logs(session: Session, reference: str, follow: bool, timestamps: bool, **fla
 
 
 class LogFollower:
-    """Streams a container's output to stdout and stderr, without duplicates on reconnect."""
+    """Streams a container's output, without repeating lines after a reconnect."""
 
     def __init__(self, client: Client, service_id: str) -> None:
         self._client = client

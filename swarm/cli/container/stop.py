@@ -49,7 +49,7 @@ def stop(
         view = find_container(client, reference)
         tasks = running_tasks(client, view.service.id)
         stopped = bool(tasks) and _stop_task(client, tasks[-1], view.spec, signal or "", timeout)
-        with suppress(NotFoundError):  # With --rm, the container is removed as soon as it exits.
+        with suppress(NotFoundError):  # With --rm, the container may be gone already.
             if not stopped or view.spec.task.restart.condition != api.RESTART_CONDITION_NONE:
                 scale_to_zero(client, view.service.id)
             _wait_until_ended(client, view.service.id)

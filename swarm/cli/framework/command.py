@@ -105,7 +105,7 @@ class _DockerSyntax(click.Command):
         return rest
 
     def _arguments_parsed(self, ctx: click.Context, arguments: Sequence[str]) -> None:
-        """Handle the parsed arguments. This hook for subclasses isn't called for `--help`."""
+        """Let subclasses act on the parsed arguments. This is skipped for `--help`."""
 
     def _flag_specs(self, options: dict[str, click.Option]) -> dict[str, FlagSpec]:
         specs = {name: FlagSpec(name, supported=False) for name in self.unsupported}

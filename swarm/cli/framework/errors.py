@@ -28,7 +28,10 @@ class CliError(SwarmError):
 
 
 def act_on_each(references: Iterable[str], act: Callable[[str], object]) -> None:
-    """Call `act` on each name or ID and echo it on success. Raise any errors at the end."""
+    """Call `act` on each name or ID, printing those that succeed.
+
+    Errors are collected and raised at the end.
+    """
 
     def act_and_print(reference: str) -> None:
         act(reference)

@@ -73,7 +73,7 @@ def _parse_integer(text: str, low: int, high: int, function: str) -> int:
     digits = text[1:] if low < 0 and text[:1] in ("+", "-") else text
     if not (digits.isascii() and digits.isdigit()):
         raise ValueError(f"strconv.{function}: parsing {units.quote(text)}: invalid syntax")
-    # A number of more than 21 characters can't fit in 64 bits, so don't spend time parsing it.
+    # A number longer than 21 characters can't fit in 64 bits, so skip parsing it.
     number = int(text) if len(text) <= 21 else high + 1
     if not low <= number <= high:
         raise ValueError(f"strconv.{function}: parsing {units.quote(text)}: value out of range")

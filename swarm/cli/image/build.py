@@ -288,7 +288,10 @@ def _normalize_tag(text: str) -> str:
 def _build_from_stdin(
     client: Client, settings: api.BuildSettings, file: str | None, *, quiet: bool
 ) -> api.Image:
-    """Build an image from stdin, which holds a Dockerfile or a tar archive containing `file`."""
+    """Build an image from a Dockerfile or a tar archive read from stdin.
+
+    For an archive, `file` is the path of the Dockerfile inside it.
+    """
     from swarm.build.archives import UnusableArchive, unpack
 
     if file == "-":

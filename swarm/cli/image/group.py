@@ -241,7 +241,7 @@ def _open_input(source: str | None) -> contextlib.AbstractContextManager[IO[byte
 
 @contextlib.contextmanager
 def _open_output(output: str | None) -> Generator[IO[bytes]]:
-    """Open stdout, or a temporary file that replaces `output` once it is complete."""
+    """Open stdout, or a temporary file that is renamed to `output` on success."""
     if output is None:
         yield sys.stdout.buffer
         return

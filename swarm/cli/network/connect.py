@@ -92,7 +92,8 @@ def _edit_container(
 
     def edit_spec(spec: api.ServiceSpec) -> None:
         change(spec)
-        # Skip the default five-second monitoring period, so that the command returns sooner.
+        # Skip the five seconds that an update normally spends watching the new task for failures,
+        # so that the command returns sooner.
         spec.update.monitor_ns = 0
         if has_exited:
             # Scale to zero. Otherwise, changing the spec would restart the exited container.

@@ -97,7 +97,7 @@ def find_networks(client: Client, filters: Mapping[str, Sequence[str]]) -> list[
 
 
 def inspect_network(client: Client, reference: str, *, verbose: bool = False) -> Json:
-    """Return a network's JSON, including its containers and, if `verbose`, its services."""
+    """Return a network and its containers as JSON. With `verbose`, add its services."""
     network = client.networks.get(reference)
     tasks = [
         view.task

@@ -1,4 +1,4 @@
-"""Generating, displaying, sorting and matching names."""
+"""Helpers that generate, display, sort and match names."""
 
 from __future__ import annotations
 

@@ -155,7 +155,10 @@ _SHAPING_FUNCTIONS = ("json", "split", "join", "title", "lower", "upper", "trunc
 
 
 def _first_text(*arguments: Any) -> str:
-    """Return the first argument. This stands in for template functions in table headers."""
+    """Return the first argument as a string.
+
+    Table headers use this in place of template functions, so that column titles stay unchanged.
+    """
     return str(arguments[0]) if arguments else ""
 
 

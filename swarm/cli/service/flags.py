@@ -78,7 +78,7 @@ class Flag:
 class ListFlag(Flag):
     """A repeatable flag, which usually becomes --NAME-add and --NAME-rm in `service update`."""
 
-    # Help text fragments: the noun for one list entry, and the key that --NAME-rm matches on.
+    # These fill in the help text "Remove {item} by its {rm_by}".
     item: str = ""
     rm_by: str = ""
     rm_parser: Value = LIST

@@ -61,7 +61,7 @@ def print_services(
 
 
 def _warn_of_quarantine(services: Iterable[api.ServiceView]) -> None:
-    """Print a warning to stderr for each quarantined service, including the reason."""
+    """Warn about each service that the manager has quarantined, and say why."""
     for view in services:
         if view.service.HasField("quarantine"):
             reason = view.service.quarantine.reason

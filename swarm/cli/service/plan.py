@@ -20,7 +20,7 @@ _LINES_MAX = 50
 
 
 def show_plan(client: Client, changes: Sequence[api.PlannedChange], format: str | None) -> int:
-    """Print the effects that the changes would have, and return the exit code."""
+    """Print a preview of the changes and return the exit code."""
     answer = client.cluster.plan(changes)
     diffs = [_diff_specs(planned) for planned in answer.objects]
     has_changes = bool(any(diffs) or answer.tasks_started or answer.tasks_stopped or answer.cut_off)

@@ -51,7 +51,10 @@ def update_spec(spec: api.ServiceSpec, flags: Flags) -> api.ServiceSpec:
 
 
 def with_replicas(spec: api.ServiceSpec, replicas: int) -> api.ServiceSpec:
-    """Return a copy of `spec` with a new replica count (for a job, its total completions)."""
+    """Return a copy of `spec` with a new replica count.
+
+    For a job, this sets the total number of completions.
+    """
     new = copy.deepcopy(spec)
     if spec.HasField("replicated_job"):
         new.replicated_job.total_completions = replicas
@@ -94,7 +97,8 @@ def removals_without_effect(spec: api.ServiceSpec, flags: Flags) -> list[str]:
             for value in flags.get(f"{flag.key}_rm", ()):
                 new = copy.deepcopy(spec)
                 _apply_flag(new, flag, {f"{flag.key}_add": (), f"{flag.key}_rm": (value,)}, UPDATE)
-                # Detect a removal by the spec's size, since merging may also reorder entries.
+                # The spec shrinks if something was removed. Testing for equality wouldn't work,
+                # because applying the flag may also reorder entries.
                 if new.ByteSize() >= spec.ByteSize():
                     unmatched.append(f"{flag.names.split()[0]}-rm {_removal_text(value)}")
     return unmatched
@@ -127,7 +131,10 @@ def _any_given(flags: Flags, prefix: str) -> bool:
 
 
 def _add_default_policies(spec: api.ServiceSpec, flags: Flags) -> None:
-    """Create a default restart, update or rollback policy if a flag modifies a missing one."""
+    """Add defaults for a restart, update or rollback policy that the spec lacks.
+
+    A policy is only added if one of its flags was given.
+    """
     if _any_given(flags, "restart_") and not spec.task.HasField("restart"):
         spec.task.restart.delay_ns = defaults.RESTART_DELAY_NS
     for name in ("update", "rollback"):

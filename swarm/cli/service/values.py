@@ -181,9 +181,9 @@ def resolve_env(variables: Iterable[str], environment: Mapping[str, str]) -> lis
 
 
 def effective_capabilities(add: Iterable[str], drop: Iterable[str]) -> tuple[list[str], list[str]]:
-    """Return the sorted capabilities to add and to drop.
+    """Return sorted lists of the capabilities to add and to drop.
 
-    A capability in both lists is added. ALL replaces the other entries of its list.
+    If a capability is in both lists, adding wins. A list that contains ALL is reduced to just ALL.
     """
     added, dropped = _normalize_caps(add), _normalize_caps(drop)
     return sorted(added), sorted(dropped - added)

@@ -136,7 +136,7 @@ def progress_of(
 
 
 def known_tasks(tasks: Iterable[api.TaskView]) -> list[api.Task]:
-    """Return the tasks whose state is known, omitting unfinished tasks on down nodes."""
+    """Filter out unfinished tasks whose node is down, since their state is unknown."""
     return [v.task for v in tasks if not v.node_down or is_terminal(v.task)]
 
 
