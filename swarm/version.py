@@ -1,4 +1,4 @@
-"""What `swarmctl version` says, read from the installed package."""
+"""The version of the installed package, as shown by `swarmctl version`."""
 
 from importlib.metadata import version
 

@@ -35,7 +35,8 @@ class DiskFaults:
         self._cluster = cluster
         self._rng = rng
         self._operator = operator
-        # True while managers are being added or removed, when it is unsafe to destroy a Raft log.
+        # True while managers are being added or removed. Destroying a Raft log is unsafe during
+        # that time.
         self.members_change = False
         self.faults: dict[str, tuple[float, Callable[[], control.Steps]]] = {
             "slow_disk": (4.0, lambda: self._on_any_manager(self._slow_disk)),

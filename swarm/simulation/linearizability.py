@@ -248,8 +248,8 @@ class _Register:
     def _prune_dominated(self, possible: set[_Possibility]) -> set[_Possibility]:
         """Drop redundant states to keep the search small.
 
-        A write with an unknown outcome can always take effect later. So if two states differ only
-        in that one has applied additional writes of this kind, that state isn't needed.
+        A write with an unknown outcome can always take effect later. So if state B is just state A
+        with more of these writes applied, it is enough to keep A.
         """
         if not self._unknown or len(possible) < 2:
             return possible

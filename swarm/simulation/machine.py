@@ -150,7 +150,7 @@ class Machine:
         self._reconcile_role()
 
     def _reconcile_role(self) -> None:
-        """Start switching between worker and manager, or queue the switch if one is running."""
+        """Start a role change, or queue it if another role change is in progress."""
         self._role_dirty = True
         if not self._changing_role:
             self._changing_role = True

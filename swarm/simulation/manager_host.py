@@ -61,7 +61,7 @@ class ManagerHost(Restartable):
         self._introduced: dict[int, str] = {}
         self._known: Sequence[api.Member] = ()
         self._paused = False
-        # Incoming events are queued and handled in batches. `_turning` is True if one is scheduled.
+        # Incoming events are handled in batches. `_turning` is True while a batch is scheduled.
         self._events: list[ev.Event] = []
         self._turning = False
         self._turn_rng = cluster.streams.of(f"turns/{machine.name}/{raft_id}")
@@ -332,7 +332,10 @@ class ManagerHost(Restartable):
             self._to_peer(raft_id, lambda host: host.raft_received(self, []))
 
     def on_rejected(self, epoch: int, reason: str) -> None:
-        """Leave the Raft group because a peer rejected us, unless we have restarted since."""
+        """Leave the Raft group after being rejected by a peer.
+
+        Ignore the rejection if this manager is paused or has restarted in the meantime.
+        """
         if epoch == self.epoch and self.machine.manager is self and not self._paused:
             self.machine.on_removed_from_raft(f"refused: {reason}")
 
@@ -432,7 +435,7 @@ class ManagerHost(Restartable):
             stream.to_agent(message)
 
     def submit_request(self, make_event: Callable[[int], ev.Event]) -> Signal:
-        """Submit a request to the manager, and return a Signal that is set if it replies."""
+        """Submit a request to the manager, and return a Signal that receives the reply."""
         self._token += 1
         promise = self._promises[self._token] = Signal(self.cluster.loop)
         self.submit(make_event(self._token))

@@ -29,7 +29,10 @@ _NOTHING = (0, 0)
 
 
 def force_new_cluster(cluster: Cluster, rng: random.Random) -> control.Steps:
-    """Crash all managers and recover the cluster from one, or return False if impossible."""
+    """Crash all managers and recover the cluster from one of them.
+
+    Return False if recovery isn't possible.
+    """
     hosts = [m.manager for m in cluster.machines.values() if m.manager is not None]
     voters = _agreed_voters(hosts)
     if len(voters) < 2:

@@ -1,4 +1,4 @@
-"""Temporary replacement of production functions, used to plant bugs and exceptions."""
+"""Temporarily replaces production functions in order to plant bugs and inject exceptions."""
 
 from __future__ import annotations
 

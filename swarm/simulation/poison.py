@@ -1,8 +1,9 @@
 """Injects exceptions to test that one failing service doesn't stop the reconciler.
 
-A service that triggers an exception is called poisoned. This depends only on the seed and on the
-service's name and revision, so every leader fails alike and an update can cure the service. The
-exception is raised after the reconciler has made changes, which it must then undo.
+A service that triggers an exception is called poisoned. Whether a service is poisoned depends only
+on its name, its revision and the seed. So every leader hits the same exception, and updating the
+service can make it go away. The exception is raised after the reconciler has made changes, which
+the reconciler must then undo.
 """
 
 from __future__ import annotations

@@ -11,7 +11,8 @@ from swarm.model.limits import LOG_BYTES_PER_SNAPSHOT
 
 GIB = 1 << 30
 CPU = 1_000_000_000
-# A Raft log of this size triggers a snapshot. It is small so that a message flood causes several.
+# The Raft log size that triggers a snapshot. Keep it small, so that a flood of messages causes
+# several snapshots.
 _FILLED_BYTES = 256 << 10
 # No simulation writes this many log entries, so this disables snapshots by entry count.
 _NEVER = 10_000
@@ -56,7 +57,8 @@ FAULTS = (
 # These faults are attacks by a worker or client. They can be combined with any other fault.
 HOSTILE = ("hostile_worker", "hostile_client")
 WITHOUT_NETWORKS = (*FAULTS, *HOSTILE)
-# Any of these faults enables overlay networks. "networks" does so without injecting failures.
+# Selecting any of these faults turns on overlay networks. The one named "networks" only turns them
+# on and injects no failures.
 NETWORK_FAULTS = ("networks", "failed_steps", "interrupted_steps", "deleted_facts", "visiting_node")
 EVERY_FAULT = (*WITHOUT_NETWORKS, *NETWORK_FAULTS)
 

@@ -192,7 +192,10 @@ def draw_volume(rng: random.Random, spec: api.ServiceSpec) -> None:
 
 
 def draw_abandoned(rng: random.Random) -> tuple[str, bool]:
-    """Pick a random volume name, and whether to reclaim that volume or give it up as lost."""
+    """Return a random volume name and a flag that says what to do with the volume.
+
+    True means reclaim it, and False means give it up as lost.
+    """
     return rng.choice(("data", "shared", "own-1")), rng.random() < 0.3
 
 

@@ -63,10 +63,10 @@ def state(value: int) -> str:
 
 
 def describe(value: Any, name: str = "") -> str:
-    """Format an event, effect or message from its non-empty fields.
+    """Format an event, effect or message, leaving out its empty fields.
 
-    `name` is the field that holds the value. The result never contains a memory address or the
-    content of a secret.
+    `name` is the name of the field that holds `value`. The result never contains a memory address
+    or the content of a secret.
     """
     if isinstance(value, str):
         return short_id(value) if name in _ID_FIELDS else value[:_TEXT_MAX]

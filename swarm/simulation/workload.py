@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
 
 _SECOND_NS = 1_000_000_000
-# This stop grace period is deliberately longer than the minute that Docker Swarm waits for a task.
+# Docker Swarm waits only a minute for a task to stop. This grace period is deliberately longer.
 _LONG_GRACE_NS = 64 * _SECOND_NS
 # Some clients get a one-second timeout, so that they give up without knowing a request's outcome.
 _TIMEOUTS_S = (1.0, 20.0, 20.0)
@@ -303,7 +303,8 @@ class Client:
             for service_id, version, old in services:
                 reserving += specs.has_reservations(old)
                 spec = deepcopy(old)
-                # Avoid setting `replicas` needlessly, which would make a global service replicated.
+                # Set `replicas` only if needed, because setting it turns a global service into a
+                # replicated one.
                 if spec.replicated.replicas > _REPLICAS_AT_REST:
                     spec.replicated.replicas = _REPLICAS_AT_REST
                 specs.fix_image(spec)
@@ -402,7 +403,10 @@ def _read_services(view: View) -> list[tuple[str, int, api.ServiceSpec | None, i
 
 
 def _read_rollback(view: View, service_id: str) -> tuple[int, IntendedWrite] | None:
-    """Return a service's version and its expected rollback, or None if it can't roll back."""
+    """Return a service's version and the write that a rollback would make.
+
+    Return None if the service can't be rolled back.
+    """
     row = view.service(service_id)
     if row is None:
         return None

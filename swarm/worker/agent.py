@@ -40,7 +40,10 @@ VOLUME_REMOVAL_S = 2.0
 
 @dataclass(frozen=True, slots=True)
 class Stopping:
-    """A notice that a task will be killed within `within_s` seconds, or has stopped if it is 0."""
+    """A notice that a task will be killed within `within_s` seconds.
+
+    If `within_s` is 0, the task has already stopped.
+    """
 
     task_id: str
     within_s: float

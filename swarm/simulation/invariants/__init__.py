@@ -92,9 +92,9 @@ class Invariants:
         self.states.on_stop(host)
 
     def on_applied(self, host: ManagerHost, entry: AppliedEntry) -> None:
-        """Check an entry that a manager applied.
+        """Check a log entry that a manager applied.
 
-        Its changes are checked only the first time that any manager applies it.
+        The changes in the entry are checked only once, when the first manager applies them.
         """
         self._took_effect(self.log.on_applied(host, entry), entry)
 

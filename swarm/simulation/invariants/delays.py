@@ -1,7 +1,8 @@
 """Checks that restart delays and the monitoring periods of updates last long enough.
 
-A delay may end early if its start time lies in the leader's future. That happens after a failover
-between managers whose clocks disagree, and the new leader can't tell how much time is left.
+A delay may end early if its start time is in the future according to the leader's clock. This can
+happen after a failover between managers whose clocks disagree. The new leader then can't tell how
+much time is left.
 """
 
 from __future__ import annotations

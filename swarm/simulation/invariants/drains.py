@@ -20,7 +20,7 @@ class DrainInvariants:
     def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
         self._stopped: list[api.Task] = []
-        # Each new replacement task, paired with True if its replica was already being moved.
+        # Pairs of (new replacement task, whether its replica was already being moved).
         self._moves: list[tuple[api.Task, bool]] = []
 
     def before_entry(self, changes: Sequence[StoreChange]) -> None:
@@ -89,8 +89,8 @@ class DrainInvariants:
     def _check_max_unavailable(self) -> None:
         """Check that a drain moves no more replicas at a time than `max_unavailable` allows.
 
-        If several nodes are draining, assume that those with lower limits went first. Replacing the
-        task of a replica that is already moving doesn't count as a new move.
+        If several nodes are draining, assume that the nodes with lower limits moved their replicas
+        first. A replica that is already moving counts only once, even if it gets another task.
         """
         moving = {
             service_id: sum(map(_is_moving, self._mirror.desired[service_id].values()))

@@ -53,12 +53,12 @@ class IntendedWrite:
 
     service: str
     written: Value
-    # The ID of the request that wrote the spec being replaced. It is unused for removals.
+    # The ID of the request that wrote the previous spec. Removals don't use this field.
     replaces: Value = None
 
 
 def writer_of(spec: api.ServiceSpec) -> str | None:
-    """Return the ID of the client request that wrote this spec, which is stored in a label."""
+    """Read the label that records which client request wrote this spec."""
     return spec.annotations.labels.get(WRITER)
 
 

@@ -1,7 +1,8 @@
 """Invariants for the scheduler's placement decisions.
 
 A node can change while a placement is being committed, so a placement is also valid if it suits the
-node's previous version. `convergence` checks that such a task is evicted later.
+node's previous version. The `convergence` module checks that tasks that no longer fit are evicted
+later.
 """
 
 from __future__ import annotations
@@ -189,8 +190,8 @@ class KeepInPlaceInvariants:
             row.spec.availability != api.NODE_AVAILABILITY_DRAIN and demand.allows_node(row)
             for row in rows
         )
-        # The node's previous state can be ignored, because the leader never commits a decision
-        # before the state change that caused it.
+        # Only the node's current state matters here. The leader always commits a state change
+        # before any decision that is based on it.
         ready = bool(rows) and rows[0].status.state == api.NODE_STATE_READY
         if ready and stays and not demand.max_replicas_per_node:
             raise Violation(

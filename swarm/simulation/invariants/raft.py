@@ -41,7 +41,8 @@ class RaftInvariants:
         self._seen: dict[int, _Seen] = {}
         self._leaders: dict[int, int] = {}
         self._votes: dict[tuple[int, int], int] = {}
-        # Each log entry's data and previous term, keyed by (index, term). All logs must agree.
+        # Maps (index, term) to the entry's data and the term of the entry before it. These must be
+        # the same in every manager's log.
         self._entries: dict[tuple[int, int], tuple[int, bytes]] = {}
         self.elections = 0
 
@@ -172,7 +173,7 @@ class RaftInvariants:
     def _check_append(self, host: ManagerHost, persist: fx.Persist, seen: _Seen) -> None:
         if not persist.entries:
             return
-        # Acknowledged entries no longer have to survive once a newer leader overwrites them.
+        # A newer leader may overwrite acknowledged entries, so stop expecting them on disk.
         seen.promised_index = min(seen.promised_index, persist.entries[0].index - 1)
         first = persist.entries[0]
         before = host.live_core.consensus.node.raft.log.known_term(first.index - 1)

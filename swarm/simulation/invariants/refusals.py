@@ -29,7 +29,7 @@ class RejectionInvariants:
     """Checks that a rejected request leaves the store unchanged, by comparing it with a copy."""
 
     def __init__(self, refused_requests: Mapping[str, None]) -> None:
-        """Store `refused_requests`, a mapping of rejected request IDs that the caller updates."""
+        """Keep a reference to `refused_requests`, to which the caller adds rejected IDs."""
         self._refused_requests = refused_requests
         self._rows: _Rows = {}
         self._revision = 0

@@ -65,7 +65,7 @@ def check_order(router: Router, step: Step) -> None:
     if unrouted and not step.added:
         addresses |= unrouted & _find_targets(router.facts_by_key.values())
     for address in sorted(addresses):
-        # Local tasks are exempt, because the kernel removes their route when the container exits.
+        # Skip local tasks, because the kernel removes their routes when their containers exit.
         needed = Route(f"{address}/32", "", ""), Element("selves", (address, address))
         if not any(facts.identify_fact(fact) in router.facts_by_key for fact in needed):
             raise Violation(
@@ -159,7 +159,7 @@ def _find_leftovers(routers: Routers, links: list[_Link], store: Store) -> Itera
 def _walk_to_tasks(
     routers: Routers, source: _Link, links: list[_Link], store: Store
 ) -> Iterator[str]:
-    """Check which destinations a task can reach, and report any that are wrong."""
+    """Check that a task can reach exactly the destinations that it is allowed to reach."""
     network = store.get(api.Network, source.network_id) or facts.LOCAL_NETWORK
     for target in links:
         is_allowed = target.network_id == network.id and not network.spec.ingress

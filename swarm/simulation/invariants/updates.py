@@ -25,8 +25,8 @@ class UpdateInvariants:
         self._mirror = mirror
         # The replicas of each service that were being updated before the current log entry.
         self._before: dict[str, list[SlotKey]] = {}
-        # Task failures that a rolling update did not count, keyed by service ID. An update may only
-        # skip a failure if it is about to be paused or superseded.
+        # Task failures that a rolling update did not count, keyed by service ID. Only an update
+        # that is about to be paused or superseded may ignore a failure.
         self._uncounted: dict[str, str] = {}
 
     def before_entry(self, changes: Sequence[StoreChange]) -> None:
@@ -40,7 +40,7 @@ class UpdateInvariants:
             if isinstance(change.old, api.Service) and isinstance(change.new, api.Service):
                 self._check_rollback(change.old, change.new)
                 self._check_uncounted(change.old, change.new)
-        # A rolling update may exceed its parallelism midway through a log entry, so check it last.
+        # Check parallelism last, because an update may exceed the limit midway through a log entry.
         self._check_parallelism(changes)
 
     def _check_parallelism(self, changes: Sequence[StoreChange]) -> None:

@@ -15,8 +15,8 @@ from swarm.simulation.violation import Violation
 class VolumeInvariants:
     """Checks that tasks are placed on the nodes that hold their volumes.
 
-    A volume that a node reported only in its latest update is ignored, because the scheduler may
-    not have seen it yet.
+    The check ignores volumes that first appeared in a node's latest update, because the scheduler
+    may not have seen them yet.
     """
 
     def __init__(self, mirror: Mirror) -> None:

@@ -86,7 +86,7 @@ def acknowledged_on_change(real: Real, self: Reports, task_id: str, task: api.Ta
 
 @mutant(supersedes)
 def acknowledged_by_state(real: Real, task: api.Task, status: api.TaskStatus) -> bool:
-    """Plant a bug that considers a task status committed whenever its `state` field matches."""
+    """Plant a bug that compares only `state` to decide if a task status is committed."""
     return task.status.state >= status.state
 
 

@@ -36,7 +36,10 @@ def ack_before_fsync(real: Real, self: Disk, record: fx.Persist) -> None:
 
 @mutant(RaftLog.maybe_commit)
 def commit_old_term(real: Real, self: RaftLog, index: int, term: int) -> bool:
-    """Commit an entry from an earlier term by counting replicas (Raft paper, figure 8)."""
+    """Plant a bug that commits an earlier term's entry as soon as a majority has it.
+
+    See figure 8 of the Raft paper.
+    """
     if index > self.committed:
         self.commit_to(index)
         return True
@@ -98,7 +101,7 @@ def counts_itself_early(real: Real, self: RawNode) -> Ready:
 
 @mutant(handle_vote_request)
 def pre_vote_clears_vote(real: Real, raft: Raft, message: api.Message) -> None:
-    """Forget the current vote when handling a pre-vote request (canonical/raft#196)."""
+    """Plant a bug in which a pre-vote request clears the vote (canonical/raft#196)."""
     real(raft, message)
     if message.type == api.MSG_PRE_VOTE:
         raft.vote = NOBODY

@@ -29,7 +29,10 @@ def dropped_snapshot_chunk(
 
 @mutant(Wal._write_and_sync)
 def fsync_retried(real: Real, self: Wal, segment: Any, record: bytes) -> None:
-    """Retry a failed fsync and trust the second result (PostgreSQL's "fsyncgate")."""
+    """Plant a bug that retries a failed fsync and trusts the second result.
+
+    PostgreSQL had this bug, known as "fsyncgate".
+    """
     try:
         real(self, segment, record)
     except OSError:

@@ -42,7 +42,7 @@ def secrets_of_history(real: Real, self: DirtyServices, service_id: str, revisio
 
 @mutant(needed_by)
 def secrets_of_newest_spec(real: Real, task: api.Task | None, view: View) -> Any:
-    """Plant a bug that sends the latest service spec's secrets for a task with an older spec."""
+    """Plant a bug that gives an old task the secrets of its service's latest spec."""
     service = view.service(task.service_id) if task is not None else None
     if task is None or service is None:
         return real(task, view)

@@ -35,7 +35,8 @@ stub("log-counted-in-entries", MemoryStorage.size_between, returns=0)
 # This planted bug commits the half-finished changes that the reconciler made before an exception.
 stub("half-decided", Draft.undo_changes, returns=None)
 
-# This planted bug never retries an object that crashed the reconciler, even after it is updated.
+# With this planted bug, an object that crashed the reconciler is skipped forever, even after the
+# object is updated.
 stub("quarantine-for-good", Quarantine.lift_if_changed, returns=False)
 
 # With this planted bug, an exception in one object stops all others from being reconciled.

@@ -21,7 +21,7 @@ from swarm.worker.core.network.router_sync import RouterSync
 from swarm.worker.core.network.state_machine import NetworkCore
 from swarm.worker.core.network.topology import Topology
 
-# This planted bug sends agents a network's services once, but never sends later changes.
+# With this planted bug, agents get a network's initial list of services but no updates.
 stub("network-changes-unsent", Subscriptions.mark_changed, returns=())
 # This planted bug never retries a router change that the kernel rejected.
 stub("failed-step-not-retried", RouterSync._schedule_retry, returns=[])

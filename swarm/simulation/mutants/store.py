@@ -31,7 +31,10 @@ def double_slot(real: Real, self: PassContext, *args: Any, **named: Any) -> Any:
 
 @mutant(Consensus._restore_snapshot)
 def restore_merges(real: Real, self: Consensus, snapshot: Any, out: list[fx.Effect]) -> None:
-    """Merge a snapshot into the existing rows instead of replacing them (jgroups-raft#301)."""
+    """Plant a bug that merges a snapshot into existing rows instead of replacing them.
+
+    See jgroups-raft#301.
+    """
     old = self.store
     real(self, snapshot, out)
     for table in TABLES:

@@ -270,8 +270,8 @@ class Attach:
 class Detach:
     """Disconnect a client that is attached to a task.
 
-    The agent may never see the client's stream end by itself, because the end can be queued behind
-    input that the task doesn't read.
+    Without this, the agent might never notice that the client has left, because the end of the
+    stream can be stuck behind input that the task doesn't read.
     """
 
     attach_id: str

@@ -195,7 +195,7 @@ class HealthReported:
 
 @dataclass(frozen=True, slots=True)
 class HealthFailed:
-    """Watching a task's health has failed, so its health is unknown."""
+    """The agent failed to monitor a task's health, which is now unknown."""
 
     task_id: str
     error: str
