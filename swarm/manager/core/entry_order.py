@@ -1,7 +1,7 @@
-"""Ignore the order of lists in a service spec if that order has no meaning.
+"""Ignore differences in list order that don't affect the meaning of a service spec.
 
-Clients often build these lists from unordered maps. Reordering a service's environment variables
-must not restart its tasks.
+Clients often build lists from unordered maps. Reordering a service's environment variables, for
+example, must not restart its tasks.
 """
 
 from __future__ import annotations

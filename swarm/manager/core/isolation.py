@@ -25,7 +25,7 @@ from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Draft, View
 from swarm.model.tasks import slot_key
 
-# When processing a service raises an exception, check at most this many nodes as the cause.
+# When processing a service raises an exception, check at most this many nodes to find the cause.
 _SUSPECTS_MAX = 3
 
 
@@ -109,7 +109,7 @@ class Isolation:
     def _probe_node(
         self, node_id: str, demand: Demand, view: View, now_ns: int
     ) -> Exception | None:
-        """Check whether processing this node alone raises an exception, and return it if so."""
+        """Process this node on its own, and return the exception that is raised, if any."""
         node, info = view.node(node_id), self.scheduler.nodes.get(node_id)
         try:
             node_rules.is_lost(node, now_ns)

@@ -51,7 +51,7 @@ class Leadership:
     # The tokens of pending join requests, keyed by the joining manager's Raft id.
     _joining: dict[int, int] = field(init=False, default_factory=dict[int, int])
     _wake_at: float | None = field(init=False)
-    # An exception that no single object could be blamed for. If set, the reconciler restarts.
+    # An exception that couldn't be traced to one object. It causes the reconciler to restart.
     _failure: Exception | None = field(init=False, default=None)
     _restart_at: float | None = field(init=False, default=None)
     _restart_after_s: float = field(init=False, default=_RESTART_S)
@@ -86,7 +86,7 @@ class Leadership:
         return self.consensus.leading and self.consensus.term == self.term
 
     def extend_deadlines(self, seconds: float) -> None:
-        """Extend heartbeat deadlines after a stall of this manager's event loop."""
+        """Extend heartbeat deadlines after this manager's event loop has stalled."""
         with self._catch_failure():
             self._reconciler.extend_deadlines(seconds)
 
@@ -137,7 +137,7 @@ class Leadership:
             self._wake_at = float("-inf")
 
     def add_learner(self, event: JoinRaft, now_ns: int, out: list[Effect]) -> None:
-        """Propose adding a node as a Raft learner. The reply is sent once that is applied."""
+        """Propose adding a node as a Raft learner, and reply once the change is applied."""
         node = self.consensus.store.node(event.node_id)
         refused = None
         if node is None:
@@ -246,7 +246,8 @@ class Leadership:
                 self._reconciler.conf_change_done()
         else:
             self.consensus.node.transfer_leader(decision.to)
-        out.append(Yield())  # Run the state machine again so that Raft sends the change.
+        # Request another turn of the event loop, so that Raft's new messages are sent.
+        out.append(Yield())
 
 
 def _status_transaction() -> api.Transaction:

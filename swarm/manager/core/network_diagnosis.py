@@ -78,7 +78,8 @@ def _blame_nodes(
     }
     peers = {key: reports.keys() & failure.node_ids for key, failure in failures.items()}
     if symptom == api.PATH_SYMPTOM_NO_ENCRYPTED_ANSWER:
-        # Count only failures that both nodes report, as a node that needs no tunnel ignores probes.
+        # A node ignores encrypted probes from peers to which it has no tunnel, so count a failure
+        # only if both nodes report it.
         peers = {key: {p for p in peers[key] if key in peers.get(p, ())} for key in peers}
     suspicion = {key: (len(peers[key]), bool(failures[key].fault.command)) for key in peers}
     for node_id, peer_ids in peers.items():

@@ -192,7 +192,7 @@ def _origin_of(error: Exception) -> tuple[str, int]:
 
 
 def _is_changed(old: StoreObject | None, new: StoreObject | None) -> bool:
-    """Return True if a user or an agent changed the object, which may have fixed it."""
+    """Return True if a user or an agent has changed the object, so it is worth retrying."""
     if isinstance(old, api.Service) and isinstance(new, api.Service):
         # Resubmitting an unchanged spec clears the `quarantine` field, which also triggers a retry.
         cleared = old.HasField("quarantine") and not new.HasField("quarantine")

@@ -53,7 +53,10 @@ class Reads:
         self._rounds.clear()
 
     def next_context(self) -> bytes | None:
-        """Start a ReadIndex round for the waiting reads and return its context, if possible."""
+        """Start a ReadIndex round for the waiting reads and return its unique id.
+
+        Return None if no reads are waiting or too many rounds are in progress.
+        """
         if not self._waiting or len(self._rounds) >= _ROUNDS_MAX:
             return None
         self._counter += 1
@@ -69,7 +72,7 @@ class Reads:
             self._confirmed.append((index, round_.tokens))
 
     def pop_ready(self, applied: int) -> list[int]:
-        """Return the tokens of the reads that can proceed now that index `applied` is applied."""
+        """Return the tokens of the reads that were waiting for a log index up to `applied`."""
         if not self._confirmed:
             return []
         tokens = [t for index, tokens in self._confirmed if index <= applied for t in tokens]

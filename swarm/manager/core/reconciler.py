@@ -42,7 +42,8 @@ from swarm.model.units import NS_PER_SECOND
 
 # Checking a healthy replica takes about a tenth of the time needed to repair a broken one.
 CHECKS_PER_REPAIR = 10
-# If the wall clock and the monotonic clock diverge by this much, assume the wall clock was set.
+# If the wall clock and the monotonic clock diverge by this much, assume that someone changed the
+# system time.
 CLOCK_STEP_NS = NS_PER_SECOND
 
 
@@ -53,7 +54,7 @@ class Budget:
     # A reconciler pass ends after making about this many changes or checking this many replicas.
     changes: int = 150
     slots: int = 150
-    # Stop reconciling after this many exceptions, as handling one requires a scan of all nodes.
+    # A pass ends after this many exceptions, because each one causes a scan of all nodes.
     failures: int = 20
     # A new leader loads existing tasks into the scheduler in batches of this size.
     counted: int = 2_000
@@ -119,7 +120,7 @@ class Reconciler:
         # Wall time minus monotonic time at the last check, used to detect clock jumps.
         self._clock_ahead_ns: int | None = None
         self._in_flight = 0
-        # The action in flight for each replica, kept for a retry in case it fails to commit.
+        # The uncommitted action for each replica, kept so that it can be retried.
         self._tried: dict[SlotKey, Intent] = {}
 
     def start(self, view: View, now: float) -> None:
@@ -180,7 +181,7 @@ class Reconciler:
             self._quarantine.add_failure(failure.row, failure.error)
 
     def extend_deadlines(self, seconds: float) -> None:
-        """Extend all heartbeat deadlines after a stall of this manager."""
+        """Extend all heartbeat deadlines after this manager has stalled."""
         self.liveness.extend_deadlines(seconds)
 
     def proposal_done(
@@ -251,12 +252,13 @@ class Reconciler:
             elif isinstance(row, api.Node) and (is_lifted or change.new is None):
                 self._isolation.release_node(row.id, view)
         if attempt.failed and subject[0] == api.TABLE_SERVICE:
-            # The service may have been removed, so its tasks and revisions still need cleanup.
+            # Queue the service for cleanup despite the exception, in case it was removed.
             self._prune[subject[1]] = None
             if isinstance(row, api.Task):
                 self._work_queue.add_slot(slot_key(row))
         elif attempt.failed and subject[0] == api.TABLE_NODE:
-            # Still check the node's tasks, since they must be replaced if the node is down.
+            # Check the node's tasks despite the exception, since they must be replaced if the node
+            # is down.
             self._queue_node_slots(subject[1], view)
 
     def _dispatch_change(self, change: StoreChange, view: View) -> None:
@@ -502,8 +504,7 @@ class Reconciler:
             if slot is not None:
                 key, intent = slot
                 if intent is not Intent.CHECK:
-                    # Remember the action in case it must be retried. Routine checks don't replace
-                    # it.
+                    # Remember the action, so that it can be retried if its transaction fails.
                     self._tried[key] = intent
                 with ctx.guard_service(key.service_id):
                     if self._quarantine.contains(api.TABLE_SERVICE, key.service_id):

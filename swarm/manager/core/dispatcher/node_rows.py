@@ -46,7 +46,8 @@ class NodeRows:
                     written.append(node_id)
                     continue
             self._reported.pop(node_id, None)
-            # A redundant state change means that the failure detector is out of sync.
+            # If the failure detector reported a state change but there was nothing to write, the
+            # detector is out of sync with the store.
             if attempt.failed or node_id in transition_by_node:
                 failed.append(node_id)
         return written, failed
@@ -88,7 +89,8 @@ class NodeRows:
 def _drop_copied_key(draft: Draft, node: api.Node, reported: api.DataPath) -> None:
     """Clear a newly reported WireGuard key if it belongs to another node.
 
-    WireGuard has one peer for each key, so a copy would cut the owner off from encrypted networks.
+    WireGuard identifies peers by key, so a duplicate would cut the other node off from encrypted
+    networks.
     """
     key = reported.wireguard_key
     is_new = key and key != node.description.data_path.wireguard_key

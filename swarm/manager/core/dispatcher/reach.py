@@ -80,8 +80,8 @@ class ReachTable:
     def refresh(self, view: View) -> list[tuple[str, str]]:
         """Recompute the stale routing entries.
 
-        Return (service id, network id) pairs for the networks that changed services are on or have
-        just left.
+        For each changed service, return a (service id, network id) pair for every network that the
+        service is on or has just left.
         """
         for node_id in self._dirty_nodes:
             with self._quarantine.guard(api.TABLE_NODE, node_id):
@@ -128,7 +128,8 @@ class ReachTable:
             if network is None and network_id in self._subnet_by_network:
                 self._removed_networks[network_id] = None
         for network in filter(None, rows.values()):
-            # An agent's firewall rules can't hold two networks with overlapping subnets.
+            # Withdraw deleted networks that overlap this one, because an agent's firewall rules
+            # can't handle overlapping subnets.
             for removed_id in list(self._removed_networks):
                 if subnets_overlap(network.subnet, self._subnet_by_network[removed_id]):
                     self._withdraw_network(removed_id)
@@ -153,7 +154,8 @@ class ReachTable:
             self.members.set_values(service_id, networks)
         else:
             self.members.remove_id(service_id)
-        # Keep routing a removed service on all nodes, since it may still have open connections.
+        # If all nodes had routes to a removed service, keep those routes, since connections may
+        # still be open.
         is_draining = view.service(service_id) is None and self.is_public(service_id)
         public, private = (entry, b"") if service.ports or is_draining else (b"", entry)
         self._publish_entry((api.TABLE_SERVICE, service_id), public)

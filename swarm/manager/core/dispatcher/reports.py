@@ -25,8 +25,9 @@ class Reports:
     ) -> list[api.TaskStatusUpdate]:
         """Return the statuses to forward to the leader, and acknowledge the others.
 
-        Statuses for another node's tasks are ignored. If the local store `is_behind` the agent,
-        statuses for unknown tasks are kept, because those tasks may still appear.
+        Statuses for another node's tasks are ignored. `is_behind` means that the agent has seen a
+        newer state than this manager. Statuses for unknown tasks are then kept, because those tasks
+        may still appear.
         """
         unstored: list[api.TaskStatusUpdate] = []
         for update in updates:
@@ -47,7 +48,7 @@ class Reports:
             self.task_changed(task_id, view.task(task_id))
 
     def task_changed(self, task_id: str, task: api.Task | None) -> bool:
-        """Acknowledge a task's pending status if it is stored or obsolete. Return True if so."""
+        """Acknowledge a task's status and return True if the status is stored or obsolete."""
         update = self.waiting.get(task_id)
         if update is None or not (task is None or supersedes(task, update.status)):
             return False

@@ -32,7 +32,8 @@ def needed_by(task: api.Task | None, view: View) -> tuple[RowKey, ...]:
 class SentDependencies:
     def __init__(self) -> None:
         self._needs: ReverseIndex[RowKey] = ReverseIndex()
-        # The items already sent to the agent. Registry credentials are saved to detect changes.
+        # The secrets, configs and logins already sent to the agent. For logins, the credentials are
+        # kept too, so that changes can be detected.
         self._sent: dict[RowKey, str] = {}
 
     def has_needs(self, task_id: str) -> bool:

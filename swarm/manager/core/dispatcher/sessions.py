@@ -59,7 +59,7 @@ class _Session:
     owes_complete: bool = True
     owes_duties: bool = True
     duties: api.ImageDuties = field(default_factory=api.ImageDuties)
-    # Deletion deadlines for the node's images that aren't in the store, keyed by digest.
+    # When to delete each image that is on the node but missing from the store, keyed by digest.
     unknown: dict[str, float] = field(default_factory=dict[str, float])
     # The ids of tasks that were added, changed or removed since the last message to the agent.
     tasks: dict[str, None] = field(default_factory=dict[str, None])
@@ -295,7 +295,8 @@ class Sessions:
     def _remove_slot_volumes(self, service_id: str, now: float) -> None:
         """Tell nodes to delete the anonymous volumes of a removed service.
 
-        This is repeated whenever one of its tasks is deleted, in case the task created a volume.
+        This is repeated whenever one of the service's tasks is deleted, in case the task created a
+        volume.
         """
         for node_id in self._slot_volumes.ids_with(service_id):
             session = self._session_by_node[node_id]

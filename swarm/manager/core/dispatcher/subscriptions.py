@@ -1,4 +1,7 @@
-"""Send an unpublished service's routes only to nodes that run a task on one of its networks."""
+"""Decide which nodes receive the routes of a service that publishes no ports.
+
+A node receives them only if it runs a task on one of the service's networks.
+"""
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
@@ -18,7 +21,7 @@ class _Subscriber:
 
 
 class Subscriptions:
-    """Tracks the networks of each connected node, and the services that its agent has received."""
+    """Tracks each connected node's networks and which services its agent has received."""
 
     def __init__(self) -> None:
         self._subscriber_by_node: dict[str, _Subscriber] = {}

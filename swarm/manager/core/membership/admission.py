@@ -2,7 +2,7 @@
 
 from swarm.manager.core.store import View
 
-# A rejected manager uses these error message prefixes to tell why it was rejected.
+# A manager uses these error message prefixes to work out why a peer rejected it.
 REMOVED = "removed"
 SUPERSEDED = "superseded"
 

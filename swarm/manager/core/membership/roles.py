@@ -183,7 +183,10 @@ class Membership:
         return False
 
     def _remove_demoted(self, check: _Check) -> bool:
-        """Remove one demoted manager from Raft, followers first. Return False if there is none."""
+        """Remove one demoted manager from Raft, or return False if there are none.
+
+        Followers are removed before the leader.
+        """
         waits = False
         for member in sorted(check.members, key=lambda member: member.raft_id == check.status.id):
             node = check.view.node(member.node_id)

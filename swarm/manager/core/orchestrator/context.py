@@ -34,7 +34,7 @@ def in_slices(items: Iterable[_T]) -> Iterator[Sequence[_T]]:
 
 @dataclass(slots=True)
 class PassContext:
-    """Collects the uncommitted changes of one reconciler run and reports them to the scheduler."""
+    """Collects a reconciler pass's uncommitted changes and reports them to the scheduler."""
 
     draft: Draft
     scheduler: Scheduler

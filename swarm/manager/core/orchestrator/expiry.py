@@ -16,7 +16,7 @@ from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
 
 
 def slot_of(service_id: str) -> SlotKey:
-    """Return the key of the only replica of a service started with `run --rm`."""
+    """Return the replica key for a `run --rm` service, which has only one replica."""
     return SlotKey(service_id, 1, "")
 
 
@@ -43,8 +43,8 @@ def remove_if_expired(ctx: PassContext, service: api.Service, spec: api.ServiceS
 def is_being_removed(ctx: PassContext, service_id: str) -> bool:
     """Return True if the service's removal is waiting to be committed.
 
-    Its finished tasks must be kept until then. Otherwise the service would run a second time if the
-    removal failed.
+    Its finished tasks must be kept until then. If they were deleted and the removal failed, the
+    service would run again.
     """
     return ctx.draft.base.service(service_id) is not None
 

@@ -78,8 +78,8 @@ def is_complete(service: api.Service, tasks: Sequence[api.Task]) -> bool:
 def has_active_task(service: api.Service, tasks: Sequence[api.Task]) -> bool:
     """Return True if a task of the job's current revision is starting or running.
 
-    Even a completed replica can have one, if a task was replaced while its node was unreachable and
-    then finished anyway.
+    This can be true even for a completed replica. A task on an unreachable node may finish after
+    its replacement has started.
     """
     current = (task for task in tasks if task.revision == service.task_revision)
     return any(is_desired_running(task) and not is_terminal(task) for task in current)

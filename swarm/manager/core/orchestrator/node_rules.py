@@ -28,7 +28,7 @@ class OrphanTimers:
         self._at_ns: dict[str, int] = {}
 
     def track_node(self, node: api.Node) -> None:
-        """Start a timer to orphan the node's tasks if it is down. Otherwise cancel the timer."""
+        """Start the timer that orphans a down node's tasks, or cancel it if the node is up."""
         if is_down(node):
             self._at_ns[node.id] = orphaned_at_ns(node)
         else:

@@ -136,7 +136,7 @@ def reconcile_current(
     if is_terminal(current):
         slots.restart_task(ctx, service, key, current)
     elif current.node_id and not slots.may_stay(ctx, current):
-        # The restart policy doesn't apply to evictions.
+        # An evicted task is always replaced, regardless of the restart policy.
         slots.replace_task(ctx, service, key, current)
     else:
         slots.start_if_due(ctx, key, current)
@@ -156,7 +156,8 @@ def _slots_to_remove(occupants: dict[int, _Occupant], surplus: int) -> Sequence[
     running_first = [number for number in numbers if occupants[number].runs]
     running_first += [number for number in numbers if not occupants[number].runs]
     copies: dict[str, int] = {}
-    # `layers[n]` holds the nth replica on each node. Only the busiest nodes reach the last layer.
+    # `layers[n]` holds the nth replica of every node, so the last layer has only replicas from the
+    # busiest nodes.
     layers: list[list[int]] = []
     without: list[int] = []
     for number in running_first:
@@ -168,5 +169,5 @@ def _slots_to_remove(occupants: dict[int, _Occupant], surplus: int) -> Sequence[
         if layer == len(layers):
             layers.append([])
         layers[layer].append(number)
-    # Remove replicas from the end, so that running and low-numbered ones are kept.
+    # Running and low-numbered replicas come first in the list, so remove from the end.
     return [*chain(*layers), *without][-surplus:]

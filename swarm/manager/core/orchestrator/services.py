@@ -86,7 +86,7 @@ def reconcile_slot(
             jobs.reconcile_slot(ctx, service, key, intent, spec)
         if ctx.changes != before:
             tasks = slots.tasks_of(ctx, key)
-        # Never reap a job's completed task, because it is the only record of the completion.
+        # Never delete a job's completed task, because it is the only record of the completion.
         history = [t for t in tasks if not (is_job(spec) and jobs.is_complete(service, [t]))]
         # Don't delete old tasks that the restart and update logic still needs.
         kept = [slots.current_task(ctx, tasks)]
@@ -95,7 +95,7 @@ def reconcile_slot(
             if spec.task.restart.condition != api.RESTART_CONDITION_ANY:
                 kept.append(update_status.reference_task(service.task_revision, tasks))
         reap_slot(ctx, history, spec.task.restart.max_attempts, kept)
-    # A replica's move off a draining node isn't finished until it has been committed.
+    # A replica counts as moving off a draining node until the end of the move is committed.
     moved = drain.progress_of(ctx, service, spec, key, tasks)
     drains.set_progress(key, Progress.IN_FLUX if drain.is_under_way(ctx, stored) else moved)
     now = ctx.draft.service(service.id)

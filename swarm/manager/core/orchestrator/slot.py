@@ -59,7 +59,7 @@ def newest_desired(tasks: Sequence[api.Task]) -> api.Task | None:
 
 
 def current_task(ctx: PassContext, tasks: Sequence[api.Task]) -> api.Task | None:
-    """Return the replica's active task, or its last task if that won't be restarted.
+    """Return the replica's active task, or its last task if it has stopped for good.
 
     Stopped tasks from an update that was rolled back are skipped.
     """
@@ -154,9 +154,10 @@ def stop_older(
     current: api.Task,
     tasks: Sequence[api.Task],
 ) -> None:
-    """Stop the replica's older tasks, except one that an update, rollback or drain still needs.
+    """Stop the replica's older tasks.
 
-    Keeping more than one could tie up resources that the newest task is waiting for.
+    One may keep running if an update, rollback or drain still needs it. Keeping more could tie up
+    resources that the newest task is waiting for.
     """
     older = [task for task in tasks if is_desired_running(task) and task.id != current.id]
     covering = [
@@ -215,8 +216,8 @@ def update_task(
 ) -> None:
     """Replace an outdated task with one that uses the service's current spec.
 
-    After a rollback, such a task may still be running, in which case it is reused. The rolling
-    update doesn't wait for replicas that were already unschedulable.
+    If an up-to-date task is still running, as can happen after a rollback, it is reused. The
+    rolling update doesn't wait for replicas that were already unschedulable.
     """
     tasks = tasks_of(ctx, key)
     kept = next((task for task in reversed(tasks) if _is_up_to_date(service, task)), None)
@@ -301,7 +302,8 @@ def start_if_due(ctx: PassContext, key: SlotKey, current: api.Task) -> None:
 
 def _is_delayed(ctx: PassContext, task: api.Task) -> bool:
     """Return True if the task's restart delay hasn't passed yet."""
-    # Ignore a delay that starts in the future, which means the previous leader's clock was ahead.
+    # Ignore a delay that starts in the future. This happens if the previous leader's clock was
+    # ahead.
     ahead = task.meta.created_at_ns > ctx.now_ns
     return ctx.now_ns < task.start_after_ns and not ahead
 
@@ -321,8 +323,8 @@ def _free_at_ns(ctx: PassContext, tasks: Sequence[api.Task]) -> float:
 def _stopped_at_ns(ctx: PassContext, task: api.Task) -> float:
     """Return the time at which to stop waiting for a task to shut down.
 
-    The wait times out if the task never started. It has no timeout if the task did start and its
-    node is up.
+    If the task never started, the wait has a timeout. If it started and its node is up, we wait
+    indefinitely.
     """
     if is_terminal(task) or never_assigned(task) or is_down(ctx.node_of(task)):
         return 0

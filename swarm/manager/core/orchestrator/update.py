@@ -81,7 +81,8 @@ class Rollouts:
     def __init__(self) -> None:
         self._rollouts: dict[str, Rollout] = {}
         self._dirty: dict[str, None] = {}
-        # Services that were just rolled back and need their tasks rescanned before updating.
+        # Services that were just rolled back. Their tasks must be scanned again before any are
+        # replaced.
         self._suspended: dict[str, None] = {}
         # When to stop watching each updated service for failures, in Unix nanoseconds.
         self._complete_at: dict[str, int] = {}
@@ -93,7 +94,7 @@ class Rollouts:
         self._complete_at.pop(service_id, None)
 
     def suspend_service(self, service_id: str) -> None:
-        """Suspend a service's rolling update until its tasks are compared with its spec again."""
+        """Suspend a service's rolling update until its tasks have been scanned again."""
         self.forget_service(service_id)
         self._suspended[service_id] = None
 
@@ -197,7 +198,8 @@ def progress_of(
     until_ns = updating_until_ns(new_task, update_status.config_of(service, spec))
     if until_ns is None:
         return Progress.IN_FLUX
-    # Ignore a delay that starts in the future, which means the previous leader's clock was ahead.
+    # Ignore a delay that starts in the future. This happens if the previous leader's clock was
+    # ahead.
     since_ns = new_task.running_at_ns or new_task.meta.updated_at_ns
     if not since_ns <= ctx.now_ns < until_ns:
         return Progress.DONE
@@ -237,7 +239,7 @@ def last_update_task(service: api.Service, tasks: Sequence[api.Task]) -> api.Tas
 
 
 def _can_update(ctx: PassContext, service: api.Service, key: SlotKey) -> bool:
-    """Return True unless this is a global service and the node can't run its new spec."""
+    """Return False if a global service's new spec can't run on the replica's node."""
     if not key.node_id:
         return True
     node = ctx.draft.node(key.node_id)

@@ -92,7 +92,7 @@ class WorkQueue:
             self._planned.setdefault(service_id, OrderedDict()).update(intents)
 
     def start_plan(self, service_id: str, plan: Plan) -> None:
-        """Start comparing a service with its spec, and drop the actions planned for it earlier."""
+        """Start comparing a service with its spec, discarding previously planned actions."""
         self._planned.pop(service_id, None)
         self._plans[service_id] = plan
 

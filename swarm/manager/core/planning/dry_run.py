@@ -21,7 +21,7 @@ from swarm.model.units import NS_PER_SECOND
 _TERM = 1
 # A dry run is cut off after this many reconciler passes.
 _TURNS_MAX = 5_000
-# A dry run does each rolling update in at most this many batches, so that it finishes in time.
+# To keep dry runs fast, each rolling update is simulated in at most this many batches.
 _UPDATE_TURNS = 50
 # A dry run ignores timers that are further in the future than this.
 _HORIZON_S = 24 * 3600.0

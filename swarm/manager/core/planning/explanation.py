@@ -74,7 +74,7 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
 def _explain_quarantine(
     view: View, name: str, tasks: Iterable[api.Task], quarantine: api.Quarantine
 ) -> api.ExplainResponse:
-    """Report only the error and the task counts for a service that caused an internal error."""
+    """Explain a quarantined service, reporting only its error and task counts."""
     live = [task for task in tasks if is_desired_running(task)]
     return api.ExplainResponse(
         index=view.store_version,
@@ -333,7 +333,7 @@ def sort_tasks(tasks: Iterable[api.Task]) -> list[api.Task]:
 
 
 def count_nodes(view: View) -> NodeSet:
-    """Build the scheduler's view of all nodes and reservations, without quarantined nodes."""
+    """Build the scheduler's view of nodes and reservations, skipping quarantined nodes."""
     nodes = NodeSet()
     for node in view.nodes():
         if node.HasField("quarantine"):

@@ -1,4 +1,4 @@
-"""Validates and computes configuration changes (Raft dissertation, sections 4.1 to 4.3)."""
+"""Validate and compute configuration changes (Raft dissertation, sections 4.1 to 4.3)."""
 
 from __future__ import annotations
 
@@ -229,7 +229,7 @@ def _incoming_changes(state: api.ConfState) -> list[api.ConfChangeSingle]:
 
 
 def conf_state_after(state: api.ConfState, change: api.ConfChange) -> api.ConfState:
-    """Apply a change to a ConfState without a Raft node. Raise ValueError if it is invalid."""
+    """Apply a change directly to a ConfState. Raise ValueError if the change is invalid."""
     tracker = ProgressTracker()
     tracker.config, tracker.progress = restore(tracker, 0, state)
     config, _ = Changer(tracker, 0).change(change)

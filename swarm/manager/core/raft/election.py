@@ -115,8 +115,8 @@ def reject_vote(raft: Raft, message: api.Message) -> None:
 def learn_commit(raft: Raft, rejection: api.Message) -> None:
     """Adopt the commit index from a vote rejection if the log has the matching entry.
 
-    This is safe in any term. If it commits a membership change, the candidate becomes a follower
-    and campaigns again later with the new members.
+    This is safe in any term. If the newly committed entries include a membership change, the
+    candidate becomes a follower and campaigns again later with the new members.
     """
     context = rejection.context
     if raft.role is Role.LEADER or len(context) != 16:

@@ -1,4 +1,4 @@
-"""Switches a node to a new configuration (Raft dissertation, chapter 4)."""
+"""Switch a node to a new configuration (Raft dissertation, chapter 4)."""
 
 from __future__ import annotations
 
@@ -19,10 +19,11 @@ def apply_conf_change(raft: Raft, change: api.ConfChange) -> api.ConfState:
 
 
 def begin_restore(raft: Raft, snapshot: api.Snapshot) -> None:
-    """Replace the log with a snapshot, but keep the old membership until it is applied.
+    """Replace the log with a snapshot, without switching to its membership yet.
 
     The application may still be applying earlier changes, which need the old membership. The node
-    doesn't campaign in the meantime. Raise ValueError if the snapshot's membership is invalid.
+    doesn't campaign until the snapshot is applied. Raise ValueError if the snapshot's membership is
+    invalid.
     """
     fresh = ProgressTracker(
         max_inflight=raft.tracker.max_inflight, max_inflight_bytes=raft.tracker.max_inflight_bytes

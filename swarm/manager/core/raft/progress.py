@@ -24,7 +24,7 @@ class Inflights:
         self._window: deque[tuple[int, int]] = deque()
 
     def add(self, last_index: int, size_bytes: int) -> None:
-        """Record an append message that was sent. The in-flight limit must not be reached yet."""
+        """Record an append message that was sent. The caller must check `full` first."""
         assert not self.full(), "an append was sent into a full window"
         self._window.append((last_index, size_bytes))
         self._bytes += size_bytes

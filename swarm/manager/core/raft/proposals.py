@@ -1,4 +1,4 @@
-"""Validates proposals and appends them to the leader's log."""
+"""Validate proposals and append them to the leader's log."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def conf_change_obstacle(raft: Raft, change: api.ConfChange) -> str | None:
 
 
 def propose_leaving_joint(raft: Raft) -> None:
-    """Propose ending joint consensus if it has been applied and should end automatically.
+    """Propose leaving an applied joint configuration if `auto_leave` is set.
 
     This runs whenever entries are applied or a leadership transfer is cancelled, so a new leader
     completes a membership change that its predecessor started.

@@ -34,7 +34,7 @@ class MajorityConfig(frozenset[int]):
         return indexes[len(indexes) // 2]
 
     def vote_result(self, votes: Mapping[int, bool]) -> VoteResult:
-        """Return the outcome of an election so far. With no voters, it counts as won."""
+        """Return the outcome of an election so far. An election with no voters counts as won."""
         if not self:
             return VoteResult.WON
         granted = missing = 0

@@ -99,8 +99,8 @@ class RawNode:
     def apply_conf_change(self, change: api.ConfChange) -> api.ConfState:
         """Apply a committed configuration change.
 
-        Every node must call this for the entry. An invalid change raises ValueError on all nodes
-        and has no effect, but counts as applied.
+        Every node must call this when it applies the change's log entry. An invalid change raises
+        ValueError on all nodes and has no effect, but counts as applied.
         """
         return apply_conf_change(self.raft, change)
 
@@ -130,7 +130,8 @@ class RawNode:
         """Transfer leadership to a voter.
 
         A follower forwards the request to the leader. Proposals are dropped during the transfer,
-        which is abandoned after one election timeout. Naming the current leader cancels it.
+        which is abandoned after one election timeout. To cancel a transfer, pass the current
+        leader's id.
         """
         step(
             self.raft,

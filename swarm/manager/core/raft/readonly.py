@@ -1,4 +1,4 @@
-"""Tracks read requests until a quorum has confirmed the leadership."""
+"""Hold read requests until a quorum confirms that this node is still the leader."""
 
 from __future__ import annotations
 

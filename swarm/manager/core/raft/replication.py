@@ -1,4 +1,4 @@
-"""Sends entries, snapshots and heartbeats from the leader (Raft, 5.3 and 7)."""
+"""Send entries, snapshots and heartbeats from the leader (Raft, 5.3 and 7)."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def send_append(raft: Raft, to: int, *, even_if_empty: bool) -> bool:
 
 
 def _send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
-    """Send the newest snapshot, unless the follower is inactive or no snapshot is ready."""
+    """Send the newest snapshot if one is ready and the follower is active."""
     if not progress.recent_active:
         return False
     try:
@@ -91,7 +91,7 @@ def _send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
 
 
 def broadcast_heartbeat(raft: Raft) -> None:
-    """Send all followers a heartbeat, whose replies also confirm pending reads."""
+    """Send a heartbeat to all followers. Their replies also confirm pending reads."""
     context = raft.reads.heartbeat_context()
     for node in raft.tracker.peer_ids(raft.id):
         progress = raft.tracker.progress[node]

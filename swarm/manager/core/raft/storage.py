@@ -126,7 +126,10 @@ class MemoryStorage:
         self._size_up_to[position - 1 :] = sizes
 
     def apply_snapshot(self, snapshot: api.Snapshot) -> None:
-        """Replace the log with a snapshot. Raise SnapshotOutOfDate unless it is newer."""
+        """Replace the log with a snapshot.
+
+        Raise SnapshotOutOfDate if the stored snapshot is at least as recent.
+        """
         if snapshot.index <= self._snapshot.index:
             raise SnapshotOutOfDate(
                 f"snapshot at {snapshot.index} is not newer than the one at {self._snapshot.index}"
@@ -140,8 +143,8 @@ class MemoryStorage:
     ) -> api.Snapshot:
         """Record a snapshot at `index` without compacting the log.
 
-        Raise SnapshotOutOfDate unless it is the newest, and Unavailable if `index` is beyond the
-        log.
+        Raise SnapshotOutOfDate if the stored snapshot is at least as recent, and Unavailable if
+        `index` is beyond the log.
         """
         if index <= self._snapshot.index:
             raise SnapshotOutOfDate(
@@ -179,7 +182,10 @@ def payload_size(entries: Sequence[api.Entry]) -> int:
 
 
 def count_fitting(entries: Sequence[api.Entry], max_size: int) -> int:
-    """Count how many entries from the start fit in `max_size` bytes, always including the first."""
+    """Count how many leading entries fit in `max_size` bytes.
+
+    The first entry always counts, even if it is too large.
+    """
     size = 0
     for count, entry in enumerate(entries):
         size += entry_size(entry)

@@ -1,4 +1,4 @@
-"""Tracks the active configuration and each member's progress and vote."""
+"""Track the active configuration and each member's progress and vote."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from swarm.manager.core.raft.quorum import JointConfig, VoteResult
 class TrackerConfig:
     """The voters and learners of a Raft group.
 
-    `learners_next` are outgoing voters that become learners when the joint configuration ends. With
-    `auto_leave`, the leader ends it automatically.
+    `learners_next` are outgoing voters that become learners when the joint configuration ends. If
+    `auto_leave` is set, the leader ends the joint configuration automatically.
     """
 
     voters: JointConfig = field(default_factory=JointConfig)
