@@ -13,7 +13,8 @@ BATCH_LINES = 500
 BATCH_BYTES = 256 * 1024
 LINES_WAITING = 1000
 BYTES_WAITING = 4 * 1024 * 1024
-# Wait this long for the rest of a split line, so that other tasks' output doesn't interrupt it.
+# Wait this long for the rest of a partial line, so that other tasks' output doesn't appear in the
+# middle of the line.
 UNFINISHED_S = 2.0
 
 

@@ -53,7 +53,7 @@ from swarm.worker.runtime.select import Choice, choose_runtime, explain_choice
 log = logging.getLogger(__name__)
 
 _PR_SET_PDEATHSIG = 1
-# Lift gRPC's message size limit, which the list of endpoints exceeds in a cluster of 50,000 tasks.
+# Lift gRPC's message size limit, because the list of endpoints exceeds it in large clusters.
 CHANNEL_OPTIONS = (("grpc.max_receive_message_length", -1),)
 # Maximum number of tasks that can wait for their images at the same time.
 IMAGES_AWAITED = 32
@@ -181,7 +181,7 @@ class Process:
             await asyncio.to_thread(remove_router, self._identity)
 
     async def _open_router(self, runtime: Runtime, stack: AsyncExitStack) -> None:
-        """Open the node's router and register its cleanup on `stack`, or record why it failed."""
+        """Open the node's router and add its cleanup to `stack`. On failure, record the reason."""
         config = self._config
         host = config.data_path_host or config.advertise_host
         try:

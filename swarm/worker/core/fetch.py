@@ -172,7 +172,7 @@ class _Peer:
     # `has` is how many pieces the peer has. `offers` lists the ones we need, in random order.
     has: int = 0
     offers: dict[Piece, None] = field(default_factory=dict[Piece, None])
-    # True if all image pieces available from this peer are assigned to other downloaders.
+    # True if every piece that this peer offers is assigned to another node to download.
     nothing_mine: bool = False
 
 
@@ -203,7 +203,7 @@ class Fetch:
         self._find_at = float("-inf")
         self._find_pause_s = self._times.find_s
         self._give_up_at = float("inf")
-        # When no peer has any piece of the image, the download fails at this time.
+        # The time at which to give up if peers still have no pieces of the image.
         self._nobody_at = float("inf")
         self._managers_answer = True
         self._last_error = "no running node has it"
@@ -360,7 +360,7 @@ class Fetch:
         return self._idle_at == float("-inf")
 
     def _assign_owners(self) -> None:
-        """Reset the assignment of pieces to nodes if the set of downloading nodes has changed."""
+        """Reassign the image's pieces if a node has started or stopped downloading it."""
         downloaders = [
             name
             for name, peer in self._peers.items()

@@ -27,7 +27,8 @@ class Outbox:
 
     def put(self, task_id: str, status: api.TaskStatus) -> None:
         kept = copy_with(status)
-        # Truncate the status as the manager will, so that it matches the manager's acknowledgement.
+        # The manager truncates long statuses. Do the same here, so that our copy matches the one
+        # that the manager acknowledges.
         clamp_message(kept, FROM_NODE)
         self._unacknowledged[task_id] = kept
         self._unsent[task_id] = None

@@ -1,6 +1,6 @@
-"""Adding a task to the load balancer's rotation, and draining it before it stops.
+"""Add a task to the load balancer's rotation, and drain the task before it stops.
 
-A leaving task keeps accepting connections briefly, because other nodes still route to it. Then its
+A stopping task keeps accepting connections briefly, because other nodes still route to it. Then its
 listeners close and the router refuses new connections to it. Requests in flight get time to finish
 before the task is stopped. Any remaining connections are closed after it exits.
 """
@@ -68,7 +68,7 @@ class Rotation:
             self._router_state = _State.OPEN
 
     def on_opened(self, endpoints: Sequence[api.PortEndpoint]) -> bool:
-        """Mark the task's listeners as open. Return False if no open request was pending."""
+        """Mark the task's listeners as open, or return False if they weren't being opened."""
         if self._state is not _State.OPENING:
             return False
         self._state = _State.OPEN
@@ -80,7 +80,7 @@ class Rotation:
             self._state = _State.CLOSED
 
     def leave(self, now: float, drain_s: float) -> list[ClosePorts | DrainTask]:
-        """Advance the draining of the task.
+        """Take the next step in draining the task.
 
         Call this until `has_left` is True. If `drain_s` is 0, the listeners close immediately.
         """

@@ -1,4 +1,4 @@
-"""Building a runtime driver's input from a task, its service spec and its node."""
+"""Build a runtime driver's input from a task, its service spec and its node."""
 
 from __future__ import annotations
 

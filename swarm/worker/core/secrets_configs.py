@@ -22,8 +22,8 @@ from swarm.worker.core.template import Values
 from swarm.worker.runtime.port import RuntimeRefused, TaskFile
 
 GOLANG = "golang"
-# Rendering blocks the agent's event loop, so it is limited to about 20 ms of work and to the
-# maximum size of a config.
+# Rendering a template blocks the agent's event loop, so limit the work to about 20 ms. The output
+# may be no larger than the maximum size of a config.
 _LIMITS = Limits(steps=20_000, characters=1 << 20)
 
 

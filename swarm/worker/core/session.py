@@ -1,8 +1,8 @@
 """The agent's session with a manager, including heartbeats and failover.
 
-The agent tries each manager once in random order before it repeats any, and tries the one that it
-just lost last. The backoff grows until a session delivers complete assignments. Unacknowledged
-statuses are sent again in every new session.
+The agent tries all the managers in random order before retrying any of them. The manager that it
+just lost goes last. The backoff grows until a manager sends the node's full list of tasks.
+Unacknowledged statuses are sent again in every new session.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ class SessionTimes:
     backoff_max_s: float = 1.0
     answer_s: float = 3.0  # The timeout for a manager's first reply after connecting.
     heartbeat_s: float = 1.0  # The heartbeat period to use until a manager sets one.
-    # The leader marks a node as down after 4.5 heartbeat periods. Giving up on a silent manager
-    # after 3 leaves time to connect to another one.
+    # The leader marks a node as down after 4.5 heartbeat periods. The agent gives up on a silent
+    # manager sooner than that, so that there is time to connect to another one.
     silent_periods: int = 3
     silent_min_s: float = 2.0
     status_batch_s: float = 0.02  # The minimum interval between status reports.

@@ -113,7 +113,7 @@ class AgentCore:
 
     @property
     def position(self) -> tuple[int, int]:
-        """The version of the last applied task assignments, used to reject older ones."""
+        """The version of the last applied task assignments. Older versions are rejected."""
         return self._session.position
 
     @property
@@ -371,8 +371,8 @@ class AgentCore:
     def _drop_revisions(self, assignments: api.Assignments) -> None:
         """Delete the service revisions that no local task uses.
 
-        Call this only after receiving the full list of tasks. A manager sends each revision once
-        per session, so one that is deleted later would not be sent again.
+        Call this only when the full list of tasks arrives. At any other time, a future task might
+        need a deleted revision, and a manager sends each revision only once per session.
         """
         used = {_revision_key(machine.task) for machine in self._tasks.values()}
         used |= {f"{r.service_id}.{r.revision}" for r in assignments.revisions}
@@ -477,7 +477,7 @@ class AgentCore:
                 self._step_task(task_id, task_messages.Admitted(), now, now_ns)
 
     def _warn_of(self, event: events.TaskEvent) -> None:
-        """Log failures that are retried, because they never appear in a task's status."""
+        """Log failures that will be retried, since the task's status won't show them."""
         match event:
             case (
                 events.WaitFailed(task_id=task_id, error=error)

@@ -57,9 +57,9 @@ class Subscriptions:
         return effects
 
     def skip_task(self, task_id: str, *, following: bool, error: str = "") -> None:
-        """Stop waiting for logs from a task that has produced none.
+        """Stop waiting for the logs of a task that has no output.
 
-        Subscriptions that use `--follow` are affected only if `following` is True.
+        Subscriptions that use `--follow` keep waiting unless `following` is True.
         """
         waiting = self._waiting_for.get(task_id, set())
         for subscription_id in list(waiting):
@@ -104,9 +104,9 @@ class Subscriptions:
 
 
 class Attachments:
-    """The attach requests of the current session that wait for their task to start.
+    """Attach requests that are waiting for their tasks to start.
 
-    If the session ends first, the manager sends them again.
+    If the session ends first, the manager sends the requests again.
     """
 
     def __init__(self) -> None:

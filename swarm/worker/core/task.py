@@ -50,7 +50,7 @@ from swarm.worker.runtime.port import (
 
 @dataclass(frozen=True, slots=True)
 class TaskTimes:
-    """The drain and retry times of a task.
+    """Timing settings for draining a task and retrying failed operations.
 
     `announce_s` is how long a stopping task still accepts connections.
     """
@@ -64,7 +64,7 @@ class TaskTimes:
 class Phase(Enum):
     """The lifecycle phase of a task's container, as far as the agent knows it."""
 
-    UNKNOWN = "unknown"  # The task has not been matched with the runtime's containers yet.
+    UNKNOWN = "unknown"  # The agent hasn't yet checked whether the task has a container.
     NEW = "new"
     PREPARE_QUEUED = "prepare queued"
     PREPARE_SAVING = "prepare saving"
@@ -124,7 +124,7 @@ class TaskStateMachine:
         self._times = times
         self._out: list[effects.Effect | task_messages.AgentRequest] = []
         self._rotation = Rotation(task.id, times.announce_s)
-        # The task's networks are None until the node's router is ready for the task.
+        # This is None until the node's router is ready to carry the task's traffic.
         self._networks: tuple[TaskNetwork, ...] | None = None if node.has_router else ()
         self._started: Started | None = None
         self._health: HealthStatus | None = None
@@ -354,7 +354,7 @@ class TaskStateMachine:
         self._set_state(state, "starting", now_ns, error, failed.exit_code)
 
     def _adoption_failed(self, error: str, now: float) -> None:
-        """Retry adopting a running container, and fail the task after the last attempt."""
+        """Retry taking over a running container, or fail the task if no attempts remain."""
         self._finish_step(Phase.CREATED)
         if self._retries.note_failure("start", now) >= ADOPTION_ATTEMPTS and not self._is_ending:
             self._fault = f"task: cannot take over its container: {error}"
@@ -428,7 +428,7 @@ class TaskStateMachine:
 
     @property
     def _has_files(self) -> bool:
-        """False while the task waits for its secrets and configs after an agent restart."""
+        """True unless the task is waiting for its secrets and configs after a restart."""
         return self.served or self.spec is None or not needs_files(self.spec.task.container)
 
     def _advance(self, now: float, now_ns: int) -> None:
@@ -457,7 +457,7 @@ class TaskStateMachine:
             self._out.append(task_messages.AcquireLimit("start"))
 
     def _cancel_startup(self, now_ns: int) -> None:
-        """Report a task that hasn't started as shut down, so that its replacement can start."""
+        """Mark an unstarted task as shut down, so that its replacement can start."""
         if self.phase in _STARTED:
             return
         if self._runs_already:
@@ -478,7 +478,8 @@ class TaskStateMachine:
             self._stop_container(now)
             return
         if self._started is None:
-            return  # The container had already exited, and Wait will report its exit status.
+            # The container has already exited. The `Wait` effect will report its exit status.
+            return
         if self._networks is None:
             return  # The agent has restarted and hasn't checked the task's routes yet.
         self._out += self._rotation.enter(self._task_ports())
@@ -489,7 +490,7 @@ class TaskStateMachine:
             self._set_state(api.TASK_STATE_RUNNING, "started", now_ns)
 
     def _task_ports(self) -> list[effects.TaskPort]:
-        """Return the ports to listen on, skipping those for which the runtime has no endpoint."""
+        """Return the ports on which the agent should listen on the task's behalf."""
         if self.spec is None or self._started is None:
             return []
         before = {(e.target_port, e.protocol): e.port for e in self.status.endpoints}

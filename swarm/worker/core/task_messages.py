@@ -81,7 +81,7 @@ class ReportStatus:
 
 @dataclass(frozen=True, slots=True)
 class DrainTask:
-    """Stop routing new connections to the task, and send TaskQuiet once open ones are idle."""
+    """Stop routing new connections to the task, and send TaskQuiet once it is idle."""
 
     timeout_s: float
 

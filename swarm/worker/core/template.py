@@ -1,4 +1,4 @@
-"""Expansion of placeholders such as {{.Node.Hostname}} in --hostname, --env and --mount.
+"""Expand placeholders such as {{.Node.Hostname}} in --hostname, --env and --mount.
 
 Placeholders are Go templates over the fields of Service, Node and Task.
 Source: docs.docker.com, docker service create, "Create services using templates".

@@ -14,7 +14,7 @@ SCAN_S = 5.0
 SCAN_MAX_S = 60.0
 SCAN_SHARE = 0.005  # Volume scans should take about this fraction of the agent's time.
 
-# Managers report a service's removal only once, so the agent saves it in its database.
+# Managers report a removed service only once, so the agent records the removal on disk.
 REMOVED_SERVICE = "removed_service"
 
 

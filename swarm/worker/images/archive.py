@@ -1,4 +1,4 @@
-"""Import and export of images as `docker save` or OCI archives."""
+"""Import and export images as `docker save` or OCI archives."""
 
 from __future__ import annotations
 
@@ -182,7 +182,7 @@ def _short_names(names: list[str]) -> list[str]:
 
 
 def name_loaded(layout: Layout, loaded: list[Loaded]) -> list[str]:
-    """Tag the loaded images, and return their names, or the digests of unnamed images."""
+    """Tag the loaded images and return their names, using digests for unnamed ones."""
     said: list[str] = []
     for image in loaded:
         for name in image.names or [""]:

@@ -1,4 +1,4 @@
-"""Image builds, which are delegated to Docker or buildah."""
+"""Build images with Docker or buildah."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class BuildahBuilder:
 
     async def prune(self, *, every: bool) -> int:
         before = await asyncio.to_thread(tree_bytes, self._folder)
-        # First remove the containers of killed builds, because they keep images in use.
+        # Containers left by killed builds keep images in use, so remove them first.
         await self._run_buildah("rm", "--all")
         await self._run_buildah("rmi", "--force", "--all" if every else "--prune")
         return max(0, before - await asyncio.to_thread(tree_bytes, self._folder))
@@ -112,8 +112,8 @@ class BuildahBuilder:
             async for line in _read_lines(process.stdout):
                 text = line.decode(errors="replace")
                 last = text.strip() or last
-                # Delay printing an error line, because a final one is raised as an exception
-                # instead.
+                # Hold back an error line until more output arrives. If it turns out to be the last
+                # line, we raise it as an exception instead of printing it.
                 shown, held = (held, text) if text.startswith("Error: ") else (held + text, "")
                 if shown:
                     yield shown
@@ -175,7 +175,7 @@ async def _read_lines(output: asyncio.StreamReader) -> AsyncIterator[bytes]:
 
 
 def _write_registries(path: Path) -> None:
-    """Copy the node's registries.conf, making Docker Hub the default registry if it has none."""
+    """Copy the node's registries.conf, adding Docker Hub if no default registry is set."""
     known = _REGISTRIES.read_text() if _REGISTRIES.is_file() else ""
     if not re.search(f"^{_SEARCHED}", known, re.MULTILINE):
         known = f'{_SEARCHED} = ["docker.io"]\n{known}'

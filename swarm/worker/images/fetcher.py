@@ -1,4 +1,4 @@
-"""Image downloads from other nodes, driven by the state machine in `worker.core.fetch`."""
+"""Download images from other nodes, using the state machine in `worker.core.fetch`."""
 
 from __future__ import annotations
 

@@ -219,7 +219,7 @@ class Layout:
         self.write_index([*kept, named])
 
     def write_index(self, manifests: list[Descriptor]) -> None:
-        """Replace `index.json` atomically, and make it and its blobs durable."""
+        """Replace `index.json` atomically, and sync the index and its blobs to disk."""
         self.directory.mkdir(parents=True, exist_ok=True)
         layout = self.directory / "oci-layout"
         if not layout.exists():
@@ -324,9 +324,9 @@ class Layout:
             return ""
 
     def evict_damaged(self, damaged: set[str]) -> None:
-        """Remove the images that use a damaged blob from the index.
+        """Remove from the index every image that uses a damaged blob.
 
-        The blobs become partial downloads, so their intact pieces aren't fetched again.
+        Damaged blobs become partial downloads, so their intact pieces aren't fetched again.
         """
         self.write_index([one for one in self.read_index() if not damaged & self.needed_blobs(one)])
         for digest in damaged:

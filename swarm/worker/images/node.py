@@ -1,4 +1,4 @@
-"""Stores, serves and downloads the cluster's images on one node."""
+"""Store, serve and download the cluster's images on one node."""
 
 from __future__ import annotations
 
@@ -146,8 +146,8 @@ class NodeImages:
     async def provide_image(self, run: TaskRun) -> TaskRun:
         """Make the task's image available to the runtime, and return the task to run.
 
-        The cluster's images come from other nodes, and all others from their registry. Raise
-        RuntimeRefused or RuntimeFailed on failure.
+        Images stored in the cluster are downloaded from other nodes. Any other image is pulled from
+        its registry. Raise RuntimeRefused or RuntimeFailed on failure.
         """
         if not self._runtime.capabilities.runs_containers or is_demo(run.container.image):
             return run

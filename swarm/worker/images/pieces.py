@@ -1,4 +1,4 @@
-"""Splitting of blobs into 1 MiB pieces, which nodes exchange and verify individually."""
+"""Split blobs into 1 MiB pieces, which nodes exchange and verify individually."""
 
 from __future__ import annotations
 

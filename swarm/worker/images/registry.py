@@ -1,4 +1,4 @@
-"""Pulls images from registries with Docker or skopeo."""
+"""Pull images from registries with Docker or skopeo."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Disk space checks that stop images from using up the space that a manager's Raft log needs."""
+"""Check free disk space, so that images leave room for a manager's Raft log."""
 
 from __future__ import annotations
 
@@ -56,6 +56,6 @@ def check_room(folder: Path, needed_bytes: int, what: str) -> None:
 
 
 def check_more(folder: Path, more_bytes: int, what: str) -> None:
-    """Raise NoRoom unless the next chunk of a stream of unknown size fits on the disk."""
+    """Raise NoRoom if the next chunk of a stream won't fit on the disk."""
     if more_bytes > room_bytes(folder):
         raise NoRoom(f"This node's disk has no room for {what}. {DISK_FULL_HINT}")

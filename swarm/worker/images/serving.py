@@ -348,7 +348,7 @@ async def load_bases(
     store: ImageStore,
     fetcher: ImageFetcher,
 ) -> None:
-    """Give the builder the base images that the cluster already has, so it doesn't pull them."""
+    """Load base images from the cluster into the builder, to avoid pulling them."""
     for number, base in enumerate(settings.bases):
         name, _, digest = base.rpartition("=")
         archive = folder / f"base{number}.tar"
@@ -366,8 +366,8 @@ async def load_bases(
 async def _drain_on_error(context: Context, requests: AsyncIterator[Any]) -> AsyncGenerator[None]:
     """If an upload fails, ask the client to stop sending and discard the remaining data.
 
-    Initial metadata is the signal to stop. If the call were aborted while the client writes, the
-    client would see only an internal error.
+    The client stops when it receives gRPC initial metadata. If we aborted the call while the client
+    was still writing, it would see only an internal error.
     """
     try:
         yield

@@ -26,8 +26,8 @@ from swarm.worker.uninterrupted import uninterrupted
 class ImageStore:
     """Loads, saves and removes the images on this node.
 
-    `changed` is called when a cluster image is added or removed. `lost` is also called if the cause
-    was disk corruption.
+    `changed` is called when a cluster image is added or removed. If an image is removed because it
+    is corrupt, `lost` is called too.
     """
 
     def __init__(
@@ -205,7 +205,7 @@ class ImageStore:
         return self.layout.blob_path(stored.config_digest).read_bytes()
 
     async def adopt_image(self, image: api.Image) -> None:
-        """Register an image whose blobs are downloaded, or raise RuntimeFailed if it's invalid."""
+        """Register a downloaded image, or raise RuntimeFailed if it is invalid."""
         descriptor: Descriptor = {"digest": image.id, **self._type_and_size(image.id)}
 
         def hold() -> None:

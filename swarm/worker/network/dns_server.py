@@ -187,7 +187,8 @@ class DnsServer(asyncio.DatagramProtocol):
                 continue
             answer.request_payload = query.payload
             return answer
-        # A name without dots is probably an unknown service, so return NXDOMAIN to prevent retries.
+        # A name without dots probably refers to a service that doesn't exist. Return NXDOMAIN so
+        # that the client doesn't retry.
         may_exist = servers and "." in query.question[0].name.to_text(omit_final_dot=True)
         return _build_response(query, dns.rcode.SERVFAIL if may_exist else dns.rcode.NXDOMAIN)
 

@@ -45,7 +45,7 @@ class Paths:
     """The routing information that the proxy needs to reach tasks on overlay networks."""
 
     router: RouterLocation | None = None
-    # If this node has no router, it forwards connections to the published ports of these hosts.
+    # A node without a router reaches remote tasks through the published ports of these hosts.
     host_by_node_id: Mapping[str, str] = field(default_factory=dict[str, str])
     silent_node_numbers: frozenset[int] = frozenset()
 
@@ -135,7 +135,7 @@ class IngressTable:
         yield from suspects
 
     def failed(self, backend: Backend, now: float) -> None:
-        # Forget old connection failures now, or those of removed tasks would pile up forever.
+        # Discard old connection failures, so that entries for removed tasks don't pile up.
         for other in [other for other, until in self._suspects.items() if until <= now]:
             del self._suspects[other]
         self._suspects[backend] = now + SUSPECT_S
@@ -166,7 +166,7 @@ class IngressTable:
         self, task: api.IngressBackend, port: api.PortConfig
     ) -> tuple[Via, str, int] | None:
         """Return how to reach a task's port, or None if the task is unreachable or not ready."""
-        # A task with endpoints is ready. Don't check `ready`, which older managers never set.
+        # Older managers never set `ready`, so treat any task that has endpoints as ready.
         for endpoint in task.endpoints:
             if endpoint.target_port == port.target_port and endpoint.protocol == port.protocol:
                 return Via.FORWARDER, endpoint.host, endpoint.port

@@ -32,7 +32,7 @@ VXLAN_HEADER_BYTES = 50
 WIREGUARD_HEADER_BYTES = 60
 IPV6_EXTRA_HEADER_BYTES = 20
 
-# Larger nftables transactions stall traffic (kubernetes#139546).
+# Limit the size of nftables transactions, because large ones stall traffic (kubernetes#139546).
 ELEMENTS_PER_STEP = 1000
 
 
@@ -188,7 +188,7 @@ def _rank_fact(fact: Fact) -> tuple[int, str]:
 
 
 def _change_elements(changed: list[Element], want: Set[Fact]) -> Iterator[Step]:
-    """Yield nftables transactions that add each element if it is in `want`, or else delete it."""
+    """Yield transactions that add the elements found in `want` and delete the others."""
     on_host = [element for element in changed if element.map in HOST_SETS]
     in_router = [element for element in changed if element.map not in HOST_SETS]
     # Order the changes so that the host never forwards a port that has no backends in the router.

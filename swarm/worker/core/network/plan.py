@@ -1,4 +1,4 @@
-"""Incremental computation of the routes and nftables entries that a node's router needs."""
+"""Work out which routes and nftables entries a node's router needs, incrementally."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from swarm.worker.core.network.topology import LocalTask, Topology
 
 _Row = TypeVar("_Row")
 _Planner = Callable[[str], Iterator[Fact]]
-# The unit of recomputation is one call to a `Topology.plan_*` method, stored as (method, argument).
+# A `Topology.plan_*` method and its argument. Each pair is recomputed independently.
 _Part = tuple[_Planner, str]
 
 
@@ -35,7 +35,8 @@ class Plan:
         self.topology = Topology(node_id)
         self._wanted = _CountedFacts()
         self._facts_by_part: dict[_Part, set[Fact]] = {}
-        # Track dependencies on addresses and IDs, so that updates can be incremental.
+        # Record which addresses and IDs each part of the plan uses, so that an update recomputes
+        # only the affected parts.
         self._inputs_by_part: dict[_Part, set[str]] = {}
         self._parts_by_input: dict[str, set[_Part]] = {}
         self._dirty: set[_Part] = {(self.topology.plan_network, LOCAL_NETWORK.id)}
@@ -131,7 +132,7 @@ class Plan:
         self._mark_dependents(row_id)
 
     def _list_inputs(self, row: object) -> Iterator[str]:
-        """Yield the IDs and addresses that the routing for a node, task or service depends on."""
+        """Yield the IDs and addresses that affect the routes for a node, task or service."""
         own_id = self.topology.node_id
         if isinstance(row, api.PeerNode):
             yield own_id

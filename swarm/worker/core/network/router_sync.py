@@ -45,7 +45,7 @@ class RouterSync:
         return self._started_round + 1
 
     def is_doubtful(self, fact: Fact) -> bool:
-        """Return True if a route or other entry is not yet confirmed to exist in the kernel."""
+        """Return True if we haven't yet confirmed that this entry exists in the kernel."""
         return not self._has_read or fact in self._doubtful
 
     def next_wakeup(self) -> float | None:

@@ -233,8 +233,8 @@ def parse_network_chain(name: str) -> Access:
 
 def chain_rules(name: str) -> list[str]:
     """Generate an nftables chain's rules from its name. Return [] for an unrecognized name."""
-    # Pick backends at random, because a round-robin counter would be shared between services. The
-    # number is stored in the packet mark, since nftables doesn't allow `numgen` in a map key.
+    # Pick backends at random, because a round-robin counter would be shared between services. Store
+    # the chosen index in the packet mark, since nftables doesn't allow `numgen` in a map key.
     choose = "meta mark set numgen random mod"
     match name.split("_"):
         case ["of", count]:

@@ -25,8 +25,8 @@ from swarm.worker.core.task_messages import Connected
 from swarm.worker.core.timers import Wakeups
 from swarm.worker.runtime.port import TaskNetwork
 
-# An ended task's namespace would reset new connections until its link is deleted. The router drops
-# them for this long instead, which is enough even on a busy node.
+# After a task ends, the router drops new connections to it for this long. Otherwise clients would
+# get TCP resets until the task's interface is deleted, which can be slow on a busy node.
 LEAVING_AFTER_END_S = 10.0
 
 
@@ -104,13 +104,13 @@ class NetworkCore:
             links = self._links_by_task.get(machine.id) or self._add_task(
                 machine.task, machine.spec
             )
-            # Redirect host-mode ports only once the task is RUNNING, when the agent has bound them.
-            # Doing so earlier could steal traffic from another program that uses the same port.
+            # Don't redirect host-mode ports until the task is RUNNING and the agent has bound them.
+            # Before that, we could steal traffic from another program that uses the same port.
             is_running = machine.status.state == api.TASK_STATE_RUNNING
             self.plan.set_task(machine.id, links.addresses, links.host_ports if is_running else ())
 
     def drain_task(self, task: api.Task, timeout_s: float) -> None:
-        """Stop routing new connections to a task, then wait for its open ones to become idle."""
+        """Stop routing new connections to a task, and wait until existing ones are idle."""
         links = self._links_by_task.get(task.id)
         addresses = [ip_of(link) for link in links.addresses] if links else []
         self._leaving_addresses.update(addresses)
@@ -167,7 +167,7 @@ class NetworkCore:
     def _add_task(self, task: api.Task, spec: api.ServiceSpec) -> _Links:
         links = self._links_by_task[task.id] = self._choose_links(task, spec)
         for address in map(ip_of, links.addresses):
-            # The address may be reused from a task that just exited, so unblock traffic to it.
+            # Unblock the address, in case it last belonged to a task that has just exited.
             self._leaving_addresses.discard(address)
             self._leaving_ends.set(address, None)
         self._round_by_waiting_task[task.id] = self._sync.next_round

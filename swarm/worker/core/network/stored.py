@@ -21,7 +21,7 @@ _Message = TypeVar("_Message", bound=Message)
 
 
 class Table(Generic[_Message]):
-    """An in-memory cache of one kind of database row that writes changes through to disk."""
+    """A write-through cache for one kind of database row."""
 
     def __init__(self, journal: Journal, kind: str, message_type: type[_Message]) -> None:
         self.rows: dict[str, _Message] = {}

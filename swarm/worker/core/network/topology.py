@@ -123,7 +123,7 @@ class Topology:
             targets = [ip_of(link) for link in links if link.network_id == virtual.network_id]
             yield from _plan_virtual_address(ip_of(virtual), targets)
         targets = [ip_of(link) for link in links if self._carries_ports(link)]
-        # Load-balance in the kernel only if it can reach every task. Otherwise the proxy does it.
+        # Let the kernel balance the load if it can reach every task. Otherwise use the proxy.
         if targets and len(targets) == len(backends):
             for port in service.ports:
                 yield from _plan_port(port, targets)

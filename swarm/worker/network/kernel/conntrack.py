@@ -14,7 +14,8 @@ from pyroute2.netlink.nfnetlink.nfctsocket import IPS_SEEN_REPLY, NFCTAttrTuple,
 from swarm.worker.network.kernel.namespace import Namespace
 from swarm.worker.network.kernel.netlink import MISSING, netlink_errors
 
-# Netlink attribute paths in a conntrack entry. The source address of replies identifies the task.
+# These paths locate fields in a conntrack entry. A task's IP address appears as the source of the
+# reply packets.
 _TASK = ("CTA_TUPLE_REPLY", "CTA_TUPLE_IP", "CTA_IP_V4_SRC")
 _PROTOCOL = ("CTA_TUPLE_ORIG", "CTA_TUPLE_PROTO", "CTA_PROTO_NUM")
 _PORT = ("CTA_TUPLE_ORIG", "CTA_TUPLE_PROTO", "CTA_PROTO_DST_PORT")
@@ -35,7 +36,7 @@ def forget_unanswered(namespace: Namespace, addresses: Collection[str]) -> None:
 
 def forget_udp(namespace: Namespace, addresses: Collection[str]) -> None:
     """Delete the conntrack entries of UDP flows to the given task addresses."""
-    # The kernel's filter accepts only one address. With several, dump all UDP flows in one request.
+    # The kernel can filter by only one address, so list all UDP flows if we have several.
     only = next(iter(addresses)) if len(addresses) == 1 else None
     _delete_entries(
         namespace,

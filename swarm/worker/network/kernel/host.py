@@ -114,7 +114,7 @@ def ensure_uplink(host: Netlink, router: Netlink, mtu: int) -> Uplink:
 
 
 def _create_uplink(host: Netlink, router: Netlink) -> Uplink:
-    """Create a veth pair between the host and the router, using the first free name swarmN.
+    """Create a veth pair from the host to the router, named swarm0, swarm1 and so on.
 
     Concurrent agents need no lock, because the kernel rejects duplicate device names.
     """

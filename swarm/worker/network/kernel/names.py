@@ -29,7 +29,7 @@ class RouterNames:
 
     @property
     def wireguard_go(self) -> str:
-        """The name of wireguard-go's control socket, which is also its device's initial name."""
+        """The name that wireguard-go gives its control socket and, at first, its device."""
         return f"wg-{self.mark}"
 
     @property

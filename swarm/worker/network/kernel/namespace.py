@@ -36,7 +36,7 @@ class Namespace:
         return cls(NAMESPACES / name)
 
     def restore_name(self) -> None:
-        """Re-attach the namespace if its name was deleted, so that it outlives this process."""
+        """Restore the namespace's name if deleted, so the namespace outlives this process."""
         if not self._path.exists():
             with self.entered():
                 thread = str(threading.get_native_id())

@@ -95,7 +95,8 @@ class Table:
     def _load_rules(self, rules: str, existing_chains: list[str]) -> None:
         """Replace the static nftables rules atomically, so that traffic isn't interrupted."""
         flushes = [f"flush chain {self._name} {name}" for name in existing_chains]
-        # Refill the sets of a deleted nftables table, or its rules would block other nodes.
+        # If the table was deleted, restore its sets along with its rules. With empty sets, the
+        # rules would block traffic from other nodes.
         lost = () if existing_chains else tuple(e for e in self._elements if not e.value)
         try:
             self._run_commands(*flushes, rules, format_step(Step(added=lost), self._name))

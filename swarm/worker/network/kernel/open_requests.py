@@ -29,7 +29,8 @@ _SOCKET = struct.Struct("=xB2x2s54xI8x")
 _ATTRIBUTE = struct.Struct("=HH")  # A netlink attribute starts with its length and type.
 _TCP_INFO = struct.Struct("=44xI4xII68xQ")  # Unpacks idle times and bytes received from `tcp_info`.
 
-# If it is unclear whether a client is waiting, its connection counts as busy for this long.
+# When we can't tell whether a client is waiting for a response, treat the connection as busy for
+# this long.
 _BENEFIT_OF_DOUBT_MS = 5000
 
 

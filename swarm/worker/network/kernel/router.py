@@ -40,8 +40,9 @@ _SYSCTLS = {
     "ipv6/conf/default/disable_ipv6": 1,
     # Accept out-of-window TCP segments, which would otherwise cause resets (kubernetes#74839).
     "netfilter/nf_conntrack_tcp_be_liberal": 1,
-    # After this many seconds without an answer, a repeated SYN chooses a task again. The agent
-    # usually forgets such a connection sooner, but it may be restarting.
+    # If a task doesn't answer a SYN within this many seconds, the client's next SYN is
+    # load-balanced again. The agent usually deletes the conntrack entry sooner, but can't while it
+    # is restarting.
     "netfilter/nf_conntrack_tcp_timeout_syn_sent": 2,
 }
 
@@ -194,7 +195,8 @@ class KernelRouter:
 
     def _restore_loopback(self) -> None:
         self._router.set_device("lo", state="up")
-        # Every router uses the same DNS address. Host scope prevents its use as a source IP.
+        # Every router has the same DNS address, so give it host scope to keep the kernel from using
+        # it as a source IP.
         self._router.add_address("lo", f"{facts.DNS_ADDRESS}/32", scope=_RT_SCOPE_HOST)
         if self.inner_address:
             self._router.add_address("lo", f"{self.inner_address}/32")
@@ -219,7 +221,8 @@ class KernelRouter:
                 try:
                     self._ensure_tunnel(device)
                 except OSError:
-                    # Delete the broken tunnel. The error is reported when its routes are re-added.
+                    # Delete the broken tunnel. If it still fails when we add its routes again, the
+                    # error is reported then.
                     self._router.delete_device(device)
 
     def _ensure_tunnel(self, device: str) -> None:
@@ -279,5 +282,6 @@ def _choose_listen_address(listen_host: str) -> str:
     """Return the IPv4 address on which the kernel publishes ports, or "" for all addresses."""
     if not listen_host or (address := host.resolve_host(listen_host)).is_unspecified:
         return ""
-    # IPv6 is left to the proxy. Returning loopback disables the NAT rules, which never match it.
+    # The userspace proxy handles IPv6. The NAT rules never match a loopback address, so returning
+    # one turns them off.
     return str(address) if address.version == 4 else "127.0.0.1"

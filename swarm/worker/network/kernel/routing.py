@@ -25,7 +25,7 @@ _RT_SCOPE_LINK = 253
 
 
 def add_unmarked_rule(netlink: Netlink) -> None:
-    """Add a routing rule that lets packets without a firewall mark skip the per-node rules."""
+    """Add a rule that lets unmarked packets skip the routing rules for each node."""
     rule = _describe_rule(Rule(0, facts.MAIN_TABLE), _UNMARKED_RULE_PRIORITY)
     netlink.request("rule", "add", ignore=EXISTING, **rule)
 

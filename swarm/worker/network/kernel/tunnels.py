@@ -79,7 +79,7 @@ class Tunnels:
     def _ensure_vxlan(self, creator: Netlink, device: str, **settings: Any) -> None:
         """Ensure that the router has a VXLAN device whose socket is in `creator`'s namespace."""
         if self.router.find_index(device):
-            # The kernel doesn't report the unspecified address "::".
+            # The kernel omits an address that is set to "::", so it reads back as None.
             wanted = {name: None if value == "::" else value for name, value in settings.items()}
             if wanted == {name: read_vxlan_setting(self.router, device, name) for name in wanted}:
                 return
