@@ -77,7 +77,7 @@ class PeerWatcher:
         return frozenset(self._number_by_address[address] for address in self._unanswered)
 
     def _read_answers(self) -> None:
-        with suppress(OSError):  # The socket raises BlockingIOError when it is empty.
+        with suppress(OSError):  # BlockingIOError means that there are no more replies to read.
             for _ in range(_PACKETS_PER_READ):
                 packet, (sender, _) = self._socket.recvfrom(_PACKET_BYTES_MAX)
                 if packet.endswith(_ECHO_REPLY):

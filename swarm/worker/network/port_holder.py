@@ -26,7 +26,10 @@ def holder_of(port: int, proc: Path = Path("/proc"), *, host: str = "", udp: boo
 
 
 def _conflicting_hosts(host: str) -> frozenset[str]:
-    """Return the /proc-format addresses that conflict with `host`, or an empty set if all do."""
+    """Return the addresses that conflict with `host`, formatted as in /proc.
+
+    An empty set means that every address conflicts.
+    """
     try:
         address = socket.inet_aton(host)
     except OSError:

@@ -32,7 +32,7 @@ from swarm.worker.network.proxy_commands import (
 from swarm.worker.network.proxy_process import ProxyProcess
 
 RETRY_BIND_S = 2.0
-REPLY_TIMEOUT_S = 2.0  # A proxy that hangs must not keep a task from stopping.
+REPLY_TIMEOUT_S = 2.0  # Time out so that tasks can stop even if the proxy hangs.
 # After the last port is unpublished, keep the proxy running this long so connections can finish.
 IDLE_EXIT_S = 60.0
 
@@ -156,10 +156,12 @@ class NodePorts:
     def _list_changes(
         self, services: Iterable[api.IngressService], *, complete: bool
     ) -> list[api.IngressService]:
-        """Return the services that have changed, representing removed ones as having no ports.
+        """Return the services that have changed.
 
-        Managers resend every service when the agent reconnects. With 100,000 tasks, reapplying them
-        all would stall the proxy for a second.
+        Removed services are included, but with no ports.
+
+        Managers resend every service when the agent reconnects. With 100,000 tasks, reapplying
+        every service would stall the proxy for a second.
         """
         known = self._services_by_id
         entries = {key: api.IngressService(service_id=key) for key in known} if complete else {}
@@ -228,7 +230,7 @@ class NodePorts:
         self._serve_port(published, sock)
 
     async def _wait_for_port(self, published: Published, error: OSError) -> socket.socket:
-        """Warn once that a port can't be bound, then retry until it succeeds."""
+        """Log one warning that the port is unavailable, then keep trying to bind it."""
         name = self._services_by_id[self._service_id_by_port[published]].service_name
         is_taken = error.errno == errno.EADDRINUSE
         reason = f"{await _find_holder(published)} is using it" if is_taken else error.strerror
@@ -244,7 +246,11 @@ class NodePorts:
                 return sock
 
     def _send_command(self, command: Command, sock: socket.socket | None = None) -> None:
-        """Send a command to the proxy if it is running. A new proxy gets the full state anyway."""
+        """Send a command to the proxy if it is running.
+
+        Otherwise the command can be dropped, because the proxy is sent the full state when it
+        starts.
+        """
         if self._proxy is not None:
             self._proxy.send_command(command, sock)
 

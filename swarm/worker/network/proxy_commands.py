@@ -55,7 +55,7 @@ Command = SetRoutes | ServePort | ReleasePort | ServeTask | ClosePorts | Flush
 
 
 class Message(NamedTuple):
-    """A command for the proxy, which reports completion by printing `ticket` if it is nonzero."""
+    """A command for the proxy. If `ticket` is nonzero, the proxy prints it when done."""
 
     command: Command
     sock: socket.socket | None = None

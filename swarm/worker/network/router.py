@@ -101,7 +101,7 @@ class Router:
         return str(NAMESPACES / _name_router(self._identity).namespace)
 
     async def configure(self, number: int, port: int) -> None:
-        """Set the node number and the VXLAN port, which tunnels to other nodes require.
+        """Set the node number and VXLAN port used for tunnels to other nodes.
 
         Do nothing if `number` is 0. Existing tunnels are updated by the next call to `read_facts`.
         """

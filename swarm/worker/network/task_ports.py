@@ -1,9 +1,9 @@
-"""Forwarders, through which other nodes and host-mode clients reach single tasks of this node.
+"""Forwards traffic from other nodes and host-mode clients to individual local tasks.
 
-If a task has no address on a network of the cluster, each of its published target ports gets a
-listener on a free port. The listener sends one byte (`READY`) once it has connected to the task,
-and only then does a proxy send data. A failed connection has therefore carried no data and can be
-retried on another task. Host-mode clients and UDP traffic skip this handshake.
+If a task has no address on a cluster network, each of its published target ports gets a listener on
+a free port. The listener sends one byte (`READY`) once it has connected to the task, and only then
+does a proxy send data. A failed connection has therefore carried no data and can be retried on
+another task. Host-mode clients and UDP traffic skip this handshake.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Reassembly of long log lines, which runtimes store in several chunks."""
+"""Reassembles long log lines, which runtimes store in several chunks."""
 
 from __future__ import annotations
 

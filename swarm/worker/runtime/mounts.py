@@ -23,7 +23,7 @@ from swarm.worker.runtime.volumes import SERVICE_LABEL, SLOT_LABEL
 def container_mounts(
     run: TaskRun, image: Mapping[str, Any], node: str = ""
 ) -> tuple[api.Mount, ...]:
-    """Return the task's mounts, adding a volume for each unmounted VOLUME in its image.
+    """Return the task's mounts, plus volumes for its image's other VOLUME paths.
 
     `image` is the "config" object of the image's configuration. `node` keeps a global service's
     volume names unique when several nodes share a volume store.

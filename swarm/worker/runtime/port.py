@@ -47,7 +47,7 @@ class RuntimeFailed(Exception):  # noqa: N818 - it is the verdict FAILED
 
 
 class Port(NamedTuple):
-    """A port that the service publishes, as seen inside the container."""
+    """The container port and protocol that a published port forwards to."""
 
     target: int
     protocol: Literal["tcp", "udp", "sctp"] = "tcp"
@@ -335,7 +335,10 @@ class Images(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Capabilities:
-    """The features that a runtime driver supports. Check these instead of the driver's type."""
+    """The features that a runtime driver supports.
+
+    Callers should check these flags rather than use `isinstance` on the driver.
+    """
 
     # True if tasks run in containers that isolate them from the host.
     runs_containers: bool = False
@@ -346,7 +349,7 @@ class Capabilities:
 
 @dataclass(frozen=True, slots=True)
 class RuntimeConfig:
-    """The node's settings from which runtime drivers are created."""
+    """The settings used to create this node's runtime driver."""
 
     # Each runtime driver keeps its state in a subdirectory named after the driver.
     state_dir: Path
@@ -458,10 +461,10 @@ class Runtime(Protocol):
     async def stats(self, task_id: str) -> Stats: ...
 
     async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:
-        """Run a command in the task, by default with its environment, user and directory.
+        """Run a command in the task.
 
-        If the command can't be run, a driver either raises RuntimeFailed or reports the error in
-        the output.
+        The environment, user and directory default to the task's. If the command can't be run, a
+        driver either raises RuntimeFailed or reports the error in the output.
         """
         ...
 

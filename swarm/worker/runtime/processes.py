@@ -1,4 +1,7 @@
-"""Operations on local processes, identified by PID and start time to be safe against PID reuse."""
+"""Helpers for inspecting and signalling local processes.
+
+A process is identified by both its PID and its start time, because PIDs can be reused.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from typing import NamedTuple
 
 class ProcessId(NamedTuple):
     pid: int
-    start_time: int  # In clock ticks since boot, from field 22 of /proc/PID/stat.
+    start_time: int  # The start time in clock ticks since boot (field 22 of /proc/PID/stat).
 
 
 def _read_stat(pid: int) -> list[str] | None:

@@ -1,4 +1,4 @@
-"""Tasks' secrets and configs, stored as in-memory files that are mounted into containers."""
+"""Stores tasks' secrets and configs as in-memory files for containers to mount."""
 
 from __future__ import annotations
 
@@ -103,9 +103,9 @@ def _make_task_dir(directory: Path) -> None:
 
 
 def _refuse_foreign_owners(files: Iterable[TaskFile]) -> None:
-    """Raise RuntimeRefused if a file needs another owner and swarmd isn't running as root.
+    """Raise RuntimeRefused if swarmd lacks the permission to set a file's owner.
 
-    An ID of 0 stands for swarmd's own user or group.
+    A UID or GID of 0 stands for swarmd's own user or group.
     """
     if os.geteuid() == 0:
         return

@@ -23,8 +23,8 @@ log = logging.getLogger(__name__)
 
 _PREFIX_LENGTH = 17
 _SUBNET = f"{facts.wireguard_address(0)}/{_PREFIX_LENGTH}"
-# Keepalives make a recreated device handshake immediately. Without them, peers would keep using
-# stale sessions for 15 s. WireGuard's manual recommends this interval.
+# With keepalives enabled, a recreated device starts a new handshake immediately. Otherwise peers
+# would keep using stale sessions for 15 s. WireGuard's manual recommends this interval.
 _KEEPALIVE_S = 25
 _CONTROL_SOCKETS = Path("/run/wireguard")
 
@@ -40,7 +40,7 @@ class WireGuard:
         """Return the node's public key, or b"" if WireGuard is unavailable.
 
         The private key is stored in /run, so it never reaches the disk but survives agent restarts.
-        Peers therefore still accept this node after such a restart, even if no manager is running.
+        This lets a restarted agent talk to its peers even if no manager is running.
         """
         if not (shutil.which("wg") and (self._in_kernel or shutil.which("wireguard-go"))):
             return b""
@@ -104,7 +104,8 @@ class WireGuard:
         if not self._host.find_index(name):
             # With LOG_LEVEL set, the wireguard-go daemon would keep our output pipes open.
             run_program("env", "--unset=LOG_LEVEL", "wireguard-go", name)
-        # Wait for wireguard-go to respond before renaming its device, which it looks up at startup.
+        # wireguard-go looks up its device by name at startup, so wait until it is ready before
+        # renaming the device.
         self._run_wg("show", "listen-port")
         self._host.set_device(name, net_ns_fd=router, ifname=WIREGUARD)
 

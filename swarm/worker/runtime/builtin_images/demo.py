@@ -20,7 +20,7 @@ DEMO_REFERENCE = "swarm/demo:latest"
 BUSYBOX_PATHS = ("/bin/busybox", "/usr/bin/busybox", "/sbin/busybox")
 ELF_INTERPRETER = 3  # A program with a PT_INTERP header is dynamically linked.
 
-# The script starts httpd in the background and prints its message only once the port is open.
+# Start httpd in the background, and wait for its port to open before printing the startup message.
 SERVER = b"""#!/bin/sh
 port="${PORT:-8000}"
 httpd -f -p "$port" -h /www &
@@ -36,8 +36,8 @@ echo "demo listens on port $port"
 wait $server
 """
 
-# The demo page reads PID 1's environment, which is free of httpd's CGI variables. The page has no
-# Content-Length, so it is sent in one write to avoid undetected truncation.
+# The demo page reads PID 1's environment to avoid showing httpd's CGI variables. It is sent in a
+# single write, because a client can't detect a truncated response without a Content-Length.
 PAGE = b"""#!/bin/sh
 value() { tr '\\000' '\\n' < /proc/1/environ | sed -n "s/^$1=//p"; }
 page="service: $(value SWARM_SERVICE)

@@ -1,4 +1,4 @@
-"""A minimal image, whose only program exits with 0, for testing whether a runtime works."""
+"""A minimal image for testing whether a runtime works. Its only program exits with 0."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Conversion of a task to the request body of Docker's `POST /containers/create`."""
+"""Builds the request body of Docker's `POST /containers/create` for a task."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def container_config(
             **({PORTS_LABEL: " ".join(ports)} if ports else {}),
         },
         "StdinOnce": spec.open_stdin and spec.attach_first,
-        # Docker persists this setting, so a restarted agent still knows that a client will attach.
+        # Store `attach_first` in Docker, so that a restarted agent still knows to expect a client.
         "AttachStdout": spec.attach_first,
         "StopTimeout": -(-spec.stop_grace_period_ns // NANOSECONDS),
         "ExposedPorts": {port: {} for port in ports},

@@ -1,4 +1,4 @@
-"""Translation of Docker's errors into RuntimeRefused and RuntimeFailed."""
+"""Translates Docker's errors into RuntimeRefused and RuntimeFailed."""
 
 from __future__ import annotations
 

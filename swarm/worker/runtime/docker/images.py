@@ -1,4 +1,4 @@
-"""Loading, saving, pulling and building images through the Docker Engine API."""
+"""Loads, saves, pulls and builds images through the Docker Engine API."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
 
 class DockerImages(ImageEngine):
-    """Docker's image store and builder. We never prune them, since other programs use them too."""
+    """A client for Docker's image store and builder.
+
+    We never prune Docker's images, because other programs may need them.
+    """
 
     def __init__(self, docker: Docker) -> None:
         self._docker = docker

@@ -1,4 +1,4 @@
-"""Parsing of Docker's log stream into timestamped lines (Engine API, "Stream format")."""
+"""Parses Docker's log stream into timestamped lines (Engine API, "Stream format")."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ HEADER = struct.Struct(">BxxxL")
 STREAMS: dict[int, Literal["stdout", "stderr"]] = {1: "stdout", 2: "stderr"}
 
 
-# Docker's `tail` option counts chunks instead of lines, so long lines make it return too little. We
-# compensate only for requests of up to this many lines.
+# Docker splits long lines into chunks, and its `tail` option counts each chunk as a line. We
+# correct the count when at most this many lines are requested.
 EXACT_TAIL_MAX = 10_000
 # Fetch this many extra chunks, because the log may grow between locating its tail and reading it.
 _TAIL_MARGIN_CHUNKS = 10_000
@@ -86,7 +86,10 @@ class EngineLog:
 
 
 class LogParser:
-    """Incremental parser for Docker's timestamped log stream, which is unframed with a TTY."""
+    """An incremental parser for Docker's timestamped log stream.
+
+    The stream is split into frames unless the container has a TTY.
+    """
 
     def __init__(self, tty: bool) -> None:
         self._tty = tty

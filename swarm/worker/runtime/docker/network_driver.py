@@ -98,7 +98,7 @@ class NetworkDriver:
         except (RuntimeFailed, OSError) as error:
             answer = {"Err": str(error)}
         except json.JSONDecodeError:
-            # Docker omits the body when it retries a request that an agent crash interrupted.
+            # When Docker retries a request after an agent crash, it sends no body.
             answer = {"Err": "The node's agent restarted while it connected the task."}
         return web.json_response(answer)
 

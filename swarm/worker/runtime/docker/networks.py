@@ -1,4 +1,4 @@
-"""Creation and removal of the Docker networks that this node's tasks use.
+"""Creates and removes the Docker networks that this node's tasks use.
 
 Each cluster network in use gets a Docker network whose name has a node-specific suffix. Podman
 doesn't support Docker's plugins, so its containers join a preconfigured network namespace instead.
@@ -55,7 +55,7 @@ class DockerNetworks:
         return ""
 
     async def replace_dead_agent(self) -> None:
-        """Serve the network plugin if the agent that served it has died.
+        """Take over the network plugin if the agent that was running it has died.
 
         Without the plugin, Docker takes 46 seconds to stop a container.
         """

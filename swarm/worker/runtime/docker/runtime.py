@@ -41,7 +41,7 @@ SOCKETS = ("/var/run/docker.sock", "/run/podman/podman.sock")
 RECONNECT_S = 1.0
 REMOVAL_POLL_S = 0.1
 REMOVAL_WAIT_S = 10.0
-# A task's initial output is buffered for this many seconds while waiting for a client to attach.
+# How long to buffer a task's initial output while we wait for a client to attach.
 HOLD_S = 10.0
 
 
@@ -141,7 +141,7 @@ class DockerRuntime(port.Runtime):
         Raise DockerError if Docker refuses.
         """
         shown = await self._docker.images.inspect(image)
-        # Volume names must be unique per node, because local nodes share one Docker daemon.
+        # Make volume names unique per node, because nodes on one machine share a Docker daemon.
         mounts = container_mounts(run, shown.get("Config") or {}, node=str(self._scratch))
         run = run.with_mounts(mounts)
         config = container_config(run, self._identity, files, image)
@@ -161,7 +161,7 @@ class DockerRuntime(port.Runtime):
         return names
 
     async def _adopt_container(self, run: port.TaskRun) -> None:
-        """Reuse an existing container with the task's name, or fail if the task doesn't own it."""
+        """Reuse the container that has the task's name. Fail if it isn't this task's."""
         found = await (await self._docker.containers.get(run.name)).show()
         labels: dict[str, str] = found["Config"].get("Labels") or {}
         ours = (self._identity.cluster_id, self._identity.node_id, run.task_id)

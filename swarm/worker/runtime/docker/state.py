@@ -1,4 +1,4 @@
-"""Conversion of Docker's inspect and stats responses to the runtime interface's types."""
+"""Parses Docker's inspect and stats responses."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from swarm.worker.runtime.port import (
 )
 
 OUTPUT_CHARACTERS_MAX = 4096
-# Only Podman uses the state "stopping", while it waits for a container to exit.
+# Podman reports "stopping" while it waits for a container to exit. Docker has no such state.
 RUNNING = ("running", "paused", "restarting", "stopping")
 
 

@@ -1,4 +1,4 @@
-"""Listing and removal of the Docker volumes that this cluster uses."""
+"""Lists and removes the Docker volumes that this cluster uses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Handling of clients that are attached to a task's standard streams."""
+"""Serves the clients that are attached to a task's standard streams."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Access to a task's state directory from the monitor process that supervises the task."""
+"""Helpers that a task's monitor process uses to access the task's state directory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A process identity that is safe against PID reuse: the PID, start time and boot ID."""
+"""Identifies a process by its PID, start time and boot ID, since PIDs can be reused."""
 
 from __future__ import annotations
 
@@ -16,6 +16,6 @@ def start_time(pid: int) -> int:
 
 
 def boot_id() -> str:
-    """Return the kernel's boot ID, which is needed because PIDs and start times can repeat."""
+    """Return the kernel's boot ID, which distinguishes processes from different boots."""
     with open("/proc/sys/kernel/random/boot_id") as file:  # noqa: PTH123
         return file.read().strip()

@@ -56,7 +56,7 @@ class LineSplitter:
         return LONG_LINE_S if len(self._unfinished) >= LONG_LINE_BYTES else None
 
     def flush_overdue(self, now_ns: int) -> bytes:
-        """Return a long unfinished line as a partial log record once its timeout has expired."""
+        """Return a partial log record if a long line has timed out waiting for its newline."""
         if self.timeout_s() is None or now_ns - self._began_ns < LONG_LINE_S * 1e9:
             return b""
         self._began_ns = now_ns
@@ -101,7 +101,7 @@ class Log:
             self._size += written
             self._is_torn = written < len(records)
         except OSError:
-            pass  # A full disk loses log lines, but must not stop the task.
+            pass  # If the disk is full, drop the log lines and keep the task running.
 
     def _rotate_files(self) -> None:
         """Rotate the log.

@@ -196,5 +196,5 @@ def set_name(name: bytes) -> None:
 
 def die_with_parent(parent: int) -> None:
     _libc.prctl(_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-    if os.getppid() != parent:  # The parent died before prctl took effect.
+    if os.getppid() != parent:  # The parent has already died, so the kernel won't send the signal.
         os.kill(os.getpid(), signal.SIGKILL)

@@ -59,8 +59,8 @@ async def read_log(
 class LogReader:
     """Reads a log and its rotated files from oldest to newest (`log.2`, `log.1`, `log`).
 
-    Without `follow`, reading stops at the size that the log had when `seek` was called. Otherwise a
-    task that writes quickly could keep the reader busy forever.
+    Unless `follow` is set, lines written after `seek` are ignored, so that a task that logs quickly
+    can't keep the reader busy forever.
     """
 
     def __init__(self, path: Path, follow: bool) -> None:

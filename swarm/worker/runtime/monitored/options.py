@@ -21,7 +21,10 @@ _STDIO_KEYS = ("tty", "open_stdin", "attach_first", "log_bytes_max", "log_files_
 def run_options(
     run: TaskRun, image_signal: str = "", image_check: api.HealthCheck | None = None
 ) -> dict[str, Any]:
-    """Return the task settings common to both runtimes, or raise RuntimeRefused if invalid."""
+    """Return the task settings shared by the process and oci runtimes.
+
+    Raise RuntimeRefused if a setting is invalid.
+    """
     bytes_max, files_max = log_limits(run.log_driver.name, dict(run.log_driver.options))
     stop_signal = run.container.stop_signal or image_signal
     if stop_signal:

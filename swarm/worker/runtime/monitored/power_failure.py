@@ -1,4 +1,4 @@
-"""Simulation of a power failure for a node of a local test cluster."""
+"""Simulates a power failure on a node of a local test cluster."""
 
 from __future__ import annotations
 

@@ -86,7 +86,7 @@ class Spawner:
             self._reader.cancel()
             await asyncio.gather(self._reader, return_exceptions=True)
         transport = process._transport  # pyright: ignore  # noqa: SLF001 - asyncio has no other way
-        # Close stdout, or asyncio would wait for the forked children that inherited the pipe.
+        # Close stdout, or asyncio would wait for the monitor processes, which inherited the pipe.
         transport.get_pipe_transport(1).close()  # pyright: ignore
         await process.wait()
         transport.close()  # pyright: ignore

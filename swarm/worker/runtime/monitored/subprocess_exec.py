@@ -1,4 +1,4 @@
-"""Commands for `exec` that run as child processes of the agent, directly or through runc."""
+"""Runs `exec` commands as child processes of the agent, directly or through runc."""
 
 from __future__ import annotations
 

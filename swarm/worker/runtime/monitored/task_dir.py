@@ -1,4 +1,4 @@
-"""The agent's access to the status files in a task's directory."""
+"""Reads and writes the status files in a task's directory."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ class TaskDir:
         """Record an unknown exit status for a task whose monitor process was killed."""
         message = "its exit code is unknown, because its monitor process was killed"
         lost = Exit(None, time.time_ns(), message=message)
-        # Ignore write errors, because the dead monitor process will be detected again next time.
+        # Write errors are harmless, because the next check will also find the monitor process dead.
         with suppress(OSError):
             self._write_json("exit.json", asdict(lost))
         return lost

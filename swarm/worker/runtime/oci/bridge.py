@@ -24,7 +24,8 @@ from swarm.worker.uninterrupted import uninterrupted
 
 # Container subnets come from these ranges. 172.29.0.0/16 is the fallback if 10.0.0.0/8 is in use.
 POOLS = (ipaddress.IPv4Network("10.213.0.0/16"), ipaddress.IPv4Network("172.29.0.0/16"))
-PREFIX_LENGTH = 22  # This allows about 1,000 tasks per node and 64 nodes per machine.
+# A /22 subnet per node allows about 1,000 tasks per node and 64 nodes per machine.
+PREFIX_LENGTH = 22
 SUBNET_LOCK = Path("/run/swarm-subnets.lock")
 LOOK_AGAIN_S = 10.0
 
@@ -114,9 +115,10 @@ class Bridge:
                 await self._remove_bridge()
 
     def _free_address(self, subnet: ipaddress.IPv4Network) -> str:
-        """Return a free address in round-robin order.
+        """Return a free IP address in round-robin order.
 
-        This delays reuse, because clients may still send traffic to a recently released address.
+        Clients may still send traffic to a recently released address, so we avoid reusing it right
+        away.
         """
         taken = set(self._used.values())
         numbers = range(2, subnet.num_addresses - 1)
@@ -153,7 +155,7 @@ class Bridge:
         return own
 
     async def _adopt_bridge(self) -> None:
-        """Take over an existing bridge, and remove namespaces that a crashed agent left."""
+        """Take over an existing bridge, and remove namespaces left by a crashed agent."""
         # Pin the bridge's MAC address, which can otherwise change when a port is removed.
         current = await asyncio.to_thread(Path(f"/sys/class/net/{self.name}/address").read_text)
         await run_ip([f"link set {self.name} address {current.strip()}"])
@@ -223,7 +225,7 @@ class Bridge:
             try:
                 await run_tool("nft", "list", "table", "ip", self._table)
             except (RuntimeFailed, OSError):
-                # Running nft can fail temporarily, so try again in the next round.
+                # If nft fails, try again at the next periodic check.
                 with suppress(RuntimeFailed, OSError):
                     await uninterrupted(self._add_nat(subnet))
 

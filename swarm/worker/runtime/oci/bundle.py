@@ -1,4 +1,4 @@
-"""Creation of a container's OCI bundle: root file system, /etc files, volumes and config.json."""
+"""Creates a container's OCI bundle: root file system, /etc files, volumes and config.json."""
 
 from __future__ import annotations
 
@@ -126,9 +126,10 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
 
 
 def _bind_mounts(run: TaskRun, inputs: BundleInputs, root: Path) -> list[BindMount]:
-    """Return the bind mounts for the task's binds and volumes, creating missing volumes.
+    """Return bind mounts for the task's host paths and volumes.
 
-    Unnamed volumes live in the task's directory and are removed with it.
+    Missing volumes are created. Unnamed volumes live in the task's directory and are removed with
+    it.
     """
     binds: list[BindMount] = []
     for number, mount in enumerate(run.container.mounts):
@@ -151,7 +152,8 @@ def make_volume(path: Path, content: Path | None) -> None:
     with _making_volume:
         if path.exists():
             return
-        fresh = path.with_name(f".{path.name}.new")  # Volume names can't start with a dot.
+        # The leading dot avoids clashing with a real volume's name.
+        fresh = path.with_name(f".{path.name}.new")
         shutil.rmtree(fresh, ignore_errors=True)  # A crashed agent may have left a partial copy.
         try:
             fresh.mkdir(parents=True, mode=0o755)
@@ -211,7 +213,10 @@ def resolv_conf(dns: api.DnsConfig, *hosts: Path, loopback: bool = False) -> str
 
 
 def _read_resolv_conf(resolv_conf: Path, *, loopback: bool) -> list[tuple[str, str]]:
-    """Parse resolv.conf(5) into (keyword, value) pairs, with or without loopback name servers."""
+    """Parse resolv.conf(5) into (keyword, value) pairs.
+
+    Loopback name servers are included only if `loopback` is True.
+    """
     text = resolv_conf.read_text(errors="replace") if resolv_conf.exists() else ""
     settings: list[tuple[str, str]] = []
     for line in text.splitlines():

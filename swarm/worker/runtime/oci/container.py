@@ -1,4 +1,4 @@
-"""Conversion of a task and its image to an OCI runtime configuration (config.json).
+"""Builds an OCI runtime configuration (config.json) from a task and its image.
 
 The default capabilities, masked paths, mounts and devices match Docker's.
 """
@@ -62,7 +62,7 @@ CALLS_ALLOWED_BY: Mapping[str, Sequence[str]] = {
     "CAP_SYS_RAWIO": ("ioperm", "iopl"),
     "CAP_SYS_TIME": ("clock_adjtime", "clock_settime", "settimeofday", "stime"),
 }  # fmt: skip
-# Seccomp kills programs of unlisted architectures, so the 32-bit variants are listed too.
+# List the 32-bit architectures too, or seccomp would kill 32-bit programs.
 ARCHITECTURES: Mapping[str, Sequence[str]] = {
     "x86_64": ("SCMP_ARCH_X86_64", "SCMP_ARCH_X86", "SCMP_ARCH_X32"),
     "aarch64": ("SCMP_ARCH_AARCH64", "SCMP_ARCH_ARM"),
@@ -152,9 +152,10 @@ def runtime_config(
 
 
 def command_line(run: TaskRun, image: Mapping[str, Any]) -> list[str]:
-    """Combine ENTRYPOINT and CMD by Docker's rules, in which a new entrypoint drops the CMD.
+    """Combine ENTRYPOINT and CMD into a command line.
 
-    Raise RuntimeRefused if there is no command to run.
+    As in Docker, overriding the entrypoint also discards the image's CMD. Raise RuntimeRefused if
+    there is no command to run.
     """
     if run.container.command:
         argv = [*run.container.command, *run.container.args]
@@ -171,7 +172,7 @@ def command_line(run: TaskRun, image: Mapping[str, Any]) -> list[str]:
 
 
 def container_env(run: TaskRun, image: Mapping[str, Any], hostname: str, home: str) -> list[str]:
-    """Build the environment from Docker's defaults, overridden by the image and then the task."""
+    """Merge Docker's default environment with the image's and then the task's."""
     first = [DEFAULT_PATH, f"HOSTNAME={hostname}", *(["TERM=xterm"] if run.container.tty else [])]
     merged = merge_env([*first, *(image.get("Env") or ())], run.container.env)
     merged.setdefault("HOME", home)
@@ -312,7 +313,8 @@ def _seccomp_config(capabilities: Collection[str]) -> dict[str, Any]:
         }
         rules += [
             {"names": ["clone"], "action": "SCMP_ACT_ERRNO", "errnoRet": 1, "args": [flag]},
-            # Seccomp can't inspect clone3's flags. ENOSYS makes programs fall back to clone.
+            # Seccomp can't inspect clone3's flags, so return ENOSYS to make programs use clone
+            # instead.
             {"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS},
         ]
     return {

@@ -168,8 +168,8 @@ def _exec_files(container: Container, options: ExecOptions) -> Generator[_ExecFi
 def _process_config(container: Container, options: ExecOptions) -> dict[str, Any]:
     """Return the task's OCI process configuration with `options` applied.
 
-    runc's flags aren't enough, because `--user` would keep the main process's groups and
-    capabilities.
+    We can't just pass `--user` to runc, because the command would keep the main process's groups
+    and capabilities.
     """
     directory = container.directory
     process: dict[str, Any] = json.loads((directory / "config.json").read_text())["process"]

@@ -1,4 +1,4 @@
-"""The oci runtime's images, and their layers unpacked for overlay mounts."""
+"""Stores the oci runtime's images and unpacks their layers for overlay mounts."""
 
 from __future__ import annotations
 

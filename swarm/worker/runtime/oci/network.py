@@ -1,4 +1,4 @@
-"""Sets up a container's networking in overlay, bridge, host or none mode."""
+"""Sets up a container's networking in "overlay", "bridge", "host" or "none" mode."""
 
 from __future__ import annotations
 

@@ -260,8 +260,8 @@ class OciRuntime(MonitoredRuntime):
         """Kill the container's processes and remove its cgroup, if the container exists."""
         monitor = task.read_monitor()
         if monitor is not None and monitor.start_time == NEVER:
-            # The machine has rebooted. runc identifies processes only by PID and start time, so
-            # `runc delete` could kill an unrelated process.
+            # Skip `runc delete` after a reboot. runc identifies processes only by PID and start
+            # time, so it could kill an unrelated process.
             state = self._directory / "containers" / task.task_id
             await asyncio.to_thread(shutil.rmtree, state, ignore_errors=True)
             return

@@ -25,7 +25,7 @@ WHITEOUT = ".wh."
 OPAQUE = ".wh..wh..opq"
 XATTR = "SCHILY.xattr."
 COPY_BYTES = 1024 * 1024
-# This exit code means that the disk is full, and not that the layer is damaged.
+# A separate exit code lets the caller tell a full disk from a damaged layer.
 NO_ROOM = 3
 
 

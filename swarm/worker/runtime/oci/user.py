@@ -1,4 +1,4 @@
-"""Resolution of `--user` and `--group` against a container's /etc/passwd and /etc/group."""
+"""Looks up `--user` and `--group` in a container's /etc/passwd and /etc/group."""
 
 from __future__ import annotations
 

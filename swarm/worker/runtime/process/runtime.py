@@ -114,7 +114,10 @@ class ProcessRuntime(MonitoredRuntime):
         return ()
 
     def _write_files(self, run: TaskRun, user: User | None) -> list[str]:
-        """Write the task's secrets and configs, and return environment variables locating them."""
+        """Write the task's secrets and configs to files.
+
+        Return the environment variables that tell the task where to find them.
+        """
         if not run.files:
             return []
         files = {_file_name(file): file for file in run.files}
@@ -308,9 +311,10 @@ def _parse_rlimit(name: str, soft: int, hard: int) -> tuple[int, int, int]:
 
 
 def _resolve_user(text: str) -> User | None:
-    """Resolve `name|uid[:group|gid]` on the host, or return None if no switch is needed.
+    """Look up `name|uid[:group|gid]` on the host.
 
-    Raise RuntimeRefused if the user doesn't exist or swarmd isn't allowed to switch to it.
+    Return None if the task can run as the current user. Raise RuntimeRefused if the user doesn't
+    exist or swarmd isn't allowed to switch to it.
     """
     name, _, group = text.partition(":")
     try:
