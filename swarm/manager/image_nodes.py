@@ -1,4 +1,4 @@
-"""Passes image requests to the agents, usually to the one on the manager's own node."""
+"""Forward image requests to an agent, usually the one on this manager's node."""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.manager.manager import AgentSession, Manager
 
 # A slow client must not block the agent's connection. Once this many bytes of logs are buffered for
-# a client, its subscriptions are paused until it has read half of them.
+# a client, pause its subscriptions until the buffer is half empty.
 _WAITING_BYTES_MAX = 64 << 20
 # Resume at most this many log subscriptions at a time, which takes a few milliseconds. Resuming
 # 100,000 in one go would block the event loop long enough to trigger an election.
@@ -28,8 +28,8 @@ _ASKED_PER_TURN = 500
 _BATCH_BYTES = 1 << 10
 # Log sources block when this many batches are queued for the reader.
 _QUEUE_MAX = 16
-# `logs --follow` opens additional streams as new tasks appear. Above this limit, the streams are
-# replaced by a single subscription for all tasks.
+# `logs --follow` opens more streams as new tasks appear. Once there are too many, they are replaced
+# by a single subscription for all tasks.
 _SOURCES_MAX = 100
 # When log streams are reopened, these thresholds group the tasks by the age of their last line.
 _SILENCES_S = (10, 600)
@@ -114,7 +114,7 @@ class _Reader:
 
 @dataclass(slots=True)
 class _Round:
-    """The set of tasks whose logs are being followed, and the store version it was read from."""
+    """The tasks whose logs are being followed, as of a given store version."""
 
     tasks: set[str]
     store_version: int
@@ -273,7 +273,7 @@ class LogBroker:
         return sources
 
     def _new_tasks(self, this: _Round, tasks_now: Callable[[], Sequence[api.Task]]) -> list[str]:
-        """Return the ids of the tasks whose logs aren't subscribed to yet.
+        """Return the ids of the tasks that have no log subscription yet.
 
         This runs for every batch of lines, so it returns early if the store is unchanged.
         """
@@ -338,7 +338,7 @@ class LogBroker:
 
 
 def _is_over(this: _Round, resubscribe_until: float) -> bool:
-    """Return True if log subscriptions are due to be retried after a recent disconnection."""
+    """Return True if it is time to resubscribe to logs after a disconnection."""
     now = time.monotonic()
     return now < resubscribe_until and now - this.began > _ROUND_S
 

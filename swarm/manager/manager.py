@@ -49,7 +49,7 @@ class Unavailable(Exception):  # noqa: N818 - gRPC's own word for it
 class RemovedFromCluster:
     """The reason why this manager has left the Raft group.
 
-    `superseded` is True if the cluster was recreated without it.
+    `superseded` is True if the cluster was recreated without this manager.
     """
 
     reason: str
@@ -224,7 +224,7 @@ class Manager:
             self._transport.reconnect()
 
     def lost_members(self) -> list[tuple[api.Member, str]]:
-        """Return the unreachable members that have announced a new address, with that address."""
+        """Return (member, new address) for each unreachable member that has moved."""
         reachable = self.reachable_members()
         if reachable is None:
             return []

@@ -19,7 +19,7 @@ from swarm.manager.snapshots import Snapshots, SnapshotWriter
 from swarm.manager.wal import SEGMENT_BYTES, Wal
 from swarm.security.encryption import Encrypter
 
-# While the disk is full, nothing is written, so we poll for free space at this interval.
+# How often to check for free space while the disk is full.
 DISK_SPACE_RETRY_S = 1.0
 
 
@@ -116,7 +116,8 @@ class RaftFiles:
     def recreate_log(self, beginning: NewCluster) -> None:
         """Atomically replace the log with the initial snapshot of a new cluster.
 
-        The snapshot's index is above all entries, so the next `open` discards them.
+        The snapshot has a higher index than any log entry, so the next `open` discards the old
+        entries.
         """
         _save_first_snapshot(self.snapshots, beginning)
 
@@ -128,7 +129,10 @@ class RaftFiles:
         pieces: Iterable[bytes],
         older: int = 0,
     ) -> None:
-        """Write a snapshot, and keep `older` previous ones (at least one)."""
+        """Write a snapshot and delete old ones.
+
+        `older` is the number of previous snapshots to keep. At least one is always kept.
+        """
         self.snapshots.save(index, term, conf_state, pieces)
         self.snapshots.prune(1 + max(older, 1))
 
@@ -140,9 +144,10 @@ class RaftFiles:
         return self.snapshots.open_writer(snapshot.index, snapshot.term, snapshot.conf_state)
 
     def _earlier_snapshot_index(self) -> int:
-        """Return the index of the second newest snapshot, up to which the log may be compacted.
+        """Return the index of the second newest snapshot.
 
-        That snapshot is the fallback if the newest one is damaged.
+        The log must not be compacted past this index, because we fall back to that snapshot if the
+        newest one is damaged.
         """
         kept = self.snapshots.list()
         return kept[:2][-1].index if kept else 0

@@ -105,8 +105,8 @@ class Snapshots:
     def find_newest(self) -> SnapshotInfo | None:
         """Return the newest intact snapshot, or None if there are no snapshots.
 
-        Raise CorruptFileError if all are damaged. Call `set_aside` after checking that the log
-        reaches back to the result.
+        Raise CorruptFileError if all are damaged. Before calling `set_aside`, check that the log
+        has all the entries that follow the returned snapshot.
         """
         broken: list[CorruptFileError] = []
         for path in self._list_paths():
@@ -212,7 +212,10 @@ class SnapshotWriter:
         self._write_frame(_Kind.SUBJECT, 0, subject.SerializeToString())
 
     def write(self, chunk: bytes) -> None:
-        """Append a chunk, ideally of 256 KiB to 1 MiB. Raise ValueError above 4 MiB."""
+        """Append a chunk, ideally of 256 KiB to 1 MiB.
+
+        Raise ValueError if the chunk is larger than 4 MiB.
+        """
         if len(chunk) > MAX_CHUNK_BYTES:
             raise ValueError(f"a chunk has {MAX_CHUNK_BYTES} bytes at most, not {len(chunk)}")
         self._write_frame(_Kind.CHUNK, self._chunks, chunk)

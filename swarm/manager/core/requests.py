@@ -16,7 +16,7 @@ from swarm.manager.core.store.ids import id_from_number
 from swarm.manager.core.validate import ErrorCode, InvalidRequest, rejection_error, result_of
 
 _ATTEMPTS = 5
-# A call to the leader times out after this many seconds, since the leader may have changed.
+# Give up on a call to the leader after this many seconds, in case a new leader has been elected.
 _CALL_S = 5.0
 # The polling interval while waiting for a leader to be elected.
 LEADER_POLL_S = 0.1
@@ -148,5 +148,5 @@ class Route:
 
 
 def is_leader_replaced(asked: int, leader: int) -> bool:
-    """Return True if the manager that was called (`asked`) has been replaced as the leader."""
+    """Return True if another manager has replaced `asked` as the leader."""
     return leader not in (0, asked)

@@ -28,10 +28,11 @@ from swarm.model.message_limits import clamp_message
 TICK_S = 0.1
 # Status reports are batched for up to this many seconds before they are forwarded.
 _FLUSH_S = 0.05
-# The reconciler waits up to this many seconds for users' writes to commit. Both share one event
-# loop, so running it sooner would slow those writes down.
+# The reconciler waits up to this many seconds for users' writes to commit. It runs on the same
+# event loop, so starting sooner would slow those writes down.
 _USERS_FIRST_S = 0.005
-# The interval between attempts to step down when the disk is full. Other disks may be full too.
+# A leader with a full disk waits this long between attempts to step down, because the other
+# managers' disks may be full too.
 _DISK_FULL_TRANSFER_RETRY_S = 60.0
 # The maximum number of times to apply and propose log entries while handling one event.
 _ROUNDS_MAX = 4
@@ -69,8 +70,9 @@ class ManagerCore:
         self._leadership: Leadership | None = None
         self._forwarder = StatusForwarder()
         self._flush_at = 0.0
-        # When the reconciler started waiting for user writes to commit. The wait is timed from this
-        # point, because on a slow disk a write may already be older than the timeout.
+        # The time at which the reconciler started waiting for users' writes to commit. We can't use
+        # the age of the writes instead, because on a slow disk they may already be older than the
+        # timeout.
         self._yielding_since: float | None = None
         self._leaderless_since: float | None = None
         self._ticked_at: float | None = None
@@ -330,7 +332,10 @@ class ManagerCore:
         self._leadership.apply_reports(event.batch, now, self._proposer)
 
     def _close_sessions_without_leader(self, now: float, out: list[fx.Effect]) -> None:
-        """Disconnect agents after a long time without a leader, so they try another manager."""
+        """Disconnect the agents if there has been no leader for a long time.
+
+        They will then try another manager.
+        """
         if self.leader:
             self._leaderless_since = None
             return
@@ -374,7 +379,7 @@ class ManagerCore:
     def _reconciler_wants_turn(self, now: float) -> bool:
         """Return True if the reconciler should run again immediately.
 
-        Users' pending writes take priority. The reconciler then runs once they have committed.
+        If users have writes pending, the reconciler waits for those to commit first.
         """
         if self._leadership is None or not self._leadership.has_work(now):
             return False

@@ -51,7 +51,7 @@ def outdated_nodes(view: View) -> list[api.Node]:
 
 
 class Upgrade:
-    """Runs the cluster upgrade on the leader. Initialize it by calling `node_changed` per node."""
+    """Runs the cluster upgrade on the leader. Call `node_changed` for each node before use."""
 
     def __init__(self, ids: Ids, quarantine: Quarantine) -> None:
         self._ids = ids
@@ -97,7 +97,7 @@ class Upgrade:
         if all(map(why_no_networks, draft.nodes())):
             return False
         for stack, members in _members_by_stack(draft).items():
-            # Skip single-service stacks, which don't need service discovery, to avoid a restart.
+            # A stack with one service doesn't need service discovery, so don't restart it.
             waiting = [m for m in members if len(members) > 1 and self._must_move(draft, *m)]
             for service, spec in waiting[:_ROWS_PER_PASS]:
                 with self._quarantine.guard(api.TABLE_SERVICE, service.id):

@@ -87,7 +87,7 @@ def address_shortage(view: View, nodes: NodeSet, task: api.Task) -> str:
 
 
 def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
-    """Describe where a pending task's volumes are and how to start it without them."""
+    """Say where a pending task's volumes are, and how to start the task without them."""
     places = {
         short_volume_name(name): " or ".join(_describe_node(view, node_id) for node_id in node_ids)
         for name, node_ids in affinity.node_ids_by_volume.items()
@@ -119,7 +119,7 @@ def _takes_tasks(node: api.Node | None) -> bool:
 
 
 def _start_first_advice(view: View, nodes: NodeSet, task: api.Task) -> str:
-    """Suggest a stop-first update if the task would fit once the task it replaces has stopped."""
+    """Suggest a stop-first update if stopping the old task would make room."""
     demand = nodes.demand(view, task.service_id, task.revision)
     for old in view.tasks_of_slot(*slot_key(task)):
         info = nodes.get(old.node_id)
@@ -134,7 +134,10 @@ def _start_first_advice(view: View, nodes: NodeSet, task: api.Task) -> str:
 
 
 def explain_for_task(view: View, nodes: NodeSet, task: api.Task, info: NodeInfo) -> str | None:
-    """Return why a task can't run on a node, considering its volumes, or None if it can."""
+    """Return why the node rejects the task, or None if it accepts the task.
+
+    This takes the location of the task's volumes into account.
+    """
     affinity = volume_affinity.affinity_of(view, nodes, task)
     if affinity is not None and not volume_affinity.may_go_elsewhere(nodes, task, affinity):
         for name, node_ids in affinity.node_ids_by_volume.items():
@@ -230,9 +233,9 @@ def _protocol_name(number: int) -> str:
 
 
 def why_unfit(node: api.Node, demand: Demand) -> Reason | None:
-    """Return why the node couldn't run the task even if it were empty, or None if it could.
+    """Return why the node is unsuitable for the task, ignoring its current load.
 
-    Global services skip such nodes.
+    Return None if the node is suitable. Global services skip unsuitable nodes.
     """
     empty = NodeInfo(api.Node(), 0)
     empty.set_node(node)
@@ -240,7 +243,10 @@ def why_unfit(node: api.Node, demand: Demand) -> Reason | None:
 
 
 def why_no_node(nodes: Sequence[api.Node], demand: Demand) -> str:
-    """Explain why no node could run the task even if it were empty, or return "" if one can."""
+    """Explain why the task fits on none of the nodes, ignoring their current load.
+
+    Return "" if at least one node is suitable.
+    """
     reasons: list[Reason] = []
     for node in nodes:
         reason = why_unfit(node, demand)

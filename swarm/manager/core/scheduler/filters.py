@@ -27,7 +27,7 @@ class Reason(IntEnum):
     STILL_STOPPING = 7
 
 
-# A node that is rejected for one of these reasons may have room once one of its tasks ends.
+# These reasons for rejecting a node may go away when one of its tasks ends.
 USAGE_REASONS = frozenset(
     {Reason.RESOURCES, Reason.HOST_PORT, Reason.MAX_REPLICAS, Reason.STILL_STOPPING}
 )

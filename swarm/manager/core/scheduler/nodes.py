@@ -22,8 +22,8 @@ from swarm.manager.core.scheduler.volumes import VolumeIndex
 from swarm.manager.core.store import View
 from swarm.model.units import NS_PER_SECOND
 
-# The scheduler avoids a node after this many recent failures of the same service revision on it.
-# Otherwise one broken node would attract every retry (moby/swarmkit#1552).
+# Avoid a node once a service revision has recently failed on it this many times. Otherwise one
+# broken node would attract every retry (moby/swarmkit#1552).
 FAILURES_MAX = 5
 FAILURE_WINDOW_NS = 5 * 60 * NS_PER_SECOND
 
@@ -245,7 +245,10 @@ class NodeSet:
         return set(self._journal[start:]) if start >= 0 else None
 
     def mark_changed(self, number: int) -> None:
-        """Record a node change. Pass its number for reservations, or `~number` for attributes."""
+        """Record that a node has changed.
+
+        Pass the node's number if its reservations changed, or `~number` if its attributes changed.
+        """
         journal = self._journal
         journal.append(number)
         if len(journal) > 4 * len(self._infos) + _JOURNAL_MIN:
@@ -254,7 +257,7 @@ class NodeSet:
             self._journal_start += cut
 
     def demand(self, view: View, service_id: str, revision: int) -> Demand:
-        """Return a revision's scheduling requirements. They are immutable and so are cached."""
+        """Return a revision's scheduling requirements, caching the result."""
         key = (service_id, revision)
         demand = self._demands.get(key)
         if demand is None:
@@ -319,7 +322,7 @@ class NodeSet:
             self.mark_changed(~info.number)
 
     def rebuild_without(self, node_id: str) -> None:
-        """Rebuild the indexes without a node, since an exception may have corrupted its entries."""
+        """Remove a node and rebuild the indexes, which an exception may have corrupted."""
         info = self._infos.pop(node_id, None)
         if info is None:
             return

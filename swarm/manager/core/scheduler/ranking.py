@@ -21,7 +21,7 @@ from swarm.manager.core.scheduler.nodes import Claim, NodeInfo, NodeSet, Revisio
 # The cached rankings hold at most this many nodes in total, which takes about 80 MB.
 _KEPT_NODES = 500_000
 
-# Nodes are sorted by repeated failures, this service's task count, total task count and number.
+# The sort key of a node: (keeps failing, tasks of this service, total tasks, node number).
 _Rank = tuple[bool, int, int, int]
 _Path = tuple[str, ...]
 
@@ -176,7 +176,10 @@ class Ranking:
         return level if isinstance(level, _Leaf) else _Leaf()
 
     def _count_node(self, info: NodeInfo, of_service: int) -> None:
-        """Add a node's tasks to the per-label totals. As in Swarm, ineligible nodes count too."""
+        """Add a node's tasks to the totals for its labels.
+
+        As in Docker Swarm, this includes nodes that can't accept the service's tasks.
+        """
         if not self._demand.preferences:
             return
         path, counted = self._counted.get(info.number, (_spread_path(info, self._demand), 0))
@@ -267,7 +270,7 @@ class _Level:
         return child
 
     def queue_child(self, child: _Level | _Leaf) -> None:
-        """Rank a group of nodes again, because its task count changed or it has room again."""
+        """Re-rank a group of nodes after its task count changes or it gains room."""
         heapq.heappush(self._heap, (child.tasks, child.number))
         if len(self._heap) > 2 * len(self._children) + 16:
             self._heap = [(c.tasks, c.number) for c in self._children]

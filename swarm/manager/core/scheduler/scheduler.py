@@ -121,7 +121,7 @@ class Scheduler:
             self._queue.setdefault(key, OrderedDict())
 
     def exclude_service(self, service_id: str, view: View) -> None:
-        """Stop scheduling a quarantined service and rebuild its reservations from the store."""
+        """Stop scheduling a service that caused an exception, and rebuild its reservations."""
         for task_id in [i for i, key in self._group_of.items() if key.service_id == service_id]:
             del self._group_of[task_id]
         for key in [key for key in self._queue if key.service_id == service_id]:
@@ -162,7 +162,7 @@ class Scheduler:
                 placed += self._run_group(draft, key, now_ns, most - len(placed))
 
     def write_reasons(self, draft: Draft) -> None:
-        """Store why each service's tasks are pending, if that changed. Call this after `run`."""
+        """Update the messages that say why tasks are pending. Call this after `run`."""
         for service_id in self._reasons:
             service = draft.service(service_id)
             with self._quarantine.guard(api.TABLE_SERVICE, service_id):
@@ -357,7 +357,10 @@ class Scheduler:
         return known | rejections_by_node(others, key.service_id, demand)
 
     def _newest_blocked(self, service_id: str) -> tuple[int, dict[Reason, int]]:
-        """Return the newest unschedulable revision (or 0) and the node count for each reason."""
+        """Return the service's newest unschedulable revision, or 0 if there is none.
+
+        Also return how many nodes rejected that revision for each reason.
+        """
         keys = list(self._blocked_of.get(service_id, ()))
         newest = max((key.revision for key in keys), default=0)
         reasons = {
@@ -386,9 +389,10 @@ class Scheduler:
 
 
 def _scheduling_order(view: View, queue: Collection[GroupKey]) -> list[GroupKey]:
-    """Return the task groups in arrival order, with each service's current revision first.
+    """Return the task groups in arrival order, but with current revisions first.
 
-    This gives the resources freed by an update to its new tasks rather than to outdated ones.
+    This way, the resources that an update frees go to the service's new tasks rather than to its
+    outdated ones.
     """
     anywhere = [key for key in queue if not key.node_id]
     if len(anywhere) == len({key.service_id for key in anywhere}):

@@ -67,7 +67,7 @@ def is_bound_to_data(view: View, nodes: NodeSet, task: api.Task) -> bool:
 def choose_node(
     view: View, nodes: NodeSet, task: api.Task, affinity: VolumeAffinity, now_ns: int
 ) -> str | None:
-    """Return the best node that has the task's volumes, or None if none can accept it now."""
+    """Return the best node that has the task's volumes and can accept the task, or None."""
     key = (task.service_id, task.revision)
     demand = nodes.demand(view, *key)
     fitting = [
@@ -87,7 +87,7 @@ def choose_node(
 def affinity_rejections(
     view: View, nodes: NodeSet, task: api.Task, affinity: VolumeAffinity
 ) -> dict[str, Reason]:
-    """Return why the nodes with the task's volumes can't take the task now."""
+    """Return why each node that holds the task's volumes currently rejects the task."""
     demand = nodes.demand(view, task.service_id, task.revision)
     infos = [info for node_id in affinity.node_ids if (info := nodes.get(node_id)) is not None]
     reasons = {info.node.id: _rejection_on(view, task, info, demand) for info in infos}

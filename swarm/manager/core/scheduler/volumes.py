@@ -18,7 +18,7 @@ _ANONYMOUS = re.compile(r"[0-9a-f]{64}")
 
 
 def short_volume_name(name: str) -> str:
-    """Shorten an anonymous volume's name to 12 digits. Other names are unchanged."""
+    """Shorten the name to 12 characters if the volume is anonymous."""
     return name[:12] if _ANONYMOUS.fullmatch(name) else name
 
 

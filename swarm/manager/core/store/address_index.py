@@ -38,7 +38,8 @@ class AddressIndex:
         self._base = base
         self.holders_by_ip: dict[str, int] = {}
         self.count_by_network: dict[str, int] = {}
-        # The number of IP addresses allocated more than once. No transaction may increase it.
+        # The number of duplicate IP address allocations. Transactions that add a duplicate are
+        # rejected.
         self.duplicates = 0
         # Keep one sample address per network, so that a deleted network's subnet is still known.
         self._sample_by_network: dict[str, str] = {}

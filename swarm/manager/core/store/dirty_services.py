@@ -1,4 +1,4 @@
-"""Incremental tracking of dirty services, whose tasks may not match their spec.
+"""Track which services are dirty, meaning that their tasks may not match their spec.
 
 A new leader reconciles only these services and doesn't have to scan the rest.
 """
@@ -101,7 +101,7 @@ class DirtyServices:
 
 
 def tasks_of(spec: api.ServiceSpec) -> int:
-    """Return the number of tasks that the spec requests. For global modes this is 0."""
+    """Return the number of tasks that a spec requests, or 0 for a global service or job."""
     job = spec.replicated_job
     return spec.replicated.replicas + (job.total_completions or job.max_concurrent)
 

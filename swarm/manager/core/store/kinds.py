@@ -1,7 +1,8 @@
 """The registry of stored object types.
 
 Each entry in `KINDS` defines a type's table, indexes and unique names, and how services refer to
-it. Reads, snapshots and watches then work for it. See docs/contributing/add-a-stored-object.md.
+it. Registered types automatically support reads, snapshots and watches. See
+docs/contributing/add-a-stored-object.md.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence

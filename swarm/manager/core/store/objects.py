@@ -18,7 +18,10 @@ class UnknownOperation(Exception):  # noqa: N818
 
 
 class Malformed(ValueError):  # noqa: N818
-    """An object or operation is invalid, as opposed to written by a newer version of swarmd."""
+    """An object or operation is invalid.
+
+    Data from a newer version of swarmd raises UnknownOperation instead.
+    """
 
 
 def wrap(obj: StoreObject) -> api.Object:
@@ -32,7 +35,8 @@ def unwrap(wrapped: api.Object) -> tuple[api.Table.ValueType, StoreObject]:
     """Return the table and a copy of the object that an `api.Object` wraps.
 
     Without the copy, the object would keep its whole parent message in memory. Raise
-    UnknownOperation for a type from a newer version, and Malformed if the wrapper is empty.
+    UnknownOperation if the type was added in a newer version of swarmd, and Malformed if the
+    wrapper is empty.
     """
     kind = wrapped.WhichOneof("kind")
     if kind is None:

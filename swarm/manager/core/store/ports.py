@@ -1,4 +1,4 @@
-"""Conflicts between the published ports of services.
+"""Detect conflicts between the ports that services publish.
 
 An ingress port belongs to one service, because every node listens on it. Several services can
 publish the same host-mode port on different nodes, unless it is also an ingress port.

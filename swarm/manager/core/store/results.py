@@ -33,7 +33,8 @@ class RequestMemory:
     """The results of recent requests. Old results expire based on the log entries' timestamps."""
 
     def __init__(self, remembered: Iterable[Remembered] = ()) -> None:
-        # The results are also kept in a deque, since finding a dict's oldest key can be slow.
+        # Keep the results in a deque as well as a dict, since finding a dict's oldest key can be
+        # slow.
         self._oldest_first = deque(remembered)
         self._by_id = {each.request_id: each for each in self._oldest_first}
 

@@ -1,7 +1,7 @@
 """Decide which old revisions (spec versions) of a service can be deleted.
 
-The last 20 are kept, as are any still in use. Updating a service deletes the others. The reconciler
-deletes revisions that become unused later.
+The last 20 are kept, as are any still in use. The rest are deleted when the service is updated. If
+a revision becomes unused after that, the reconciler deletes it.
 """
 
 from swarm.manager.core.store.view import View

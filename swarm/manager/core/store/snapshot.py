@@ -1,4 +1,4 @@
-"""Serialization of store snapshots in small pieces, so that the event loop isn't blocked."""
+"""Serialize store snapshots in small pieces to avoid blocking the event loop."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass

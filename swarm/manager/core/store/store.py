@@ -33,7 +33,8 @@ class _Rejected(Exception):  # noqa: N818
 class Store(Tables):
     """The committed state of the cluster.
 
-    With `check_mutation`, replacing a row asserts that nobody mutated it while it was stored.
+    If `check_mutation` is set, the store asserts that each row it replaces hasn't been modified in
+    place.
     """
 
     def __init__(self, check_mutation: bool = False) -> None:
@@ -226,10 +227,10 @@ class Store(Tables):
     def _delete_tasks(
         self, tasks: dict[str, StoreObject], at_ns: int, done: list[StoreChange]
     ) -> None:
-        """Perform the task deletions that were deferred until late in the transaction.
+        """Delete the tasks that the transaction has queued for deletion.
 
-        Deferring them avoids having to roll them back. Tasks are kept in creation order, so a
-        reinserted task would look like the newest one.
+        Tasks are deleted as late as possible, so that a rollback doesn't have to reinsert them.
+        They are kept in creation order, and a reinserted task would look like the newest one.
         """
         for key, old in tasks.items():
             self._swap_row(api.TABLE_TASK, key, old, None)
@@ -289,7 +290,8 @@ class Store(Tables):
         self, table: api.Table.ValueType, key: str, version: int, any_version: bool = False
     ) -> StoreObject:
         """Return a row, or reject the transaction if it is missing or its version doesn't match."""
-        # An unknown table must be empty, because this manager would have exited on a write to it.
+        # Treat an unknown table as empty. If anything had been written to it, this manager would
+        # already have exited.
         obj = self._rows.get(table, {}).get(key)
         if obj is None:
             raise _Rejected(api.RESULT_NOT_FOUND, f"{noun_of(table)} {key} no longer exists")

@@ -254,10 +254,10 @@ def _rows_of(group: Mapping[str, Row] | None) -> Collection[Row]:
 
 
 def revisions_in_use(table: api.Table.ValueType, service: api.Service) -> tuple[int, ...]:
-    """Return the service's revisions whose secrets, configs or images must not be deleted.
+    """Return the service's revisions whose secrets, configs or images must be kept.
 
-    The current revision is always included. A rollback needs the previous one, so its image is
-    protected too. Its secrets and configs are protected only during a running or paused update.
+    The current revision is always included. The previous revision's image is kept in case of a
+    rollback, but its secrets and configs are kept only while an update is running or paused.
     """
     updating = service.update.state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_PAUSED)
     if updating or table == api.TABLE_IMAGE:

@@ -1,4 +1,4 @@
-"""Abandoning a volume, which lets its tasks start on another node without the data."""
+"""Mark a volume as abandoned, so its tasks can start elsewhere without the data."""
 
 from collections.abc import Collection, Sequence
 

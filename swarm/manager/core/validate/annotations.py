@@ -1,4 +1,4 @@
-"""Validation of object names and labels."""
+"""Validate object names and labels."""
 
 import re
 from collections.abc import Mapping

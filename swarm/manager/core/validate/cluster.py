@@ -185,7 +185,7 @@ def _require_cluster(view: View) -> api.Cluster:
 
 
 def _fill_in(spec: api.ClusterSpec) -> None:
-    """Replace settings of 0 with their defaults. A task history limit of 0 is valid and is kept."""
+    """Use the default for each setting that is 0, except for the task history limit."""
     spec.heartbeat_period_ns = spec.heartbeat_period_ns or HEARTBEAT_PERIOD_NS
     spec.certificate_expiry_ns = spec.certificate_expiry_ns or CERTIFICATE_EXPIRY_NS
     spec.snapshot_interval = spec.snapshot_interval or SNAPSHOT_INTERVAL

@@ -1,4 +1,4 @@
-"""Validation of a container spec: image, environment, mounts, health check and limits."""
+"""Validate a container's image, environment, mounts, health check and limits."""
 
 import re
 from collections.abc import Callable, Iterable
@@ -19,7 +19,7 @@ _OOM_SCORE_ADJ_MAX = 1000
 _HOST_GATEWAY = "host-gateway"
 # This is Docker's minimum for health check durations. Zero selects the default.
 _HEALTH_DURATION_MIN_NS = 1_000_000
-# Templates are expanded per task on the node, so values that contain them can't be checked here.
+# Values that contain templates can't be checked here, because the node expands them for each task.
 _TEMPLATE = "{{"
 
 

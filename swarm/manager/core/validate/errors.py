@@ -69,5 +69,8 @@ def rejection_error(result: api.Result) -> InvalidRequest:
 
 
 def result_of(invalid: InvalidRequest) -> api.Result:
-    """Convert an exception to a transaction result. Its code must not be ErrorCode.INVALID."""
+    """Convert an exception to a transaction result.
+
+    The exception's code must not be ErrorCode.INVALID.
+    """
     return api.Result(code=_RESULTS[invalid.code], message=invalid.message, rejected=True)

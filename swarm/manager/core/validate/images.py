@@ -1,4 +1,4 @@
-"""Image lookup, and transactions that register, tag and remove images."""
+"""Look up, register, tag and remove images."""
 
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
@@ -103,10 +103,10 @@ def find_by_name(view: View, text: str) -> api.Image | None:
 
 
 def register(view: View, images: Iterable[api.Image], who: str) -> api.Transaction:
-    """Build a transaction that registers images that a node has loaded, pulled or built.
+    """Build a transaction to register the images that a node loaded, pulled or built.
 
-    A tag that is already in use is moved to the new image. Tags may come from untrusted archives,
-    so raise InvalidRequest if one is invalid.
+    A tag that is already in use is moved to the new image. Raise InvalidRequest for invalid tags,
+    which an untrusted archive may contain.
     """
     rows = _Rows(view)
     for image in images:

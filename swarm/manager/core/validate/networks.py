@@ -1,4 +1,4 @@
-"""Transactions that create and remove networks, and validation of the references to them."""
+"""Create and remove networks, and validate references to them."""
 
 import re
 from collections.abc import Iterable
@@ -50,9 +50,10 @@ def create(
 
 
 def remove(view: View, network_id: str, who: str) -> api.Transaction:
-    """Build a transaction that deletes a network. Raise InvalidRequest if services use it.
+    """Build a transaction that deletes a network.
 
-    Tasks that are stopping don't prevent this. They keep their addresses until they have ended.
+    Raise InvalidRequest if a service uses the network. Tasks that are stopping don't block the
+    deletion, and keep their addresses until they have ended.
     """
     if network_id in networks.PREDEFINED:
         raise InvalidRequest(
@@ -79,7 +80,7 @@ def find_network(view: View, reference: str) -> api.Network:
 
 
 def resolve_references(view: View, spec: api.ServiceSpec) -> None:
-    """Resolve a service's network references, and check that it is allowed to join the networks."""
+    """Resolve a service's network references and check that it may join each network."""
     if len(spec.task.networks) > NETWORKS_PER_SERVICE_MAX:
         raise InvalidRequest(f"a service can join at most {NETWORKS_PER_SERVICE_MAX} networks")
     joined: set[str] = set()
@@ -109,7 +110,8 @@ def check_exist(view: View, service: api.Service, revision: int, earlier: api.Se
 def update(network: api.Network, spec: api.NetworkSpec, who: str) -> api.Transaction:
     """Build a transaction that updates a network to match a changed stack file.
 
-    Raise InvalidRequest if running tasks would be affected. Docker silently ignores such changes.
+    Raise InvalidRequest if the change would affect running tasks. Docker would silently ignore the
+    change instead.
     """
     _check_spec(spec)
     differs = {

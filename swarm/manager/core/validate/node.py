@@ -29,8 +29,8 @@ def join(
     if present is not None:
         return api.Transaction(who=_author_of(node_id), preconditions=[precondition(present)])
     node = new_node(node_id, role, description, availability, address, now_ns)
-    # Don't assign node numbers during an upgrade, because older managers would accept duplicates
-    # that newer ones reject.
+    # Don't number new nodes during an upgrade. Old managers accept duplicate numbers and new
+    # managers reject them, so their stores could diverge.
     if not is_upgrading(view):
         node.number = pick_node_number(view, node_id)
     return objects.create(node, _author_of(node_id))

@@ -1,4 +1,4 @@
-"""Lookup of objects by id, name or unique id prefix, as in Docker."""
+"""Look up objects by id, name or unique id prefix, as Docker does."""
 
 from collections.abc import Collection
 from typing import Any

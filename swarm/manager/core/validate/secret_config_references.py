@@ -1,4 +1,4 @@
-"""Resolution and validation of the secrets and configs that a service spec refers to.
+"""Resolve and validate the secrets and configs that a service spec refers to.
 
 Source: swarmkit manager/controlapi/service.go (validateSecretRefsSpec, checkSecretExistence).
 """

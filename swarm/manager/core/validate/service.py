@@ -124,7 +124,8 @@ def rollback(
 def remove(view: View, service_id: str, who: str) -> api.Transaction:
     """Build a transaction that deletes a service.
 
-    The reconciler then removes its tasks and revisions. Raise InvalidRequest if it doesn't exist.
+    The reconciler then removes its tasks and revisions. Raise InvalidRequest if the service doesn't
+    exist.
     """
     return objects.remove(view, api.Service, service_id, who)
 
@@ -151,7 +152,8 @@ def normalize_spec(
 ) -> api.ServiceSpec:
     """Return a validated copy of the spec with all defaults, ids and digests filled in.
 
-    The copy equals `old_spec` if the update changes nothing. Raise InvalidRequest if it is invalid.
+    The copy equals `old_spec` if the update changes nothing. Raise InvalidRequest if the spec is
+    invalid.
     """
     spec = defaults.with_defaults(spec)
     secret_config_references.resolve(view, spec.task.container)
@@ -187,7 +189,8 @@ def _replace_service(
             if number != service.task_revision
         ]
     preconditions = _preconditions_of(view, spec)
-    # If the tasks reuse an older revision of the spec, it must still exist at commit time.
+    # The tasks may keep running an older revision, so require that revision to still exist at
+    # commit time.
     tasks_run = view.revision_row(service.id, service.task_revision)
     if tasks_run is not None:
         preconditions.append(precondition(tasks_run))
@@ -242,10 +245,10 @@ def _check_unchangeable(old: api.ServiceSpec, new: api.ServiceSpec) -> None:
 
 
 def attach_login(transaction: api.Transaction, registry_auth: str) -> None:
-    """Set the registry credentials on the service that the transaction writes.
+    """Add registry credentials to the service in the transaction.
 
-    They are not part of the spec, so changing them doesn't replace tasks.
-    An empty string keeps the current credentials. Raise InvalidRequest if they are too large.
+    Credentials are not part of the spec, so changing them doesn't replace tasks. An empty string
+    keeps the current ones. Raise InvalidRequest if the new ones are too large.
     """
     if not registry_auth:
         return

@@ -23,7 +23,10 @@ _PORT_MAX = 65_535
 
 
 def check(spec: api.ServiceSpec) -> None:
-    """Raise InvalidRequest if the spec is invalid, regardless of the cluster's state."""
+    """Raise InvalidRequest if the spec is invalid.
+
+    This runs only the checks that don't depend on the cluster's state.
+    """
     check_name("service", spec.annotations.name)
     check_labels("service labels", spec.annotations.labels)
     _check_mode(spec)

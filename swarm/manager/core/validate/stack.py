@@ -37,7 +37,8 @@ def deploy(
     """
     check_name(request.name)
     work = _Deployment(view, request.name, ids, now_ns, who)
-    # Create networks with explicit subnets first, so that automatic allocation avoids those.
+    # Create networks with explicit subnets first, so that their subnets aren't allocated to other
+    # networks.
     for network in sorted(request.networks, key=lambda network: not network.subnet):
         with _prefix_errors(f"network {network.annotations.name}"):
             work.deploy_network(_of_stack(network, request.name), request.services)
@@ -251,7 +252,10 @@ class _Deployment:
         self._add_part(service.remove(self.draft, old.id, self.who))
 
     def remove_object(self, row: api.Network | api.Secret | api.Config, gone: set[str]) -> None:
-        """Delete a network, secret or config. Fail if a service not listed in `gone` uses it."""
+        """Delete a network, secret or config.
+
+        Raise InvalidRequest if a service still uses it. The services in `gone` are ignored.
+        """
         table = table_of(row)
         users = [name for name in self.view.services_using(table, row.id) if name not in gone]
         if users:

@@ -1,7 +1,8 @@
-"""Versioning of a stack's secrets and configs.
+"""Keep numbered versions of a stack's secrets and configs.
 
 Their content is immutable, so deploying new content creates a new object: `shop_site`, then
-`shop_site_v2`, `shop_site_v3`. Docker rejects such a deployment and makes users rename by hand.
+`shop_site_v2`, `shop_site_v3`. In Docker, the deployment fails and users must pick a new name by
+hand.
 """
 
 from __future__ import annotations

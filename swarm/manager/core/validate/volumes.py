@@ -97,7 +97,10 @@ def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:
 
 
 def _users_of_slot(view: View, volume: api.NodeVolume, node_ids: Collection[str]) -> Iterator[str]:
-    """Yield the tasks that use an anonymous volume, or its service if that has no active tasks."""
+    """Yield the ids of the tasks that use an anonymous volume.
+
+    If the volume's service has no active tasks, yield "service NAME" instead.
+    """
     tasks = [task for task in view.tasks_of_service(volume.service_id) if _is_active(task)]
     for task in tasks:
         if task.slot == volume.slot and task.node_id in ("", *node_ids):
@@ -108,7 +111,10 @@ def _users_of_slot(view: View, volume: api.NodeVolume, node_ids: Collection[str]
 
 
 def _tasks_with(view: View, name: str, node_ids: Iterable[str]) -> Iterator[str]:
-    """Yield the ids of active tasks that mount the volume and are on these nodes or unscheduled."""
+    """Yield the ids of the active tasks that mount the volume on the given nodes.
+
+    Tasks that are still waiting for a node are included.
+    """
     there = (task for node_id in node_ids for task in view.tasks_of_node(node_id))
     waiting = (task for task in view.tasks_unassigned() if not task.node_id)
     for task in chain(there, waiting):
