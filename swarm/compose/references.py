@@ -44,7 +44,7 @@ def source_names(service: Mapping, section: str) -> set[str]:
 
 
 def _is_non_volume(section: str, item: Mapping) -> bool:
-    """Return True if a `volumes` entry is not a volume but, for example, a bind mount."""
+    """Return True if a `volumes` entry is another type of mount, such as a bind mount."""
     kind = item.get("type")
     return section == "volumes" and not (isinstance(kind, Scalar) and kind.value == "volume")
 

@@ -1,7 +1,6 @@
-"""Validation against the Compose Specification's JSON schema, with line numbers in errors.
+"""Validate Compose files against the official JSON schema, reporting line numbers.
 
-The schema file comes from the check-jsonschema package, which keeps it up to date. Nothing else in
-that package is used.
+We depend on the check-jsonschema package only for its up-to-date copy of the schema.
 """
 
 from __future__ import annotations

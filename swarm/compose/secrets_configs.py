@@ -1,4 +1,4 @@
-"""Conversion of Compose secrets and configs to specs and service references."""
+"""Convert Compose secrets and configs to specs and service references."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def owned_specs(
 
 
 def _read_data(fields: Fields, known: bytes | None) -> bytes:
-    """Return the content of a secret or config, using `known` if it has already been read."""
+    """Return the content of a secret or config. Pass `known` if it was already read."""
     given = [key for key in _SOURCES if key in fields.node.entries]
     if len(given) > 1:
         raise fields.error(given[1], f"can't be used together with {given[0]}")

@@ -1,4 +1,4 @@
-"""Selection of a project's services by profile or by name, including their dependencies."""
+"""Select a project's services by profile or by name, along with their dependencies."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Chosen:
     partly: bool
 
     def filter_used(self, section: str, named: dict[str, Mapping]) -> dict[str, Mapping]:
-        """Drop the resources that no selected service uses, if services were selected by name."""
+        """If services were selected by name, drop the resources that they don't use."""
         if not self.partly:
             return named
         services = self.services.values()

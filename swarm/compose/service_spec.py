@@ -1,4 +1,4 @@
-"""Conversion of a Compose service to a ServiceSpec.
+"""Convert a Compose service to a ServiceSpec.
 
 Unsupported keys produce a warning with their line number. Where possible, the conversion matches
 `docker stack deploy` (docker/cli, cli/compose/convert).
@@ -231,7 +231,7 @@ def _empty_command_notes(fields: Fields) -> list[Note]:
 
 
 def _renamed_links(fields: Fields) -> list[Note]:
-    """Warn about links with an alias, which are not supported."""
+    """Warn that link aliases are not supported."""
     renamed = [link for link in fields.text_list("links") if link.partition(":")[2]]
     return [
         fields.note("links", f"{link} is ignored: the service can only be reached by its own name")

@@ -1,4 +1,4 @@
-"""Expansion of Compose's short syntax for ports and volumes into the long syntax."""
+"""Expand Compose's short syntax for ports and volumes into the long syntax."""
 
 from __future__ import annotations
 
@@ -35,7 +35,8 @@ def port_mappings(written: str, place: Place) -> list[Mapping]:
     elif len(published) == len(targets):
         pairs = [(str(t), str(p)) for t, p in zip(targets, published, strict=True)]
     elif len(targets) == 1:
-        # When a port range maps to one target, Docker publishes one port. We publish them all.
+        # If a range of ports maps to a single target, we publish the whole range. Docker would
+        # publish only one of the ports.
         pairs = [(str(targets[0]), f"{published[0]}-{published[-1]}")]
     else:
         raise ComposeError(place, f"port {written}: the two ranges have different lengths")
@@ -100,8 +101,8 @@ def _apply_option(option: str, entries: dict[str, Node], is_bind: bool, place: P
     elif option == "nocopy":
         _set_nested(entries, "volume", "nocopy", True, place)
     else:
-        # Like Docker, accept unknown volume options. Storing one under an unsupported key triggers
-        # a warning later.
+        # Like Docker, accept unknown volume options. Store them under the unsupported `consistency`
+        # key, so that the user gets a warning.
         entries["consistency"] = Scalar(option, place)
 
 

@@ -1,4 +1,4 @@
-"""Conversion of a Compose project to the specs and builds needed to deploy a stack."""
+"""Convert a Compose project to the specs and builds needed to deploy a stack."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ class Scalar:
         if isinstance(self.value, bool):
             return "true" if self.value else "false"
         if isinstance(self.value, float) and self.value.is_integer() and abs(self.value) < 1e21:
-            # Go prints a whole float without a fraction, so 1.0 becomes "1".
+            # Match Go, which prints 1.0 as "1".
             return str(int(self.value))
         return str(self.value)
 

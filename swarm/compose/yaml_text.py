@@ -30,7 +30,7 @@ _CORE = "tag:yaml.org,2002:"
 
 
 def parse(text: str, file: str) -> list[Mapping]:
-    """Parse a file's YAML documents. Raise ComposeError if it is invalid or empty."""
+    """Parse a file's YAML documents. Raise ComposeError if the file is invalid or empty."""
     if len(text) > BYTES_MAX:
         raise ComposeError(Place(file), f"the file is larger than {BYTES_MAX >> 20} MiB")
     documents = [_read_document(root, file) for root in _compose_nodes(text, file)]
@@ -205,7 +205,7 @@ def _parse_integer(written: str) -> Plain:
     if digits.startswith(("0o", "0x")):
         return sign * int(digits, 0)
     if len(digits) > 1 and digits.startswith("0"):
-        # A leading zero means octal in YAML 1.1, which file modes rely on.
+        # File modes such as 0644 rely on the YAML 1.1 rule that a leading zero means octal.
         return sign * int(digits, 8) if set(digits) <= set("01234567") else written
     return sign * int(digits)
 

@@ -42,9 +42,9 @@ def _open_reader(path: Path) -> BinaryIO:
 
 @dataclass(frozen=True)
 class Disk:
-    """The file system calls that the log and the snapshots use.
+    """The file system calls used to store the Raft log and snapshots.
 
-    Tests substitute failing calls, and the simulator substitutes a disk that loses unsynced data.
+    Tests replace them to inject failures, and the simulator replaces them to drop unsynced data.
     """
 
     fdatasync: Callable[[int], None] = os.fdatasync

@@ -1,9 +1,9 @@
-"""Keepalive options with which both ends of a gRPC connection detect a dead peer.
+"""Keepalive options that let both ends of a gRPC connection detect a dead peer.
 
 The keepalive timeout is enforced by the kernel and detects a power loss or cut cable. The ping
 timeout (one minute by default) detects a hung process or proxy whose kernel still accepts data.
-Ping replies queue behind other data, so a shorter ping timeout would abort image transfers on a 4
-Mbit/s link.
+Ping replies queue behind other data, so a shorter ping timeout would abort image transfers on slow
+links (around 4 Mbit/s).
 """
 
 CHANNEL_KEEPALIVE = (

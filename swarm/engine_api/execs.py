@@ -29,7 +29,7 @@ _QUEUED_FRAMES_MAX = 4
 # The number of exec instances to retain, so that clients can fetch the exit code afterwards.
 _INSTANCES_MAX = 1000
 _DISCONNECT_POLL_S = 1.0
-# Seconds that a client gets to close its connection after the command exits.
+# How long to wait for the client to disconnect after the command exits.
 _CLOSE_TIMEOUT_S = 5.0
 _CANNOT_RUN = 126
 

@@ -40,7 +40,7 @@ log = logging.getLogger(__name__)
 THREADS, FOLLOWERS = 64, 1024
 # Send a stream's HTTP headers after this delay even without data, so clients don't time out.
 _STATUS_WITHIN_S = 0.5
-# The limit on HTTP request bodies is larger than any request that the managers accept.
+# The maximum HTTP body size. It is large enough for any request that the managers accept.
 _BODY_BYTES_MAX = 4 << 20
 _FOREVER_S = 1e9
 _PING = {
@@ -121,8 +121,8 @@ class Server:
         except SwarmError as error:
             if not response.prepared:
                 raise
-            # Abort the connection, so that the client doesn't mistake a failed stream for a full
-            # one.
+            # Abort the connection, so that the client doesn't mistake a truncated stream for a
+            # complete one.
             log.warning("an answer is not complete: %s", error.message)
             if request.transport is not None:
                 request.transport.abort()

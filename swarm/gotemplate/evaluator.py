@@ -1,4 +1,4 @@
-"""Evaluation of a template's syntax tree, with Go's semantics and error messages."""
+"""Evaluate a template's syntax tree, with Go's semantics and error messages."""
 
 from __future__ import annotations
 

@@ -81,7 +81,7 @@ class Formatter:
         return text
 
     def reserve_chars(self, characters: int) -> None:
-        """Check that `characters` more characters fit in the output limit, and reserve them."""
+        """Count this many characters against the output limit, and fail if it is exceeded."""
         self._used += characters
         if self._used > self._limit:
             raise TemplateError(f"output is longer than {self._limit} characters")

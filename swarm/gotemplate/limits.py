@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """The maximum evaluation steps and generated characters for rendering one template."""
+    """Limits on the number of steps and characters used to render one template."""
 
     steps: int
     characters: int

@@ -1,4 +1,4 @@
-"""Parsing of Go's string, character and number literals."""
+"""Parse Go's string, character and number literals."""
 
 from __future__ import annotations
 

@@ -167,7 +167,7 @@ class Jump(Node):
 
 @dataclass(frozen=True, slots=True)
 class Call(Node):
-    """A call of a named template, written `{{template "name" pipeline}}`."""
+    """A call to a named template, written `{{template "name" pipeline}}`."""
 
     name: str
     pipeline: Pipeline | None

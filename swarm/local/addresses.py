@@ -40,8 +40,8 @@ class ListenAddress:
 class Claim:
     """Addresses reserved for a cluster while it starts.
 
-    The first manager must be listening before `release` is called, or another cluster could take
-    them.
+    Call `release` only after the first manager is listening, or another cluster could take the
+    addresses.
     """
 
     def __init__(

@@ -198,7 +198,7 @@ def unpause(cluster: LocalCluster, names: Sequence[str]) -> None:
 
 
 def start(cluster: LocalCluster, names: Sequence[str]) -> list[str]:
-    """Start the named nodes that are stopped, and return their names.
+    """Start any of the named nodes that are stopped, and return their names.
 
     If a majority of managers is running, also wait until the nodes are ready. Raise LocalError on
     failure.

@@ -130,7 +130,7 @@ class _Failover:
         return found[0] if found else busy[0]
 
     def _cut_power(self, node: LocalNode) -> float:
-        """Kill a node and return the monotonic time at which its processes were gone."""
+        """Kill a node, and return the monotonic time once its processes have exited."""
         clusters.kill(self._stage.cluster, [node.name], daemon_only=False)
         return time.monotonic()
 

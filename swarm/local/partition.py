@@ -94,7 +94,8 @@ def _drop_sent(senders: Sequence[LocalNode], receivers: Sequence[LocalNode]) -> 
 def _drop_answers(clients: Sequence[LocalNode], servers: Sequence[LocalNode]) -> list[str]:
     """Return nftables rules that drop the packets of existing connections.
 
-    They cover both directions, because packets of a closed socket carry no group ID.
+    The rules match by port in both directions, because packets from a closed socket can't be
+    matched by group ID.
     """
     ports = sorted(_client_ports(clients, {node.host for node in servers}))
     if not ports:

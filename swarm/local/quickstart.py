@@ -170,7 +170,7 @@ To remove it:
 
 
 def _display_path(path: Path) -> str:
-    """Return a shell-quoted path, relative to the current folder if it is inside it."""
+    """Return a shell-quoted path, made relative if it is under the current folder."""
     here = Path.cwd()
     return shlex.quote(str(path.relative_to(here) if path.is_relative_to(here) else path))
 

@@ -26,8 +26,8 @@ _LOCK_POLL_S = 0.05
 class LocalNode:
     """One node of a local cluster.
 
-    `name` is its hostname. `group_id` is the Unix group by which partition rules recognize its
-    processes, or 0 if it has none.
+    `name` is its hostname. `group_id` is the Unix group of its processes, or 0 if there is none.
+    Firewall rules match on this group to simulate network partitions.
     """
 
     name: str

@@ -1,4 +1,4 @@
-"""Helpers for the demos that print and run commands, and wait for them to take effect."""
+"""Demo helpers that print commands, run them and wait for them to take effect."""
 
 from __future__ import annotations
 
@@ -24,8 +24,7 @@ PORT = 8080
 """The first port that the demo service tries to publish."""
 _PORTS_TRIED = 50
 _POLL_S = 0.02
-# Polling more often would slow down the tasks' startup, and the demo only reports tenths of a
-# second.
+# Polling faster would slow down task startup, and the demo rounds its timings to 0.1 s anyway.
 _TASKS_POLL_S = 0.1
 _HTTP_TIMEOUT_S = 5.0
 
@@ -65,7 +64,7 @@ class Stage:
         return self._poll_until(look, timeout_s, "the cluster had no leader")
 
     def running_on(self, service: str) -> list[str]:
-        """Return the node name of each running task of a service."""
+        """Return the name of the node that hosts each of the service's running tasks."""
         service_id = self.client.services.get(service).service.id
         tasks = self.client.tasks.list(service_ids=[service_id])
         nodes = self.client.nodes.list()

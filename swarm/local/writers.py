@@ -1,4 +1,4 @@
-"""Background clients for the failover demo, which record every acknowledged write."""
+"""Background clients that write during the failover demo and record each success."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from swarm import api
 from swarm.client import Client, SwarmError
 
-# The interval between each client's writes. After a slower write, the next one starts immediately.
+# The interval between a client's writes. If a write takes longer than this, the next one starts
+# immediately.
 _INTERVAL_S = 0.2
 
 

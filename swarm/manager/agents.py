@@ -1,4 +1,4 @@
-"""Calls the agents on many nodes on behalf of a user, as for `stats` and `volume ls`."""
+"""Call agents on many nodes at once, for commands such as `stats` and `volume ls`."""
 
 from __future__ import annotations
 
@@ -117,7 +117,10 @@ class Usages:
                 await channel.close()
 
     def _by_node(self, tasks: Iterable[api.Task] | None) -> Mapping[tuple[str, str], list[str]]:
-        """Group task ids by the address and id of their node. An empty list means all tasks."""
+        """Group task ids by node, keyed by (address, node id).
+
+        If `tasks` is None, every node gets an empty list, which requests all of its tasks.
+        """
         places = {node_id: (at, node_id) for node_id, at in self._agents.addresses().items()}
         if tasks is None:
             return {place: [] for place in places.values()}
@@ -165,8 +168,8 @@ class NodeVolumes:
 
         async def ask(channel: grpc.aio.Channel, node_id: str) -> Sequence[api.VolumeRemoval]:
             if time.monotonic() > began + _VOLUME_TIMEOUT_S:
-                # This call was queued for too long. A service may have started using the volumes
-                # since.
+                # Skip a removal that was queued for too long, because a service may have started
+                # using the volumes in the meantime.
                 return ()
             request = api.RemoveNodeVolumesRequest(names=names[node_id])
             answer = await VolumeNodeStub(channel).Remove(request, timeout=_VOLUME_TIMEOUT_S)

@@ -121,10 +121,10 @@ class AttachBroker:
     async def attach_task(
         self, start: api.AttachStart, inputs: AsyncIterator[api.AttachInput]
     ) -> OutputStream:
-        """Attach to a task through the manager that holds its agent's session.
+        """Attach to a task through the manager that its agent is connected to.
 
-        This waits for the task to start. Raise Unavailable if no such manager is found in time, or
-        if it fails.
+        This waits for the task to start. Raise Unavailable if that manager fails or can't be found
+        in time.
         """
         typed: InputQueue = asyncio.Queue(_WAITING_MAX)
         typing = asyncio.create_task(_fill_queue(inputs, typed))

@@ -27,7 +27,8 @@ from swarm.security.errors import SecurityError
 PASSPHRASE_CHARACTERS_MIN = 12
 _MAGIC = b"SWARMBAK"
 _VERSION = 1
-# The header holds the magic, the version, scrypt's log2(n), r and p, the key id and the salt.
+# The header holds the magic bytes, the format version, the scrypt parameters (log2(n), r, p), the
+# key id and the salt.
 _HEADER = struct.Struct("<8sBBBB4s16s")
 _CHECK = struct.Struct("<I")
 _HEADER_BYTES = 48
@@ -101,9 +102,9 @@ class BackupReader:
         self._restoration = Restoration()
 
     def feed(self, data: bytes) -> None:
-        """Decode the next bytes.
+        """Decode the next chunk of the backup.
 
-        Raise BackupError if they are corrupt or the passphrase is wrong.
+        Raise BackupError if it is corrupt or the passphrase is wrong.
         """
         self._buffer += data
         if self._encrypter is None:

@@ -21,7 +21,7 @@ IDLE_S = 120.0
 FLOWS_MAX = 4096
 _BYTES_MAX = 65_535
 _PER_TURN = 64
-# Existing clients keep using a removed backend until it fails to respond within this time.
+# After a backend is removed, its clients keep using it as long as it responds within this time.
 _ANSWERS_WITHIN_S = 1.0
 _IP_PKTINFO = 8  # Python's socket module lacks this constant
 _V4_INFO = struct.Struct("=i4s4s")
@@ -90,7 +90,7 @@ class DatagramRelay:
         self._sweep = self._loop.call_later(IDLE_S / 4, self._expire_flows)
 
     def set_targets(self, targets: Container[Target]) -> None:
-        """Set the active backends. Clients stay with a removed backend while it responds."""
+        """Set the active backends. Clients keep a removed backend until it stops responding."""
         self._wanted = targets
 
     def stop_accepting(self) -> None:

@@ -194,7 +194,7 @@ async def connect_socket(
 
 
 def reset(sock: socket.socket) -> None:
-    """Close a socket with a TCP reset, so that the peer sees an error and not an empty reply."""
+    """Close a socket with a TCP reset, so the peer sees an error instead of an empty reply."""
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     except OSError:

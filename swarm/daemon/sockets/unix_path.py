@@ -8,14 +8,15 @@ from pathlib import Path
 
 from swarm.daemon.sockets.listener import BACKLOG
 
-# A socket path is limited to 104 bytes on macOS and 108 on Linux, including the final zero.
+# A socket path is limited to 104 bytes on macOS and 108 on Linux, including the trailing NUL.
 PATH_BYTES_MAX = 100
 
 
 def check_path(path: Path, group: str = "", *, advice: str) -> None:
-    """Raise OSError if the path is too long, in use or not a socket, or the group is unknown.
+    """Raise OSError if a socket can't be created at the path.
 
-    Messages about the path end with `advice`.
+    This happens if the path is too long, is in use or holds another type of file, or if the group
+    is unknown. `advice` is appended to errors about the path.
     """
     if len(os.fsencode(path)) > PATH_BYTES_MAX:
         raise OSError(

@@ -13,7 +13,7 @@ from swarm.manager.attach import AttachBroker
 from swarm.manager.core.validate import ErrorCode, InvalidRequest, resolve
 from swarm.model.tasks import is_desired_running, is_terminal
 
-# How long to wait for output after a task has ended. The task may not have produced any.
+# How long to wait for any remaining output after a task has ended.
 _OUTPUT_GRACE_S = 2.0
 _NOT_RUNNING = api.AttachExit(message="the container is not running")
 
@@ -113,7 +113,7 @@ class AttachMethods(ControlRequests):
 
 
 def _stored_exit(task: api.Task | None) -> api.AttachExit:
-    """Build an exit message from the task's status. This is used if the agent doesn't send one."""
+    """Build an exit message from the task's status, for when the agent sends none."""
     if task is None:
         return api.AttachExit(message="the container was removed")
     end = api.AttachExit(message=task.status.err or task.status.message)

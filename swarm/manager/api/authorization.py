@@ -35,7 +35,7 @@ ALLOWED: Final[Mapping[str, Collection[Role]]] = {
     "/swarm.api.v1.Dispatcher/FindImage": _NODES,
     "/swarm.api.v1.Dispatcher/Attach": _NODES,
     "/swarm.api.v1.Certificates/RenewCertificate": _NODES,
-    # Only local users may change a node's cluster membership or unlock it.
+    # Only local users may unlock a node or change its cluster membership.
     "/swarm.api.v1.Daemon/Init": _ON_THE_NODE,
     "/swarm.api.v1.Daemon/Join": _ON_THE_NODE,
     "/swarm.api.v1.Daemon/Unlock": _ON_THE_NODE,

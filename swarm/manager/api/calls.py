@@ -1,7 +1,8 @@
-"""Server and client of `Control.Calls`, which multiplexes unary calls over one gRPC stream.
+"""The `Control.Calls` RPC, which multiplexes unary calls over one gRPC stream.
 
-A stream message costs a fifth of a unary call, and calls from one event loop iteration share a
-message. This helps busy clients, such as a follower that forwards requests to the leader.
+A message on a stream is about five times cheaper than a unary call, and calls made in the same
+event loop iteration share a message. This helps busy clients, such as a follower that forwards
+requests to the leader.
 """
 
 import asyncio

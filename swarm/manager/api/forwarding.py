@@ -1,7 +1,7 @@
-"""Forwarding of requests from a follower to the leader.
+"""Forward requests from a follower to the leader.
 
 A request is forwarded at most one hop and carries the user's identity. `core.requests.Route`
-decides where it goes and when it is retried.
+decides where to send a request and when to retry it.
 """
 
 import asyncio
@@ -132,11 +132,11 @@ class Forwarding:
         return leader.control
 
     def reconnect(self) -> None:
-        """Use a new connection for the next request, after this node's certificate has changed."""
+        """Reconnect on the next request. Call this after the node's certificate changes."""
         self._is_old = True
 
     async def close(self) -> None:
-        """Stop forwarding permanently, even if requests still arrive on the unix socket."""
+        """Close the connection to the leader and stop forwarding requests."""
         self._is_closed = True
         if self._leader is not None:
             await self._leader.close()

@@ -1,4 +1,4 @@
-"""Parsing and size limits for incoming requests, applied before any handler runs."""
+"""Parse incoming requests and enforce size limits before any handler runs."""
 
 from collections.abc import AsyncIterator, Callable
 from typing import Any
@@ -23,9 +23,10 @@ _FROM_AGENTS = "/swarm.api.v1.Dispatcher/"
 
 
 def safe_parser(parse: Callable[[bytes], Any], method: str) -> Callable[[bytes], Any]:
-    """Return a gRPC deserializer that returns an InvalidRequest instead of raising it.
+    """Return a gRPC deserializer that returns InvalidRequest instead of raising it.
 
-    If it raised, gRPC would log a traceback, and any caller could fill the disk that way.
+    gRPC logs a traceback whenever a deserializer raises, so any caller could fill the disk by
+    sending malformed requests.
     """
 
     def parse_or_refuse(data: bytes) -> Any:

@@ -34,8 +34,7 @@ _Handler = Callable[[Any, Context], Any]
 Check = Callable[[Context, str], Awaitable[None]]
 
 
-# An error message travels in gRPC headers, which clients limit to 8 KiB. It must fit after
-# percent-encoding.
+# Error messages are percent-encoded and sent in gRPC headers, which clients limit to 8 KiB.
 _STATUS_BYTES_MAX = 6 * 1024
 _UNESCAPED = frozenset(range(0x20, 0x7F)) - {ord("%")}
 

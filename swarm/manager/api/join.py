@@ -175,7 +175,7 @@ def manager_addresses(view: View) -> list[api.ManagerAddress]:
 
 
 def _role_mismatch(node: api.Node) -> InvalidRequest:
-    """Return the error for a machine that retries a join with a token for another role."""
+    """Return the error for a retried join whose token is for a different role."""
     name = "manager" if node.role == api.NODE_ROLE_MANAGER else "worker"
     return InvalidRequest(
         f"This machine is already in the cluster as {name} {node.id}. Use a {name}'s token, "

@@ -56,8 +56,8 @@ class NetworkMethods(ControlRequests):
         focus = {node.id for node in nodes}
         if request.service:
             service = resolve.service(self.store, request.service)
-            # Ingress ports are published on every node, so narrow the diagnosis to the service's
-            # own nodes only if it has no such port.
+            # Report only on the nodes that run the service. The exception is a service with an
+            # ingress port, because every node publishes that port.
             if not any(port.publish_mode == api.PUBLISH_MODE_INGRESS for port in service.ports):
                 tasks = self.store.tasks_of_service(service.id)
                 placed = {t.node_id for t in tasks if t.desired_state <= api.TASK_STATE_RUNNING}

@@ -11,7 +11,7 @@ from swarm.manager.core.validate import node, resolve
 
 class NodeMethods(requests.ControlRequests):
     async def GetNode(self, request: api.GetNodeRequest, context: Context) -> api.GetNodeResponse:
-        """Return a node, asking the leader if necessary to learn whether a manager is reachable."""
+        """Return a node. If it is a manager whose reachability is unknown, ask the leader."""
         await self.read(context)
         found = node_view(self._resolve_node(request.reference), self.manager)
         if not found.HasField("manager") or found.manager.reachability != api.REACHABILITY_UNKNOWN:

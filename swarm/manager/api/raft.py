@@ -36,7 +36,8 @@ class RaftApi(RaftServicer):
         sender = _Sender.from_context(context)
         self._admit_sender(sender)
         async for batch in request_iterator:
-            # Check the sender for every batch, because it may be removed while the stream is open.
+            # Check every batch, because the sender may be removed from the cluster while the stream
+            # is open.
             self._admit_sender(sender)
             self._manager.receive_messages([m for m in batch.messages if m.from_ == sender.raft_id])
         return api.RaftStreamSummary()
@@ -86,7 +87,7 @@ class RaftApi(RaftServicer):
         raise InvalidRequest("the end of the snapshot is missing", ErrorCode.INVALID)
 
     def _admit_sender(self, sender: "_Sender") -> None:
-        """Record the sender's address. Raise InvalidRequest if it is not an accepted member."""
+        """Record the sender's address. Raise InvalidRequest if the sender is rejected."""
         refused = admission.peer_rejection(
             self._manager.store, sender.raft_id, sender.node_id, sender.incarnation
         )

@@ -1,4 +1,4 @@
-"""Building blocks of control API methods: linearizable reads, and writes on the leader."""
+"""Helpers that control API methods use for linearizable reads and for writes."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
@@ -77,7 +77,10 @@ class ControlRequests:
         return requests.RequestIds(request_id).new()
 
     async def remove_object(self, row_type: type[StoreObject], request: _Removal, who: str) -> str:
-        """Remove an object and return its id, or `request.reference` for a duplicate request."""
+        """Remove an object and return its id.
+
+        If an earlier attempt has already removed it, return `request.reference` instead.
+        """
         if self.is_done(request.request_id):
             return request.reference
         key = resolve.find_object(self.store, row_type, request.reference).id

@@ -59,7 +59,10 @@ class StackMethods(ControlRequests):
         )
 
     def _current_services(self, name: str) -> list[api.StackChange]:
-        """List the stack's services, as the response to a retry of a completed deployment."""
+        """List the stack's services.
+
+        This is the response when a client retries a deployment that has already succeeded.
+        """
         return [
             api.StackChange(table=api.TABLE_SERVICE, id=row.id, name=row.name)
             for row in stack.services_of(self.store, name)

@@ -21,7 +21,7 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True, slots=True)
 class _LogSource:
-    """The services and tasks to read logs from, identified by id because names can be reused."""
+    """The ids of the services and tasks to read logs from. Unlike names, ids are never reused."""
 
     store: View
     service_ids: list[str] = field(default_factory=list[str])
@@ -150,7 +150,7 @@ class TaskMethods(ControlRequests):
                 tasks.extend(store.tasks_of_service(resolve.service(store, reference).id))
             except InvalidRequest as no_service:
                 try:
-                    # Two tasks share a name while one is replacing the other.
+                    # A name can match two tasks while one is replacing the other.
                     named = resolve.tasks_named(store, reference)
                     tasks.extend(named or [resolve.task(store, reference)])
                 except InvalidRequest:

@@ -35,7 +35,7 @@ class WatchMethods(ControlRequests):
             self.manager.watches.close(watch)
 
     def _initial_pages(self, request: api.WatchRequest) -> Iterator[api.WatchResponse]:
-        """Yield all current objects in pages, or only the missed changes if the client resumes."""
+        """Yield all current objects in pages. A resuming client gets only the changes it missed."""
         store = self.store
         if request.after_store_version:
             missed = store.changes_since(request.after_store_version)

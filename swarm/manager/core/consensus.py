@@ -27,14 +27,14 @@ from swarm.model.limits import ENTRY_BYTES_MAX, LOG_BYTES_PER_SNAPSHOT, LOG_KEPT
 
 # Process at most this many batches of Raft output in a row, so other events aren't starved.
 _READYS_PER_TURN = 4
-# Yield to the event loop after applying this many store changes, which take about 20 µs each.
+# Yield to the event loop after applying this many store changes. Each takes about 20 µs.
 _CHANGES_PER_TURN = 200
 # Raft returns at most this many bytes of committed entries at a time.
 _APPLY_BYTES = 64 << 10
 _UNCOMMITTED_BYTES_MAX = 64 << 20
 _SNAPSHOT_INTERVAL = 10_000
-# Postpone log compaction by up to this many snapshot intervals if a follower is lagging. Otherwise
-# the entries that follow a snapshot could be gone before the follower has received it.
+# Postpone log compaction by up to this many snapshot intervals if a follower is lagging. Otherwise,
+# by the time the follower has received a snapshot, the entries it needs next could be gone.
 _KEPT_INTERVALS_MAX = 2
 
 
@@ -58,7 +58,7 @@ class Timing:
     kept_bytes: int = LOG_KEPT_BYTES_MAX
     # A snapshot is taken early if the log grows by this many bytes.
     snapshot_bytes: int = LOG_BYTES_PER_SNAPSHOT
-    # The maximum size of a Raft append message. A single larger entry is still sent.
+    # The maximum size of a Raft append message. An entry that exceeds it is sent on its own.
     message_bytes: int = 1 << 20
 
 
@@ -184,7 +184,10 @@ class Consensus:
         out.append(effects.CompactLog(compact_to))
 
     def _slowest_peer_index(self, index: int) -> int:
-        """Return the log index of the slowest active follower, limiting how far back it can be."""
+        """Return the log index that the slowest active follower has reached.
+
+        The result has a lower bound, so that a lagging follower can't block compaction forever.
+        """
         peers = [p for p in self.node.status().progress.values() if p.recent_active]
         known = [max(p.match, p.pending_snapshot) for p in peers]
         lacking = [at for at in known if at + 1 >= self.storage.first_index()]
@@ -250,7 +253,7 @@ class Consensus:
                 break
             self._process_ready(self.node.ready(), now, out, applied)
             readys += 1
-            # Waiting reads may proceed if a leader was elected or a ReadIndex round has ended.
+            # An election or a ReadIndex round may have just finished, so retry the waiting reads.
             self._start_read_rounds()
         out += [effects.ReadReady(token) for token in self._reads.pop_ready(self.applied_index)]
         self._take_snapshot_if_due(out)
@@ -402,8 +405,8 @@ class Consensus:
     def transfer_leadership(self) -> bool:
         """Start transferring leadership to an active voter.
 
-        Return False if that isn't possible. Up-to-date voters are preferred, because writes block
-        until the new leader has caught up. Of those, the target of the last attempt is tried last,
+        Return False if that isn't possible. Prefer up-to-date voters, because writes block until
+        the new leader has caught up. Among those, avoid the voter that was tried most recently,
         since it may be unable to lead.
         """
         status = self.node.status()

@@ -74,7 +74,7 @@ def _is_unicast(text: str) -> bool:
         address = ip_address(text)
     except ValueError:
         return False
-    # Python accepts any text as the scope of an IPv6 address, as in "fe80::1%text".
+    # Python would accept any text after the "%" in an IPv6 address, as in "fe80::1%text".
     if isinstance(address, IPv6Address) and (address.scope_id or address.ipv4_mapped):
         return False
     is_group = address.is_multicast or address.is_unspecified or text == "255.255.255.255"

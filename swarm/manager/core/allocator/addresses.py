@@ -84,7 +84,10 @@ def _pick_address(view: View, network: api.Network, owner_id: str) -> api.Networ
 
 
 def _down_node_hint(view: View, network: api.Network) -> str:
-    """Return an error hint if tasks on a down node hold addresses on the network, or else ""."""
+    """Return a hint for the error message if down nodes still hold task addresses.
+
+    Otherwise return an empty string.
+    """
     for node in view.nodes_not_ready():
         held = (a for task in view.tasks_of_node(node.id) for a in addresses_held_by(task))
         if any(address.network_id == network.id for address in held):

@@ -38,7 +38,8 @@ def allocate_ports(
     own_id = current.id if current is not None else ""
     reserved = _find_cluster_ports(view)
     if current is not None:
-        # A service that already has such a port can still be updated and upgraded.
+        # Let a service keep any reserved port that it already publishes, so that updates don't
+        # fail.
         reserved -= set(map(port_key, current.ports))
     taken = dict.fromkeys(reserved)
     for port in wanted:
@@ -64,10 +65,10 @@ def allocate_ports(
 
 
 def _find_cluster_ports(view: View) -> set[PortKey]:
-    """Return the ports of the managers, of VXLAN and of WireGuard.
+    """Return the ports used by the managers, VXLAN and WireGuard.
 
-    The kernel forwards a published port even if a program listens on it. So a service on a
-    manager's port would cut the manager off.
+    Publishing a manager's port would make the manager unreachable, because the kernel forwards a
+    published port even if a program is listening on it.
     """
     vxlan_port = data_path_port(view)
     ports: set[PortKey] = {(api.PROTOCOL_UDP, vxlan_port), (api.PROTOCOL_UDP, vxlan_port - 1)}
@@ -88,7 +89,7 @@ def _check_free(view: View, port: api.PortConfig, own_id: str) -> None:
 
 
 def _picked_before(current: api.Service | None, taken: Collection[PortKey]) -> dict[PortKey, int]:
-    """Map (protocol, target port) to the published port allocated to the service earlier."""
+    """Map each (protocol, target port) to the service's previously allocated port."""
     if current is None:
         return {}
     return {

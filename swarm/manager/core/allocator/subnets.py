@@ -18,7 +18,7 @@ from swarm.model.networks import (
     fill_settings,
 )
 
-# Networks must not overlap these reserved IP ranges. The values describe what they are for.
+# Maps each reserved IP range to its purpose. Networks must not overlap these ranges.
 RESERVED_RANGES = {
     "0.0.0.0/8": "hosts without an address",
     LOCAL_SUBNET: "tasks without a network",
@@ -68,7 +68,8 @@ def pick_subnet(view: View, members: Iterable[api.ServiceSpec] = ()) -> IPv4Netw
 def _taken_ranges(view: View) -> Iterator[IPv4Network]:
     texts = [*RESERVED_RANGES, INGRESS_SUBNET, *(row.subnet for row in view.rows(api.Network))]
     for node in view.nodes():
-        # Force a /32 prefix, so that a node can't block an address pool by reporting a subnet.
+        # Treat each address as a single host (/32). Otherwise a node could block a whole address
+        # pool by reporting a subnet as its address.
         texts += [f"{node.status.address}/32", f"{node.description.data_path.address}/32"]
     yield from filter(None, map(parse_subnet, texts))
     yield from view.addresses.subnets_in_use()

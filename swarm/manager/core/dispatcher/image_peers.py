@@ -15,7 +15,8 @@ from swarm.manager.core.store import Store
 
 DOWNLOAD_WINDOW_S = 30.0
 PEERS_MAX = 24
-# Consider at most this many nodes as download peers, because thousands may ask at the same time.
+# Consider at most this many nodes as download peers. Lookups must be cheap, because thousands of
+# nodes may request an image at once.
 _CANDIDATES_MAX = 4 * PEERS_MAX
 
 
@@ -23,7 +24,7 @@ class ImagePeers:
     """Tracks which nodes have or are downloading each image. Times are monotonic seconds."""
 
     def __init__(self) -> None:
-        # Records when each node last requested an image, keyed by image digest, oldest first.
+        # Maps each image digest to the nodes that requested it and when, oldest request first.
         self._downloaders: dict[str, dict[str, float]] = {}
         # Caches the nodes that have each requested image, as of `_store_version`.
         self._holders: dict[str, dict[str, None]] = {}

@@ -16,8 +16,8 @@ from swarm.manager.core.store import StoreChange, View
 from swarm.model.units import NS_PER_SECOND
 
 DEFAULT_PERIOD_NS = NS_PER_SECOND
-# A node times out after this many heartbeat periods of silence. That leaves half a period to commit
-# the change, so a dead node is marked down within five periods.
+# A node times out after this many heartbeat periods of silence. The goal is to mark a dead node
+# down within five periods, including half a period to commit its new state.
 PERIODS = 4.5
 # If most nodes go silent together, the leader's own network is probably at fault. Wait this many
 # extra heartbeat periods before marking them down.
@@ -48,8 +48,8 @@ class _Watched:
     stored: api.NodeState.ValueType
     # The time of the last heartbeat, or the time at which monitoring began.
     last_seen: float
-    # The total time that the leader's event loop had been blocked as of this node's last heartbeat.
-    # If the loop blocks again, the extra time is added to the node's timeout.
+    # The leader's total stall time when this node's last heartbeat arrived. Any later stall of the
+    # leader's event loop extends the node's timeout.
     shift: float
     alive: bool = False
     down: bool = False
@@ -157,7 +157,7 @@ class Liveness:
         if period == self._period:
             return
         self._period = period
-        # All timeouts start again, because agents used the old period until now.
+        # Restart every node's timeout, because agents have been using the old heartbeat period.
         self._heap.clear()
         for node_id, node in self._nodes.items():
             node.queued = False
@@ -246,7 +246,7 @@ class Liveness:
 
     @contextmanager
     def _isolate_failure(self, node_id: str) -> Generator[None]:
-        """Stop monitoring the node if the block raises, so that the error doesn't recur."""
+        """Stop monitoring the node if the `with` block raises, to avoid repeating the error."""
         with self._quarantine.guard(api.TABLE_NODE, node_id) as attempt:
             yield
         if attempt.failed:
