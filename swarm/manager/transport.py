@@ -38,7 +38,7 @@ _COMMIT_DELAY_S = 0.005
 # cluster is recreated). The receiver uses them to reject former members.
 RAFT_ID_METADATA = "swarm-raft-id"
 INCARNATION_METADATA = "swarm-incarnation"
-# The caller also sends its address, because a lagging member may not have it in its log yet.
+# The caller also sends its own address, which may not have reached the receiver's log yet.
 ADDRESS_METADATA = "swarm-raft-address"
 
 OpenChannel = Callable[[str], grpc.aio.Channel]
@@ -46,7 +46,10 @@ _RELAY_BATCHES_MAX = 64
 
 
 def next_pause_s(last_s: float, lived_s: float) -> float:
-    """Return the next reconnect delay, which doubles unless the last stream was long-lived."""
+    """Return how long to wait before reconnecting.
+
+    The delay doubles each time, up to a limit, and resets after a long-lived connection.
+    """
     if not last_s or lived_s > _BACKOFF_MAX_S:
         return _BACKOFF_FIRST_S
     return min(2 * last_s, _BACKOFF_MAX_S)
@@ -221,9 +224,9 @@ class Transport:
         self._sync_peers()
 
     def introduce_peer(self, raft_id: int, address: str) -> None:
-        """Record a caller's address, and connect to it if it isn't a known member.
+        """Record a caller's address, and connect back if the caller isn't a known member.
 
-        A lagging manager must be able to answer a leader that has joined in the meantime.
+        A manager that has fallen behind must be able to answer a leader it hasn't heard of yet.
         """
         member = self._members.get(raft_id)
         if member is not None and address and address != member.address:

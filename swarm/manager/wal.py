@@ -258,7 +258,7 @@ class Wal:
         self._append_record(self._open, RecordType.BATCH, plaintext)
 
     def _has_many_records(self) -> bool:
-        """Return True if this segment has too many records and the next segment is allocated."""
+        """Return True if this segment has hit its record limit and the next one is ready."""
         written = self._number - self._open.first_number + 1
         return written >= self._segment_records and self._next.is_ready
 

@@ -150,7 +150,10 @@ def _is_torn(data: bytes, offset: int) -> bool:
 
 
 def _misses_a_sector(data: bytes, start: int, end: int) -> bool:
-    """Return True if any disk sector's part of the range is all zeros, indicating a torn write."""
+    """Return True if the range looks like a torn write.
+
+    The range is split at disk sector boundaries. A piece that is all zeros was never written.
+    """
     while start < end:
         sector_end = min(end, (start // _SECTOR + 1) * _SECTOR)
         if _is_zero(data, start, sector_end):

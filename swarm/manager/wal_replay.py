@@ -160,7 +160,8 @@ class Replay:
         except OSError as error:
             if error.errno != errno.EIO:
                 raise fatal_error("reading", segment.path, error) from error
-            # Report a bad sector as file corruption, because restarting won't fix it.
+            # Report a bad sector as file corruption, because a restart won't make the sector
+            # readable.
             problem = "the disk can't read it (see dmesg)"
             raise CorruptFileError(segment.path, 0, problem, self._hint) from error
         result = Scan()

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from swarm.manager.core.effects import Changed
 from swarm.manager.core.store import StoreChange
 
-# The maximum number of unread changes per watcher, which bounds memory use. A watcher that exceeds
-# it is disconnected and must list the objects again.
+# Limit the unread changes per watcher to bound memory use. A watcher that falls further behind is
+# disconnected and must list the objects again.
 _BEHIND_MAX = 50_000
 
 
@@ -17,7 +17,7 @@ class Watch:
         self.behind = 0
 
     async def next(self) -> Sequence[StoreChange] | None:
-        """Wait for the next changes. None means that some were missed and the watch has ended."""
+        """Wait for the next changes. Return None if the watch missed changes and has ended."""
         changes = await self._changes.get()
         self.behind -= len(changes or ())
         return changes

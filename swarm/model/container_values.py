@@ -1,4 +1,4 @@
-"""Validation of container settings that may contain templates, such as the hostname.
+"""Validate container settings that may contain templates, such as the hostname.
 
 Managers check the value that the user typed, and nodes check it again after expanding the template.
 Every function raises ValueError for an invalid value.

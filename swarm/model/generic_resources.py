@@ -1,4 +1,4 @@
-"""Parsing of generic resources such as GPUs, written as KIND=COUNT or KIND=NAME."""
+"""Parse generic resources such as GPUs, written as KIND=COUNT or KIND=NAME."""
 
 from collections.abc import Iterable
 

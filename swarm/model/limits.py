@@ -11,7 +11,7 @@ _YEAR_NS = 365 * 24 * 3600 * 1_000_000_000
 
 # Durations are capped so that adding two of them to the current time can't overflow an int64.
 DURATION_NS_MAX = 100 * _YEAR_NS
-# The heartbeat period is capped at an hour. Detecting a dead node then already takes 4.5 hours.
+# Heartbeats can be at most an hour apart. At that rate, it takes 4.5 hours to detect a dead node.
 HEARTBEAT_PERIOD_NS_MAX = 3600 * 1_000_000_000
 # The latest nanosecond timestamp that fits in an int64, which is in the year 2262.
 TIME_NS_MAX = 2**63 - 1
@@ -22,8 +22,8 @@ TRANSACTION_BYTES_MAX = 3 << 19
 # A Raft log entry may be larger than a user's request, because it can also contain data that nodes
 # have reported.
 ENTRY_BYTES_MAX = 8 << 20
-# Messages between managers must be large enough for a Raft log entry plus headers. Earlier releases
-# wrote larger entries, so leave room for those too.
+# The size limit for messages between managers must allow for a Raft log entry plus headers. It also
+# leaves room for the larger entries that earlier releases wrote.
 MESSAGE_BYTES_MAX = 32 << 20
 # The size limit for agent messages leaves room for 60 maximum-size task statuses.
 AGENT_MESSAGE_BYTES_MAX = 4 << 20
@@ -42,9 +42,11 @@ STORE_BYTES_MAX = 1 << 30
 ROW_OVERHEAD_BYTES = 2 << 10
 # The cluster-wide task limit is the largest size we have benchmarked (docs/about/speed.md).
 TASKS_MAX = 100_000
-# Tasks per node are capped, because the leader checks them all whenever the node changes.
+# The number of tasks per node is capped, because the leader checks all of a node's tasks whenever
+# that node changes.
 TASKS_PER_NODE_MAX = 2_000
-# The maximum number of changes in a `--plan` preview. A plan this large takes a few seconds.
+# The maximum number of changes in a `--plan` preview. A plan this large takes a few seconds to
+# compute.
 PLANNED_CHANGES_MAX = 100_000
 # The maximum total size of the config data included in a list response.
 LISTED_DATA_BYTES_MAX = 16 << 20
@@ -94,7 +96,7 @@ JOIN_REQUESTS = Rate(per_s=20, burst=40)
 NOTICE_PERIOD_S = 600.0
 
 
-# The cap on integer fields keeps them exact in JSON, and lets 1,000 be summed within an int64.
+# Integers up to this size are exact in JSON, and the sum of 1,000 of them still fits in an int64.
 NUMBER_MAX = 2**53
 PORT_MAX = 65_535
 
@@ -107,12 +109,12 @@ class FieldLimits:
     data_bytes: int
     # The maximum number of entries in a list or map.
     items: int
-    # Whether to disallow negative numbers and ports above 65535. This is off for user input, which
-    # `swarm.manager.core.validate` checks with better error messages.
+    # If True, numbers must be non-negative and ports must be at most 65535. This is off for user
+    # input, because `swarm.manager.core.validate` gives better error messages.
     strict_numbers: bool = False
     # Length limits for specific text fields, keyed by field name or by "Message.field".
     text_lengths: dict[str, int] = field(default_factory=dict[str, int])
-    # The maximum serialised size of a message, keyed by its type name.
+    # Maps each message type's name to its maximum serialised size.
     message_bytes: dict[str, int] = field(default_factory=dict[str, int])
 
 
@@ -136,7 +138,7 @@ FROM_USER = FieldLimits(
     message_bytes={"NetworkSpec": 8 << 10},
 )
 FROM_NODE = FieldLimits(
-    # Allow long texts, because a container engine's error message can quote a whole command.
+    # Allow long strings, because a container engine's error message can quote a whole command.
     text_length=4 << 10,
     data_bytes=16 << 10,
     items=2_000,

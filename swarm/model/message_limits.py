@@ -13,12 +13,14 @@ from swarm.model.messages import copy_with
 from swarm.model.units import format_duration
 
 _TIMES = ("_at_ns", "timestamp_ns", "since_ns", "until_ns")
-# Range limits don't apply to Raft IDs, which are random, or to ulimits, which go to the kernel.
+# These fields may hold any number. Raft IDs are random, and ulimits are passed straight to the
+# kernel.
 _ANY_NUMBER = frozenset({"raft_id", "last_raft_id", "soft", "hard"})
 _INTEGERS_32 = (FieldDescriptor.CPPTYPE_INT32, FieldDescriptor.CPPTYPE_UINT32)
 _FLOATS = (FieldDescriptor.CPPTYPE_FLOAT, FieldDescriptor.CPPTYPE_DOUBLE)
 
-# A function that clamps a value and returns it with an error message ("" if within limits).
+# A function that returns a clamped value and an error message. The message is empty if the value
+# was already within limits.
 _Fit = Callable[[Any], tuple[Any, str]]
 # A function that clamps one field of a message and appends any violation to a list.
 _Visit = Callable[[Any, Any, str, list[str]], None]

@@ -1,4 +1,4 @@
-"""Queries about a service's mode, which is replicated, global or a job."""
+"""Helpers for telling replicated services, global services and jobs apart."""
 
 from swarm import api
 

@@ -19,7 +19,8 @@ ROUTER_SUBNET = "198.18.0.0/15"
 DEFAULT_ADDRESS_POOL = "10.0.0.0/8"
 DEFAULT_SUBNET_LENGTH = 24
 DEFAULT_DATA_PATH_PORT = 2378
-# Node numbers are used to derive IP addresses, so they must fit in the 15 host bits of a /17.
+# Each node has a number that determines its IP address in a /17 subnet, so the number must fit in
+# 15 bits.
 NODE_NUMBER_MAX = 32_767
 
 
@@ -38,7 +39,7 @@ def has_networks(data_path: api.DataPath) -> bool:
 
 
 def predefined_network_of(task: api.TaskSpec) -> str:
-    """Return "host" or "none" if the task uses one of these built-in networks, otherwise ""."""
+    """Return the task's built-in network ("host" or "none"), or "" if it uses neither."""
     return next((n.network_id for n in task.networks if n.network_id in PREDEFINED), "")
 
 

@@ -26,7 +26,7 @@ class TokenBucket:
         return True
 
     def wait_s(self, now: float, tokens: float = 1) -> float:
-        """Return the seconds to wait for `tokens`, capped at the time to refill the bucket."""
+        """Return the number of seconds until `tokens` are available or the bucket is full."""
         if self._at is not None:
             gained = max(0.0, now - self._at) * self.rate.per_s
             self._tokens = min(self.rate.burst, self._tokens + gained)

@@ -1,4 +1,4 @@
-"""Parsing of image references such as "nginx", "ghcr.io/org/app:1.2" or "app@sha256:…".
+"""Parse image references such as "nginx", "ghcr.io/org/app:1.2" or "app@sha256:…".
 
 The grammar and the defaults follow Docker's distribution/reference library.
 """
@@ -118,7 +118,10 @@ def server_of(registry: str) -> str:
 
 
 def is_loopback(registry: str) -> bool:
-    """Return True if the registry is on this machine, where Docker allows plain HTTP."""
+    """Return True if the registry is on this machine.
+
+    Docker allows plain HTTP for local registries.
+    """
     try:
         host = urlsplit(f"//{registry}").hostname or ""
         return host == "localhost" or ip_address(host).is_loopback

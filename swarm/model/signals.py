@@ -1,4 +1,4 @@
-"""Parsing of the signal names that `--stop-signal` accepts."""
+"""Parse the signal names that `--stop-signal` accepts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Parsing and formatting of durations, sizes and CPU shares in Docker's notation.
+"""Parse and format durations, sizes and CPU shares in Docker's notation.
 
 The parsers raise ValueError with the same messages as Docker's client.
 Sources: Go's `time.ParseDuration`, docker/go-units, docker/cli `opts.NanoCPUs`.
@@ -101,7 +101,7 @@ def format_duration(duration_ns: int) -> str:
 
 
 def human_duration(duration_ns: int) -> str:
-    """Describe a duration roughly, such as "About a minute" or "3 weeks" (go-units)."""
+    """Format an approximate duration as Docker does, such as "About a minute"."""
     seconds = duration_ns // NS_PER_SECOND
     if seconds < 1:
         return "Less than a second"

@@ -170,7 +170,7 @@ def _interface_address(name: str) -> str:
 
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
             request = struct.pack("256s", name[:15].encode())
-            answer = fcntl.ioctl(probe.fileno(), 0x8915, request)  # SIOCGIFADDR
+            answer = fcntl.ioctl(probe.fileno(), 0x8915, request)  # 0x8915 is SIOCGIFADDR
         return socket.inet_ntoa(answer[20:24])
     except (ImportError, OSError):
         return ""

@@ -31,7 +31,7 @@ class AgentProcess:
         self._supervisor: asyncio.Task[None] | None = None
         self._stopping = asyncio.Event()
         self._stop_command: dict[str, Any] = {}
-        # True while the agent has been asked to stop all tasks and hasn't reported the result yet.
+        # True from when we ask the agent to stop all tasks until it reports the result.
         self._has_tasks_to_stop = False
         # Maps the id of each stopping task to the event loop time at which its grace period ends.
         self._tasks_end_at: dict[str, float] = {}

@@ -152,7 +152,10 @@ def _recover_store(
     addresses: Addresses,
     config: NodeConfig,
 ) -> NewCluster:
-    """Return the first snapshot of a cluster with this store and `member` as its only manager."""
+    """Build a new cluster's first snapshot from an existing store.
+
+    `member` becomes the cluster's only manager.
+    """
     now_ns = time.time_ns()
     node = new_node(
         member.node_id,
@@ -248,8 +251,8 @@ def _first_state(
         cluster_id=bundle.identity.cluster_id,
         node_id=bundle.identity.node_id,
         listen_addr=request.listen_address or config.listen_addr,
-        # Store only an explicitly requested address, so that later changes to the configuration
-        # file take effect.
+        # Save the address only if the request specified it. A saved address would override later
+        # changes to the configuration file.
         advertise_addr=request.advertise_address,
         raft_id=raft_id,
         managers=(addresses.node_address,),

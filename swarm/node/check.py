@@ -241,7 +241,10 @@ def _check_ports(config: NodeConfig) -> Finding:
 
 
 def _check_runtimes(wanted: str, state_dir: Path) -> Iterator[Finding]:
-    """Run a test container with each runtime, in the state folder if possible."""
+    """Run a test container with each runtime.
+
+    The test uses the state folder for its files if that folder is writable.
+    """
     folder = state_dir if os.access(state_dir, os.W_OK) else None
     works: list[str] = []
     for name in DRIVERS if wanted == "auto" else (wanted,):

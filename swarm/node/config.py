@@ -50,7 +50,8 @@ class NodeConfig:
     # Raft's timeouts are measured in ticks of 100 ms.
     election_ticks: int = 7
     heartbeat_ticks: int = 1
-    # Overrides for the resources that the node reports. 0 means use the machine's actual capacity.
+    # These override the resources that the node reports. If 0, the node reports the machine's
+    # actual capacity.
     cpus: float = 0.0
     memory_bytes: int = 0
     # Each resource is KIND=COUNT, or KIND=NAME for a named device.

@@ -156,8 +156,9 @@ class NodeIdentity:
     def has_new_address(self) -> bool:
         """Return True if the machine has a new IP address to advertise to other nodes.
 
-        This may block. Only a routable address can replace one that has disappeared. Otherwise,
-        unplugging a cable could permanently switch the node to a container bridge's address.
+        If the old address has disappeared, its replacement must be routable. Otherwise, unplugging
+        a cable could permanently switch the node to a container bridge's address. This call may
+        block.
         """
         known = self.known_addresses.advertise_host
         found = self.addresses_with(self.listen_addr(), self.state.advertise_addr).advertise_host

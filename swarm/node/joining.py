@@ -39,9 +39,9 @@ log = logging.getLogger(__name__)
 
 _CONNECT_TIMEOUT_S = 5.0
 _CALL_TIMEOUT_S = 15.0
-# This timeout is short so that one hung manager doesn't delay trying the others.
+# Keep this timeout short, so that we quickly move on to the next manager if one hangs.
 _TRY_TIMEOUT_S = 5.0
-# A join is retried after each of these delays while the managers are busy, 30 seconds in all.
+# If the managers are busy, retry the join after each of these delays (30 seconds in total).
 _BUSY_BACKOFF_S = (1.0, 2.0, 4.0, 8.0, 15.0)
 _RETRYABLE_CODES = (
     grpc.StatusCode.UNAVAILABLE,
@@ -165,7 +165,10 @@ async def _join_at(
 
 
 def _as_worker_only(request: api.JoinClusterRequest, reason: str) -> api.JoinClusterRequest:
-    """Copy the join request, marking it so that a manager token is rejected with `reason`."""
+    """Return a copy of the request that only lets this node join as a worker.
+
+    If the token is a manager token, the join fails with `reason`.
+    """
     return copy_with(request, cannot_manage=request.cannot_manage or reason)
 
 

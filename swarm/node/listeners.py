@@ -40,8 +40,8 @@ _JOIN_MESSAGE_BYTES_MAX = 64 << 10
 _JOIN_CALLS_MAX = 32
 # Idle connections to the join port are closed so that they can't use up file descriptors.
 _JOIN_IDLE_MS = 20_000
-# Disconnect clients that don't finish the TLS handshake in this time. It is much longer than the
-# nodes' own connection timeout.
+# Disconnect clients that don't finish the TLS handshake within this time. Our own nodes give up on
+# a connection much sooner.
 _HANDSHAKE_MS = 20_000
 
 _SERVER_OPTIONS = (

@@ -28,8 +28,8 @@ class LocalSocket:
     """Accepts connections on a unix socket and proxies them to the gRPC server.
 
     The socket is created at `path` with mode 0660 and belongs to `group`. The gRPC server must
-    listen at `self.behind`, which is in `folder`, or in a temporary folder if that path would be
-    too long.
+    listen on a second socket, `self.behind`. That socket is normally in `folder`, but a temporary
+    folder is used if the path would be too long.
     """
 
     def __init__(self, path: Path, folder: Path, group: str = "") -> None:

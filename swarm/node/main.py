@@ -32,8 +32,8 @@ _EXIT_USAGE = 125
 GRPC_SETTINGS = {
     # Hide gRPC's internal log messages, except for errors that explain a crash.
     "GRPC_VERBOSITY": "ERROR",
-    # gRPC's event engine would wake two extra threads per received message and one per sent message
-    # (docs/decisions, 19).
+    # Disable gRPC's event engine, which wakes two extra threads for every message received and one
+    # for every message sent. See docs/decisions/0019-grpcs-older-pollers.md.
     "GRPC_EXPERIMENTS": "-event_engine_client,-event_engine_listener",
 }
 """Default environment variables for gRPC, which reads them when it is imported."""
@@ -159,8 +159,8 @@ def _run_daemon(config: NodeConfig, given: Mapping[str, Any]) -> None:
 
 
 async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Supervisor) -> int:
-    # Set gRPC's environment variables before importing it. Delaying the slow import also lets us
-    # report invalid flags quickly.
+    # gRPC must be imported after its environment variables are set. The import is slow, so delaying
+    # it also lets us report invalid flags quickly.
     os.environ.update(GRPC_SETTINGS | os.environ)
     from swarm.manager.api.authorization import check_certificates, refuse_nobody
     from swarm.manager.api.interceptor import Interceptor
@@ -259,8 +259,7 @@ def _lock_state_dir(folder: Path) -> Any:
             "--state-dir."
         ) from None
     except OSError as error:
-        # Some network file systems don't support locks. That doesn't mean that another swarmd is
-        # running.
+        # Some network file systems don't support locks, so this error is no sign of another swarmd.
         handle.close()
         raise StateError(
             f"Can't lock {folder} ({error.strerror}). Choose a folder on a local disk with "

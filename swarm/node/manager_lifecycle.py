@@ -172,8 +172,8 @@ class ManagerLifecycle:
             # This happens if swarmd was downgraded after a newer version wrote the log.
             raise StateError(f"{identity.folder.raft} can't be used. {error}") from None
         if server.is_blank and not self._known_members:
-            # The manager stopped before it received anything from the leader, so its raft id can
-            # safely be dropped.
+            # The manager never received anything from the leader before it stopped, so it is safe
+            # to discard its Raft id.
             await server.close()
             self.forget_group()
             return

@@ -107,9 +107,10 @@ class ManagerServer:
         self._is_current = False
 
     async def start(self, known_members: Sequence[api.Member] = ()) -> None:
-        """Start the manager, or close it and raise ListenError if its ports are taken.
+        """Start the manager.
 
-        `known_members` are the peers to talk to until the log lists the members.
+        If its ports are taken, close the manager and raise ListenError. `known_members` are the
+        peers to contact until the member list is available from the Raft log.
         """
         try:
             await asyncio.to_thread(check_ports_free, self._addresses)
@@ -181,13 +182,16 @@ class ManagerServer:
         self.forwarding.reconnect()
 
     async def update_addresses(self, own: Addresses, *, is_given: bool) -> None:
-        """On the leader, record the new address of any manager whose address has changed.
+        """If this manager is the leader, record changes to the managers' addresses.
 
-        A sole manager's address is updated only if the user set it (`is_given`) or the old address
-        has disappeared. An additional address is ignored, since it may belong to a VPN.
+        With a single manager, update its address only if the user set one (`is_given`) or the
+        machine has lost the old one. Gaining a second address isn't enough, since it may belong to
+        a VPN.
 
-        With several managers, a wrong address would isolate one of them, so the manager must
-        respond at the new address and not at the old one. Raise Unavailable if the commit fails.
+        With several managers, recording a wrong address would cut one of them off. Update an
+        address only if the manager responds at the new one and no longer at the old one.
+
+        Raise Unavailable if the commit fails.
         """
         self.manager.set_address(own.node_address)
         if not self.manager.core.is_leader_ready:
@@ -269,8 +273,8 @@ class ManagerServer:
             await self.manager.read(_RECHECK_TIMEOUT_S)
         except Unavailable:
             if method in RAFT_METHODS and not self._was_manager(caller):
-                # The caller may be a leader that joined while this manager was down. We can only
-                # learn that by accepting its Raft messages.
+                # The caller may be a leader that joined while this manager was down. The only way
+                # to find out is to accept the caller's Raft messages.
                 return ""
             raise
         if not self._is_unknown(caller):

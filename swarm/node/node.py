@@ -131,7 +131,9 @@ class Node:
     def _request_done(self, task: "asyncio.Task[None]") -> None:
         self._requests.discard(task)
         if not task.cancelled():
-            task.exception()  # avoids asyncio's warning if the client has disconnected
+            # If the client has disconnected, nobody else retrieves the exception, and asyncio would
+            # log a warning.
+            task.exception()
 
     async def _bootstrap_cluster(
         self,
@@ -390,9 +392,10 @@ class Node:
             self._agent.set_managers(self._managers_for_agent())
 
     def _managers_for_agent(self) -> list[str]:
-        """Return the manager addresses for the agent, including the local manager's.
+        """Return the manager addresses that the agent should try.
 
-        The store may list an outdated address for this machine, which may be the only manager.
+        Always include the local manager. It may be the only one, and its address in the store may
+        be outdated.
         """
         known = self._lifecycle.manager_addresses()
         own = self.identity.known_addresses.own_node_address()
@@ -480,7 +483,7 @@ class Node:
             try:
                 await self._step_down()
             except (errors.StateError, *errors.DISK_ERRORS) as error:
-                log.warning("%s", error)  # deleting the Raft log is retried before rejoining
+                log.warning("%s", error)  # we try to delete the Raft log again before rejoining
         await self._change_role("worker")
         # Try to rejoin, in case this manager was removed only for being unreachable. If it was
         # demoted, the leader will reject the attempt.
@@ -501,8 +504,8 @@ class Node:
         """Wait until the certificate is due for renewal or is invalid.
 
         This polls the wall clock, because the event loop's clock ignores clock changes and system
-        suspend. A certificate that isn't valid yet is renewed too, since its issuer's clock was
-        ahead.
+        suspend. It also returns if the certificate isn't valid yet, which happens when the issuer's
+        clock was ahead.
         """
         certificate_pem = self.identity.bundle.certificate_pem
         due = renewal_time(certificate_pem, random.SystemRandom().random())
@@ -541,7 +544,8 @@ class Node:
                 return server.sign_own_certificate()
             except InvalidRequest as error:
                 raise errors.JoinError(str(error)) from None
-        # Ask the other managers first, because this one may just have been removed.
+        # Ask the other managers first, because the local manager may have just been removed from
+        # the cluster.
         managers = self._lifecycle.other_addresses()
         if server is not None:
             managers.append(self.identity.known_addresses.node_address)

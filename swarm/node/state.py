@@ -25,7 +25,7 @@ class StoredState:
     raft_id: int = 0
     # While --force-new-cluster is in progress, this is the node's raft id in the new cluster.
     new_raft_id: int = 0
-    # True if the cluster was recreated without this manager. Its log is kept.
+    # True if the cluster was recreated without this manager. The old Raft log stays on disk.
     superseded: bool = False
     # The last known HOST:PORT addresses of the managers' mutual TLS listeners.
     managers: tuple[str, ...] = field(default=())
@@ -86,8 +86,8 @@ class StateFolder:
         """Delete the Raft log, its encryption key and this node's Raft id."""
         known = self.load()
         forgotten = replace(known, raft_id=0, new_raft_id=0, superseded=False)
-        # Save node.json only if it has changed, because the disk may be full until the log is
-        # deleted.
+        # Avoid rewriting node.json needlessly. The disk may be full, and we haven't freed the log's
+        # space yet.
         if forgotten != known:
             self.save(forgotten)
         shutil.rmtree(self.raft, ignore_errors=True)

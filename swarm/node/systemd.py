@@ -20,7 +20,7 @@ class Supervisor:
     """Tells systemd when swarmd is ready, reloading or stopping, and feeds its watchdog.
 
     systemd's variables are removed from `environment`, so that child processes don't inherit them.
-    Without them, this class does nothing.
+    If swarmd isn't running under systemd, this class does nothing.
     """
 
     def __init__(self, environment: MutableMapping[str, str]) -> None:
@@ -56,7 +56,7 @@ class Supervisor:
             self._watching.cancel()
 
     async def _feed_watchdog(self) -> None:
-        """Ping systemd from the event loop, so that it restarts swarmd if the loop hangs."""
+        """Ping the watchdog regularly, so systemd restarts swarmd if the event loop hangs."""
         while True:
             self._sd_notify("WATCHDOG=1")
             await asyncio.sleep(self.watchdog_s / _PINGS_PER_PERIOD)

@@ -38,7 +38,7 @@ _SERVER = ExtendedKeyUsageOID.SERVER_AUTH
 
 
 class Role(StrEnum):
-    """A caller's role. As in Docker, it is the organizational unit of the certificate."""
+    """A caller's role, stored in the certificate's organizational unit as in Docker."""
 
     MANAGER = "swarm-manager"
     WORKER = "swarm-worker"

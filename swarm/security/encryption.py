@@ -47,7 +47,10 @@ def generate_key() -> bytes:
 
 
 class Encrypter:
-    """Encrypts data with the current key, and decrypts data from any known key. Thread-safe."""
+    """A thread-safe cipher that encrypts with the current key.
+
+    It can decrypt data that was encrypted with any of its keys.
+    """
 
     overhead = _HEADER_BYTES + _TAG_BYTES
 

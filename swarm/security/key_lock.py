@@ -89,7 +89,10 @@ class KeyLock:
         self.lock()
 
     def protect(self, content: bytes, what: bytes) -> bytes:
-        """Encrypt a key file if autolock is on. Decrypting it needs the same label, `what`."""
+        """Encrypt a key file if autolock is on.
+
+        `what` is a label that must be passed again to decrypt the file.
+        """
         if self._sealer is None:
             return content
         return _SEALED + base64.b64encode(self._sealer.seal(content, what)) + b"\n"
@@ -97,8 +100,8 @@ class KeyLock:
     def reveal(self, content: bytes, what: bytes) -> bytes:
         """Decrypt a key file if it is encrypted. Raise SecurityError if that fails."""
         if not content.startswith(_SEALED):
-            # The key file is unencrypted. Either autolock is off, or a crash interrupted enabling
-            # it.
+            # The key file is unencrypted. Either autolock is off, or swarmd crashed while turning
+            # it on.
             self._all_sealed = False
             return content
         if not self._own_key:

@@ -114,7 +114,7 @@ class NodeKeys:
         self._remove_all_but(generation)
 
     def remove_outdated(self) -> None:
-        """Delete old key folders left by a crash, which may contain an unencrypted key."""
+        """Delete old key folders left by a crash, since they may hold an unencrypted key."""
         current = self._folder / (self._folder / _CURRENT).readlink()
         if self._list_generations() != [current]:
             self._remove_all_but(current)
@@ -133,7 +133,7 @@ class NodeKeys:
             for (name, mode), content in zip(_FILES.items(), contents, strict=True):
                 write_synced(generation / name, content, mode, self._disk)
         except NoSpaceError:
-            # Remove the partial folder, or repeated attempts would use up the remaining space.
+            # Remove the partly written folder, so that repeated attempts don't fill up the disk.
             shutil.rmtree(generation, ignore_errors=True)
             raise
         fsync_folder(generation, self._disk)

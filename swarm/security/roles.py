@@ -68,7 +68,7 @@ def caller_from_auth_context(auth_context: Mapping[str, Iterable[bytes]]) -> Cal
 
 @lru_cache(maxsize=4096)
 def _caller_of(certificate_pem: bytes) -> Caller:
-    # The result is cached because parsing a certificate takes longer than a typical call.
+    # The result is cached, because parsing a certificate takes longer than handling a typical RPC.
     identity = identity_of(certificate_pem)
     kind = "admin" if identity.role is Role.ADMIN else "node"
     who = f"{kind} {identity.name}"

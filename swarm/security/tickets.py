@@ -1,7 +1,8 @@
-"""Short-lived tickets with which a node proves to other nodes that it is in the cluster.
+"""Short-lived tickets that let a node prove it still belongs to the cluster.
 
-A certificate stays valid after its node is removed, and workers have no list of nodes. They
-therefore require a ticket that a manager has signed in the last few minutes.
+A certificate isn't enough, because it stays valid after its node is removed and workers have no
+list of nodes to check. Workers therefore require a ticket that a manager has signed in the last few
+minutes.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from swarm.security.certificates import Role, identity_of, load_certificates, lo
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle
 
-# Tickets stay valid long enough to tolerate clock skew between nodes and a leader election.
+# Tickets stay valid long enough to outlast a leader election, even if the nodes' clocks differ.
 TICKET_LIFETIME = timedelta(minutes=10)
 _ALGORITHM = ec.ECDSA(hashes.SHA256())
 # This prefix keeps a ticket's signature from being valid for any other purpose.

@@ -86,8 +86,8 @@ class ServerCertificate:
         bundle = self._current()
         if bundle == self._shown:
             return None
-        # Wait for TLS handshakes that still need the old certificate. No new one can start, because
-        # gRPC holds the listener's lock during this call.
+        # Wait for TLS handshakes that still need the old certificate. No new handshake can start,
+        # because gRPC holds the listener's lock during this call.
         time.sleep(_HANDSHAKE_GRACE_S)
         self._shown = bundle
         return _server_config(bundle)
@@ -126,9 +126,9 @@ def join_channel(target: str, root_pem: bytes, options: ChannelOptions = ()) -> 
 def unverified_channel(
     target: str, certificate_pem: bytes, options: ChannelOptions = ()
 ) -> grpc.aio.Channel:
-    """Open a channel that trusts the certificate that the server itself presented.
+    """Open a channel that trusts whichever certificate the server presented.
 
-    Use it only to fetch the root certificate, and verify that with `pin_root`.
+    Use this channel only to fetch the root certificate, then verify the root with `pin_root`.
     """
     return _tls_channel(target, certificate_pem, None, None, options)
 

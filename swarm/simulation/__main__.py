@@ -1,4 +1,4 @@
-"""Command line of the simulator, used by `make sim` and `make sim-replay`."""
+"""The simulator's command-line interface, used by `make sim` and `make sim-replay`."""
 
 from __future__ import annotations
 

@@ -345,7 +345,7 @@ class AgentHost(Restartable):
         )
 
     def _note_leaving_tasks(self, core: AgentCore) -> None:
-        """Record when each stopping task stops receiving traffic, which starts its grace period."""
+        """Record when traffic to each stopping task ends and its grace period begins."""
         known = core.network.plan.topology
         for task_id, task in known.tasks.items():
             if not known.leaving_addresses.isdisjoint(map(ip_of, task.addresses)):
@@ -360,7 +360,7 @@ class AgentHost(Restartable):
         now = self.machine.clock.monotonic(self.cluster.loop.now)
         period_s = spec.task.container.stop_grace_period_ns / 1e9
         if now - self._resumed_at < period_s:
-            return  # A paused agent can't time the stop grace period accurately.
+            return  # Skip the check, because a recent pause may have thrown off the agent's timing.
         whole_s = now - self._closed_at.get(task_id, now) + grace_s
         if whole_s < period_s - 0.01:
             raise Violation(

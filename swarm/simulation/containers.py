@@ -41,7 +41,10 @@ Notify = Callable[[events.Event], None]
 
 @dataclass(slots=True)
 class Behaviour:
-    """Failure probabilities and timings of containers, adjusted by fault injection."""
+    """Controls how slow containers are and how often they fail.
+
+    Fault injection changes these values during a run.
+    """
 
     prepare_fails: float = 0.0
     start_fails: float = 0.0
@@ -67,7 +70,7 @@ class Container:
 class Containers:
     """The containers and volumes of one machine.
 
-    All machines share `starts`, which maps task IDs to machine names, to detect a task that is
+    `starts` maps task IDs to machine names. All machines share it, so we can detect a task that is
     started twice.
     """
 
@@ -212,7 +215,7 @@ class Containers:
         return self.volumes_on_disk()
 
     def remove_by_hand(self, rng: random.Random) -> None:
-        """Remove a container without telling the agent, usually the newest one."""
+        """Remove a container (usually the newest) without telling the agent."""
         if self.by_task:
             names = list(self.by_task)
             self.remove(names[-1] if rng.random() < 0.7 else rng.choice(names))

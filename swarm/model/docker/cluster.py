@@ -1,4 +1,4 @@
-"""Conversion of cluster and TLS information to Docker's JSON format."""
+"""Convert cluster and TLS information to Docker's JSON format."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Generic conversion between protobuf messages and Docker's JSON format.
+"""Convert protobuf messages to and from Docker's JSON format.
 
 `schema.py` defines how field names map to JSON keys. As in Docker's Go types, the name and labels
 in `annotations` are flattened into the enclosing object.

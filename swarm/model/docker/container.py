@@ -44,7 +44,7 @@ def engine_json(view: api.ServiceView) -> Json:
 
 
 def published_ports(view: api.ServiceView) -> dict[str, list[dict[str, str]]]:
-    """Return the published host addresses, keyed by container port such as "80/tcp"."""
+    """Map each container port, such as "80/tcp", to its published host addresses."""
     found: dict[str, list[dict[str, str]]] = {}
     for port in view.service.ports:
         target = f"{port.target_port}/{PROTOCOL.name_of(port.protocol)}"

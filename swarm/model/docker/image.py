@@ -1,4 +1,4 @@
-"""Conversion of images to Docker's JSON format."""
+"""Convert images to Docker's JSON format."""
 
 from __future__ import annotations
 

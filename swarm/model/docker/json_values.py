@@ -1,7 +1,7 @@
-"""Formatting and type-checked reading of single values in the Engine API's JSON.
+"""Read and format individual values in the Engine API's JSON.
 
-The `get_*` functions raise ApiError if a value has the wrong type. A missing key or null gives an
-empty value.
+The `get_*` functions raise ApiError if a value has the wrong type. They return an empty value if
+the key is missing or null.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Conversion of networks and network attachments to and from Docker's JSON format."""
+"""Convert networks and network attachments to and from Docker's JSON format."""
 
 from __future__ import annotations
 
@@ -182,6 +182,9 @@ def _endpoint_to_json(reference: api.NetworkReference, address: str) -> Json:
 
 
 def _find_reference(view: api.TaskView, address: api.NetworkAddress) -> api.NetworkReference:
-    """Find the address's network in the task spec, which lists every network except ingress."""
+    """Look up the network that an address belongs to.
+
+    The task spec lists every network except ingress, so an unlisted network must be ingress.
+    """
     ingress = api.NetworkReference(network_id=address.network_id, network_name=INGRESS_NAME)
     return next((n for n in view.spec.task.networks if n.network_id == address.network_id), ingress)

@@ -1,4 +1,4 @@
-"""Conversion of nodes and node specs to Docker's JSON format."""
+"""Convert nodes and node specs to Docker's JSON format."""
 
 from __future__ import annotations
 

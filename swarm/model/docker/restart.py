@@ -1,4 +1,4 @@
-"""Parsing of restart policies in the syntax of `docker run` and Compose files."""
+"""Parse restart policies as written for `docker run` and in Compose files."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ _ATTEMPTS = re.compile("[0-9]{1,9}")
 
 
 def parse_restart(text: str) -> api.RestartPolicy:
-    """Parse no, always, unless-stopped or on-failure[:COUNT], or raise ValueError."""
+    """Parse a restart policy, or raise ValueError.
+
+    The valid policies are "no", "always", "unless-stopped" and "on-failure[:COUNT]".
+    """
     word, colon, count = text.partition(":")
     policy = api.RestartPolicy(delay_ns=defaults.RESTART_DELAY_NS)
     match word:

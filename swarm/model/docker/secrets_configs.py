@@ -1,4 +1,4 @@
-"""Conversion of secrets and configs to Docker's JSON format."""
+"""Convert secrets and configs to Docker's JSON format."""
 
 from swarm import api
 from swarm.model.docker.codec import to_json

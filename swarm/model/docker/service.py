@@ -1,4 +1,4 @@
-"""Conversion of services and service specs to and from Docker's JSON format."""
+"""Convert services and service specs to and from Docker's JSON format."""
 
 from __future__ import annotations
 
@@ -33,7 +33,8 @@ def service_to_json(view: api.ServiceView, *, with_status: bool = False) -> Json
         shown["PreviousSpec"] = service_spec_to_json(view.previous_spec)
     shown["Endpoint"] = _endpoint_to_json(view)
     if service.HasField("quarantine"):
-        # Report a quarantine as a paused update, so Docker's CLI shows the error and stops waiting.
+        # Docker has no concept of a quarantined service. Report a paused update instead, so that
+        # Docker's CLI shows the error and stops waiting.
         shown["UpdateStatus"] = {
             "State": UPDATE_STATE.name_of(api.UPDATE_STATE_PAUSED),
             "StartedAt": rfc3339_nano(service.quarantine.since_ns),

@@ -1,4 +1,4 @@
-"""Conversion of tasks to Docker's JSON format."""
+"""Convert tasks to Docker's JSON format."""
 
 from __future__ import annotations
 

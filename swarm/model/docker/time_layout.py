@@ -1,4 +1,4 @@
-"""Time formatting with Go's reference layouts, such as "2006-01-02 15:04"."""
+"""Format times using Go's layout strings, such as "2006-01-02 15:04"."""
 
 from __future__ import annotations
 

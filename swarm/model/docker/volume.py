@@ -1,4 +1,4 @@
-"""Conversion of volumes to Docker's JSON format, with added information about their node."""
+"""Convert volumes to Docker's JSON format, adding the node that each is on."""
 
 from __future__ import annotations
 
