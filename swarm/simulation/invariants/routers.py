@@ -116,8 +116,16 @@ def find_routing_problems(cluster: Cluster, store: Store) -> Iterator[str]:
     for name, machine in cluster.machines.items():
         router, core = machine.router, machine.agent.core
         assert core is not None, "all agents run in a converged cluster"
+        # A container gets its interfaces when it starts, which may be never if it is quarantined.
+        future_devices = {
+            link_device(task_id, network.network_id)
+            for task_id, container in machine.containers.by_task.items()
+            if container.started is None
+            for network in container.run.networks
+        }
         for fact in sorted(router.facts ^ set(core.network.plan.facts), key=repr):
-            yield f"the plan and the kernel of {name} differ in {fact}"
+            if not (isinstance(fact, facts.Port | Route) and fact.device in future_devices):
+                yield f"the plan and the kernel of {name} differ in {fact}"
         node = api.PeerNode(
             node_id=name, hostname=name, number=router.node_number, data_path=router.data_path
         )
