@@ -151,19 +151,23 @@ class Router:
                 self._delete_link(fact.device)
             elif self.facts_by_key.get(identify_fact(fact)) == fact:
                 del self.facts_by_key[identify_fact(fact)]
-        for fact in step.added:
+        added = [fact for fact in step.added if self._has_interface_for(fact)]
+        for fact in added:
             self._add_fact(fact)
-        self.step_count += 1
+        if added or step.removed:
+            self.step_count += 1
         self._next_step.set()
         # Check the order of router changes only if the agent's view of the kernel is up to date.
         if self.damaged_at is None or self.damaged_at < self._read_at:
             invariants.check_order(self, step)
 
     def _add_fact(self, fact: Fact) -> None:
-        """Add or replace a router entry, unless it refers to a missing task interface."""
+        self.facts_by_key[identify_fact(fact)] = fact
+
+    def _has_interface_for(self, fact: Fact) -> bool:
+        """Return False if the router entry refers to a task interface that doesn't exist."""
         device = fact.device if isinstance(fact, Port | Route) else ""
-        if not device.startswith(LINK_PREFIX) or device in self.task_id_by_link:
-            self.facts_by_key[identify_fact(fact)] = fact
+        return not device.startswith(LINK_PREFIX) or device in self.task_id_by_link
 
     def _delete_link(self, device: str) -> None:
         if self.task_id_by_link.pop(device, None):

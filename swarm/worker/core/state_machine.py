@@ -198,7 +198,7 @@ class AgentCore:
                     self._step_task(event.task_id, event, now, now_ns)
 
     def _set_description(self, description: api.NodeDescription, now: float, now_ns: int) -> None:
-        """Send the node's description to the manager, including the current volumes."""
+        """Send the node's description and its list of volumes to the manager."""
         self._description = api.NodeDescription()
         self._description.CopyFrom(description)
         del self._description.volumes[:]

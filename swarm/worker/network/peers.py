@@ -67,7 +67,8 @@ class PeerWatcher:
                 # Treat a failure to send like a lost ping.
                 with suppress(OSError):
                     self._socket.sendto(_ECHO_REQUEST, (address, 0))
-                # Read after each ping, or replies from hundreds of nodes would overflow the socket.
+                # Read the replies after each ping. Otherwise they could overflow the socket's
+                # buffer.
                 self._read_answers()
             if not self._unanswered:
                 break
