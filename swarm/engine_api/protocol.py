@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import io
 import json
 import socket
 import struct
 from collections.abc import Callable, Collection, Iterator, Mapping
-from dataclasses import dataclass
-from typing import Any, cast
+from dataclasses import dataclass, field
+from typing import Any, BinaryIO, cast
 
 from swarm.client import Client
 from swarm.model.docker.json_values import ApiError, Json
@@ -25,13 +26,17 @@ _HEAD = struct.Struct(">B3xI")
 
 @dataclass(frozen=True)
 class Request:
-    """An Engine API request. `path` maps the route's placeholders to their values."""
+    """An Engine API request. `path` maps the route's placeholders to their values.
+
+    If the route takes an upload, `body` is empty and `upload` reads the raw body as it arrives.
+    """
 
     client: Client
     path: Mapping[str, str]
     query: Mapping[str, str]
     headers: Mapping[str, str]
     body: Json
+    upload: BinaryIO = field(default_factory=io.BytesIO)
 
     def get_bool(self, name: str) -> bool:
         """Parse a boolean query parameter by Docker's rules."""
@@ -112,11 +117,15 @@ class UnsupportedError(ApiError):
 
 @dataclass(frozen=True)
 class Route:
-    """Maps an HTTP method and an aiohttp path, such as "/services/{id}", to a handler."""
+    """Maps an HTTP method and an aiohttp path, such as "/services/{id}", to a handler.
+
+    A route with `upload_bytes_max` takes a raw body, such as a tar archive, instead of JSON.
+    """
 
     method: str
     path: str
     handler: Callable[[Request], Any]
+    upload_bytes_max: int = 0
 
 
 def frame(stream: int, data: bytes) -> bytes:

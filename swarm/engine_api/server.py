@@ -29,6 +29,7 @@ from swarm.engine_api import (
     volumes,
 )
 from swarm.engine_api.protocol import Hijack, Request, Response, Route, Stream, UnsupportedError
+from swarm.engine_api.upload import open_upload
 from swarm.model.docker.json_values import ApiError, Json
 
 _NOUNS = (
@@ -90,7 +91,8 @@ class Server:
                     request.match_info,
                     request.query,
                     request.headers,
-                    await _read_body(request),
+                    {} if route.upload_bytes_max else await _read_body(request),
+                    open_upload(request.content, route.upload_bytes_max),
                 )
                 answer = await _in_thread(self._threads, route.handler, parsed)
                 if isinstance(answer, Stream):
@@ -118,12 +120,12 @@ class Server:
             while (piece := await next_piece) is not None:
                 await response.write(piece)
                 next_piece = _in_thread(self._followers, next, answer.pieces, None)
-        except SwarmError as error:
+        except (SwarmError, ApiError) as error:
             if not response.prepared:
                 raise
             # Abort the connection, so that the client doesn't mistake a truncated stream for a
             # complete one.
-            log.warning("an answer is not complete: %s", error.message)
+            log.warning("an answer is not complete: %s", error)
             if request.transport is not None:
                 request.transport.abort()
         finally:
