@@ -68,12 +68,9 @@ def traces(identity: Identity, folder: Path) -> list[str]:
     mounts = Path("/proc/self/mountinfo").read_text()
     lines = [line for line in links.splitlines() if bridge in line]
     lines += [line for line in mounts.splitlines() if str(folder) in line]
-    places = {
-        "/run/netns": f"{bridge}*",
-        "/sys/fs/cgroup": f"**/*{bridge}*",
-        "/run": secrets,
-        "/dev/shm": secrets,
-    }
+    # Other tests remove cgroups meanwhile. os.walk skips a folder that is gone, but glob raises.
+    lines += [group for group, _, _ in os.walk("/sys/fs/cgroup") if bridge in group]
+    places = {"/run/netns": f"{bridge}*", "/run": secrets, "/dev/shm": secrets}
     for place, pattern in places.items():
         lines += map(str, Path(place).glob(pattern))
     return lines

@@ -52,7 +52,7 @@ def left_of(folder: Path) -> Sequence[str]:
     lines = found.stdout.splitlines() + Path("/proc/self/mountinfo").read_text().splitlines()
     for entry in Path("/proc").iterdir():
         try:
-            lines.append((entry / "cmdline").read_bytes().replace(b"\0", b" ").decode())
+            lines.append(os.fsdecode((entry / "cmdline").read_bytes().replace(b"\0", b" ")))
         except OSError:
             continue
     return [line for line in lines if f"{folder}/" in line]
