@@ -1,6 +1,7 @@
 """Names, defaults and address ranges of networks, shared by managers, agents and clients."""
 
 from collections.abc import Iterable
+from ipaddress import IPv6Address, ip_address
 
 from swarm import api
 
@@ -50,6 +51,25 @@ def overlay_networks_of(task: api.TaskSpec) -> list[api.NetworkReference]:
 def ingress_ports(ports: Iterable[api.PortConfig]) -> list[api.PortConfig]:
     """Return the ports that are published on every node."""
     return [port for port in ports if port.publish_mode == api.PUBLISH_MODE_INGRESS]
+
+
+def parse_host_ip(text: str) -> str:
+    """Return the value of `PortConfig.host_ip` for an address such as "127.0.0.1" or "[::1]".
+
+    "0.0.0.0" and "::" mean every address and become "". Raise ValueError for anything else that
+    a node can't listen on.
+    """
+    if not text:
+        return ""
+    try:
+        address = ip_address(text.removeprefix("[").removesuffix("]"))
+    except ValueError:
+        raise ValueError(f"invalid IP address: {text}") from None
+    if isinstance(address, IPv6Address):
+        address = address.ipv4_mapped or address
+    if address.is_multicast or "%" in text:
+        raise ValueError(f"a port can't be published on the address {text}")
+    return "" if address.is_unspecified else str(address)
 
 
 def ip_of(address: api.NetworkAddress) -> str:

@@ -139,6 +139,7 @@ class ServiceView(_message.Message):
     SPEC_CREATED_AT_NS_FIELD_NUMBER: _builtins.int
     WAITS_FOR_FIELD_NUMBER: _builtins.int
     NO_NODE_FIELD_NUMBER: _builtins.int
+    PORT_FAULTS_FIELD_NUMBER: _builtins.int
     running_tasks: _builtins.int
     """Tasks on nodes that are down don't count."""
     desired_tasks: _builtins.int
@@ -161,6 +162,10 @@ class ServiceView(_message.Message):
     def waits_for(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The dependencies that the service still waits for, such as "db to be healthy"."""
 
+    @_builtins.property
+    def port_faults(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Names the nodes that can't listen on the service's ports, and why. Only GetService sets this."""
+
     def __init__(
         self,
         *,
@@ -173,10 +178,11 @@ class ServiceView(_message.Message):
         spec_created_at_ns: _builtins.int = ...,
         waits_for: _abc.Iterable[_builtins.str] | None = ...,
         no_node: _builtins.str = ...,
+        port_faults: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["previous_spec", b"previous_spec", "service", b"service", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed_tasks", b"completed_tasks", "desired_tasks", b"desired_tasks", "no_node", b"no_node", "previous_spec", b"previous_spec", "running_tasks", b"running_tasks", "service", b"service", "spec", b"spec", "spec_created_at_ns", b"spec_created_at_ns", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed_tasks", b"completed_tasks", "desired_tasks", b"desired_tasks", "no_node", b"no_node", "port_faults", b"port_faults", "previous_spec", b"previous_spec", "running_tasks", b"running_tasks", "service", b"service", "spec", b"spec", "spec_created_at_ns", b"spec_created_at_ns", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -168,6 +168,7 @@ class EngineDescription(_message.Message):
     LABELS_FIELD_NUMBER: _builtins.int
     RUNTIME_FIELD_NUMBER: _builtins.int
     RUNTIME_REASON_FIELD_NUMBER: _builtins.int
+    ALLOWED_FIELD_NUMBER: _builtins.int
     engine_version: _builtins.str
     runtime: _builtins.str
     """The runtime in use: docker, oci or process."""
@@ -177,6 +178,10 @@ class EngineDescription(_message.Message):
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Labels from `swarmd --label`. Constraints match them as engine.labels.*."""
 
+    @_builtins.property
+    def allowed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The kinds of host access from `swarmd --allow`, such as "devices"."""
+
     def __init__(
         self,
         *,
@@ -184,10 +189,11 @@ class EngineDescription(_message.Message):
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         runtime: _builtins.str = ...,
         runtime_reason: _builtins.str = ...,
+        allowed: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["engine_version", b"engine_version", "labels", b"labels", "runtime", b"runtime", "runtime_reason", b"runtime_reason"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed", b"allowed", "engine_version", b"engine_version", "labels", b"labels", "runtime", b"runtime", "runtime_reason", b"runtime_reason"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -224,6 +230,30 @@ class NodeVolume(_message.Message):
 Global___NodeVolume: _TypeAlias = NodeVolume  # noqa: Y015
 
 @_typing.final
+class PortFault(_message.Message):
+    """An ingress port on which the node can't listen, usually because another program uses it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_ID_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    service_id: _builtins.str
+    message: _builtins.str
+    def __init__(
+        self,
+        *,
+        service_id: _builtins.str = ...,
+        message: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["message", b"message", "service_id", b"service_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PortFault: _TypeAlias = PortFault  # noqa: Y015
+
+@_typing.final
 class NodeDescription(_message.Message):
     """The properties that a node reports about itself."""
 
@@ -236,6 +266,7 @@ class NodeDescription(_message.Message):
     IMAGES_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
     DATA_PATH_FIELD_NUMBER: _builtins.int
+    PORT_FAULTS_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     @_builtins.property
     def platform(self) -> _types_pb2.Platform: ...
@@ -251,6 +282,8 @@ class NodeDescription(_message.Message):
 
     @_builtins.property
     def data_path(self) -> _network_pb2.DataPath: ...
+    @_builtins.property
+    def port_faults(self) -> _containers.RepeatedCompositeFieldContainer[Global___PortFault]: ...
     def __init__(
         self,
         *,
@@ -261,10 +294,11 @@ class NodeDescription(_message.Message):
         images: _image_pb2.NodeImages | None = ...,
         volumes: _abc.Iterable[Global___NodeVolume] | None = ...,
         data_path: _network_pb2.DataPath | None = ...,
+        port_faults: _abc.Iterable[Global___PortFault] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "engine", b"engine", "images", b"images", "platform", b"platform", "resources", b"resources"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "platform", b"platform", "resources", b"resources", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "platform", b"platform", "port_faults", b"port_faults", "resources", b"resources", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -205,6 +205,7 @@ class Mount(_message.Message):
     VOLUME_NO_COPY_FIELD_NUMBER: _builtins.int
     TMPFS_SIZE_BYTES_FIELD_NUMBER: _builtins.int
     TMPFS_MODE_FIELD_NUMBER: _builtins.int
+    BIND_CREATE_SOURCE_FIELD_NUMBER: _builtins.int
     type: Global___MountType.ValueType
     source: _builtins.str
     target: _builtins.str
@@ -214,6 +215,8 @@ class Mount(_message.Message):
     volume_no_copy: _builtins.bool
     tmpfs_size_bytes: _builtins.int
     tmpfs_mode: _builtins.int
+    bind_create_source: _builtins.bool
+    """Create a bind mount's source as a folder if it is missing on the node, as `docker run -v` does."""
     @_builtins.property
     def volume_labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -232,10 +235,11 @@ class Mount(_message.Message):
         volume_no_copy: _builtins.bool = ...,
         tmpfs_size_bytes: _builtins.int = ...,
         tmpfs_mode: _builtins.int = ...,
+        bind_create_source: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bind_propagation", b"bind_propagation", "read_only", b"read_only", "source", b"source", "target", b"target", "tmpfs_mode", b"tmpfs_mode", "tmpfs_size_bytes", b"tmpfs_size_bytes", "type", b"type", "volume_driver", b"volume_driver", "volume_labels", b"volume_labels", "volume_no_copy", b"volume_no_copy", "volume_options", b"volume_options"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bind_create_source", b"bind_create_source", "bind_propagation", b"bind_propagation", "read_only", b"read_only", "source", b"source", "target", b"target", "tmpfs_mode", b"tmpfs_mode", "tmpfs_size_bytes", b"tmpfs_size_bytes", "type", b"type", "volume_driver", b"volume_driver", "volume_labels", b"volume_labels", "volume_no_copy", b"volume_no_copy", "volume_options", b"volume_options"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -423,6 +427,150 @@ class ConfigReference(_message.Message):
 Global___ConfigReference: _TypeAlias = ConfigReference  # noqa: Y015
 
 @_typing.final
+class Device(_message.Message):
+    """A device of the node that the container can use, as in `docker run --device`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SOURCE_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    PERMISSIONS_FIELD_NUMBER: _builtins.int
+    source: _builtins.str
+    """A device file, a folder of device files, or a CDI name such as "nvidia.com/gpu=0"."""
+    target: _builtins.str
+    """The path in the container. If empty, it is the same as on the node."""
+    permissions: _builtins.str
+    """Any of "r" (read), "w" (write) and "m" (mknod). Empty means "rwm"."""
+    def __init__(
+        self,
+        *,
+        source: _builtins.str = ...,
+        target: _builtins.str = ...,
+        permissions: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["permissions", b"permissions", "source", b"source", "target", b"target"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Device: _TypeAlias = Device  # noqa: Y015
+
+@_typing.final
+class DeviceRequest(_message.Message):
+    """Asks the node's runtime for devices of a kind, as in `docker run --gpus`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class OptionsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    DRIVER_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    DEVICE_IDS_FIELD_NUMBER: _builtins.int
+    CAPABILITIES_FIELD_NUMBER: _builtins.int
+    OPTIONS_FIELD_NUMBER: _builtins.int
+    driver: _builtins.str
+    """"nvidia", "amd" or "cdi". If empty, the runtime chooses by the capabilities."""
+    count: _builtins.int
+    """The number of devices, or -1 for all. It is 0 if `device_ids` names the devices."""
+    @_builtins.property
+    def device_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def capabilities(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The devices must have all of these capabilities, such as "gpu" and "compute"."""
+
+    @_builtins.property
+    def options(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        driver: _builtins.str = ...,
+        count: _builtins.int = ...,
+        device_ids: _abc.Iterable[_builtins.str] | None = ...,
+        capabilities: _abc.Iterable[_builtins.str] | None = ...,
+        options: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["capabilities", b"capabilities", "count", b"count", "device_ids", b"device_ids", "driver", b"driver", "options", b"options"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DeviceRequest: _TypeAlias = DeviceRequest  # noqa: Y015
+
+@_typing.final
+class Privileges(_message.Message):
+    """The container's security options. swarm/model/security_options.py converts Docker's
+    --security-opt values to this message and back.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NO_NEW_PRIVILEGES_FIELD_NUMBER: _builtins.int
+    SECCOMP_MODE_FIELD_NUMBER: _builtins.int
+    SECCOMP_PROFILE_FIELD_NUMBER: _builtins.int
+    APPARMOR_MODE_FIELD_NUMBER: _builtins.int
+    APPARMOR_PROFILE_FIELD_NUMBER: _builtins.int
+    SELINUX_DISABLE_FIELD_NUMBER: _builtins.int
+    SELINUX_USER_FIELD_NUMBER: _builtins.int
+    SELINUX_ROLE_FIELD_NUMBER: _builtins.int
+    SELINUX_TYPE_FIELD_NUMBER: _builtins.int
+    SELINUX_LEVEL_FIELD_NUMBER: _builtins.int
+    no_new_privileges: _builtins.bool
+    seccomp_mode: _builtins.str
+    """"default", "unconfined" or "custom". Empty means "default"."""
+    seccomp_profile: _builtins.bytes
+    """The JSON of a custom profile."""
+    apparmor_mode: _builtins.str
+    """"default" or "disabled". Empty means "default"."""
+    apparmor_profile: _builtins.str
+    """The name of a profile that is loaded on the node."""
+    selinux_disable: _builtins.bool
+    selinux_user: _builtins.str
+    selinux_role: _builtins.str
+    selinux_type: _builtins.str
+    selinux_level: _builtins.str
+    def __init__(
+        self,
+        *,
+        no_new_privileges: _builtins.bool = ...,
+        seccomp_mode: _builtins.str = ...,
+        seccomp_profile: _builtins.bytes = ...,
+        apparmor_mode: _builtins.str = ...,
+        apparmor_profile: _builtins.str = ...,
+        selinux_disable: _builtins.bool = ...,
+        selinux_user: _builtins.str = ...,
+        selinux_role: _builtins.str = ...,
+        selinux_type: _builtins.str = ...,
+        selinux_level: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["apparmor_mode", b"apparmor_mode", "apparmor_profile", b"apparmor_profile", "no_new_privileges", b"no_new_privileges", "seccomp_mode", b"seccomp_mode", "seccomp_profile", b"seccomp_profile", "selinux_disable", b"selinux_disable", "selinux_level", b"selinux_level", "selinux_role", b"selinux_role", "selinux_type", b"selinux_type", "selinux_user", b"selinux_user"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Privileges: _TypeAlias = Privileges  # noqa: Y015
+
+@_typing.final
 class ContainerSpec(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -490,6 +638,12 @@ class ContainerSpec(_message.Message):
     SYSCTLS_FIELD_NUMBER: _builtins.int
     ULIMITS_FIELD_NUMBER: _builtins.int
     OOM_SCORE_ADJ_FIELD_NUMBER: _builtins.int
+    PRIVILEGES_FIELD_NUMBER: _builtins.int
+    PRIVILEGED_FIELD_NUMBER: _builtins.int
+    DEVICES_FIELD_NUMBER: _builtins.int
+    DEVICE_REQUESTS_FIELD_NUMBER: _builtins.int
+    HOST_PID_FIELD_NUMBER: _builtins.int
+    HOST_IPC_FIELD_NUMBER: _builtins.int
     SECRETS_FIELD_NUMBER: _builtins.int
     CONFIGS_FIELD_NUMBER: _builtins.int
     ATTACH_FIRST_FIELD_NUMBER: _builtins.int
@@ -505,6 +659,11 @@ class ContainerSpec(_message.Message):
     stop_grace_period_ns: _builtins.int
     """The time between the stop signal and SIGKILL. Default: 10 s."""
     oom_score_adj: _builtins.int
+    privileged: _builtins.bool
+    """A task with any of the next five fields runs only on a node that allows it (`swarmd --allow`)."""
+    host_pid: _builtins.bool
+    """Share the node's PID namespace or IPC namespace."""
+    host_ipc: _builtins.bool
     attach_first: _builtins.bool
     """Hold the first output until a client attaches, and close stdin when that client's input ends
     (Docker's StdinOnce).
@@ -544,6 +703,12 @@ class ContainerSpec(_message.Message):
     @_builtins.property
     def ulimits(self) -> _containers.RepeatedCompositeFieldContainer[Global___Ulimit]: ...
     @_builtins.property
+    def privileges(self) -> Global___Privileges: ...
+    @_builtins.property
+    def devices(self) -> _containers.RepeatedCompositeFieldContainer[Global___Device]: ...
+    @_builtins.property
+    def device_requests(self) -> _containers.RepeatedCompositeFieldContainer[Global___DeviceRequest]: ...
+    @_builtins.property
     def secrets(self) -> _containers.RepeatedCompositeFieldContainer[Global___SecretReference]: ...
     @_builtins.property
     def configs(self) -> _containers.RepeatedCompositeFieldContainer[Global___ConfigReference]: ...
@@ -574,13 +739,19 @@ class ContainerSpec(_message.Message):
         sysctls: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         ulimits: _abc.Iterable[Global___Ulimit] | None = ...,
         oom_score_adj: _builtins.int | None = ...,
+        privileges: Global___Privileges | None = ...,
+        privileged: _builtins.bool = ...,
+        devices: _abc.Iterable[Global___Device] | None = ...,
+        device_requests: _abc.Iterable[Global___DeviceRequest] | None = ...,
+        host_pid: _builtins.bool = ...,
+        host_ipc: _builtins.bool = ...,
         secrets: _abc.Iterable[Global___SecretReference] | None = ...,
         configs: _abc.Iterable[Global___ConfigReference] | None = ...,
         attach_first: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_init", b"_init", "_oom_score_adj", b"_oom_score_adj", "_stop_grace_period_ns", b"_stop_grace_period_ns", "dns", b"dns", "health_check", b"health_check", "init", b"init", "oom_score_adj", b"oom_score_adj", "stop_grace_period_ns", b"stop_grace_period_ns"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_init", b"_init", "_oom_score_adj", b"_oom_score_adj", "_stop_grace_period_ns", b"_stop_grace_period_ns", "dns", b"dns", "health_check", b"health_check", "init", b"init", "oom_score_adj", b"oom_score_adj", "privileges", b"privileges", "stop_grace_period_ns", b"stop_grace_period_ns"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_init", b"_init", "_oom_score_adj", b"_oom_score_adj", "_stop_grace_period_ns", b"_stop_grace_period_ns", "args", b"args", "attach_first", b"attach_first", "capability_add", b"capability_add", "capability_drop", b"capability_drop", "command", b"command", "configs", b"configs", "dir", b"dir", "dns", b"dns", "env", b"env", "groups", b"groups", "health_check", b"health_check", "hostname", b"hostname", "hosts", b"hosts", "image", b"image", "init", b"init", "labels", b"labels", "mounts", b"mounts", "oom_score_adj", b"oom_score_adj", "open_stdin", b"open_stdin", "read_only", b"read_only", "secrets", b"secrets", "stop_grace_period_ns", b"stop_grace_period_ns", "stop_signal", b"stop_signal", "sysctls", b"sysctls", "tty", b"tty", "ulimits", b"ulimits", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_init", b"_init", "_oom_score_adj", b"_oom_score_adj", "_stop_grace_period_ns", b"_stop_grace_period_ns", "args", b"args", "attach_first", b"attach_first", "capability_add", b"capability_add", "capability_drop", b"capability_drop", "command", b"command", "configs", b"configs", "device_requests", b"device_requests", "devices", b"devices", "dir", b"dir", "dns", b"dns", "env", b"env", "groups", b"groups", "health_check", b"health_check", "host_ipc", b"host_ipc", "host_pid", b"host_pid", "hostname", b"hostname", "hosts", b"hosts", "image", b"image", "init", b"init", "labels", b"labels", "mounts", b"mounts", "oom_score_adj", b"oom_score_adj", "open_stdin", b"open_stdin", "privileged", b"privileged", "privileges", b"privileges", "read_only", b"read_only", "secrets", b"secrets", "stop_grace_period_ns", b"stop_grace_period_ns", "stop_signal", b"stop_signal", "sysctls", b"sysctls", "tty", b"tty", "ulimits", b"ulimits", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__init: _TypeAlias = _typing.Literal["init"]  # noqa: Y015
     _WhichOneofArgType__init: _TypeAlias = _typing.Literal["_init", b"_init"]  # noqa: Y015

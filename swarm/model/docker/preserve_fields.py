@@ -6,6 +6,7 @@ Without this module, a command like `docker service scale` would erase those fie
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import product
 from typing import cast
 
@@ -36,6 +37,8 @@ def preserve_service_fields(spec: api.ServiceSpec, current: api.ServiceSpec) -> 
     container, before = spec.task.container, current.task.container
     _copy_unset(container, before, _NEWER_CONTAINER_FIELDS)
     container.attach_first = before.attach_first
+    _preserve_host_access(container, before)
+    _preserve_port_addresses(spec.endpoint.ports, current.endpoint.ports)
     # Docker's clients append ":latest" to untagged images. Undo that to avoid restarting tasks.
     if container.image == f"{before.image}:latest":
         container.image = before.image
@@ -58,6 +61,38 @@ def preserve_cluster_fields(changes: Json, current: api.ClusterSpec) -> Json:
         elif value is not None:
             whole[name] = value
     return whole
+
+
+def _preserve_host_access(container: api.ContainerSpec, before: api.ContainerSpec) -> None:
+    container.privileged |= before.privileged
+    container.host_pid |= before.host_pid
+    container.host_ipc |= before.host_ipc
+    if not container.devices:
+        container.devices.extend(before.devices)
+    if not container.device_requests:
+        container.device_requests.extend(before.device_requests)
+    privileges, profile = container.privileges, before.privileges.apparmor_profile
+    if profile and not (privileges.apparmor_mode or privileges.apparmor_profile):
+        privileges.apparmor_profile = profile
+    created = {mount.source for mount in before.mounts if mount.bind_create_source}
+    for mount in container.mounts:
+        mount.bind_create_source |= mount.source in created
+
+
+def _preserve_port_addresses(
+    ports: Sequence[api.PortConfig], before: Sequence[api.PortConfig]
+) -> None:
+    """Give each port its address back, so that an update doesn't open it on every address."""
+    unmatched: dict[tuple[int, int, int], list[str]] = {}
+    for port in before:
+        unmatched.setdefault(_identify_port(port), []).append(port.host_ip)
+    for port in ports:
+        if not port.host_ip and (addresses := unmatched.get(_identify_port(port))):
+            port.host_ip = addresses.pop(0)
+
+
+def _identify_port(port: api.PortConfig) -> tuple[int, int, int]:
+    return port.protocol, port.target_port, port.published_port
 
 
 def _copy_unset(message: Message, current: Message, names: tuple[str, ...]) -> None:

@@ -19,7 +19,7 @@ SPELLINGS = {
     "address": "Addr",
     "cpus": "CPUs",
     "ns": "",
-    **{word: word.upper() for word in ("gid", "id", "mtu", "os", "pid", "tty", "uid")},
+    **{word: word.upper() for word in ("gid", "id", "ip", "ipc", "mtu", "os", "pid", "tty", "uid")},
 }
 
 
@@ -95,10 +95,28 @@ LAYOUTS: Mapping[type[Message], tuple[str | Field | Constant, ...]] = {
         "sysctls", "capability_add", "capability_drop", "ulimits",
         Field("oom_score_adj", minimum=-1000),
     ),
+    api.Privileges: (
+        Field("selinux_disable", "SELinuxContext.Disable"),
+        Field("selinux_user", "SELinuxContext.User"),
+        Field("selinux_role", "SELinuxContext.Role"),
+        Field("selinux_type", "SELinuxContext.Type"),
+        Field("selinux_level", "SELinuxContext.Level"),
+        Field("seccomp_mode", "Seccomp.Mode"),
+        Field("seccomp_profile", "Seccomp.Profile"),
+        Field("apparmor_mode", "AppArmor.Mode"),
+        Field("apparmor_profile", "AppArmor.Profile"),
+    ),
+    api.Device: (
+        Field("source", "PathOnHost"),
+        Field("target", "PathInContainer"),
+        Field("permissions", "CgroupPermissions"),
+    ),
+    api.DeviceRequest: ("driver", Field("count", minimum=-1), Field("device_ids", "DeviceIDs")),
     api.Mount: (
         Field("type", default=api.MOUNT_TYPE_VOLUME),
         "source", "target", "read_only",
         Field("bind_propagation", "BindOptions.Propagation"),
+        Field("bind_create_source", "BindOptions.CreateMountpoint"),
         Field("volume_no_copy", "VolumeOptions.NoCopy"),
         Field("volume_labels", "VolumeOptions.Labels"),
         Field("volume_driver", "VolumeOptions.DriverConfig.Name"),
@@ -144,7 +162,7 @@ HIDDEN_FIELDS: Mapping[type[Message], tuple[str, ...]] = {
     api.ContainerSpec: ("attach_first",),
     api.NetworkReference: ("network_name", "implicit", "encrypted"),
     api.NodeSpec: ("drain",),
-    api.NodeDescription: ("images", "volumes"),
+    api.NodeDescription: ("images", "volumes", "port_faults"),
     api.EngineDescription: ("runtime", "runtime_reason"),
     api.NodeStatus: ("changed_at_ns",),
     api.ManagerView: ("learner",),
@@ -154,7 +172,7 @@ HIDDEN_FIELDS: Mapping[type[Message], tuple[str, ...]] = {
 UNSUPPORTED_KEYS: Mapping[type[Message], tuple[str, ...]] = {
     api.NetworkReference: ("DriverOpts",),
     api.TaskSpec: ("PluginSpec", "NetworkAttachmentSpec"),
-    api.ContainerSpec: ("Privileges",),
+    api.Privileges: ("CredentialSpec",),
     api.Mount: (
         "ClusterOptions", "ImageOptions", "VolumeOptions.Subpath", "TmpfsOptions.Options",
         "BindOptions.NonRecursive", "BindOptions.ReadOnlyNonRecursive",

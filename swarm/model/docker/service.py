@@ -106,6 +106,9 @@ def service_spec_from_json(source: Json) -> api.ServiceSpec:
     if modes and modes[0].lower() not in _MODES:
         raise ApiError(f'invalid Mode: "{modes[0]}"')
     spec = from_json(api.ServiceSpec, source)
+    if not spec.task.container.privileges.ByteSize():
+        # Docker's CLI always sends this object. An empty one must not count as a change.
+        spec.task.container.ClearField("privileges")
     if not spec.task.networks:
         # Clients older than API 1.44 may send the networks outside the task template.
         spec.task.networks.extend(

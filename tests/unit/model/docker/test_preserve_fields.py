@@ -17,6 +17,7 @@ from swarm.model.docker.service import service_spec_from_json, service_spec_to_j
 
 _VALUES = {
     FieldDescriptor.TYPE_STRING: "text",
+    FieldDescriptor.TYPE_BYTES: b"data",
     FieldDescriptor.TYPE_BOOL: True,
     FieldDescriptor.TYPE_FLOAT: 0.5,
 }
@@ -56,6 +57,24 @@ def _written(spec: api.ServiceSpec, **changes: object) -> Json:
 def test_every_field_of_a_service_outlives_an_update() -> None:
     current = _full()
     spec = service_spec_from_json(_written(current))
+    preserve_service_fields(spec, current)
+    assert spec == current
+
+
+def test_host_access_outlives_a_client_that_drops_it() -> None:
+    current = _full()
+    current.endpoint.ports.add().CopyFrom(current.endpoint.ports[0])
+    current.endpoint.ports[1].host_ip = "::1"
+    current.task.container.privileges.apparmor_mode = ""
+    body = _written(current)
+    container = body["TaskTemplate"]["ContainerSpec"]
+    for key in ("Privileged", "Devices", "DeviceRequests", "HostPID", "HostIPC"):
+        del container[key]
+    del container["Privileges"]["AppArmor"]
+    del container["Mounts"][0]["BindOptions"]["CreateMountpoint"]
+    for port in body["EndpointSpec"]["Ports"]:
+        del port["HostIP"]
+    spec = service_spec_from_json(body)
     preserve_service_fields(spec, current)
     assert spec == current
 

@@ -91,8 +91,8 @@ def test_status_comes_only_with_a_list_that_asks() -> None:
     ("source", "message"),
     [
         (
-            {"TaskTemplate": {"ContainerSpec": {"Privileges": {"x": 1}}}},
-            "Privileges is not supported yet",
+            {"TaskTemplate": {"ContainerSpec": {"Privileges": {"CredentialSpec": {"File": "x"}}}}},
+            "CredentialSpec is not supported yet",
         ),
         ({"TaskTemplate": {"Networks": [{"DriverOpts": {"a": "b"}}]}}, "DriverOpts is not"),
         ({"Mode": {"Replicated": {}, "Global": {}}}, "Mode must be one of Replicated, Global"),
