@@ -1362,7 +1362,9 @@ class Service(_message.Message):
     scaling or relabeling the service doesn't replace them.
     """
     previous_revision: _builtins.int
-    """The revision that a rollback restores, or 0 if there is none."""
+    """The revision that a rollback restores, or 0 if there is none. It equals `revision` after an
+    update that changed nothing.
+    """
     held: _builtins.bool
     """True while the service waits for its dependencies and has no tasks. It never becomes true
     again.

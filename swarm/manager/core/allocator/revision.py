@@ -26,10 +26,26 @@ def next_revision(
     service.revision = number
     service.task_revision = number if is_job(spec) else task_revision(view, current.id, spec)
     service.task_revision = service.task_revision or number
+    _record_update(view, current, service)
+    return service, revision_row(view, service.id, number, spec, who)
+
+
+def same_revision(view: View, current: api.Service, spec: api.ServiceSpec) -> api.Service:
+    """Return the service after an update that repeats its current `spec`.
+
+    As in Docker, that spec becomes the previous one too. Tools such as Shepherd compare the two to
+    learn whether their update changed anything. Raise like `next_revision`.
+    """
+    service = with_endpoints(view, current, spec)
+    _record_update(view, current, service)
+    return service
+
+
+def _record_update(view: View, current: api.Service, service: api.Service) -> None:
+    """Set the rollback target of the updated `service`, and clear the last update's status."""
     if not _keeps_rollback_target(view, current, service):
         service.previous_revision = current.revision
     service.ClearField("update")
-    return service, revision_row(view, service.id, number, spec, who)
 
 
 def _keeps_rollback_target(view: View, current: api.Service, service: api.Service) -> bool:

@@ -3,7 +3,12 @@
 from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable
 from swarm.manager.core.allocator.ports import PortUnavailable
-from swarm.manager.core.allocator.revision import next_revision, revision_row, with_endpoints
+from swarm.manager.core.allocator.revision import (
+    next_revision,
+    revision_row,
+    same_revision,
+    with_endpoints,
+)
 from swarm.manager.core.entry_order import keep_entry_order
 from swarm.manager.core.store import Ids, View, precondition, revision_id
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, objects_used_by
@@ -77,10 +82,9 @@ def update(
         if spec != old_spec or is_job(spec):
             service, row = next_revision(view, current, spec, who)
             return _replace_service(view, current, service, row, spec, who)
-        service = with_endpoints(view, current, spec)
+        service = same_revision(view, current, spec)
     except (PortUnavailable, AddressUnavailable) as error:
         raise InvalidRequest(str(error), ErrorCode.FAILED_PRECONDITION) from None
-    service.ClearField("update")
     return _replace_service(view, current, service, None, spec, who)
 
 

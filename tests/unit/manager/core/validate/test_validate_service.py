@@ -195,6 +195,14 @@ def test_the_same_again_is_a_version_but_no_revision(swarm: Swarm) -> None:
     assert list(swarm.store.revisions_of_service(created.id)) == [1]
 
 
+def test_update_without_a_change_sets_the_previous_spec(swarm: Swarm) -> None:
+    swarm.create(web())
+    assert swarm.update(web()).previous_revision == 1
+    changed = with_parts(container('image: "other"'))
+    assert swarm.update(changed).previous_revision == 1
+    assert swarm.update(changed).previous_revision == 2
+
+
 def with_parts(*parts: str) -> api.ServiceSpec:
     """Return the spec of `web` with these fragments merged into it, in order."""
     spec = web()
