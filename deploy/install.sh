@@ -191,10 +191,8 @@ write_files() {
     [ -e "$root/etc/swarm/swarmd.toml" ] || put /etc/swarm/swarmd.toml 0644 <"$here/swarmd.toml"
     link "$venv/bin/swarmd" /usr/local/bin/swarmd
     link "$venv/bin/swarmctl" /usr/local/bin/swarmctl
-    for unit in swarmd swarm-docker-api; do
-        put_text "/usr/local/lib/systemd/system/$unit.service" \
-            "$(sed "s|/opt/swarm/|$venv/|" "$here/systemd/$unit.service")"
-    done
+    put_text /usr/local/lib/systemd/system/swarmd.service \
+        "$(sed "s|/opt/swarm/|$venv/|" "$here/systemd/swarmd.service")"
     put_text /usr/local/share/bash-completion/completions/swarmctl "$(completion bash)"
     put_text /usr/local/share/zsh/site-functions/_swarmctl "$(completion zsh)"
     put_text /usr/local/share/fish/vendor_completions.d/swarmctl.fish "$(completion fish)"
@@ -206,7 +204,7 @@ start_with_systemd() {
     if [ $changed = yes ]; then
         systemctl daemon-reload
         # Tasks go on: see KillMode in the unit.
-        systemctl try-restart swarmd swarm-docker-api
+        systemctl try-restart swarmd
     fi
     systemctl is-enabled -q swarmd 2>/dev/null || systemctl enable -q swarmd
     systemctl is-active -q swarmd || systemctl start swarmd

@@ -22,6 +22,7 @@ import grpc
 from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.api.v1.daemon_pb2_grpc import DaemonStub
+from swarm.daemon.sockets.unix_path import docker_socket_of
 from swarm.local.tasks import identity_of, remove_all
 from swarm.worker.runtime.monitored.power_failure import kill_node
 
@@ -61,6 +62,7 @@ class Daemon:
         self.name, self.address, self.runtime = name, address, runtime
         self.state_dir = folder / name
         self.socket = folder / f"{name}.sock"
+        self.docker_socket = docker_socket_of(self.socket)
         self.log_path = folder / f"{name}.log"
         self.process: subprocess.Popen[bytes] | None = None
         self._channel: grpc.Channel | None = None

@@ -16,7 +16,7 @@ from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError
 from swarm.cli.output.tables import Column, print_list
 from swarm.local import cluster as clusters
-from swarm.local import partition, record
+from swarm.local import partition, processes, record
 from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster
 from swarm.model.runtimes import RUNTIME_HELP
@@ -95,8 +95,11 @@ def ps(format: str | None, quiet: bool, folder: str | None) -> None:
 @_dir_option
 def env(folder: str | None) -> None:
     with _as_cli_errors():
-        hosts = ",".join(_load_cluster(folder).hosts)
-    click.echo(f"export SWARM_HOST={shlex.quote(hosts)}")
+        cluster = _load_cluster(folder)
+    click.echo(f"export SWARM_HOST={shlex.quote(','.join(cluster.hosts))}")
+    # Docker's clients take only one address, so choose a manager that is running.
+    manager = next(filter(processes.find_daemon, cluster.managers), cluster.managers[0])
+    click.echo(f"export DOCKER_HOST={shlex.quote(f'unix://{manager.docker_socket}')}")
     option = f" --dir {shlex.quote(folder)}" if folder else ""
     click.echo(f'# Run this: eval "$(swarmctl local env{option})"')
 
@@ -198,8 +201,6 @@ def _on_nodes(
 
 
 def _all_names(cluster: LocalCluster, *, running: bool) -> list[str]:
-    from swarm.local import processes
-
     return [
         node.name
         for node in cluster.nodes

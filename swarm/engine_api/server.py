@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import re
 import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -16,6 +17,7 @@ from aiohttp import web
 
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.engine_api import (
+    cluster,
     containers,
     execs,
     images,
@@ -31,9 +33,10 @@ from swarm.engine_api import (
 from swarm.engine_api.protocol import Hijack, Request, Response, Route, Stream, UnsupportedError
 from swarm.engine_api.upload import open_upload
 from swarm.model.docker.json_values import ApiError, Json
+from swarm.model.docker.versions import API_VERSION, MIN_API_VERSION
 
 _NOUNS = (
-    system, nodes, services, tasks, containers, execs, volumes, secrets_configs,
+    system, cluster, nodes, services, tasks, containers, execs, volumes, secrets_configs,
     networks, images, logs,
 )  # fmt: skip
 log = logging.getLogger(__name__)
@@ -44,13 +47,7 @@ _STATUS_WITHIN_S = 0.5
 # The maximum HTTP body size. It is large enough for any request that the managers accept.
 _BODY_BYTES_MAX = 4 << 20
 _FOREVER_S = 1e9
-_PING = {
-    "Api-Version": system.API_VERSION,
-    "Docker-Experimental": "false",
-    "Ostype": "linux",
-    "Swarm": "active/manager",
-    "Cache-Control": "no-cache, no-store, must-revalidate",
-}
+_SWARMCTL_COMMAND = re.compile(r"`swarmctl (?:swarm )?(init|join|leave|unlock)`")
 # Maps gRPC error codes to HTTP status codes.
 _STATUSES = {
     grpc.StatusCode.NOT_FOUND: 404,
@@ -59,6 +56,17 @@ _STATUSES = {
     grpc.StatusCode.ALREADY_EXISTS: 409,
     grpc.StatusCode.ABORTED: 409,
     grpc.StatusCode.PERMISSION_DENIED: 403,
+}
+# Maps the start of an error about the node's own state to Docker's status for it. Scripts test for
+# these statuses before they create or join a cluster.
+_STATUS_BY_NODE_ERROR = {
+    "This node is already part of a swarm": 503,
+    "This node is not part of a swarm": 503,
+    "This node is not a swarm manager": 503,
+    "You are attempting to leave the swarm": 503,
+    "Swarm is encrypted": 503,
+    "swarm is not locked": 409,
+    "swarm could not be unlocked": 401,
 }
 
 
@@ -72,7 +80,7 @@ class Server:
         self.app = web.Application(client_max_size=_BODY_BYTES_MAX)
         # Clients omit the /vX.Y URL prefix until they have negotiated an API version.
         for version in ("", "/v{version:[0-9]+[.][0-9]+}"):
-            self.app.router.add_get(f"{version}/_ping", _handle_ping)
+            self.app.router.add_get(f"{version}/_ping", self._handle_ping)
             for route in (route for noun in _NOUNS for route in noun.ROUTES):
                 self.app.router.add_route(
                     route.method,
@@ -82,10 +90,15 @@ class Server:
                 )
         self.app.router.add_route("*", "/{path:.*}", _handle_unknown)
 
+    async def _handle_ping(self, request: web.Request) -> web.Response:
+        del request
+        headers = await _in_thread(self._threads, system.ping_headers, self._client)
+        return web.Response(text="OK", headers=headers)
+
     def _make_handler(self, route: Route) -> Callable[[web.Request], Any]:
         async def handle(request: web.Request) -> web.StreamResponse:
             try:
-                _check_version(request.match_info.get("version", system.API_VERSION))
+                _check_version(request.match_info.get("version", API_VERSION))
                 parsed = Request(
                     self._client,
                     request.match_info,
@@ -179,11 +192,6 @@ def _hijack_header(request: web.Request, content_type: str) -> bytes:
     return f"HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\n\r\n".encode()
 
 
-async def _handle_ping(request: web.Request) -> web.Response:
-    del request
-    return web.Response(text="OK", headers=_PING)
-
-
 async def _handle_unknown(request: web.Request) -> web.Response:
     del request
     message = (
@@ -195,18 +203,15 @@ async def _handle_unknown(request: web.Request) -> web.Response:
 
 def _check_version(version: str) -> None:
     """Raise ApiError with Docker's message if the client's API version isn't supported."""
-    requested, newest, oldest = map(
-        _parse_version, (version, system.API_VERSION, system.MIN_API_VERSION)
-    )
+    requested, newest, oldest = map(_parse_version, (version, API_VERSION, MIN_API_VERSION))
     if requested > newest:
         raise ApiError(
-            f"client version {version} is too new. Maximum supported API version is "
-            f"{system.API_VERSION}"
+            f"client version {version} is too new. Maximum supported API version is {API_VERSION}"
         )
     if requested < oldest:
         raise ApiError(
             f"client version {version} is too old. Minimum supported API version is "
-            f"{system.MIN_API_VERSION}, please upgrade your client to a newer version"
+            f"{MIN_API_VERSION}, please upgrade your client to a newer version"
         )
 
 
@@ -255,4 +260,10 @@ def _error_response(error: SwarmError | ApiError) -> web.Response:
             status = _STATUSES.get(refused.code(), 500)
             if refused.code() in _STATUSES:
                 message = refused.details() or message
+        for start, dockers_status in _STATUS_BY_NODE_ERROR.items():
+            if message.startswith(start):
+                message, status = (
+                    _SWARMCTL_COMMAND.sub(r'"docker swarm \1"', message),
+                    dockers_status,
+                )
     return _json_response({"message": " ".join(message.split())}, status)

@@ -1,23 +1,19 @@
-"""The /info, /version and /swarm endpoints."""
+"""The /_ping, /info and /version endpoints."""
 
 from __future__ import annotations
 
 import platform
+from contextlib import suppress
 from typing import Any
 
-from swarm import api
 from swarm.cli.cluster.system import system_info
-from swarm.client import NotFoundError
-from swarm.engine_api.protocol import Request, Route, UnsupportedError
-from swarm.model.docker import codec
-from swarm.model.docker.cluster import cluster_to_json, tls_info_to_json
+from swarm.client import Client, NotFoundError, SwarmError
+from swarm.engine_api.protocol import Request, Route
+from swarm.model.docker.cluster import info_to_json
 from swarm.model.docker.json_values import Json
-from swarm.model.docker.preserve_fields import preserve_cluster_fields
-from swarm.version import VERSION
+from swarm.model.docker.versions import API_VERSION, MIN_API_VERSION, PLATFORM_NAME, SERVER_VERSION
 
-# Advertise the same API versions as Docker 25, which both older and newer clients accept.
-API_VERSION, MIN_API_VERSION = "1.44", "1.24"
-
+_PING_TIMEOUT_S = 1.0  # a ping must answer even if no daemon does
 
 # Report these kernel features as available, or `docker info` would print a warning for each.
 _SUPPORTED = (
@@ -39,6 +35,7 @@ def _get_info(request: Request) -> Json:
     return {
         **shown,
         **dict.fromkeys(_SUPPORTED, True),
+        "ServerVersion": SERVER_VERSION,
         "Containers": 0,
         "ContainersRunning": 0,
         "ContainersPaused": 0,
@@ -58,7 +55,7 @@ def _get_info(request: Request) -> Json:
 def _get_version(request: Request) -> Json:
     del request
     own: dict[str, Any] = {
-        "Version": VERSION,
+        "Version": SERVER_VERSION,
         "ApiVersion": API_VERSION,
         "MinAPIVersion": MIN_API_VERSION,
         "GitCommit": "",
@@ -69,43 +66,23 @@ def _get_version(request: Request) -> Json:
         "BuildTime": "",
     }
     details = {key: value for key, value in own.items() if key not in ("Version", "BuildTime")}
-    component = {"Name": "Swarm", "Version": own["Version"], "Details": details}
-    return {"Platform": {"Name": "Swarm"}, "Components": [component], **own}
+    component = {"Name": "Engine", "Version": own["Version"], "Details": details}
+    return {"Platform": {"Name": PLATFORM_NAME}, "Components": [component], **own}
 
 
-def _inspect_swarm(request: Request) -> Json:
-    view = request.client.cluster.get()
-    tokens = request.client.cluster.join_tokens()
-    shown = cluster_to_json(view.cluster, tls_info_to_json(view.cluster.root_certificate_pem))
-    return shown | {"JoinTokens": {"Worker": tokens.worker, "Manager": tokens.manager}}
-
-
-def _update_swarm(request: Request) -> None:
-    client, version = request.client, request.get_int("version")
-    current = client.cluster.get()
-    spec = codec.from_json(
-        api.ClusterSpec, preserve_cluster_fields(request.body, current.cluster.spec)
-    )
-    worker, manager = request.get_bool("rotateWorkerToken"), request.get_bool("rotateManagerToken")
-    if worker or manager:
-        client.cluster.join_tokens(rotate_worker=worker, rotate_manager=manager)
-    elif request.get_bool("rotateManagerUnlockKey"):
-        client.cluster.unlock_key(rotate=True)
-    else:
-        client.cluster.update(version, spec)
-
-
-def _unlock_key(request: Request) -> Json:
-    unlock_key = request.client.cluster.unlock_key()
-    return {"UnlockKey": unlock_key}
-
-
-def _reject_membership_change(request: Request) -> None:
-    """Reject init, join, leave and unlock, which must be run on the node itself."""
-    del request
-    raise UnsupportedError(
-        "Docker can't change this cluster's nodes. Use 'swarmctl swarm' on the machine."
-    )
+def ping_headers(client: Client) -> dict[str, str]:
+    """Return the headers of /_ping, from which Docker's client learns which commands to offer."""
+    headers = {
+        "Api-Version": API_VERSION,
+        "Docker-Experimental": "false",
+        "Ostype": "linux",
+        "Cache-Control": "no-cache, no-store, must-revalidate",
+    }
+    with suppress(SwarmError):
+        swarm = info_to_json(client.daemon.info(deadline_s=_PING_TIMEOUT_S))
+        state, role = swarm["LocalNodeState"], "manager" if swarm["ControlAvailable"] else "worker"
+        headers["Swarm"] = f"{state}/{role}" if state == "active" else state
+    return headers
 
 
 def _inspect_plugin(request: Request) -> None:
@@ -117,11 +94,4 @@ ROUTES = (
     Route("GET", "/info", _get_info),
     Route("GET", "/version", _get_version),
     Route("GET", "/plugins/{id:.+}/json", _inspect_plugin),
-    Route("GET", "/swarm", _inspect_swarm),
-    Route("POST", "/swarm/update", _update_swarm),
-    Route("GET", "/swarm/unlockkey", _unlock_key),
-    *(
-        Route("POST", f"/swarm/{verb}", _reject_membership_change)
-        for verb in ("init", "join", "leave", "unlock")
-    ),
 )

@@ -149,8 +149,14 @@ def _plan_cluster(
         claim.block,
         tuple(nodes),
         sockets=str(sockets) if sockets else "",
-        docker_host=os.environ.get("DOCKER_HOST", ""),
+        docker_host=_engine_host(folder),
     )
+
+
+def _engine_host(folder: Path) -> str:
+    """Return $DOCKER_HOST, unless `local env` has pointed it at an earlier cluster in `folder`."""
+    host = os.environ.get("DOCKER_HOST", "")
+    return "" if host.startswith(f"unix://{folder}/{MANAGER}-") else host
 
 
 def _socket_folder(folder: Path) -> Path | None:

@@ -27,6 +27,7 @@ from swarm.worker.runtime.processes import (
 _GONE_TIMEOUT_S = 10.0
 _PID_FILE = "swarmd.pid"
 _LAST_LINES = 3
+_RELAY = b"swarm/worker/socket_relay.py"
 _FATAL = "Fatal Python error"
 
 
@@ -151,6 +152,7 @@ def find_orphans(folder: Path) -> set[ProcessId]:
     """Find daemons in `folder` by their command line.
 
     This catches daemons that have no PID file because `local up` was killed while starting them.
+    It also catches the relays of the tasks' Docker sockets, which outlive their daemons.
     """
     mark = os.fsencode(folder) + b"/"
     found: set[int] = set()
@@ -163,6 +165,8 @@ def find_orphans(folder: Path) -> set[ProcessId]:
 
 def _state_dir_of(pid: int) -> bytes:
     words = _read_cmdline(pid)
+    if len(words) > 3 and words[-4].endswith(_RELAY):
+        return words[-3]
     if b"swarm.node.main" not in words or b"--state-dir" not in words[:-1]:
         return b""
     return words[words.index(b"--state-dir") + 1]

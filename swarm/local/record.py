@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import IO, Any
 
 from swarm.daemon.disk import write_durably
+from swarm.daemon.sockets.unix_path import docker_socket_of
 from swarm.local.errors import LocalError
 
 MANAGER, WORKER = "manager", "worker"
@@ -41,6 +42,10 @@ class LocalNode:
     @property
     def listen_address(self) -> str:
         return f"{self.host}:{self.port}"
+
+    @property
+    def docker_socket(self) -> Path:
+        return docker_socket_of(self.socket)
 
     @property
     def log(self) -> Path:

@@ -14,6 +14,7 @@ from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Any, cast
 
+from swarm.daemon.sockets.unix_path import docker_socket_of
 from swarm.model.generic_resources import parse_generic_resources
 from swarm.model.runtimes import RUNTIMES
 from swarm.node.addresses import JOIN_PORT, split_host_port
@@ -37,8 +38,10 @@ class NodeConfig:
 
     state_dir: Path
     socket: Path
-    # Members of this group may use the socket. The default is the group of the swarmd process.
+    # Members of this group may use both sockets. The default is swarmd's own group.
     group: str = ""
+    # If this is empty, the socket for Docker's clients is next to `socket`.
+    docker_socket: str = ""
     listen_addr: str = "0.0.0.0:2377"
     advertise_addr: str = ""
     # Traffic between containers uses this host or interface. The default is the advertised address.
@@ -56,6 +59,10 @@ class NodeConfig:
     memory_bytes: int = 0
     # Each resource is KIND=COUNT, or KIND=NAME for a named device.
     node_generic_resource: tuple[str, ...] = ()
+
+    @property
+    def docker_socket_path(self) -> Path:
+        return Path(self.docker_socket or docker_socket_of(self.socket)).absolute()
 
     @property
     def labels(self) -> dict[str, str]:
@@ -141,6 +148,7 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
     return NodeConfig(
         state_dir=Path(str(values.get("state_dir") or default_state_dir())).absolute(),
         socket=Path(str(values.get("socket") or default_socket())).absolute(),
+        docker_socket=str(values.get("docker_socket") or ""),
         group=str(values.get("group") or ""),
         listen_addr=str(values.get("listen_addr") or "0.0.0.0:2377"),
         advertise_addr=str(values.get("advertise_addr") or ""),

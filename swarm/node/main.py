@@ -60,7 +60,8 @@ class _Group(_Command, click.Group):
 @click.option("--config", metavar="FILE", help="Read the settings from this TOML file")
 @click.option("--state-dir", metavar="DIR", help="Keep the state of this node in this folder")
 @click.option("--socket", metavar="PATH", help="Create the unix socket for swarmctl here")
-@click.option("--group", metavar="NAME", help="Let the members of this group use the socket")
+@click.option("--docker-socket", metavar="PATH", help="Create the socket for Docker's clients here")
+@click.option("--group", metavar="NAME", help="Let the members of this group use the sockets")
 @click.option(
     "--listen-addr", metavar="ADDR", help="Listen on this HOST[:PORT] (default 0.0.0.0:2377)"
 )
@@ -165,6 +166,7 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
     from swarm.manager.api.authorization import check_certificates, refuse_nobody
     from swarm.manager.api.interceptor import Interceptor
     from swarm.node.daemon_api import ControlOnSocket, DaemonApi
+    from swarm.node.docker_socket import DockerSocket
     from swarm.node.listeners import serve_socket
     from swarm.node.local_socket import LocalSocket
     from swarm.node.node import Node
@@ -187,9 +189,11 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
         loop.add_signal_handler(number, on_stop_signal, number)
     loop.add_signal_handler(signal.SIGHUP, on_sighup)
     node, server, front = None, None, None
+    docker_socket = DockerSocket(config)
     try:
         front = LocalSocket(config.socket, config.state_dir / "socket", config.group)
         front.check()
+        await docker_socket.open()
         node = Node(config)
         daemon_api = DaemonApi(node)
         node.set_daemon_api(daemon_api)
@@ -199,6 +203,7 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
             front.behind, local_server_credentials(), interceptor, daemon_api, ControlOnSocket(node)
         )
         await front.start()
+        docker_socket.serve()
         log.info("swarmd is ready on %s", config.socket)
         if not stop.is_set():
             supervisor.notify_ready(f"answers on {config.socket}")
@@ -209,6 +214,7 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
         # Stop the node first, so that leadership is transferred before clients are disconnected.
         if node is not None:
             await node.stop()
+        await docker_socket.close()
         if front is not None:
             await front.stop()
         if server is not None:

@@ -374,6 +374,7 @@ class Node:
             "managers": self._managers_for_agent(),
             "hostname": config.hostname,
             "runtime": config.runtime,
+            "docker_socket": str(config.docker_socket_path),
             "listen_host": addresses.listen_host,
             "advertise_host": addresses.advertise_host,
             "data_path_host": self.identity.resolve_data_path(state.data_path_addr),

@@ -23,6 +23,7 @@ from swarm.worker.attach import attach, execute
 from swarm.worker.core import effects, events
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database, DatabaseError
+from swarm.worker.docker_socket import TaskDockerSocket
 from swarm.worker.images.node import NodeImages
 from swarm.worker.logs import send_logs
 from swarm.worker.network.node import NodeNetwork
@@ -75,6 +76,7 @@ class AgentDependencies:
     images: NodeImages | None = None
     # The caller is responsible for closing the router, which is None if networking is unsupported.
     router: Router | None = None
+    docker_socket: TaskDockerSocket | None = None
 
 
 class Agent:
@@ -89,6 +91,7 @@ class Agent:
         self._preparing = asyncio.Semaphore(dependencies.parallel_prepares)
         self._database = dependencies.database
         self._images = dependencies.images
+        self._docker_socket = dependencies.docker_socket
         self._notify = report
         self._loop = asyncio.get_running_loop()
         self._disk = ThreadPoolExecutor(1, "agent-database")
@@ -264,6 +267,8 @@ class Agent:
         try:
             if self._images is not None:
                 run = await self._images.provide_image(run)
+            if self._docker_socket is not None:
+                run = self._docker_socket.provide_socket(run)
             async with self._preparing:
                 names = await self._runtime.prepare(run)
             volumes = await self._runtime.volumes.on_disk(names) if names else ()

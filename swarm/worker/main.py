@@ -42,6 +42,7 @@ from swarm.worker.agent import Agent, AgentDependencies, NodeNotice, Stopping
 from swarm.worker.core import effects, events
 from swarm.worker.core.state_machine import TASK, AgentConfig, AgentCore
 from swarm.worker.database import Database, DatabaseError
+from swarm.worker.docker_socket import TaskDockerSocket
 from swarm.worker.images.layout import Layout
 from swarm.worker.images.node import NodeImages
 from swarm.worker.network.doctor import Doctor
@@ -82,6 +83,8 @@ class Config:
     data_path_host: str = ""
     labels: dict[str, str] = field(default_factory=dict[str, str])
     runtime: str = "auto"
+    # The path of the node's socket for Docker's clients.
+    docker_socket: str = ""
     cpus: float = 0.0
     memory_bytes: int = 0
     generic_resources: list[str] = field(default_factory=list[str])
@@ -235,6 +238,11 @@ class Process:
             ),
             images=images,
             router=self._router,
+            docker_socket=TaskDockerSocket(
+                Path(config.state_dir),
+                Path(config.docker_socket),
+                runs_containers=choice.runtime.capabilities.runs_containers,
+            ),
         )
         agent = self._agent = Agent(core, dependencies, self._on_notice)
         description = self._describe_node()

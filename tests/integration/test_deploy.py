@@ -61,9 +61,7 @@ def test_installed_into_a_scratch_root_verified_and_removed(tmp_path: Path) -> N
     assert f"ExecStart={VENV}/bin/swarmd --config /etc/swarm/swarmd.toml" in unit.read_text()
     # systemd must keep restarting swarmd, because a missing dependency may appear later.
     assert "\nStartLimitIntervalSec=0\n" in unit.read_text().partition("[Service]")[0]
-    docker_api = unit.with_name("swarm-docker-api.service")
-    assert f"ExecStart={VENV}/bin/swarmctl system serve " in docker_api.read_text()
-    assert run(needs("systemd-analyze"), "verify", unit, docker_api) == ""
+    assert run(needs("systemd-analyze"), "verify", unit) == ""
 
     shells = ("bash-completion/completions/swarmctl", "zsh/site-functions/_swarmctl")
     for script in (*shells, "fish/vendor_completions.d/swarmctl.fish"):

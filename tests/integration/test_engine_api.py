@@ -332,7 +332,7 @@ def test_volumes_are_those_of_all_nodes(docker: Docker) -> None:
         (("service", "create", "--network=far", "swarm/demo"), "network far not found"),
         (("service", "create", "--name=a b", "swarm/demo"), "name"),
         (("run", "swarm/demo"), "this socket serves the whole cluster"),
-        (("swarm", "leave"), "use 'swarmctl swarm' on the machine"),
+        (("swarm", "leave"), "you are attempting to leave the swarm"),
     ],
 )
 def test_what_is_refused_is_said_in_a_line(
@@ -358,7 +358,7 @@ def test_what_is_refused_is_said_in_a_line(
         ("/containers/json?filters=%s", "invalid filter 'mood'"),
         ("/events?until=1&filters=%s", "invalid filter 'mood'"),
         ("/events?since=yesterday", "failed to parse value"),
-        ("/v1.99/info", "client version 1.99 is too new. Maximum supported API version is 1.44"),
+        ("/v1.99/info", "client version 1.99 is too new. Maximum supported API version is 1.55"),
         ("/v1.9/info", "client version 1.9 is too old. Minimum supported API version is 1.24"),
     ],
 )

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import logging
-import signal
 import socket
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
@@ -17,11 +14,7 @@ from swarm.cli.framework.flags import STRING
 from swarm.cli.framework.session import Session
 from swarm.client.endpoints import parse_endpoints
 
-if TYPE_CHECKING:
-    from swarm.engine_api.server import Server
-
 _SOCKET = "swarm-docker.sock"
-_HEAD_BYTES_MAX = 1 << 20
 
 
 @click.command("serve", cls=DockerCommand, help="Let Docker's own client control the cluster")
@@ -31,14 +24,16 @@ _HEAD_BYTES_MAX = 1 << 20
 @click.argument("address", metavar="unix://PATH", required=False)
 @click.pass_obj
 def serve(session: Session, group: str, address: str | None) -> None:
-    from swarm.engine_api.server import Server
+    from swarm.engine_api import main
 
     path = _socket_path(session, address)
     # Connect before any request thread starts, and fail early if no manager is reachable.
     session.client.cluster.get()
     listening = _open_socket(path, group)
     try:
-        asyncio.run(_run_server(Server(session.client), listening))
+        click.echo(f"export DOCKER_HOST=unix://{path}")
+        click.echo("Docker's clients now control this cluster, until you stop this.", err=True)
+        asyncio.run(main.serve(session.client, listening, asyncio.Event()))
     finally:
         path.unlink(missing_ok=True)
 
@@ -62,38 +57,3 @@ def _open_socket(path: Path, group: str) -> socket.socket:
         return listen_at(path, group, mode=0o660 if group else 0o600)
     except OSError as error:
         raise CliError(str(error)) from error
-
-
-def _is_safe_to_log(record: logging.LogRecord) -> bool:
-    """Return False for log records about malformed HTTP requests."""
-    from aiohttp.http_exceptions import HttpProcessingError
-
-    return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError))
-
-
-async def _run_server(server: Server, listening: socket.socket) -> None:
-    """Serve requests until SIGINT or SIGTERM."""
-    from aiohttp import web
-
-    # Cancel a handler when its client disconnects, so that log streams are closed.
-    runner = web.AppRunner(
-        server.app,
-        access_log=None,
-        handler_cancellation=True,
-        shutdown_timeout=1.0,
-        # Match Docker's generous limits on URL and header length. `docker service ps` puts every
-        # service in the URL, and registry credentials make for long headers.
-        max_line_size=_HEAD_BYTES_MAX,
-        max_field_size=_HEAD_BYTES_MAX,
-    )
-    # aiohttp logs the content of malformed requests, which may include credentials.
-    logging.getLogger("aiohttp.server").addFilter(_is_safe_to_log)
-    await runner.setup()
-    await web.SockSite(runner, listening).start()
-    click.echo(f"export DOCKER_HOST=unix://{listening.getsockname()}")
-    click.echo("Docker's clients now control this cluster, until you stop this command.", err=True)
-    ended = asyncio.Event()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, ended.set)
-    await ended.wait()
-    await runner.cleanup()

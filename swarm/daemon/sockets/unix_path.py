@@ -12,6 +12,16 @@ from swarm.daemon.sockets.listener import BACKLOG
 PATH_BYTES_MAX = 100
 
 
+def docker_socket_of(swarmd_socket: Path) -> Path:
+    """Return the default path of a node's socket for Docker's clients.
+
+    It is docker.sock next to swarmd.sock, and NAME.docker next to a socket with any other name.
+    """
+    if swarmd_socket.name == "swarmd.sock":
+        return swarmd_socket.with_name("docker.sock")
+    return swarmd_socket.with_suffix(".docker")
+
+
 def check_path(path: Path, group: str = "", *, advice: str) -> None:
     """Raise OSError if a socket can't be created at the path.
 

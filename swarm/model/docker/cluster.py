@@ -5,10 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from swarm import api
-from swarm.model.docker.codec import to_json
-from swarm.model.docker.enum_names import LOCAL_NODE_STATE
+from swarm.model.docker import json_values as values
+from swarm.model.docker.codec import from_json, to_json
+from swarm.model.docker.enum_names import AVAILABILITY, LOCAL_NODE_STATE
 from swarm.model.docker.json_values import Json, meta_to_json, to_base64
 from swarm.model.networks import fill_settings
+
+# Docker's clients send this listen address by default. It then yields to swarmd's own setting.
+_DEFAULT_LISTEN_ADDRESS = "0.0.0.0:2377"
 
 
 def cluster_to_json(cluster: api.Cluster, tls_info: Json | None = None) -> Json:
@@ -29,6 +33,48 @@ def cluster_spec_to_json(spec: api.ClusterSpec) -> Json:
     shown = to_json(spec)
     encryption = shown.pop("EncryptionConfig")
     return shown | {"TaskDefaults": {}, "EncryptionConfig": encryption}
+
+
+def init_request_from_json(source: Json) -> api.InitRequest:
+    """Parse the body of POST /swarm/init. Raise ApiError if it is invalid."""
+    spec = from_json(api.ClusterSpec, values.get_object(source, "Spec") or {})
+    if spec.annotations.name not in ("", "default"):
+        raise values.ApiError('swarm spec must be named "default"')
+    return api.InitRequest(
+        **_node_settings(source),
+        force_new_cluster=values.get_bool(source, "ForceNewCluster"),
+        auto_lock=spec.auto_lock or values.get_bool(source, "AutoLockManagers"),
+        certificate_expiry_ns=spec.certificate_expiry_ns,
+        heartbeat_period_ns=spec.heartbeat_period_ns,
+        task_history_limit=spec.task_history_limit,
+        snapshot_interval=spec.snapshot_interval,
+        max_snapshots=spec.max_snapshots,
+        network=api.NetworkSettings(
+            address_pools=values.get_texts(source, "DefaultAddrPool"),
+            subnet_length=values.get_int(source, "SubnetSize", bits=32),
+            data_path_port=values.get_int(source, "DataPathPort", bits=32),
+        ),
+    )
+
+
+def join_request_from_json(source: Json) -> api.JoinRequest:
+    """Parse the body of POST /swarm/join. Raise ApiError if it is invalid."""
+    return api.JoinRequest(
+        **_node_settings(source),
+        token=values.get_text(source, "JoinToken"),
+        remote_addresses=values.get_texts(source, "RemoteAddrs"),
+    )
+
+
+def _node_settings(source: Json) -> Json:
+    """Return the fields that InitRequest and JoinRequest share."""
+    listen_address = values.get_text(source, "ListenAddr")
+    return {
+        "listen_address": "" if listen_address == _DEFAULT_LISTEN_ADDRESS else listen_address,
+        "advertise_address": values.get_text(source, "AdvertiseAddr"),
+        "data_path_address": values.get_text(source, "DataPathAddr"),
+        "availability": AVAILABILITY.value_of(values.get_text(source, "Availability") or "active"),
+    }
 
 
 def info_to_json(

@@ -17,6 +17,7 @@ from aiodocker import Docker, DockerError
 from aiodocker.containers import DockerContainer
 from aiodocker.execs import Exec
 
+from swarm.model.docker.versions import PLATFORM_NAME
 from swarm.worker.runtime import port
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image, is_demo
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, ensure_probe_image, run_probe
@@ -98,6 +99,8 @@ class DockerRuntime(port.Runtime):
             async with asyncio.timeout(PROBE_TIMEOUT_S):
                 async with engine_errors("reach Docker"):
                     version = await self._docker.version()
+                if version.get("Platform", {}).get("Name") == PLATFORM_NAME:
+                    raise port.RuntimeFailed("Docker's socket belongs to a swarmd, not to Docker")
                 task_id = f"probe-{self._identity.node_id}-{os.getpid()}"
                 await run_probe(self, task_id, await ensure_probe_image(self.images, self._scratch))
         except TimeoutError:

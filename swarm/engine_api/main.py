@@ -1,0 +1,75 @@
+"""Runs the Engine API's HTTP server on a listening socket.
+
+swarmd starts it as `python -m swarm.engine_api.main DESCRIPTOR SWARMD_SOCKET`. The server then is a
+client of that one swarmd, so it has no more rights than its node. It exits when its stdin closes.
+`swarmctl system serve` calls `serve` directly.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import faulthandler
+import logging
+import os
+import signal
+import socket
+import sys
+
+from aiohttp import web
+from aiohttp.http_exceptions import HttpProcessingError
+
+from swarm.client import Client
+from swarm.client.endpoints import Endpoint
+from swarm.engine_api.server import Server
+
+# Match Docker's generous limits on URL and header length. `docker service ps` puts every service in
+# the URL, and registry credentials make for long headers.
+_HEAD_BYTES_MAX = 1 << 20
+
+
+async def serve(client: Client, listening: socket.socket, stop: asyncio.Event) -> None:
+    """Answer requests until `stop` is set, or until SIGINT or SIGTERM arrives."""
+    for number in (signal.SIGINT, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    runner = web.AppRunner(
+        Server(client).app,
+        access_log=None,
+        # Cancel a handler when its client disconnects, so that log streams are closed.
+        handler_cancellation=True,
+        shutdown_timeout=1.0,
+        max_line_size=_HEAD_BYTES_MAX,
+        max_field_size=_HEAD_BYTES_MAX,
+    )
+    logging.getLogger("aiohttp.server").addFilter(_is_safe_to_log)
+    await runner.setup()
+    await web.SockSite(runner, listening).start()
+    await stop.wait()
+    await runner.cleanup()
+
+
+def _is_safe_to_log(record: logging.LogRecord) -> bool:
+    """Return False for records that quote a malformed request, which may contain credentials."""
+    return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError))
+
+
+async def _serve_for_swarmd(listening: socket.socket, swarmd_socket: str) -> None:
+    stop = asyncio.Event()
+    # swarmd never writes to this pipe, so it becomes readable only when it closes.
+    asyncio.get_running_loop().add_reader(sys.stdin, stop.set)
+    swarmd = Endpoint(f"unix://{swarmd_socket}", f"unix:{swarmd_socket}", is_unix=True)
+    await serve(Client([swarmd]), listening, stop)
+
+
+def main() -> None:
+    descriptor, swarmd_socket = sys.argv[1:]
+    faulthandler.enable()
+    logging.basicConfig(format="%(asctime)s %(levelname)s Docker's API: %(message)s")
+    listening = socket.socket(fileno=int(descriptor))
+    listening.set_inheritable(False)
+    asyncio.run(_serve_for_swarmd(listening, swarmd_socket))
+    # A normal exit would wait for handler threads, which may be retrying calls to a dead swarmd.
+    os._exit(0)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,82 @@
+"""Gives the node's Docker API to tasks that mount /var/run/docker.sock.
+
+A bind mount holds on to one socket file, and swarmd must create a new file whenever it starts. So
+tasks mount a second socket, which belongs to a relay process that outlives swarmd.
+"""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import subprocess
+import sys
+from copy import deepcopy
+from pathlib import Path
+
+from swarm import api
+from swarm.daemon.sockets.unix_path import is_listening, listen_at
+from swarm.worker import socket_relay
+from swarm.worker.runtime.port import RuntimeFailed, TaskRun
+
+_DOCKERS_PATHS = ("/var/run/docker.sock", "/run/docker.sock")
+_RELAY_SOCKET = "docker.sock"
+
+
+class TaskDockerSocket:
+    """Replaces mounts of Docker's socket. The relay's socket is created in `folder`."""
+
+    def __init__(self, folder: Path, node_socket: Path, *, runs_containers: bool) -> None:
+        self._folder = folder
+        self._node_socket = node_socket
+        self._runs_containers = runs_containers
+        self._relay: subprocess.Popen[bytes] | None = None
+
+    def provide_socket(self, run: TaskRun) -> TaskRun:
+        """Return the task with this node's API in place of Docker's socket.
+
+        A plain process can't have mounts, so it gets DOCKER_HOST instead. Raise RuntimeFailed if
+        the relay can't be started.
+        """
+        mounts = run.container.mounts
+        if not any(map(_is_docker_socket, mounts)):
+            return run
+        if not self._runs_containers:
+            run = run.with_mounts([mount for mount in mounts if not _is_docker_socket(mount)])
+            run.container.env.append(f"DOCKER_HOST=unix://{self._node_socket}")
+            return run
+        try:
+            self._ensure_relay()
+        except OSError as error:
+            raise RuntimeFailed(f"cannot provide Docker's socket: {error}") from None
+        replaced = deepcopy(list(mounts))
+        for mount in filter(_is_docker_socket, replaced):
+            mount.source = str(self._folder / _RELAY_SOCKET)
+        return run.with_mounts(replaced)
+
+    def _ensure_relay(self) -> None:
+        """Start the relay, unless this agent or an earlier one has already started it."""
+        folder = os.open(self._folder, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            # The state folder's path may be longer than a socket's address can be.
+            short_path = Path(f"/proc/self/fd/{folder}/{_RELAY_SOCKET}")
+            if is_listening(short_path):
+                return
+            with listen_at(short_path) as listening:
+                os.chown(short_path, -1, self._node_socket.stat().st_gid)
+                self._relay = subprocess.Popen(
+                    [
+                        *(sys.executable, "-I", "-S", socket_relay.__file__),
+                        *(self._folder / _RELAY_SOCKET, self._node_socket),
+                    ],
+                    stdin=listening.fileno(),
+                    stdout=subprocess.DEVNULL,
+                    stderr=subprocess.DEVNULL,
+                    cwd="/",
+                    start_new_session=True,
+                )
+        finally:
+            os.close(folder)
+
+
+def _is_docker_socket(mount: api.Mount) -> bool:
+    return mount.type == api.MOUNT_TYPE_BIND and posixpath.normpath(mount.source) in _DOCKERS_PATHS

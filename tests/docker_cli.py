@@ -1,0 +1,50 @@
+"""Runs the real Docker CLI and raw HTTP requests against a socket of the Engine API."""
+
+from __future__ import annotations
+
+import http.client
+import os
+import socket
+import subprocess
+from pathlib import Path
+
+
+class DockerCli:
+    """Docker's client for the socket at `path`. It keeps its settings in the socket's folder."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.folder = path.parent
+
+    def run(self, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        environment = {
+            **os.environ,
+            "DOCKER_HOST": f"unix://{self.path}",
+            "DOCKER_CONFIG": str(self.folder),
+        }
+        return subprocess.run(
+            ["docker", *words],
+            env=environment,
+            input=stdin,
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
+        )
+
+    def do(self, *words: str, stdin: str = "") -> str:
+        done = self.run(*words, stdin=stdin)
+        assert done.returncode == 0, f"docker {' '.join(words)}: {done.stdout}{done.stderr}"
+        return done.stdout.strip()
+
+    def lines(self, *words: str) -> list[str]:
+        return self.do(*words).splitlines()
+
+    def get(self, path: str, method: str = "GET", body: str = "") -> http.client.HTTPResponse:
+        connection = http.client.HTTPConnection("swarm")
+        connection.sock = socket.socket(socket.AF_UNIX)
+        connection.sock.settimeout(30)
+        connection.sock.connect(str(self.path))
+        # The connection is closed together with the response.
+        connection.request(method, path, body, headers={"Connection": "close"})
+        return connection.getresponse()

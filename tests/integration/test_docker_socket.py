@@ -1,0 +1,132 @@
+"""Tests for the socket on which every swarmd serves Docker's API, to users and to tasks."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+from stat import S_IMODE
+
+import pytest
+from daemons import Daemons
+from docker_cli import DockerCli
+from local_clusters import Local, Locals, until
+
+pytestmark = pytest.mark.timeout(180)
+
+SOCKET_MOUNT = "--mount=type=bind,src=/var/run/docker.sock,dst=/var/run/docker.sock"
+# The demo image has no client for unix sockets, so containers borrow this machine's curl.
+CURL_MOUNTS = [
+    f"--mount=type=bind,src={folder},dst={folder},readonly"
+    for folder in ("/usr", "/lib", "/lib64")
+    if Path(folder).exists()
+]
+LIST_NODES = (
+    "host=${DOCKER_HOST:-unix:///var/run/docker.sock}; "
+    '/usr/bin/curl -s --unix-socket "${host#unix://}" http://docker/nodes'
+)
+
+
+@pytest.fixture
+def daemons() -> Iterator[Daemons]:
+    made = Daemons()
+    yield made
+    made.close()
+
+
+def call(docker: DockerCli, method: str, path: str, body: str = "") -> tuple[int, str]:
+    """Return the status and the error message of a request that fails."""
+    with docker.get(path, method, body) as response:
+        return response.status, json.loads(response.read())["message"]
+
+
+def swarm_header(docker: DockerCli) -> str:
+    with docker.get("/_ping") as response:
+        return response.headers["Swarm"]
+
+
+def test_docker_creates_joins_and_leaves_a_cluster(daemons: Daemons) -> None:
+    manager, worker = (DockerCli(daemons.new(name).start().docker_socket) for name in ("m1", "w1"))
+    assert S_IMODE(manager.path.stat().st_mode) == 0o660
+    assert manager.do("info", "--format={{.Swarm.LocalNodeState}}") == "inactive"
+    assert call(manager, "POST", "/swarm/leave") == (503, "This node is not part of a swarm")
+
+    [join] = [line for line in manager.lines("swarm", "init") if "--token" in line]
+    status, message = call(manager, "POST", "/swarm/init")
+    assert status == 503
+    assert message.startswith('This node is already part of a swarm. Use "docker swarm leave" to')
+    assert worker.do(*join.split()[1:]) == "This node joined a swarm as a worker."
+    assert (swarm_header(manager), swarm_header(worker)) == ("active/manager", "active/worker")
+    assert manager.lines("node", "ls", "--format={{.Hostname}}") == ["m1", "w1"]
+
+    for path in ("/nodes", "/services", "/secrets", "/swarm", "/swarm/unlockkey"):
+        status, message = call(worker, "GET", path)
+        assert (status, message[:33]) == (503, "This node is not a swarm manager.")
+    assert call(manager, "POST", "/swarm/leave")[0] == 503
+    assert worker.do("swarm", "leave") == "Node left the swarm."
+    assert swarm_header(worker) == "inactive"
+
+
+def test_server_starts_on_demand_and_after_a_crash(daemons: Daemons) -> None:
+    daemon = daemons.new().start()
+    docker = DockerCli(daemon.docker_socket)
+    assert len(daemon.family()) == 1
+    assert swarm_header(docker) == "inactive"
+    _, server = daemon.family()
+
+    os.kill(server, signal.SIGKILL)
+    until(lambda: server not in daemon.family(), saying="the server's end")
+    assert swarm_header(docker) == "inactive"
+    _, server = daemon.family()
+
+    assert daemon.terminate()[0] == 0
+    assert not Path(f"/proc/{server}").exists()
+    assert not docker.path.exists()
+
+
+@pytest.mark.long
+def test_docker_unlocks_a_restarted_manager(daemons: Daemons) -> None:
+    daemon = daemons.new("m1").start()
+    docker = DockerCli(daemon.docker_socket)
+    docker.do("swarm", "init", "--autolock")
+    key = docker.do("swarm", "unlock-key", "--quiet")
+    daemon.kill()
+    daemon.start()
+
+    assert swarm_header(docker) == "locked"
+    assert 'Please use "docker swarm unlock"' in call(docker, "GET", "/nodes")[1]
+    assert call(docker, "POST", "/swarm/unlock", '{"UnlockKey": "wrong"}')[0] == 401
+    docker.do("swarm", "unlock", stdin=key)
+    assert docker.do("node", "ls", "--format={{.Hostname}}") == "m1"
+
+
+@pytest.fixture(params=["process", "oci", "docker"])
+def local(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Local]:
+    """Yield a cluster of one manager, on each runtime in turn."""
+    if request.param == "docker":
+        monkeypatch.setenv("DOCKER_HOST", f"unix://{request.getfixturevalue('dockerd')}")
+    made = Locals()
+    yield made.up(1, 0, request.param)
+    made.close()
+
+
+@pytest.mark.long
+def test_socket_of_a_task_survives_a_restart_of_swarmd(local: Local) -> None:
+    has_containers = local.do("info", "--format={{.DefaultRuntime}}").strip() != "process"
+    mounts = [SOCKET_MOUNT, *(CURL_MOUNTS if has_containers else ())]
+    local.do("service", "create", "--name=tool", *mounts, "swarm/demo")
+    [task] = local.running("tool")
+
+    def sees_manager() -> bool:
+        return '"Hostname": "manager-1"' in local.run("exec", task, "sh", "-c", LIST_NODES).stdout
+
+    assert sees_manager()
+    local.do("local", "kill", "--daemon-only", "manager-1")
+    local.do("local", "start", "manager-1")
+    until(sees_manager, saying="an answer through the same mount")
+
+    [host] = [line for line in local.do("local", "env").splitlines() if "DOCKER_HOST" in line]
+    docker = DockerCli(Path(host.removeprefix("export DOCKER_HOST=unix://")))
+    assert docker.do("service", "ls", "--format={{.Name}}") == "tool"
