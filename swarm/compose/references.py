@@ -9,14 +9,14 @@ from swarm.compose.project import Project
 from swarm.compose.tree import Mapping, Scalar, as_listing, as_mapping
 
 
-def check_references(project: Project, every: dict[str, Mapping]) -> Project:
+def check_references(project: Project, all_services: dict[str, Mapping]) -> Project:
     """Validate the project's references, and drop optional dependencies that are missing.
 
-    `every` includes the services of inactive profiles. Raise ComposeError for an undefined
+    `all_services` also has the services of inactive profiles. Raise ComposeError for an undefined
     reference or a dependency cycle.
     """
     services = {
-        name: _with_dependencies(name, service, project.services, every)
+        name: _with_dependencies(name, service, project.services, all_services)
         for name, service in project.services.items()
     }
     dependency_order(services)  # Sorting the services raises an error for a dependency cycle.
@@ -50,7 +50,7 @@ def _is_non_volume(section: str, item: Mapping) -> bool:
 
 
 def _with_dependencies(
-    name: str, service: Mapping, active: dict[str, Mapping], every: dict[str, Mapping]
+    name: str, service: Mapping, active: dict[str, Mapping], all_services: dict[str, Mapping]
 ) -> Mapping:
     node = as_mapping(service.get("depends_on"), "depends_on")
     dropped: list[str] = []
@@ -60,7 +60,7 @@ def _with_dependencies(
         required = as_mapping(how, "depends_on").get("required")
         if isinstance(required, Scalar) and required.value is False:
             dropped.append(other)
-        elif other in every:
+        elif other in all_services:
             raise ComposeError(
                 node.place_of(other),
                 f"service {name} depends on {other}, whose profile is not active. Add "

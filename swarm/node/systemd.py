@@ -30,7 +30,7 @@ class Supervisor:
         self._status: str | None = None
 
     def notify_ready(self, status: str) -> None:
-        """Report readiness and start feeding the watchdog. `systemctl status` shows `status`."""
+        """Tell systemd that swarmd is ready, with a status line, and start the watchdog pings."""
         self._status = status
         self._sd_notify("READY=1", f"STATUS={status}")
         if self.watchdog_s and self._watching is None:

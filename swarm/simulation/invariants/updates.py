@@ -99,7 +99,7 @@ class UpdateInvariants:
                 self._uncounted.setdefault(service.id, detail)
 
     def _check_uncounted(self, old: api.Service, new: api.Service) -> None:
-        """Check that a rolling update never continues after overlooking a task failure."""
+        """Check that a rolling update counts each failed task before it takes its next step."""
         if new.revision == old.revision and new.update == old.update:
             return
         detail = self._uncounted.pop(new.id, None)

@@ -124,7 +124,7 @@ class TaskStateMachine:
         self._times = times
         self._out: list[effects.Effect | task_messages.AgentRequest] = []
         self._rotation = Rotation(task.id, times.announce_s)
-        # This is None until the node's router is ready to carry the task's traffic.
+        # The task's network interfaces, or None until the node's router can carry their traffic.
         self._networks: tuple[TaskNetwork, ...] | None = None if node.has_router else ()
         self._started: Started | None = None
         self._health: HealthStatus | None = None

@@ -28,7 +28,7 @@ def tree_bytes(folder: Path) -> int:
 
 
 class NoRoom(OSError):  # noqa: N818 - says what is the case
-    """The disk is too full for an operation, and `strerror` tells the user what to do."""
+    """The disk is too full for an operation. The message says how to free space."""
 
     def __init__(self, text: str) -> None:
         super().__init__(errno.ENOSPC, text)

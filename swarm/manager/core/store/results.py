@@ -18,7 +18,7 @@ STEP_NS_MAX = 1_000_000_000
 
 
 class Remembered(NamedTuple):
-    """A request's result, kept serialized because that takes far less memory than a message."""
+    """A request's result. It is kept as bytes, because a parsed protobuf takes more memory."""
 
     at_ns: int
     request_id: str
