@@ -8,6 +8,7 @@ from swarm.api.v1.attach_pb2 import *
 from swarm.api.v1.calls_pb2 import *
 from swarm.api.v1.cluster_pb2 import *
 from swarm.api.v1.config_pb2 import *
+from swarm.api.v1.container_pb2 import *
 from swarm.api.v1.control_pb2 import *
 from swarm.api.v1.daemon_pb2 import *
 from swarm.api.v1.dispatcher_pb2 import *

@@ -72,9 +72,9 @@ _VERBS = (
     *(verb for verb in CONTAINER_VERBS if verb.name not in ("inspect", "ls", "prune", "rm")),
 )
 _DOCKER_VERBS = (
-    "builder", "buildx", "checkpoint", "commit", "cp", "create", "diff", "export", "import",
+    "builder", "buildx", "checkpoint", "commit", "create", "diff", "export", "import",
     "manifest", "pause", "plugin", "push", "rename", "search",
-    "top", "trust", "unpause", "update",
+    "trust", "unpause", "update",
 )  # fmt: skip
 _DOCKER_FLAGS = ("--config", "--debug", "-D", "--log-level", "-l")
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Any, Generic, Self, TypeVar
 
 from swarm import api
@@ -173,6 +174,29 @@ class Tasks(_Calls):
 
     def attach(self, inputs: Iterator[api.AttachInput]) -> Iterator[api.AttachOutput]:
         return self._connection.exchange(lambda s: s.control.Attach, inputs)
+
+    def stat_path(self, task_id: str, path: str) -> api.PathStat:
+        """Describe a path in a task's container. Raise NotFoundError if it doesn't exist."""
+        [only] = self._read_files(api.ReadFilesRequest(task_id=task_id, path=path, stat_only=True))
+        return only.stat
+
+    def read_files(self, task_id: str, path: str) -> tuple[api.PathStat, Iterator[bytes]]:
+        """Describe a path in a task's container, and return the chunks of a tar archive of it."""
+        pieces = self._read_files(api.ReadFilesRequest(task_id=task_id, path=path))
+        return next(pieces).stat, (piece.data for piece in pieces)
+
+    def _read_files(self, request: api.ReadFilesRequest) -> Iterator[api.ReadFilesResponse]:
+        return self._connection.follow(lambda s: s.control.ReadFiles, request, resume=False)
+
+    def write_files(self, task_id: str, folder: str, archive: Iterable[bytes]) -> None:
+        """Unpack the chunks of a tar archive into an existing folder of a task's container."""
+        first = api.WriteFilesRequest(task_id=task_id, path=folder)
+        requests = chain([first], (api.WriteFilesRequest(data=data) for data in archive))
+        self._connection.call_once(lambda s: s.control.WriteFiles(requests), current=True)
+
+    def list_processes(self, task_id: str, ps_args: str = "") -> api.ListProcessesResponse:
+        request = api.ListProcessesRequest(task_id=task_id, ps_args=ps_args)
+        return self._connection.call(lambda s: s.control.ListProcesses, request)
 
 
 class Stacks(_Calls):

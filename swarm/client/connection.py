@@ -167,10 +167,10 @@ class Connection:
                 raise self._connection_error(self.endpoints[:1], error) from error
             raise from_rpc_error(error) from error
 
-    def call_once(self, call: Callable[[Stubs], Response]) -> Response:
-        """Run `call` against the first endpoint only, without retries."""
+    def call_once(self, call: Callable[[Stubs], Response], *, current: bool = False) -> Response:
+        """Run `call` without retries, against the first endpoint or else the `current` one."""
         try:
-            return call(self._get_stubs(0))
+            return call(self._get_stubs(None if current else 0))
         except grpc.RpcError as error:
             if _is_unreachable(error):
                 raise self._connection_error(self.endpoints[:1], error) from error

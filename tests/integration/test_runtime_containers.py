@@ -8,7 +8,9 @@ import dataclasses
 import itertools
 import os
 import shutil
+import tarfile
 import time
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
@@ -27,6 +29,7 @@ from swarm.worker.runtime.port import (
     HealthStatus,
     Identity,
     LogQuery,
+    PathNotFound,
     Port,
     Runtime,
     RuntimeFailed,
@@ -679,3 +682,34 @@ async def test_without_open_stdin_there_is_nothing_to_read(runtime: Runtime):
     await runtime.start("a3")
     assert (await runtime.wait("a3")).exit_code == 3
     assert await output(runtime, "a3") == [("stdout", b"done\n")]
+
+
+async def test_files_and_processes_of_a_container(runtime: Runtime, tmp_path: Path) -> None:
+    shared, outside = tmp_path / "shared", tmp_path / "outside"
+    shared.mkdir()
+    outside.write_text("the machine's")
+    (shared / "escape").symlink_to(tmp_path)
+    bind = api.Mount(type=api.MOUNT_TYPE_BIND, source=str(shared), target="/shared")
+    await runtime.prepare(sh("t1", "cat /note > /shared/copy; exec sleep 1000", mounts=(bind,)))
+    contents = await runtime.contents("t1")
+
+    async def note() -> AsyncIterator[bytes]:
+        member = tarfile.TarInfo("note")
+        member.size = 5
+        yield member.tobuf() + b"hello".ljust(1536, b"\0")
+
+    async def read(path: str) -> bytes:
+        return b"".join([piece.data async for piece in contents.read_files(path, stat_only=False)])
+
+    await contents.write_files("/", note())
+    await runtime.start("t1")
+    async with asyncio.timeout(30):
+        commands: list[str] = []
+        while commands != ["sleep 1000"]:
+            commands = [row.cells[-1] for row in (await contents.list_processes("-ef")).rows]
+    await runtime.kill("t1")
+    assert b"hello" in await read("/shared/copy")
+    with pytest.raises(PathNotFound):
+        await read("/shared/escape/outside")
+    with pytest.raises(PathNotFound):
+        await contents.write_files("/missing", note())

@@ -5,6 +5,7 @@ import warnings
 
 from swarm.api.v1 import attach_pb2 as swarm_dot_api_dot_v1_dot_attach__pb2
 from swarm.api.v1 import calls_pb2 as swarm_dot_api_dot_v1_dot_calls__pb2
+from swarm.api.v1 import container_pb2 as swarm_dot_api_dot_v1_dot_container__pb2
 from swarm.api.v1 import control_pb2 as swarm_dot_api_dot_v1_dot_control__pb2
 from swarm.api.v1 import image_pb2 as swarm_dot_api_dot_v1_dot_image__pb2
 
@@ -296,6 +297,21 @@ class ControlStub:
                 '/swarm.api.v1.Control/Attach',
                 request_serializer=swarm_dot_api_dot_v1_dot_attach__pb2.AttachInput.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_attach__pb2.AttachOutput.FromString,
+                _registered_method=True)
+        self.ReadFiles = channel.unary_stream(
+                '/swarm.api.v1.Control/ReadFiles',
+                request_serializer=swarm_dot_api_dot_v1_dot_container__pb2.ReadFilesRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_container__pb2.ReadFilesResponse.FromString,
+                _registered_method=True)
+        self.WriteFiles = channel.stream_unary(
+                '/swarm.api.v1.Control/WriteFiles',
+                request_serializer=swarm_dot_api_dot_v1_dot_container__pb2.WriteFilesRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_container__pb2.WriteFilesResponse.FromString,
+                _registered_method=True)
+        self.ListProcesses = channel.unary_unary(
+                '/swarm.api.v1.Control/ListProcesses',
+                request_serializer=swarm_dot_api_dot_v1_dot_container__pb2.ListProcessesRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_container__pb2.ListProcessesResponse.FromString,
                 _registered_method=True)
         self.Watch = channel.unary_stream(
                 '/swarm.api.v1.Control/Watch',
@@ -637,6 +653,25 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReadFiles(self, request, context):
+        """The manager that receives one of these three requests calls the task's node directly.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def WriteFiles(self, request_iterator, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListProcesses(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Watch(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -925,6 +960,21 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.Attach,
                     request_deserializer=swarm_dot_api_dot_v1_dot_attach__pb2.AttachInput.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_attach__pb2.AttachOutput.SerializeToString,
+            ),
+            'ReadFiles': grpc.unary_stream_rpc_method_handler(
+                    servicer.ReadFiles,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_container__pb2.ReadFilesRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_container__pb2.ReadFilesResponse.SerializeToString,
+            ),
+            'WriteFiles': grpc.stream_unary_rpc_method_handler(
+                    servicer.WriteFiles,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_container__pb2.WriteFilesRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_container__pb2.WriteFilesResponse.SerializeToString,
+            ),
+            'ListProcesses': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListProcesses,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_container__pb2.ListProcessesRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_container__pb2.ListProcessesResponse.SerializeToString,
             ),
             'Watch': grpc.unary_stream_rpc_method_handler(
                     servicer.Watch,
@@ -2351,6 +2401,87 @@ class Control:
             '/swarm.api.v1.Control/Attach',
             swarm_dot_api_dot_v1_dot_attach__pb2.AttachInput.SerializeToString,
             swarm_dot_api_dot_v1_dot_attach__pb2.AttachOutput.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadFiles(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/swarm.api.v1.Control/ReadFiles',
+            swarm_dot_api_dot_v1_dot_container__pb2.ReadFilesRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_container__pb2.ReadFilesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def WriteFiles(request_iterator,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.stream_unary(
+            request_iterator,
+            target,
+            '/swarm.api.v1.Control/WriteFiles',
+            swarm_dot_api_dot_v1_dot_container__pb2.WriteFilesRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_container__pb2.WriteFilesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListProcesses(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/ListProcesses',
+            swarm_dot_api_dot_v1_dot_container__pb2.ListProcessesRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_container__pb2.ListProcessesResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -9,6 +9,7 @@ from collections import abc as _abc
 from grpc import aio as _aio
 from swarm.api.v1 import attach_pb2 as _attach_pb2
 from swarm.api.v1 import calls_pb2 as _calls_pb2
+from swarm.api.v1 import container_pb2 as _container_pb2
 from swarm.api.v1 import control_pb2 as _control_pb2
 from swarm.api.v1 import image_pb2 as _image_pb2
 import abc as _abc_1
@@ -91,6 +92,10 @@ class ControlStub:
     Stats: _grpc.UnaryStreamMultiCallable[_control_pb2.StatsRequest, _control_pb2.StatsResponse]
     """Streams resource usage once a second."""
     Attach: _grpc.StreamStreamMultiCallable[_attach_pb2.AttachInput, _attach_pb2.AttachOutput]
+    ReadFiles: _grpc.UnaryStreamMultiCallable[_container_pb2.ReadFilesRequest, _container_pb2.ReadFilesResponse]
+    """The manager that receives one of these three requests calls the task's node directly."""
+    WriteFiles: _grpc.StreamUnaryMultiCallable[_container_pb2.WriteFilesRequest, _container_pb2.WriteFilesResponse]
+    ListProcesses: _grpc.UnaryUnaryMultiCallable[_container_pb2.ListProcessesRequest, _container_pb2.ListProcessesResponse]
     Watch: _grpc.UnaryStreamMultiCallable[_control_pb2.WatchRequest, _control_pb2.WatchResponse]
     Events: _grpc.UnaryStreamMultiCallable[_control_pb2.EventsRequest, _control_pb2.EventsResponse]
     Backup: _grpc.UnaryStreamMultiCallable[_control_pb2.BackupRequest, _control_pb2.BackupResponse]
@@ -156,6 +161,10 @@ class ControlAsyncStub(ControlStub):
     Stats: _aio.UnaryStreamMultiCallable[_control_pb2.StatsRequest, _control_pb2.StatsResponse]  # type: ignore[assignment]
     """Streams resource usage once a second."""
     Attach: _aio.StreamStreamMultiCallable[_attach_pb2.AttachInput, _attach_pb2.AttachOutput]  # type: ignore[assignment]
+    ReadFiles: _aio.UnaryStreamMultiCallable[_container_pb2.ReadFilesRequest, _container_pb2.ReadFilesResponse]  # type: ignore[assignment]
+    """The manager that receives one of these three requests calls the task's node directly."""
+    WriteFiles: _aio.StreamUnaryMultiCallable[_container_pb2.WriteFilesRequest, _container_pb2.WriteFilesResponse]  # type: ignore[assignment]
+    ListProcesses: _aio.UnaryUnaryMultiCallable[_container_pb2.ListProcessesRequest, _container_pb2.ListProcessesResponse]  # type: ignore[assignment]
     Watch: _aio.UnaryStreamMultiCallable[_control_pb2.WatchRequest, _control_pb2.WatchResponse]  # type: ignore[assignment]
     Events: _aio.UnaryStreamMultiCallable[_control_pb2.EventsRequest, _control_pb2.EventsResponse]  # type: ignore[assignment]
     Backup: _aio.UnaryStreamMultiCallable[_control_pb2.BackupRequest, _control_pb2.BackupResponse]  # type: ignore[assignment]
@@ -530,6 +539,28 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request_iterator: _MaybeAsyncIterator[_attach_pb2.AttachInput],
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_attach_pb2.AttachOutput], _abc.AsyncIterator[_attach_pb2.AttachOutput]]: ...
+
+    @_abc_1.abstractmethod
+    def ReadFiles(
+        self,
+        request: _container_pb2.ReadFilesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_container_pb2.ReadFilesResponse], _abc.AsyncIterator[_container_pb2.ReadFilesResponse]]:
+        """The manager that receives one of these three requests calls the task's node directly."""
+
+    @_abc_1.abstractmethod
+    def WriteFiles(
+        self,
+        request_iterator: _MaybeAsyncIterator[_container_pb2.WriteFilesRequest],
+        context: _ServicerContext,
+    ) -> _typing.Union[_container_pb2.WriteFilesResponse, _abc.Awaitable[_container_pb2.WriteFilesResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def ListProcesses(
+        self,
+        request: _container_pb2.ListProcessesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_container_pb2.ListProcessesResponse, _abc.Awaitable[_container_pb2.ListProcessesResponse]]: ...
 
     @_abc_1.abstractmethod
     def Watch(

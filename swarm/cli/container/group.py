@@ -10,6 +10,11 @@ VERBS = (
         "container.attach:attach",
         "Attach local standard input, output, and error streams to a running container",
     ),
+    lazy_verb(
+        "cp",
+        "container.contents:cp",
+        "Copy files/folders between a container and the local filesystem",
+    ),
     lazy_verb("exec", "container.exec:exec_", "Execute a command in a running container"),
     lazy_verb(
         "inspect",
@@ -35,6 +40,7 @@ VERBS = (
     ),
     lazy_verb("start", "container.start:start", "Start one or more stopped containers"),
     lazy_verb("stop", "container.stop:stop", "Stop one or more running containers"),
+    lazy_verb("top", "container.contents:top", "Display the running processes of a container"),
     lazy_verb(
         "wait",
         "container.start:wait",
@@ -47,7 +53,7 @@ container = DockerGroup(
     help="Manage containers",
     lazy=VERBS,
     unsupported=(
-        "commit", "cp", "create", "diff", "export", "pause",
-        "rename", "top", "unpause", "update",
+        "commit", "create", "diff", "export", "pause",
+        "rename", "unpause", "update",
     ),
 )  # fmt: skip

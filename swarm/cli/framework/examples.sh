@@ -68,6 +68,10 @@ swarmctl ps
 swarmctl logs db
 # Run a command in a container. For a shell, type: swarmctl exec -it db sh
 swarmctl exec db ls /data
+# Copy a file out of a container
+swarmctl cp db:/etc/hosts db-hosts
+# List the processes of a container
+swarmctl top db
 # Show on which port of its node a container can be reached
 swarmctl port db
 # Show how much CPU and memory all containers use, once
@@ -95,6 +99,10 @@ swarmctl container inspect db
 swarmctl container logs --tail 10 db
 # Run a command in a container. For a shell, add -it and type sh
 swarmctl container exec db hostname
+# Copy a file into a container
+swarmctl container cp db-hosts db:/tmp
+# List the processes of a container, with chosen columns
+swarmctl container top db -e -o pid,user,args
 # Show on which port of its node port 8000 of a container can be reached
 swarmctl container port db 8000
 # Show how much CPU and memory a container uses, once

@@ -46,9 +46,11 @@ ALLOWED: Final[Mapping[str, Collection[Role]]] = {
     # `Calls` stream is authorized separately.
     **{_CONTROL + name: _USERS | _MANAGERS for name in CONTROL_METHODS},
     _CONTROL + "Calls": _USERS | _MANAGERS,
-    # Backup and Attach are never forwarded to the leader, so only users may call them.
-    _CONTROL + "Backup": _USERS,
-    _CONTROL + "Attach": _USERS,
+    # These calls are never forwarded to the leader, so only users may make them.
+    **{
+        _CONTROL + name: _USERS
+        for name in ("Backup", "Attach", "ReadFiles", "WriteFiles", "ListProcesses")
+    },
     # Only managers may register an image. They do so once the image is stored on their own node.
     _CONTROL + "RegisterImages": _MANAGERS,
     # Image transfers run on the node that receives the request and are never forwarded.

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from swarm.manager.api.attach import AttachMethods
 from swarm.manager.api.backup import BackupMethods
 from swarm.manager.api.cluster import ClusterMethods
+from swarm.manager.api.containers import ContainerMethods
 from swarm.manager.api.events import EventMethods
 from swarm.manager.api.images import ImageMethods
 from swarm.manager.api.networks import NetworkMethods
@@ -23,6 +24,7 @@ class ControlApi(
     AttachMethods,
     BackupMethods,
     ClusterMethods,
+    ContainerMethods,
     EventMethods,
     ImageMethods,
     NetworkMethods,

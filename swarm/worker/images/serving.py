@@ -17,6 +17,7 @@ import grpc.aio
 
 from swarm import api
 from swarm.api.v1 import image_pb2_grpc
+from swarm.api.v1.container_pb2_grpc import add_ContainerNodeServicer_to_server
 from swarm.api.v1.network_pb2_grpc import add_NetworkNodeServicer_to_server
 from swarm.api.v1.usage_pb2_grpc import add_TaskNodeServicer_to_server
 from swarm.api.v1.volume_pb2_grpc import add_VolumeNodeServicer_to_server
@@ -28,6 +29,7 @@ from swarm.security.node_keys import NodeBundle
 from swarm.security.roles import authorize, caller_from_auth_context
 from swarm.security.tickets import TicketCheck
 from swarm.security.tls import node_server_credentials
+from swarm.worker.contents import ContainerNode
 from swarm.worker.images.archive import read_chunks
 from swarm.worker.images.builders import Builder, builder_of
 from swarm.worker.images.fetcher import TICKET, ImageFetcher, UnknownImage
@@ -38,7 +40,7 @@ from swarm.worker.images.store import ImageStore
 from swarm.worker.measuring import TaskNode
 from swarm.worker.network.doctor import Doctor, NetworkNode
 from swarm.worker.runtime.builtin_images.demo import is_demo, write_demo_image
-from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.port import PathNotFound, Runtime, RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes import VolumeNode
 
 log = logging.getLogger(__name__)
@@ -48,18 +50,22 @@ _READS_MAX = 8
 # Image pieces downloaded within this interval are announced to peers in a single message.
 _BATCH_DELAY_S = 0.02
 _NODES: Final = frozenset({Role.MANAGER, Role.WORKER})
+_CONTAINER_METHODS: Final = ("ReadFiles", "WriteFiles", "ListProcesses")
 _ALLOWED: Final = {
     **{f"/swarm.api.v1.ImagePeer/{n}": _NODES for n in ("WatchPieces", "PieceList", "ReadPiece")},
     **{
         f"/swarm.api.v1.ImageNode/{name}": frozenset({Role.MANAGER})
         for name in ("Load", "Save", "Pull", "Build", "Config", "Prune")
     },
+    **{f"/swarm.api.v1.ContainerNode/{n}": frozenset({Role.MANAGER}) for n in _CONTAINER_METHODS},
     "/swarm.api.v1.NetworkNode/Examine": frozenset({Role.MANAGER}),
     "/swarm.api.v1.TaskNode/Measure": frozenset({Role.MANAGER}),
     **{f"/swarm.api.v1.VolumeNode/{n}": frozenset({Role.MANAGER}) for n in ("List", "Remove")},
 }
 # Managers on other nodes may call these RPCs. Other management RPCs must come from this node.
-_OF_ANY_MANAGER: Final = frozenset({"Prune", "Measure", "Examine", "List", "Remove"})
+_OF_ANY_MANAGER: Final = frozenset(
+    {"Prune", "Measure", "Examine", "List", "Remove", *_CONTAINER_METHODS}
+)
 _OPTIONS = (
     ("grpc.max_receive_message_length", 8 << 20),
     ("grpc.so_reuseport", 0),
@@ -84,6 +90,7 @@ class ImageServer:
         self._server = grpc.aio.server(options=_OPTIONS)
         image_pb2_grpc.add_ImagePeerServicer_to_server(_Peer(store, guard), self._server)
         add_TaskNodeServicer_to_server(TaskNode(runtime, guard), self._server)
+        add_ContainerNodeServicer_to_server(ContainerNode(runtime, guard), self._server)
         volumes = VolumeNode(runtime, guard, volumes_removed)
         add_VolumeNodeServicer_to_server(volumes, self._server)
         if doctor is not None:
@@ -135,7 +142,7 @@ class _Guard:
             await context.abort(grpc.StatusCode.PERMISSION_DENIED, str(error))
         except SecurityError as error:
             await context.abort(grpc.StatusCode.UNAUTHENTICATED, str(error))
-        except UnknownImage as error:
+        except (UnknownImage, PathNotFound) as error:
             await context.abort(grpc.StatusCode.NOT_FOUND, str(error))
         except RuntimeRefused as error:
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(error))

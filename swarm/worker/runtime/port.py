@@ -10,7 +10,7 @@ Timestamps are Unix nanoseconds (`*_ns`), and timeouts are seconds (`*_s`).
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from enum import Enum
@@ -44,6 +44,13 @@ class RuntimeFailed(Exception):  # noqa: N818 - it is the verdict FAILED
     def __init__(self, message: str, exit_code: int | None = None) -> None:
         super().__init__(message)
         self.exit_code = exit_code
+
+
+class PathNotFound(RuntimeRefused):
+    """A path doesn't exist in a task's container."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__(f"Could not find the file {path} in the container")
 
 
 class Port(NamedTuple):
@@ -316,6 +323,22 @@ class ExecProcess(Stdio, Protocol):
         ...
 
 
+class Contents(Protocol):
+    """The files and processes of one container. Its files stay available after it has exited."""
+
+    def read_files(self, path: str, *, stat_only: bool) -> AsyncGenerator[api.ReadFilesResponse]:
+        """Yield a description of `path`, and then a tar archive of it. Raise PathNotFound."""
+        ...
+
+    async def write_files(self, path: str, archive: AsyncIterator[bytes]) -> None:
+        """Unpack a tar archive into the existing folder `path`. Raise PathNotFound."""
+        ...
+
+    async def list_processes(self, ps_args: str) -> api.ListProcessesResponse:
+        """Return the container's rows in the output of ps(1)."""
+        ...
+
+
 class Images(Protocol):
     """A runtime driver's local image store."""
 
@@ -471,6 +494,10 @@ class Runtime(Protocol):
     async def exec_detached(self, task_id: str, options: ExecOptions) -> None:
         """Run a command in the task in the background, and discard its output."""
         ...
+
+    async def contents(self, task_id: str) -> Contents:  # noqa: ARG002 - overrides use it
+        """Return the files and processes of a prepared task."""
+        raise RuntimeRefused(f"The {self.name} runtime can't copy files or list processes.")
 
     async def close(self) -> None:
         """Close the driver's sockets and helper processes, but leave containers running."""

@@ -59,8 +59,8 @@ def test_the_verbs_of_containers_are_under_their_noun_too(
     assert [item["ID"] for item in json.loads(shown.out)] == [next(iter(cluster.tasks))]
     assert (shown.code, shown.err) == (1, "Error: no such container: web\n")
     assert "'swarmctl container rm' requires" in swarmctl("container", "rm").err
-    later = swarmctl("container", "top", "one")
-    assert later.err == "'swarmctl container top' is not supported yet\n"
+    later = swarmctl("container", "diff", "one")
+    assert later.err == "'swarmctl container diff' is not supported yet\n"
 
 
 def test_a_containers_state_is_where_docker_has_it(

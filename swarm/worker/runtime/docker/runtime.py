@@ -23,6 +23,7 @@ from swarm.worker.runtime.builtin_images.demo import ensure_demo_image, is_demo
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, ensure_probe_image, run_probe
 from swarm.worker.runtime.docker import state
 from swarm.worker.runtime.docker.container_config import container_config
+from swarm.worker.runtime.docker.contents import DockerContents
 from swarm.worker.runtime.docker.errors import (
     CONNECTION_STATUS,
     describe_error,
@@ -397,6 +398,9 @@ class DockerRuntime(port.Runtime):
             environment=list(options.env),
             workdir=options.working_dir or None,
         )
+
+    async def contents(self, task_id: str) -> port.Contents:
+        return DockerContents(self._docker, (await self._get_container(task_id)).id)
 
     async def close(self) -> None:
         for task_id in list(self._held):

@@ -125,6 +125,17 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
     (directory / "config.json").write_text(json.dumps(config))
 
 
+def read_file_system(directory: Path) -> dict[str, Any]:
+    """Return a bundle's root and bind mounts, in the form that the copier takes."""
+    config = json.loads((directory / "config.json").read_text())
+    binds = [mount for mount in config["mounts"] if mount["type"] == "bind"]
+    return {
+        "root": config["root"]["path"],
+        "read_only": config["root"]["readonly"],
+        "binds": [[bind["source"], bind["destination"], "ro" in bind["options"]] for bind in binds],
+    }
+
+
 def _bind_mounts(run: TaskRun, inputs: BundleInputs, root: Path) -> list[BindMount]:
     """Return bind mounts for the task's host paths and volumes.
 

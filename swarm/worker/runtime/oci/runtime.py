@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import shutil
 from asyncio.subprocess import DEVNULL, PIPE
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Self
 
@@ -17,6 +19,7 @@ from swarm.worker.images.layout import Layout, StoredImage
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image, is_demo
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, ensure_probe_image, run_probe
 from swarm.worker.runtime.monitored import healthcheck
+from swarm.worker.runtime.monitored.contents import LocalContents
 from swarm.worker.runtime.monitored.options import launch_options, run_options
 from swarm.worker.runtime.monitored.runtime import MonitoredRuntime
 from swarm.worker.runtime.monitored.task_dir import NEVER, TaskDir
@@ -30,6 +33,7 @@ from swarm.worker.runtime.oci.volumes import OciVolumes
 from swarm.worker.runtime.port import (
     LOOPBACK,
     Capabilities,
+    Contents,
     Endpoint,
     ExecOptions,
     ExecProcess,
@@ -303,6 +307,21 @@ class OciRuntime(MonitoredRuntime):
         task = self.task_dir(task_id)
         groups = (task.read_run() or {}).get("groups", ())
         return execution.Container(self._runc_argv(), task_id, task.path, tuple(groups))
+
+    async def contents(self, task_id: str) -> Contents:
+        task = self.task_dir(task_id)
+        if task.read_run() is None:
+            raise RuntimeFailed(f"Task {task_id} has no container on this node.")
+        file_system = await asyncio.to_thread(bundle.read_file_system, task.path)
+        return LocalContents(partial(self._list_pids, task_id), file_system)
+
+    async def _list_pids(self, task_id: str) -> list[int]:
+        self.running_process(task_id)
+        process = await asyncio.create_subprocess_exec(
+            *self._runc_argv(), "ps", "--format=json", task_id, stdout=PIPE, stderr=DEVNULL
+        )
+        listed, _ = await process.communicate()
+        return json.loads(listed or "[]") or []
 
     async def close(self) -> None:
         await super().close()

@@ -28,11 +28,13 @@ from swarm.model.file_target import CONFIGS_FOLDER, SECRETS_FOLDER
 from swarm.model.networks import NONE
 from swarm.worker.runtime.builtin_images.demo import is_demo
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, run_probe
+from swarm.worker.runtime.monitored.contents import LocalContents
 from swarm.worker.runtime.monitored.options import launch_options, run_options
 from swarm.worker.runtime.monitored.runtime import MonitoredRuntime
 from swarm.worker.runtime.monitored.subprocess_exec import SubprocessExec, start_detached
 from swarm.worker.runtime.monitored.task_dir import TaskDir
 from swarm.worker.runtime.port import (
+    Contents,
     Endpoint,
     ExecOptions,
     ExecProcess,
@@ -189,6 +191,15 @@ class ProcessRuntime(MonitoredRuntime):
 
     async def exec_detached(self, task_id: str, options: ExecOptions) -> None:
         start_detached(options.command, **self._exec_context(task_id, options))
+
+    async def contents(self, task_id: str) -> Contents:
+        """Return the task's processes. A plain process sees the files of its machine."""
+
+        async def list_pids() -> list[int]:
+            pid = self.running_process(task_id).process.pid
+            return [found.pid for found in await asyncio.to_thread(process_tree, {pid}, {pid})]
+
+        return LocalContents(list_pids)
 
     def _exec_context(self, task_id: str, options: ExecOptions) -> _ExecContext:
         """Return the task's environment, directory and user, overridden by `options`."""

@@ -1,0 +1,86 @@
+"""The `swarmctl cp` and `top` commands, which reach into a container on any node."""
+
+from __future__ import annotations
+
+import sys
+from functools import partial
+
+import click
+
+from swarm import api
+from swarm.cli.container.exec import container_task
+from swarm.cli.container.list import IsServiceError, find_container, newest_task
+from swarm.cli.framework.command import DockerCommand
+from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.flags import docker_bool_option, ignored_option
+from swarm.cli.framework.session import Session
+from swarm.cli.output.tables import Column, print_list
+from swarm.client import Client
+from swarm.client.copying import copy_from_task, copy_to_task
+
+_CHUNK_BYTES = 256 << 10
+
+
+@click.command(
+    "cp",
+    cls=DockerCommand,
+    usage="[OPTIONS] [CONTAINER:]SRC_PATH [CONTAINER:]DEST_PATH",
+    help="Copy files/folders between a container and the local filesystem",
+    epilog="Use - as the local path to read a tar archive from STDIN or to write one to STDOUT.",
+)
+@docker_bool_option("--archive", "-a", help="Archive mode (copy all uid/gid information)")
+@docker_bool_option("--follow-link", "-L", help="Always follow symbol link in SRC_PATH")
+@ignored_option("--quiet", "-q", help="Suppress progress output during copy (always on)")
+@click.argument("source")
+@click.argument("target")
+@click.pass_obj
+def cp(session: Session, source: str, target: str, archive: bool, follow_link: bool) -> None:
+    from_container, source = split_container_path(source)
+    to_container, target = split_container_path(target)
+    if from_container and to_container:
+        raise CliError("copying between containers is not supported")
+    if not (from_container or to_container):
+        raise CliError("must specify at least one container source")
+    client = session.client
+    task_id = _task_with_files(client, from_container or to_container).id
+    if from_container and target == "-":
+        sys.stdout.buffer.writelines(client.tasks.read_files(task_id, source)[1])
+    elif to_container and source == "-":
+        chunks = iter(partial(sys.stdin.buffer.read, _CHUNK_BYTES), b"")
+        client.tasks.write_files(task_id, target, chunks)
+    else:
+        copy = copy_from_task if from_container else copy_to_task
+        copy(client, task_id, source, target, follow_link=follow_link, keep_owner=archive)
+
+
+def split_container_path(text: str) -> tuple[str, str]:
+    """Split "CONTAINER:PATH". The container is "" for a local path, such as "./a:b"."""
+    container, colon, path = text.partition(":")
+    return (container, path) if colon and not text.startswith(("/", ".")) else ("", text)
+
+
+def _task_with_files(client: Client, reference: str) -> api.Task:
+    """Return the task of a container, which may have exited, or a service's running task."""
+    try:
+        newest = newest_task(client, find_container(client, reference).service.id)
+    except IsServiceError:
+        newest = None
+    return newest.task if newest is not None else container_task(client, reference)
+
+
+@click.command(
+    "top",
+    cls=DockerCommand,
+    usage="CONTAINER [ps OPTIONS]",
+    help="Display the running processes of a container",
+    trailing_command=True,
+)
+@click.argument("reference", metavar="CONTAINER")
+@click.argument("ps_args", nargs=-1)
+@click.pass_obj
+def top(session: Session, reference: str, ps_args: tuple[str, ...]) -> None:
+    task = container_task(session.client, reference)
+    table = session.client.tasks.list_processes(task.id, " ".join(ps_args))
+    columns = [Column(f"Cell{number}", title) for number, title in enumerate(table.titles)]
+    rows = [{f"Cell{number}": cell for number, cell in enumerate(r.cells)} for r in table.rows]
+    print_list(rows, columns, format=None)

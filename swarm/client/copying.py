@@ -1,0 +1,165 @@
+"""Copy files between this machine and a task's container, by the rules of `docker cp`.
+
+If the target is a folder, the source is copied into it. Otherwise the copy gets the target's name.
+A source that ends with "/." stands for the content of that folder.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import posixpath
+import stat
+import tarfile
+import tempfile
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from swarm import api
+from swarm.client.client import Client
+from swarm.client.errors import NotFoundError, SwarmError
+
+_CHUNK_BYTES = 256 << 10
+
+
+def copy_to_task(
+    client: Client,
+    task_id: str,
+    source: str,
+    target: str,
+    *,
+    follow_link: bool = False,
+    keep_owner: bool = False,
+) -> None:
+    """Copy a local file or folder into a task's container, or raise SwarmError.
+
+    With `follow_link`, copy the file that `source` links to. The copies belong to root, unless
+    `keep_owner` is set.
+    """
+    local = os.path.realpath(source) if follow_link else source
+    existing = _find_path(client, task_id, target)
+    if existing is not None and existing.link_target:
+        target = existing.link_target
+        existing = _find_path(client, task_id, target)
+    try:
+        target_mode = existing.mode if existing is not None else None
+        folder, name = _choose_place(source, os.lstat(local).st_mode, target, target_mode)
+        with tempfile.TemporaryFile() as packed:
+            with tarfile.open(fileobj=packed, mode="w") as archive:
+                archive.add(local, name, filter=None if keep_owner else _give_to_root)
+            packed.seek(0)
+            client.tasks.write_files(task_id, folder, iter(partial(packed.read, _CHUNK_BYTES), b""))
+    except OSError as error:
+        raise SwarmError(f"cannot copy {error.filename or source}: {error.strerror}") from None
+
+
+def copy_from_task(
+    client: Client,
+    task_id: str,
+    source: str,
+    target: str,
+    *,
+    follow_link: bool = False,
+    keep_owner: bool = False,
+) -> None:
+    """Copy a file or folder out of a task's container, or raise SwarmError.
+
+    With `follow_link`, copy the file that `source` links to. The copies belong to the calling user,
+    unless `keep_owner` is set.
+    """
+    linked = client.tasks.stat_path(task_id, source).link_target if follow_link else ""
+    found, chunks = client.tasks.read_files(task_id, linked or source)
+    try:
+        target_mode = Path(target).stat().st_mode if Path(target).exists() else None
+        folder, name = _choose_place(source, found.mode, target, target_mode)
+        top = Path(folder).resolve(strict=True) / name
+        with tarfile.open(fileobj=io.BufferedReader(_Chunks(chunks)), mode="r|") as archive:
+            archive.extraction_filter = lambda member, _: member  # `_relocate` is stricter.
+            members = (_relocate(m, found.name, top, keep_owner=keep_owner) for m in archive)
+            archive.extractall("/", members, numeric_owner=True)  # noqa: S202
+        for _ in chunks:  # The stream's end says whether the archive was complete.
+            pass
+    except (OSError, tarfile.TarError) as error:
+        why = getattr(error, "strerror", None) or error
+        raise SwarmError(f"cannot copy to {target}: {why}") from None
+
+
+def _find_path(client: Client, task_id: str, path: str) -> api.PathStat | None:
+    try:
+        return client.tasks.stat_path(task_id, path)
+    except NotFoundError:
+        return None
+
+
+def _choose_place(
+    source: str, source_mode: int, target: str, target_mode: int | None
+) -> tuple[str, str]:
+    """Return the folder and the name of the copy. `target_mode` is None for a new target."""
+    is_folder = stat.S_ISDIR(source_mode)
+    if target_mode is not None and stat.S_ISDIR(target_mode):
+        name = posixpath.basename(source.rstrip("/"))
+        return target, "." if name in ("", "..") else name
+    if target_mode is not None and is_folder:
+        raise SwarmError(f"cannot copy a directory to the file {target}")
+    if target.endswith("/") and not is_folder:
+        raise SwarmError(f"no such directory: {target}")
+    folder, name = posixpath.split(target.rstrip("/"))
+    return folder or ".", name
+
+
+def _give_to_root(member: tarfile.TarInfo) -> tarfile.TarInfo:
+    member.uid = member.gid = 0
+    member.uname = member.gname = ""
+    return member
+
+
+def _relocate(
+    member: tarfile.TarInfo, top_name: str, top: Path, *, keep_owner: bool
+) -> tarfile.TarInfo:
+    """Point an archive's entry below `top`. Raise SwarmError if it tries to get out."""
+
+    def place(name: str) -> Path:
+        relative = posixpath.relpath(f"/{name.lstrip('/')}", f"/{top_name}")
+        path = top / relative
+        if relative.split("/")[0] == ".." or (
+            path != top and not path.parent.resolve().is_relative_to(top)
+        ):
+            raise SwarmError(f"The container sent the file {name}, which is outside of {top}.")
+        return path
+
+    path = place(member.name)
+    if member.isdev() and not member.isfifo():
+        member.type = tarfile.REGTYPE  # A container must not create devices on this machine.
+    if member.islnk():
+        member.linkname = str(place(member.linkname)).lstrip("/")
+        if Path("/", member.linkname).is_symlink():
+            member.type, member.linkname = (
+                tarfile.SYMTYPE,
+                str(Path("/", member.linkname).readlink()),
+            )
+    if path.is_symlink() or path.is_file():
+        path.unlink()
+    member.name = str(path).lstrip("/")
+    if not keep_owner:
+        member.uid, member.gid = os.geteuid(), os.getegid()
+        member.mode &= ~(stat.S_ISUID | stat.S_ISGID)
+    return member
+
+
+class _Chunks(io.RawIOBase):
+    """A file that reads from an iterator of chunks."""
+
+    def __init__(self, chunks: Iterator[bytes]) -> None:
+        self._chunks = filter(None, chunks)
+        self._rest = memoryview(b"")
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        chunk = self._rest or memoryview(next(self._chunks, b""))
+        taken, self._rest = chunk[: len(buffer)], chunk[len(buffer) :]
+        buffer[: len(taken)] = taken
+        return len(taken)

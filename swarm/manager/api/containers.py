@@ -1,0 +1,77 @@
+"""Control API methods that reach into a task's container, by calling the agent on its node."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+import grpc.aio
+
+from swarm import api
+from swarm.api.v1.container_pb2_grpc import ContainerNodeStub
+from swarm.manager.agents import Agents
+from swarm.manager.api.interceptor import Context
+from swarm.manager.api.requests import ControlRequests
+from swarm.manager.core.validate import ErrorCode, InvalidRequest, objects
+from swarm.manager.image_nodes import Upload
+
+if TYPE_CHECKING:
+    from swarm.api.v1.container_pb2_grpc import ContainerNodeAsyncStub
+
+
+@dataclass
+class ContainerMethods(ControlRequests):
+    agents: Agents
+
+    async def ReadFiles(
+        self, request: api.ReadFilesRequest, context: Context
+    ) -> AsyncIterator[api.ReadFilesResponse]:
+        async with self._agent_of(request.task_id, context) as agent:
+            async for piece in agent.ReadFiles(request):
+                yield piece
+
+    async def WriteFiles(
+        self, request_iterator: AsyncIterator[api.WriteFilesRequest], context: Context
+    ) -> api.WriteFilesResponse:
+        first = await anext(request_iterator, api.WriteFilesRequest())
+
+        async def requests() -> AsyncIterator[api.WriteFilesRequest]:
+            yield first
+            async for request in request_iterator:
+                yield request
+
+        async with self._agent_of(first.task_id, context) as agent:
+            upload = Upload(requests())
+            call = agent.WriteFiles(upload)
+            with upload.watch_call(call):
+                return await call
+
+    async def ListProcesses(
+        self, request: api.ListProcessesRequest, context: Context
+    ) -> api.ListProcessesResponse:
+        async with self._agent_of(request.task_id, context) as agent:
+            return await agent.ListProcesses(request)
+
+    @asynccontextmanager
+    async def _agent_of(
+        self, task_id: str, context: Context
+    ) -> AsyncGenerator[ContainerNodeAsyncStub]:
+        """Open a channel to the task's node. Raise InvalidRequest if it can't be reached."""
+        await self.read(context)
+        node_id = objects.require(self.store, api.Task, task_id).node_id
+        unreachable = InvalidRequest(
+            f"Task {task_id} is not on a node that can be reached.", ErrorCode.FAILED_PRECONDITION
+        )
+        address = self.agents.addresses().get(node_id)
+        if address is None:
+            raise unreachable
+        async with self.agents.open_channel(address, node_id) as channel:
+            try:
+                yield ContainerNodeStub(channel)
+            except grpc.aio.AioRpcError as error:
+                # A client would take UNAVAILABLE for a fault of this manager, and try another.
+                if error.code() == grpc.StatusCode.UNAVAILABLE:
+                    raise unreachable from None
+                raise

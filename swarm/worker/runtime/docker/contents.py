@@ -1,0 +1,72 @@
+"""The files and processes of a container on the docker runtime."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Any
+
+import aiohttp
+from aiodocker import Docker
+
+from swarm import api
+from swarm.model.docker.path_stat import PATH_STAT_HEADER, path_stat_from_header
+from swarm.worker.runtime.docker.errors import engine_errors, raise_for_status
+from swarm.worker.runtime.port import PathNotFound, RuntimeFailed
+
+_CHUNK_BYTES = 256 << 10
+
+
+@dataclass(frozen=True)
+class DockerContents:
+    """The `Contents` of a container, as its engine reports them."""
+
+    docker: Docker
+    container_id: str
+
+    async def read_files(
+        self, path: str, *, stat_only: bool
+    ) -> AsyncGenerator[api.ReadFilesResponse]:
+        async with self._request_archive("HEAD" if stat_only else "GET", path) as response:
+            yield api.ReadFilesResponse(
+                stat=path_stat_from_header(response.headers[PATH_STAT_HEADER])
+            )
+            async for data in response.content.iter_chunked(_CHUNK_BYTES):
+                yield api.ReadFilesResponse(data=data)
+
+    async def write_files(self, path: str, archive: AsyncIterator[bytes]) -> None:
+        async with self._request_archive("PUT", path, archive):
+            pass
+
+    async def list_processes(self, ps_args: str) -> api.ListProcessesResponse:
+        async with (
+            engine_errors("list the container's processes"),
+            self._request("GET", "top", {"ps_args": ps_args}) as response,
+        ):
+            await raise_for_status(response)
+            table = await response.json()
+        rows = [api.ProcessRow(cells=cells) for cells in table["Processes"] or ()]
+        return api.ListProcessesResponse(titles=table["Titles"], rows=rows)
+
+    @asynccontextmanager
+    async def _request_archive(
+        self, method: str, path: str, body: AsyncIterator[bytes] | None = None
+    ) -> AsyncGenerator[aiohttp.ClientResponse]:
+        query = {"path": path or "/", "noOverwriteDirNonDir": "true"}
+        async with (
+            engine_errors(f"copy {path}"),
+            self._request(method, "archive", query, body) as response,
+        ):
+            if response.status == 404:
+                raise PathNotFound(path)
+            if method == "HEAD" and not response.ok:  # This response has no message.
+                raise RuntimeFailed(f"cannot copy {path}: {response.reason}")
+            await raise_for_status(response)
+            yield response
+
+    def _request(self, method: str, noun: str, query: dict[str, str], body: object = None) -> Any:
+        docker = self.docker
+        url = f"{docker.docker_host}/{docker.api_version}/containers/{self.container_id}/{noun}"
+        forever = aiohttp.ClientTimeout()
+        return docker.session.request(method, url, params=query, data=body, timeout=forever)

@@ -1,0 +1,93 @@
+"""The files and processes of a task on the process and oci runtimes."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+from asyncio.subprocess import PIPE, Process
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from swarm import api
+from swarm.worker.runtime.monitored import copier
+from swarm.worker.runtime.port import PathNotFound, RuntimeFailed, RuntimeRefused
+
+_CHUNK_BYTES = 256 << 10
+
+
+@dataclass(frozen=True)
+class LocalContents:
+    """The `Contents` of a task whose files and processes are on this machine.
+
+    `file_system` has the keys `root`, `read_only` and `binds` of the copier's argument.
+    """
+
+    list_pids: Callable[[], Awaitable[Collection[int]]]
+    file_system: dict[str, Any] = field(default_factory=dict[str, Any])
+
+    async def read_files(
+        self, path: str, *, stat_only: bool
+    ) -> AsyncGenerator[api.ReadFilesResponse]:
+        async with self._run_copier("stat" if stat_only else "read", path) as process:
+            assert process.stdout is not None
+            if line := await process.stdout.readline():
+                yield api.ReadFilesResponse(stat=api.PathStat(**json.loads(line)))
+            while data := await process.stdout.read(_CHUNK_BYTES):
+                yield api.ReadFilesResponse(data=data)
+
+    async def write_files(self, path: str, archive: AsyncIterator[bytes]) -> None:
+        async with self._run_copier("write", path) as process:
+            assert process.stdin is not None
+            with suppress(ConnectionError):  # The copier has ended, and its exit code says why.
+                async for data in archive:
+                    process.stdin.write(data)
+                    await process.stdin.drain()
+            process.stdin.close()
+
+    @asynccontextmanager
+    async def _run_copier(self, action: str, path: str) -> AsyncGenerator[Process]:
+        if "\0" in path:
+            raise RuntimeRefused("a path can't contain a null byte")
+        job = json.dumps({**self.file_system, "action": action, "path": path or "/"})
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-I", "-S", copier.__file__, job, stdin=PIPE, stdout=PIPE, stderr=PIPE
+        )
+        try:
+            yield process
+            _, error = await process.communicate()
+        finally:
+            if process.returncode is None:
+                process.kill()
+                await process.communicate()
+        if process.returncode == copier.EXIT_NOT_FOUND:
+            raise PathNotFound(path)
+        if process.returncode:
+            raise RuntimeRefused(f"cannot copy {path}: {error.decode(errors='replace')}")
+
+    async def list_processes(self, ps_args: str) -> api.ListProcessesResponse:
+        pids = await self.list_pids()
+        try:
+            ps = await asyncio.create_subprocess_exec(
+                "ps", *ps_args.split(), "-ww", stdout=PIPE, stderr=PIPE
+            )
+        except FileNotFoundError:
+            raise RuntimeFailed("The task's node has no ps. Install procps there.") from None
+        table, error = await ps.communicate()
+        if ps.returncode:
+            raise RuntimeRefused("ps: " + error.decode(errors="replace").partition("\n")[0])
+        return select_processes(table.decode(errors="replace"), pids)
+
+
+def select_processes(table: str, pids: Collection[int]) -> api.ListProcessesResponse:
+    """Parse the output of ps(1), and keep only the rows of the given processes."""
+    header, _, body = table.partition("\n")
+    titles = header.split()
+    if "PID" not in titles:
+        raise RuntimeRefused("Couldn't find PID field in ps output")
+    column, wanted = titles.index("PID"), set(map(str, pids))
+    rows = (line.split(maxsplit=len(titles) - 1) for line in body.splitlines())
+    chosen = [api.ProcessRow(cells=row) for row in rows if wanted & set(row[column : column + 1])]
+    return api.ListProcessesResponse(titles=titles, rows=chosen)

@@ -1,0 +1,143 @@
+"""A program that packs or unpacks a tar archive inside a container's file system.
+
+The container may be hostile and may change its files at any time. So the copier first locks itself
+into the container's root, and the kernel resolves every path and symbolic link there. It loads no
+code after that (CVE-2019-14271), and it can't open device files.
+
+Its one argument is a JSON object with these keys:
+
+- `action`: "stat" prints a line of JSON about `path`. "read" prints an archive after that line.
+  "write" unpacks the archive on stdin into the folder `path`.
+- `root`, `read_only` and `binds`: the container's root and its [source, target, read_only] bind
+  mounts. Without `root`, the copier works on the machine's own files.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import importlib
+import json
+import os
+import stat
+import sys
+import tarfile
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+EXIT_NOT_FOUND = 3
+EXIT_REFUSED = 4
+
+_CLONE_NEWNS = 0x20000
+_MS_REMOUNT, _MS_BIND, _MS_REC, _MS_PRIVATE = 0x20, 0x1000, 0x4000, 0x40000
+# These flags have the same values in statvfs(3) and mount(2). A remount must repeat them.
+_KEPT_FLAGS = os.ST_RDONLY | os.ST_NOSUID | os.ST_NOEXEC
+
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def main() -> int:
+    job: dict[str, Any] = json.loads(sys.argv[1])
+    _stop_loading_code()
+    try:
+        if job.get("root"):
+            _enter_container(job["root"], job["binds"], read_only=job["read_only"])
+        os.chdir("/")
+        if job["action"] == "write":
+            _unpack(job["path"])
+        else:
+            _pack(job["path"], stat_only=job["action"] == "stat")
+    except (OSError, tarfile.TarError, ValueError, EOFError) as error:
+        sys.stderr.write(getattr(error, "strerror", None) or str(error))
+        return EXIT_NOT_FOUND if isinstance(error, FileNotFoundError) else EXIT_REFUSED
+    return 0
+
+
+def _stop_loading_code() -> None:
+    for decompressor in ("zlib", "bz2", "lzma"):
+        with suppress(ImportError):
+            importlib.import_module(decompressor)
+    sys.meta_path.clear()
+    # Looking up a user's name would make glibc load libraries from the container.
+    for name in ("pwd", "grp"):
+        setattr(tarfile, name, None)
+
+
+def _enter_container(root: str, binds: list[list[Any]], *, read_only: bool) -> None:
+    """Change the root to the container's, and repeat its bind mounts in a private namespace."""
+    _check_call(_libc.unshare(_CLONE_NEWNS))
+    _mount("", "/", _MS_REC | _MS_PRIVATE)
+    opened = [(os.open(path, os.O_PATH), *rest) for path, *rest in binds if Path(path).exists()]
+    # The working directory stays outside the new root, so a descriptor's number is a valid path.
+    os.chdir("/proc/self/fd")
+    os.chroot(root)
+    for descriptor, target, is_read_only in opened:
+        inside = Path("/", target)
+        _make_mount_point(inside, is_folder=stat.S_ISDIR(os.fstat(descriptor).st_mode))
+        _mount(str(descriptor), str(inside), _MS_BIND | _MS_REC)
+        _forbid_devices(str(inside), read_only=is_read_only)
+        os.close(descriptor)
+    _forbid_devices("/", read_only=read_only)
+
+
+def _make_mount_point(path: Path, *, is_folder: bool) -> None:
+    """Create a mount point that is missing because the container hasn't started yet."""
+    if not path.exists():
+        (path if is_folder else path.parent).mkdir(parents=True, exist_ok=True)
+        if not is_folder:
+            os.mknod(path.resolve(), stat.S_IFREG | 0o644)
+
+
+def _forbid_devices(target: str, *, read_only: bool) -> None:
+    flags = os.statvfs(target).f_flag & _KEPT_FLAGS | (os.ST_RDONLY if read_only else 0)
+    _mount("", target, _MS_REMOUNT | _MS_BIND | os.ST_NODEV | flags)
+
+
+def _mount(source: str, target: str, flags: int) -> None:
+    _check_call(_libc.mount(os.fsencode(source), os.fsencode(target), None, flags, None))
+
+
+def _check_call(result: int) -> None:
+    if result != 0:
+        why = os.strerror(ctypes.get_errno())
+        raise ValueError(f"can't open the container's file system: {why}")
+
+
+def _pack(path: str, *, stat_only: bool) -> None:
+    found = os.lstat(path)
+    last = path.rstrip("/").rpartition("/")[2]
+    name = "." if last in ("", "..") else last
+    described = {
+        "name": name,
+        "size_bytes": found.st_size,
+        "mode": found.st_mode,
+        "modified_at_ns": max(found.st_mtime_ns, 0),
+        "link_target": os.path.realpath(path) if stat.S_ISLNK(found.st_mode) else "",
+    }
+    sys.stdout.buffer.write(json.dumps(described).encode() + b"\n")
+    if not stat_only:
+        with tarfile.open(fileobj=sys.stdout.buffer, mode="w|") as archive:
+            archive.add(path, name)
+
+
+def _unpack(folder: str) -> None:
+    os.chdir(folder)
+    with tarfile.open(fileobj=sys.stdin.buffer, mode="r|*", errorlevel=1) as archive:
+        archive.extraction_filter = lambda member, _: member  # The new root is the only limit.
+        archive.extractall(members=map(_make_way, archive), numeric_owner=True)  # noqa: S202
+
+
+def _make_way(member: tarfile.TarInfo) -> tarfile.TarInfo:
+    """Remove the file that an entry replaces, so that a running program keeps its old content."""
+    member.name = os.path.normpath(f"/{member.name}").lstrip("/") or "."
+    path = Path(member.name)
+    if path.is_dir() and not path.is_symlink() and not member.isdir():
+        raise ValueError(f'cannot overwrite directory "{member.name}" with a file')
+    if not (member.isdir() and path.is_dir()):
+        with suppress(OSError):  # A mounted file can't be removed, so it is written in place.
+            path.unlink()
+    return member
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,106 @@
+"""Copying by the rules of `docker cp`, against a task that has this machine's files."""
+
+import asyncio
+import io
+import tarfile
+from collections.abc import Iterable
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from swarm import api
+from swarm.client import NotFoundError, SwarmError
+from swarm.client.copying import copy_from_task, copy_to_task
+from swarm.worker.runtime.monitored.contents import LocalContents
+from swarm.worker.runtime.port import PathNotFound
+
+
+class Tasks:
+    """Calls the real copier, without the gRPC calls in between."""
+
+    contents = LocalContents(list_pids=None)  # type: ignore[arg-type]
+
+    def stat_path(self, task_id: str, path: str) -> api.PathStat:
+        return self.read_files(task_id, path)[0]
+
+    def read_files(self, _: str, path: str) -> Any:
+        async def read() -> list[api.ReadFilesResponse]:
+            return [piece async for piece in self.contents.read_files(path, stat_only=False)]
+
+        try:
+            first, *rest = asyncio.run(read())
+        except PathNotFound as error:
+            raise NotFoundError(str(error)) from None
+        return first.stat, (piece.data for piece in rest)
+
+    def write_files(self, _: str, folder: str, archive: Iterable[bytes]) -> None:
+        async def chunks() -> Any:
+            for chunk in archive:
+                yield chunk
+
+        asyncio.run(self.contents.write_files(folder, chunks()))
+
+
+CLIENT: Any = SimpleNamespace(tasks=Tasks())
+both_ways = pytest.mark.parametrize("copy", [copy_to_task, copy_from_task])
+
+
+@pytest.fixture
+def top(tmp_path: Path) -> Path:
+    (tmp_path / "from").mkdir()
+    (tmp_path / "from/file").write_text("content")
+    (tmp_path / "link").symlink_to("from/file")
+    (tmp_path / "to").mkdir()
+    return tmp_path
+
+
+@both_ways
+@pytest.mark.parametrize(
+    ("source", "target", "made"),
+    [
+        ("from/file", "to", "to/file"),
+        ("from/file", "to/new", "to/new"),
+        ("from", "to", "to/from/file"),
+        ("from/.", "to", "to/file"),
+        ("from", "to/new/", "to/new/file"),
+    ],
+)
+def test_copy_lands_where_docker_puts_it(copy, top, source, target, made) -> None:
+    copy(CLIENT, "task", f"{top}/{source}", f"{top}/{target}", keep_owner=True)
+    assert [path for path in (top / "to").rglob("*") if path.is_file()] == [top / made]
+    assert (top / made).read_text() == "content"
+
+
+@both_ways
+@pytest.mark.parametrize("follow", [True, False])
+def test_link_is_followed_only_on_request(copy, top, follow) -> None:
+    copy(CLIENT, "task", f"{top}/link", f"{top}/to", follow_link=follow, keep_owner=True)
+    assert [(p.name, p.is_symlink()) for p in (top / "to").iterdir()] == [("link", not follow)]
+
+
+@both_ways
+@pytest.mark.parametrize(
+    ("source", "target", "said"),
+    [("from", "from/file", "directory to the file"), ("from/file", "new/", "no such directory")],
+)
+def test_impossible_copy_is_refused(copy, top, source, target, said) -> None:
+    with pytest.raises(SwarmError, match=said):
+        copy(CLIENT, "task", f"{top}/{source}", f"{top}/{target}")
+
+
+@pytest.mark.parametrize("escape", ["d/../evil", "evil", "d/up/evil"])
+def test_hostile_archive_stays_inside_its_target(top, escape) -> None:
+    packed = io.BytesIO()
+    with tarfile.open(fileobj=packed, mode="w") as archive:
+        folder, link = tarfile.TarInfo("d"), tarfile.TarInfo("d/up")
+        folder.type, folder.mode = tarfile.DIRTYPE, 0o755
+        link.type, link.linkname = tarfile.SYMTYPE, ".."
+        for member in (folder, link, tarfile.TarInfo(escape)):
+            archive.addfile(member)
+    answer = api.PathStat(name="d", mode=0o40755), iter([packed.getvalue()])
+    hostile: Any = SimpleNamespace(tasks=SimpleNamespace(read_files=lambda *_: answer))
+    with pytest.raises(SwarmError, match="outside"):
+        copy_from_task(hostile, "task", "/d", f"{top}/to")
+    assert not list(top.rglob("evil"))
