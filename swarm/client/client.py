@@ -34,9 +34,11 @@ class Client(Connection):
         self,
         endpoints: Sequence[Endpoint],
         certificates: Certificates | None = None,
+        *,
+        short_lived: bool = False,
         **timeouts: float,
     ) -> None:
-        super().__init__(endpoints, certificates, **timeouts)
+        super().__init__(endpoints, certificates, short_lived=short_lived, **timeouts)
         self.services = Services(self, "Service")
         self.tasks = Tasks(self)
         self.nodes = Nodes(self, "Node")

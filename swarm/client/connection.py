@@ -8,17 +8,15 @@ once however often it is sent.
 from __future__ import annotations
 
 import copy
-import secrets
+import os
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
-import grpc
-
-from swarm.api.v1.control_pb2_grpc import ControlStub
-from swarm.api.v1.daemon_pb2_grpc import DaemonStub
+from swarm.api.v1 import control_pb2, daemon_pb2
+from swarm.client.channels import CallError, Channel, StatusCode, Stub
+from swarm.client.channels.light import LightChannel
 from swarm.client.endpoints import Certificates, Endpoint
 from swarm.client.errors import (
     AmbiguousError,
@@ -28,9 +26,13 @@ from swarm.client.errors import (
     SwarmError,
     UnusableEndpointError,
 )
-from swarm.daemon.keepalive import CHANNEL_KEEPALIVE
 
 if TYPE_CHECKING:
+    import grpc
+
+    from swarm.api.v1.control_pb2_grpc import ControlStub
+    from swarm.api.v1.daemon_pb2_grpc import DaemonStub
+
     UnaryCall = grpc.UnaryUnaryMultiCallable
     StreamCall = grpc.UnaryStreamMultiCallable
     BidirectionalCall = grpc.StreamStreamMultiCallable
@@ -53,19 +55,7 @@ _IN_USE = "is in use by the following"
 _TOO_LARGE = "message larger than max"
 _AMBIGUOUS = " is ambiguous ("
 _NOT_A_MANAGER = "This node is not a swarm manager"
-_RETRIED = frozenset(
-    {grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED}
-)
-_CHANNEL_OPTIONS = (
-    ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.min_reconnect_backoff_ms", 1000),
-    ("grpc.max_reconnect_backoff_ms", 1000),
-    # Don't limit the size of responses. A list of 100,000 tasks with their specs is 100 MiB.
-    ("grpc.max_receive_message_length", -1),
-    *CHANNEL_KEEPALIVE,
-    ("grpc.enable_http_proxy", 0),
-    ("grpc.ssl_target_name_override", "swarm-manager"),
-)
+_RETRIED = frozenset({StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED, StatusCode.CANCELLED})
 
 
 def retry_on_conflict(change: Callable[[], Response]) -> Response:
@@ -81,17 +71,22 @@ def retry_on_conflict(change: Callable[[], Response]) -> Response:
     return change()
 
 
-@dataclass
 class Stubs:
-    """The gRPC channel and stubs for one endpoint."""
+    """The channel and stubs for one endpoint."""
 
-    channel: grpc.Channel
-    control: ControlStub
-    daemon: DaemonStub
+    def __init__(self, channel: Channel) -> None:
+        self.channel = channel
+        control = Stub(channel, control_pb2.DESCRIPTOR.services_by_name["Control"])
+        daemon = Stub(channel, daemon_pb2.DESCRIPTOR.services_by_name["Daemon"])
+        self.control, self.daemon = cast("ControlStub", control), cast("DaemonStub", daemon)
 
 
 class Connection:
-    """A connection to the managers with automatic failover. Use it as a context manager."""
+    """A connection to the managers with automatic failover. Use it as a context manager.
+
+    Set `short_lived` in a process that makes a few calls and exits. On unix sockets, it then avoids
+    importing the gRPC library.
+    """
 
     def __init__(
         self,
@@ -100,11 +95,13 @@ class Connection:
         *,
         deadline_s: float = DEADLINE_S,
         attempt_s: float = _ATTEMPT_S,
+        short_lived: bool = False,
     ) -> None:
         self.endpoints = list(endpoints)
         self._certificates = certificates
         self._deadline_s = deadline_s
         self._attempt_s = attempt_s
+        self._short_lived = short_lived
         self._stubs: dict[int, Stubs] = {}
         self._current = 0
         self._answered = False
@@ -127,7 +124,12 @@ class Connection:
 
         The copy opens its own channels, starting with the manager that last responded.
         """
-        other = type(self)(self.endpoints, self._certificates, deadline_s=self._deadline_s)
+        other = type(self)(
+            self.endpoints,
+            self._certificates,
+            deadline_s=self._deadline_s,
+            short_lived=self._short_lived,
+        )
         other._current = self._current  # noqa: SLF001 - same class
         return other
 
@@ -147,7 +149,7 @@ class Connection:
         if changes and not sent.request_id:
             # Set the request ID on a copy, so that the caller can reuse its request.
             sent = copy.deepcopy(sent)
-            sent.request_id = secrets.token_hex(16)
+            sent.request_id = os.urandom(16).hex()
 
         def attempt(stubs: Stubs, timeout_s: float) -> Response:
             return method(stubs)(sent, timeout=timeout_s)
@@ -162,7 +164,7 @@ class Connection:
         """Open a bidirectional stream to the current manager, without retries."""
         try:
             yield from method(self._get_stubs())(requests)
-        except grpc.RpcError as error:
+        except CallError as error:
             if _is_unreachable(error):
                 raise self._connection_error(self.endpoints[:1], error) from error
             raise from_rpc_error(error) from error
@@ -171,7 +173,7 @@ class Connection:
         """Run `call` without retries, against the first endpoint or else the `current` one."""
         try:
             return call(self._get_stubs(None if current else 0))
-        except grpc.RpcError as error:
+        except CallError as error:
             if _is_unreachable(error):
                 raise self._connection_error(self.endpoints[:1], error) from error
             raise from_rpc_error(error) from error
@@ -198,8 +200,8 @@ class Connection:
             try:
                 yield from stream
                 return
-            except grpc.RpcError as error:
-                if not resume or self._closed or error.code() not in _RETRIED:
+            except CallError as error:
+                if not resume or self._closed or error.code not in _RETRIED:
                     raise from_rpc_error(error) from error
                 self._next_endpoint()
 
@@ -214,7 +216,7 @@ class Connection:
                 answer = call(self._get_stubs(), timeout_s)
                 self._answered = True
                 return answer
-            except grpc.RpcError as error:
+            except CallError as error:
                 rounds.record_failure(error)
             except UnusableEndpointError as error:
                 rounds.record_skipped(error)
@@ -231,7 +233,7 @@ class Connection:
             return from_rpc_error(rounds.failure)
         if rounds.all_unreachable:
             return self._connection_error(self.endpoints, rounds.failure, rounds.unusable)
-        details = _one_line(rounds.failure.details() or "").removesuffix(".")
+        details = _one_line(rounds.failure.details).removesuffix(".")
         outcome = " The change may or may not have been made." if changes else ""
         return SwarmError(f"No answer within {deadline_s:g}s: {details}.{outcome}")
 
@@ -239,29 +241,30 @@ class Connection:
         index = self._current if index is None else index
         stubs = self._stubs.get(index)
         if stubs is None:
-            channel = self._open_channel(self.endpoints[index])
-            stubs = Stubs(channel, ControlStub(channel), DaemonStub(channel))
-            self._stubs[index] = stubs
+            stubs = self._stubs[index] = Stubs(self._open_channel(self.endpoints[index]))
         if self._closed:
             # Another thread closed the client while we were opening this channel.
             stubs.channel.close()
             raise SwarmError("The connection was closed.")
         return stubs
 
-    def _open_channel(self, endpoint: Endpoint) -> grpc.Channel:
+    def _open_channel(self, endpoint: Endpoint) -> Channel:
+        if endpoint.is_unix and self._short_lived:
+            return LightChannel(endpoint.target.removeprefix("unix:"))
+
+        from swarm.client.channels.full import FullChannel
+
         if endpoint.is_unix:
-            return grpc.insecure_channel(endpoint.target, options=_CHANNEL_OPTIONS[:-1])
+            return FullChannel(endpoint.target)
         if self._certificates is None:
             raise UnusableEndpointError(
                 f"Connecting to {endpoint.name} needs a certificate. Create one on a manager with "
                 "`swarmctl cert create`, copy the folder here, and set SWARM_CERT_PATH to it."
             )
         try:
-            root, key, certificate = self._certificates.read()
+            return FullChannel(endpoint.target, self._certificates.read())
         except SwarmError as error:
             raise UnusableEndpointError(error.message) from error
-        credentials = grpc.ssl_channel_credentials(root, key, certificate)
-        return grpc.secure_channel(endpoint.target, credentials, options=_CHANNEL_OPTIONS)
 
     def _next_endpoint(self) -> None:
         self._current = (self._current + 1) % len(self.endpoints)
@@ -269,17 +272,17 @@ class Connection:
     def _connection_error(
         self,
         endpoints: Sequence[Endpoint],
-        error: grpc.RpcError,
+        error: CallError,
         unusable: UnusableEndpointError | None = None,
     ) -> SwarmError:
         names = ", ".join(endpoint.name for endpoint in endpoints)
-        details = (error.details() or "").lower()
+        details = error.details.lower()
         if "permission denied" in details:
             return SwarmError(
                 f"permission denied while connecting to swarmd at {names}. Use sudo, or join the "
                 "group that owns the socket."
             )
-        if clock := _clock_problem(endpoints, error.details() or ""):
+        if clock := _clock_problem(endpoints, error.details):
             return SwarmError(f"Cannot connect to swarmd at {names}: {clock}. Set the right time.")
         shown = None if all(endpoint.is_unix for endpoint in endpoints) else self._certificates
         if shown is not None and (problem := shown.find_problem()):
@@ -306,32 +309,30 @@ def _clock_problem(endpoints: Sequence[Endpoint], details: str) -> str:
     return next(filter(None, found), "")
 
 
-@dataclass
 class _Attempts:
     """Counts the failed attempts of one call and decides whether to retry it."""
 
-    size: int
-    deadline: float
-    answered_before: bool
-    tried: int = 0
-    unreachable: int = 0
-    foreign: int = 0
-    refused: bool = False
-    """True if the call was rejected, and every other manager would reject it too."""
-    failure: grpc.RpcError | None = None
-    unusable: UnusableEndpointError | None = None
+    def __init__(self, size: int, deadline: float, answered_before: bool) -> None:
+        self.size = size
+        self.deadline = deadline
+        self.answered_before = answered_before
+        self.tried = self.unreachable = self.foreign = 0
+        self.refused = False
+        """True if the call was rejected, and every other manager would reject it too."""
+        self.failure: CallError | None = None
+        self.unusable: UnusableEndpointError | None = None
 
     def record_skipped(self, error: UnusableEndpointError) -> None:
         self.tried += 1
         self.unreachable += 1
         self.unusable = self.unusable or error
 
-    def record_failure(self, error: grpc.RpcError) -> None:
+    def record_failure(self, error: CallError) -> None:
         self.tried += 1
         self.unreachable += _is_unreachable(error)
         self.foreign = self.foreign + 1 if _is_not_manager(error) else 0
         others_may = 0 < self.foreign < self.size
-        self.refused = error.code() not in _RETRIED and not others_may
+        self.refused = error.code not in _RETRIED and not others_may
         if self.failure is None or _detail_rank(error) >= _detail_rank(self.failure):
             self.failure = error
 
@@ -371,30 +372,30 @@ class _OpenStream(Iterator[Response]):
         return self._first.pop() if self._first else next(self._stream)
 
 
-def from_rpc_error(error: grpc.RpcError) -> SwarmError:
+def from_rpc_error(error: CallError) -> SwarmError:
     """Convert a gRPC error to the matching SwarmError, with a one-line message."""
-    details = _one_line(error.details() or "")
-    match error.code():
-        case grpc.StatusCode.NOT_FOUND:
+    details = _one_line(error.details)
+    match error.code:
+        case StatusCode.NOT_FOUND:
             return NotFoundError(f"Error: {_no_such(details)}")
-        case grpc.StatusCode.INVALID_ARGUMENT if _AMBIGUOUS in details:
+        case StatusCode.INVALID_ARGUMENT if _AMBIGUOUS in details:
             return AmbiguousError(f"Error response from daemon: {details}")
-        case grpc.StatusCode.FAILED_PRECONDITION if _IN_USE in details:
+        case StatusCode.FAILED_PRECONDITION if _IN_USE in details:
             return InUseError(f"Error response from daemon: {details}")
-        case grpc.StatusCode.ABORTED:
+        case StatusCode.ABORTED:
             return OutdatedError(f"Error response from daemon: {details}")
-        case grpc.StatusCode.UNIMPLEMENTED:
+        case StatusCode.UNIMPLEMENTED:
             return SwarmError(
                 "swarmd doesn't support this request. If you used -H with port 2377, try port "
                 "2378. Otherwise swarmd may need an upgrade."
             )
-        case grpc.StatusCode.RESOURCE_EXHAUSTED if _TOO_LARGE in details:
+        case StatusCode.RESOURCE_EXHAUSTED if _TOO_LARGE in details:
             return SwarmError(
                 "Error response from daemon: the request is larger than 1.5 MiB. Make it smaller "
                 "or split it."
             )
         case _:
-            return SwarmError(f"Error response from daemon: {details or error.code().name}")
+            return SwarmError(f"Error response from daemon: {details or error.code.name}")
 
 
 def _no_such(details: str) -> str:
@@ -405,32 +406,32 @@ def _no_such(details: str) -> str:
     return details
 
 
-def _is_unreachable(error: grpc.RpcError) -> bool:
+def _is_unreachable(error: CallError) -> bool:
     """Return True if the channel failed to connect, so no manager saw the request."""
-    if error.code() != grpc.StatusCode.UNAVAILABLE:
+    if error.code != StatusCode.UNAVAILABLE:
         return False
-    return (error.details() or "").startswith(("failed to connect", "connections to all backends"))
+    return error.details.startswith(("failed to connect", "connections to all backends"))
 
 
-def _is_untrusted(error: grpc.RpcError | None) -> bool:
+def _is_untrusted(error: CallError | None) -> bool:
     """Return True if the client rejected the manager's certificate. Retrying won't help."""
-    return error is not None and "CERTIFICATE_VERIFY_FAILED" in (error.details() or "")
+    return error is not None and "CERTIFICATE_VERIFY_FAILED" in error.details
 
 
-def _detail_rank(error: grpc.RpcError) -> int:
+def _detail_rank(error: CallError) -> int:
     """Rank an error by how useful it is to the user.
 
     A manager's own message ranks highest, then a connection failure, then a timeout.
     """
-    if error.code() == grpc.StatusCode.DEADLINE_EXCEEDED:
+    if error.code == StatusCode.DEADLINE_EXCEEDED:
         return 0
     return 1 if _is_unreachable(error) else 2
 
 
-def _is_not_manager(error: grpc.RpcError) -> bool:
+def _is_not_manager(error: CallError) -> bool:
     """Return True if the error came from a worker or from a daemon outside any cluster."""
-    details = error.details() or ""
-    return error.code() == grpc.StatusCode.FAILED_PRECONDITION and _NOT_A_MANAGER in details
+    details = error.details
+    return error.code == StatusCode.FAILED_PRECONDITION and _NOT_A_MANAGER in details
 
 
 def _one_line(text: str) -> str:

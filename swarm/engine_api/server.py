@@ -12,10 +12,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any, cast
 
-import grpc
 from aiohttp import web
 
 from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client.channels import CallError, StatusCode
 from swarm.engine_api import (
     cluster,
     containers,
@@ -50,12 +50,12 @@ _FOREVER_S = 1e9
 _SWARMCTL_COMMAND = re.compile(r"`swarmctl (?:swarm )?(init|join|leave|unlock)`")
 # Maps gRPC error codes to HTTP status codes.
 _STATUSES = {
-    grpc.StatusCode.NOT_FOUND: 404,
-    grpc.StatusCode.INVALID_ARGUMENT: 400,
-    grpc.StatusCode.FAILED_PRECONDITION: 400,
-    grpc.StatusCode.ALREADY_EXISTS: 409,
-    grpc.StatusCode.ABORTED: 409,
-    grpc.StatusCode.PERMISSION_DENIED: 403,
+    StatusCode.NOT_FOUND: 404,
+    StatusCode.INVALID_ARGUMENT: 400,
+    StatusCode.FAILED_PRECONDITION: 400,
+    StatusCode.ALREADY_EXISTS: 409,
+    StatusCode.ABORTED: 409,
+    StatusCode.PERMISSION_DENIED: 403,
 }
 # Maps the start of an error about the node's own state to Docker's status for it. Scripts test for
 # these statuses before they create or join a cluster.
@@ -255,11 +255,10 @@ def _error_response(error: SwarmError | ApiError) -> web.Response:
         message = message.removeprefix("Error: ")
         if isinstance(error, NotFoundError):
             status = 404
-        if isinstance(cause, grpc.RpcError):
-            refused = cast("grpc.Call", cause)
-            status = _STATUSES.get(refused.code(), 500)
-            if refused.code() in _STATUSES:
-                message = refused.details() or message
+        if isinstance(cause, CallError):
+            status = _STATUSES.get(cause.code, 500)
+            if cause.code in _STATUSES:
+                message = cause.details or message
         for start, dockers_status in _STATUS_BY_NODE_ERROR.items():
             if message.startswith(start):
                 message, status = (

@@ -14,10 +14,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
 
-import grpc
-
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client.channels import CallError, StatusCode
 from swarm.client.endpoints import Endpoint, parse_endpoints
 from swarm.simulation.linearizability import Op, Operation, Result
 
@@ -31,7 +30,7 @@ _DEADLINE_S = 8.0
 _ATTEMPT_S = 2.0
 _PAUSE_MAX_S = 0.05
 # These rejections are final, because versions are never reused and no service is removed.
-_REFUSED = frozenset({grpc.StatusCode.ABORTED, grpc.StatusCode.ALREADY_EXISTS})
+_REFUSED = frozenset({StatusCode.ABORTED, StatusCode.ALREADY_EXISTS})
 
 
 class History:
@@ -248,7 +247,7 @@ def _outcome(error: SwarmError) -> Result:
     succeeded.
     """
     cause = error.__cause__
-    refused = isinstance(cause, grpc.RpcError) and cause.code() in _REFUSED
+    refused = isinstance(cause, CallError) and cause.code in _REFUSED
     return Result.FAIL if refused else Result.UNKNOWN
 
 

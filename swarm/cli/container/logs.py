@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from typing import Any
 
 import click
-import grpc
 
 from swarm import api
 from swarm.cli.container.list import IsServiceError, find_container, watch_tasks
@@ -71,7 +70,7 @@ class LogFollower:
         except BrokenPipeError:
             self._pipe_closed = True
             self._client.close()  # Closing the client interrupts `wait_for_exit`.
-        except (SwarmError, grpc.RpcError, ValueError):
+        except (SwarmError, ValueError):
             pass  # The stream was closed. `_print_rest` fetches the remaining lines.
 
     def _next_request(self, *, follow: bool) -> api.ServiceLogsRequest:

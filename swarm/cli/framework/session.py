@@ -29,7 +29,8 @@ class Session:
             from swarm.client import Client
 
             files = self.certificate_files
-            self._client = Client(*find_managers(self.environment, self.hosts, self.context, files))
+            managers = find_managers(self.environment, self.hosts, self.context, files)
+            self._client = Client(*managers, short_lived=True)
         return self._client
 
     def close(self) -> None:

@@ -1,0 +1,69 @@
+"""A channel that uses the gRPC library. It can make every kind of call, also with TLS."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any
+
+import grpc
+from google.protobuf.descriptor import MethodDescriptor
+from google.protobuf.message import Message
+
+from swarm.client.channels import CallError, StatusCode, parse_response, path_of
+from swarm.daemon.keepalive import CHANNEL_KEEPALIVE
+
+_OPTIONS = (
+    ("grpc.initial_reconnect_backoff_ms", 100),
+    ("grpc.min_reconnect_backoff_ms", 1000),
+    ("grpc.max_reconnect_backoff_ms", 1000),
+    # Don't limit the size of responses. A list of 100,000 tasks with their specs is 100 MiB.
+    ("grpc.max_receive_message_length", -1),
+    *CHANNEL_KEEPALIVE,
+    ("grpc.enable_http_proxy", 0),
+)
+_TLS_OPTIONS = (*_OPTIONS, ("grpc.ssl_target_name_override", "swarm-manager"))
+
+
+class FullChannel:
+    """A Channel to `target`.
+
+    `tls` holds the root certificate, the private key and the client's certificate as PEM.
+    """
+
+    def __init__(self, target: str, tls: tuple[bytes, bytes, bytes] | None = None) -> None:
+        if tls is None:
+            self._channel = grpc.insecure_channel(target, options=_OPTIONS)
+        else:
+            credentials = grpc.ssl_channel_credentials(*tls)
+            self._channel = grpc.secure_channel(target, credentials, options=_TLS_OPTIONS)
+
+    def call(self, method: MethodDescriptor, request: Any, timeout: float | None = None) -> Any:
+        requests = "stream" if method.client_streaming else "unary"
+        responses = "stream" if method.server_streaming else "unary"
+        prepare = getattr(self._channel, f"{requests}_{responses}")
+        send = prepare(path_of(method), _serialize, partial(parse_response, method))
+        with _translate_errors():
+            response = send(request, timeout)
+        return _translate_stream(response) if method.server_streaming else response
+
+    def close(self) -> None:
+        self._channel.close()
+
+
+def _serialize(request: Message) -> bytes:
+    return request.SerializeToString()
+
+
+def _translate_stream(responses: Iterator[Message]) -> Iterator[Message]:
+    with _translate_errors():
+        yield from responses
+
+
+@contextmanager
+def _translate_errors() -> Generator[None]:
+    try:
+        yield
+    except grpc.RpcError as error:
+        raise CallError(StatusCode[error.code().name], error.details() or "") from error

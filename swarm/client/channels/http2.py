@@ -1,0 +1,242 @@
+"""As much of an HTTP/2 client as the light channel needs: small requests on a unix socket.
+
+A thread reads the socket, so that the server's pings are answered while the caller is busy.
+Source: RFC 9113.
+"""
+
+from __future__ import annotations
+
+import _socket  # Importing `socket` would add 3 ms to every command.
+import struct
+import threading
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+
+from swarm.client.channels import hpack
+
+# Error codes.
+REFUSED_STREAM, CANCEL, ENHANCE_YOUR_CALM = 7, 8, 11
+
+_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+_FRAME_HEAD = struct.Struct("!3sBBI")  # length, type, flags, stream id
+_SETTING = struct.Struct("!HI")
+# Frame types.
+_DATA, _HEADERS, _RST_STREAM, _SETTINGS = 0, 1, 3, 4
+_PING, _GOAWAY, _WINDOW_UPDATE, _CONTINUATION = 6, 7, 8, 9
+# Flags.
+_ACK = _END_STREAM = 1
+_END_HEADERS = 4
+# Settings, and the values that hold until a peer sends others.
+_INITIAL_WINDOW_SIZE, _MAX_FRAME_SIZE = 4, 5
+_DEFAULT_WINDOW_BYTES, _DEFAULT_FRAME_BYTES = 65_535, 16_384
+
+_WINDOW_BYTES = 4 << 20
+"""The server sends at most this much of a response before the caller reads it."""
+_FRAME_BYTES = 1 << 20
+# These match swarm/daemon/keepalive.py.
+_PING_AFTER_S, _PING_TIMEOUT_S = 5.0, 20.0
+
+
+class StreamResetError(OSError):
+    """The server aborted one request. `code` is the error code of HTTP/2."""
+
+    def __init__(self, code: int) -> None:
+        super().__init__(f"Received RST_STREAM with error code {code}")
+        self.code = code
+
+
+class Stream:
+    """The response to one request. `headers` is complete, with trailers, once `read` has ended."""
+
+    def __init__(self, connection: Connection, stream_id: int) -> None:
+        self.headers: dict[str, str] = {}
+        self.inbox: SimpleQueue[bytes | OSError | None] = SimpleQueue()
+        """The chunks of the body, followed by None at the end or by an error."""
+        self._connection = connection
+        self._id = stream_id
+
+    def read(self, deadline: float) -> Iterator[bytes]:
+        """Yield the body in chunks. Raise OSError if it breaks off or `deadline` passes."""
+        while True:
+            left_s = min(max(deadline - time.monotonic(), 0), threading.TIMEOUT_MAX / 2)
+            try:
+                chunk = self.inbox.get(timeout=left_s)
+            except Empty:
+                raise TimeoutError from None
+            if chunk is None:
+                return
+            if isinstance(chunk, OSError):
+                raise chunk
+            self._connection.acknowledge(self._id, len(chunk))
+            yield chunk
+
+    def cancel(self) -> None:
+        """Tell the server to stop, unless the response has ended."""
+        self._connection.cancel(self._id)
+
+
+class Connection:
+    """A connection to the unix socket at `path`. Several threads may use it at the same time.
+
+    Raise OSError unless the server greets before `deadline`, a time of `time.monotonic`.
+    """
+
+    def __init__(self, path: str, deadline: float) -> None:
+        self.accepts_requests = True
+        # The lock guards the socket's writing end and the fields below it. It is reentrant because
+        # the garbage collector may cancel an abandoned stream at any moment.
+        self._lock = threading.RLock()
+        self._streams: dict[int, Stream] = {}
+        self._next_id = 1
+        self._send_window = self._stream_send_window = _DEFAULT_WINDOW_BYTES
+        self._decoder = hpack.Decoder()
+        self._socket = _socket.socket(_socket.AF_UNIX)
+        try:
+            self._greet(path, deadline)
+        except BaseException:
+            self._socket.close()
+            raise
+        threading.Thread(target=self._read_frames, name="http2", daemon=True).start()
+
+    def request(self, headers: Mapping[str, str], body: bytes) -> Stream | None:
+        """Send a request. Return None if it needs several frames or the server has no room now."""
+        with self._lock:
+            if len(body) > min(_DEFAULT_FRAME_BYTES, self._send_window, self._stream_send_window):
+                return None
+            stream_id, self._next_id = self._next_id, self._next_id + 2
+            stream = Stream(self, stream_id)
+            if not self.accepts_requests:
+                stream.inbox.put(StreamResetError(REFUSED_STREAM))
+                return stream
+            self._streams[stream_id] = stream
+            self._send_window -= len(body)
+            self._send(
+                _frame(_HEADERS, _END_HEADERS, stream_id, hpack.encode(headers))
+                + _frame(_DATA, _END_STREAM, stream_id, body)
+            )
+            return stream
+
+    def acknowledge(self, stream_id: int, size: int) -> None:
+        """Let the server send `size` more bytes on a stream."""
+        if stream_id in self._streams:
+            self._send(_window_update(stream_id, size))
+
+    def cancel(self, stream_id: int) -> None:
+        with self._lock:
+            if self._streams.pop(stream_id, None):
+                self._send(_frame(_RST_STREAM, 0, stream_id, CANCEL.to_bytes(4)))
+
+    def close(self) -> None:
+        """Wake up the reading thread, which fails all streams and closes the socket."""
+        with self._lock, suppress(OSError):
+            self.accepts_requests = False
+            self._socket.shutdown(_socket.SHUT_RDWR)
+
+    def _greet(self, path: str, deadline: float) -> None:
+        settings = _SETTING.pack(_INITIAL_WINDOW_SIZE, _WINDOW_BYTES)
+        settings += _SETTING.pack(_MAX_FRAME_SIZE, _FRAME_BYTES)
+        self._socket.settimeout(max(deadline - time.monotonic(), 0.001))
+        self._socket.connect(path)
+        self._socket.sendall(
+            _PREFACE + _frame(_SETTINGS, 0, 0, settings) + _window_update(0, _WINDOW_BYTES)
+        )
+        head = self._socket.recv(_FRAME_HEAD.size, _socket.MSG_PEEK)
+        if head[3:4] != bytes([_SETTINGS]):
+            raise ConnectionError("the server doesn't speak HTTP/2")
+        self._socket.settimeout(_PING_AFTER_S)
+
+    def _send(self, frames: bytes) -> None:
+        with self._lock:
+            try:
+                self._socket.sendall(frames)
+            except OSError:
+                self.close()
+
+    def _read_frames(self) -> None:
+        reason = "Socket closed"
+        try:
+            while True:
+                self._handle_frame(*self._read_frame())
+        except (OSError, ValueError, LookupError, struct.error) as error:
+            reason = str(error)
+        finally:
+            with self._lock:
+                self.accepts_requests = False
+                self._socket.close()
+                for stream_id in list(self._streams):
+                    self._end_stream(stream_id, ConnectionError(reason))
+
+    def _read_frame(self) -> tuple[int, int, int, bytes]:
+        """Return the next frame's type, flags, stream id and payload. Join split headers."""
+        length, kind, flags, stream_id = _FRAME_HEAD.unpack(self._read(_FRAME_HEAD.size))
+        payload = self._read(int.from_bytes(length))
+        if kind in (_HEADERS, _CONTINUATION) and not flags & _END_HEADERS:
+            payload += self._read_frame()[-1]
+        return kind, flags, stream_id, payload
+
+    def _read(self, size: int) -> bytes:
+        """Read `size` bytes. Ping a silent server, and raise OSError if it doesn't answer."""
+        data = bytearray()
+        silent_s = 0.0
+        while len(data) < size:
+            try:
+                chunk = self._socket.recv(size - len(data))
+            except TimeoutError:
+                if silent_s >= _PING_TIMEOUT_S:
+                    raise ConnectionError("ping timeout") from None
+                if not silent_s:
+                    self._send(_frame(_PING, 0, 0, bytes(8)))
+                silent_s += _PING_AFTER_S
+                continue
+            if not chunk:
+                raise ConnectionError("Socket closed")
+            data += chunk
+            silent_s = 0.0
+        return bytes(data)
+
+    def _handle_frame(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
+        with self._lock:
+            if stream_id:
+                self._handle_stream_frame(kind, flags, stream_id, payload)
+            elif kind == _SETTINGS and not flags & _ACK:
+                settings = dict(_SETTING.iter_unpack(payload))
+                self._stream_send_window = settings.get(
+                    _INITIAL_WINDOW_SIZE, self._stream_send_window
+                )
+                self._send(_frame(_SETTINGS, _ACK, 0, b""))
+            elif kind == _PING and not flags & _ACK:
+                self._send(_frame(_PING, _ACK, 0, payload))
+            elif kind == _WINDOW_UPDATE:
+                self._send_window += int.from_bytes(payload)
+            elif kind == _GOAWAY:
+                self.accepts_requests = False
+                last_accepted = int.from_bytes(payload[:4])
+                for refused in [number for number in list(self._streams) if number > last_accepted]:
+                    self._end_stream(refused, StreamResetError(REFUSED_STREAM))
+
+    def _handle_stream_frame(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
+        # The frames of a cancelled stream still count for flow control and header compression.
+        stream = self._streams.get(stream_id) or Stream(self, stream_id)
+        if kind == _HEADERS:
+            stream.headers |= self._decoder.decode(payload)
+        elif kind == _DATA and payload:
+            stream.inbox.put(payload)
+            self._send(_window_update(0, len(payload)))
+        elif kind == _RST_STREAM:
+            self._end_stream(stream_id, StreamResetError(int.from_bytes(payload)))
+        if kind in (_HEADERS, _DATA) and flags & _END_STREAM:
+            self._end_stream(stream_id, None)
+
+    def _end_stream(self, stream_id: int, error: OSError | None) -> None:
+        if stream := self._streams.pop(stream_id, None):
+            stream.inbox.put(error)
+
+
+def _frame(kind: int, flags: int, stream_id: int, payload: bytes) -> bytes:
+    return _FRAME_HEAD.pack(len(payload).to_bytes(3), kind, flags, stream_id) + payload
+
+
+def _window_update(stream_id: int, size: int) -> bytes:
+    return _frame(_WINDOW_UPDATE, 0, stream_id, size.to_bytes(4))
