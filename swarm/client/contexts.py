@@ -8,9 +8,8 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 from swarm.client.endpoints import (
     CA_FILE,
@@ -30,8 +29,7 @@ NAME_PATTERN = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.+-]+")
 META_FILE = "context.json"
 
 
-@dataclass(frozen=True)
-class Context:
+class Context(NamedTuple):
     """A saved context. `files` maps names such as "ca.pem" to the paths of those files."""
 
     name: str

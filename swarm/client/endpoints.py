@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
+from typing import NamedTuple
 
 from swarm.client.errors import InvalidHostError, SwarmError
 
@@ -16,8 +16,7 @@ _DEFAULT_PORT = 2378
 _SOCKET_PATH_BYTES_MAX = 107
 
 
-@dataclass(frozen=True)
-class Endpoint:
+class Endpoint(NamedTuple):
     """A daemon's address. `name` is shown to users, and `target` is passed to gRPC."""
 
     name: str
@@ -25,8 +24,7 @@ class Endpoint:
     is_unix: bool
 
 
-@dataclass(frozen=True)
-class Certificates:
+class Certificates(NamedTuple):
     """Paths of the cluster's root certificate and of an administrator's certificate and key."""
 
     ca: Path

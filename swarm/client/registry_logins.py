@@ -8,9 +8,6 @@ from __future__ import annotations
 import base64
 import json
 import os
-import shutil
-import subprocess
-import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -118,6 +115,8 @@ class RegistryLogins:
 
     def _write_config(self, content: dict[str, Any]) -> None:
         """Replace config.json atomically with a file that only its owner can read."""
+        import tempfile
+
         target = self.path.resolve()
         try:
             target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -147,6 +146,9 @@ class RegistryLogins:
 
     def _run_helper(self, helper: str, verb: str, given: str) -> str | None:
         """Run a credential helper and return its output, or None if it found no credentials."""
+        import shutil
+        import subprocess
+
         name = f"docker-credential-{helper}"
         program = shutil.which(name, path=self._environment.get("PATH"))
         if program is None:

@@ -7,8 +7,7 @@ instead of raising an error.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, NamedTuple
 
 from swarm.gotemplate import values
 from swarm.gotemplate.errors import TemplateError
@@ -21,8 +20,7 @@ _INTEGER_BASES = {"d": "d", "b": "b", "o": "o", "x": "x", "X": "X"}
 _PREFIXES = {"b": "0b", "o": "0", "x": "0x", "X": "0X"}
 
 
-@dataclass(frozen=True, slots=True)
-class Directive:
+class Directive(NamedTuple):
     """One printf directive, such as `%-8.2f`, split into its parts."""
 
     verb: str
@@ -239,7 +237,7 @@ def _format_int(value: int, directive: Directive) -> str | None:
         prefix = _PREFIXES.get(verb, "") if "#" in directive.flags else ""
         if directive.precision is not None:
             digits = digits.zfill(directive.precision)
-            directive = replace(directive, flags=directive.flags.replace("0", ""))
+            directive = directive._replace(flags=directive.flags.replace("0", ""))
         return _add_sign(value < 0, prefix + digits, directive)
     if verb not in "cqU":
         return None

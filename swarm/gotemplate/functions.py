@@ -9,9 +9,8 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote_plus
 
 from swarm.gotemplate import values
@@ -25,8 +24,7 @@ _INCOMPATIBLE = "incompatible types for comparison"
 _BAD_TYPE = "invalid type for comparison"
 
 
-@dataclass(frozen=True, slots=True)
-class Signature:
+class Signature(NamedTuple):
     """The argument types of a template function.
 
     Each type is one letter: "s" (string), "i" (int), "l" (list) or "a" (any). If `variadic` is
@@ -44,8 +42,7 @@ class Signature:
         return self.arguments[min(index, len(self.arguments) - 1)]
 
 
-@dataclass(frozen=True, slots=True)
-class GoFunction:
+class GoFunction(NamedTuple):
     """A template function. Its arguments are type-checked only if it has a signature."""
 
     call: Callable[..., Any]

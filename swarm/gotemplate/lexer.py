@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
 from enum import Enum
+from typing import NamedTuple
 
 LEFT = "{{"
 RIGHT = "}}"
@@ -72,8 +72,7 @@ class Kind(Enum):
     EOF = "EOF"
 
 
-@dataclass(frozen=True, slots=True)
-class Token:
+class Token(NamedTuple):
     """A template token, whose `position` is its character offset in the source."""
 
     kind: Kind

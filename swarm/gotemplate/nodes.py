@@ -1,49 +1,48 @@
-"""The syntax tree of a template. Nodes print as source code for use in error messages."""
+"""The syntax tree of a template.
+
+A node's `position` is its character offset in the source. Nodes print as source code for use in
+error messages. They are named tuples because as many dataclasses would take 14 ms to import.
+"""
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from swarm.model.units import quote
 
 Literal = str | int | float | bool
 
 
-@dataclass(frozen=True, slots=True)
-class Node:
-    """A syntax tree node, whose `position` is its character offset in the source."""
-
-    position: int
-
-
-@dataclass(frozen=True, slots=True)
-class Text(Node):
+class Text(NamedTuple):
     """Literal text outside of `{{ }}` actions."""
 
+    position: int
     text: str
 
     def __str__(self) -> str:
         return self.text
 
 
-@dataclass(frozen=True, slots=True)
-class Dot(Node):
+class Dot(NamedTuple):
     """The dot (`.`), which stands for a template's current value."""
+
+    position: int
 
     def __str__(self) -> str:
         return "."
 
 
-@dataclass(frozen=True, slots=True)
-class Nil(Node):
+class Nil(NamedTuple):
+    position: int
+
     def __str__(self) -> str:
         return "nil"
 
 
-@dataclass(frozen=True, slots=True)
-class Constant(Node):
+class Constant(NamedTuple):
     """A literal value together with its original spelling in `source`."""
 
+    position: int
     value: Literal
     source: str
 
@@ -51,20 +50,20 @@ class Constant(Node):
         return self.source
 
 
-@dataclass(frozen=True, slots=True)
-class Field(Node):
+class Field(NamedTuple):
     """A field access on the current value, such as `.A.B`."""
 
+    position: int
     names: tuple[str, ...]
 
     def __str__(self) -> str:
         return "." + ".".join(self.names)
 
 
-@dataclass(frozen=True, slots=True)
-class Variable(Node):
+class Variable(NamedTuple):
     """A variable with optional fields, such as `$x.A.B`. `name` includes the dollar sign."""
 
+    position: int
     name: str
     names: tuple[str, ...] = ()
 
@@ -72,20 +71,20 @@ class Variable(Node):
         return ".".join((self.name, *self.names))
 
 
-@dataclass(frozen=True, slots=True)
-class Function(Node):
+class Function(NamedTuple):
     """A reference to a template function by name."""
 
+    position: int
     name: str
 
     def __str__(self) -> str:
         return self.name
 
 
-@dataclass(frozen=True, slots=True)
-class Chain(Node):
+class Chain(NamedTuple):
     """A field access on the result of an expression, such as `(pipeline).A.B`."""
 
+    position: int
     operand: Operand
     names: tuple[str, ...]
 
@@ -93,10 +92,10 @@ class Chain(Node):
         return ".".join((str(self.operand), *self.names))
 
 
-@dataclass(frozen=True, slots=True)
-class Command(Node):
+class Command(NamedTuple):
     """One stage of a pipeline, which is either a call with arguments or a single value."""
 
+    position: int
     operands: tuple[Operand, ...]
 
     def __str__(self) -> str:
@@ -106,10 +105,10 @@ class Command(Node):
         )
 
 
-@dataclass(frozen=True, slots=True)
-class Pipeline(Node):
+class Pipeline(NamedTuple):
     """Commands joined by `|`, whose result is optionally assigned to `variables`."""
 
+    position: int
     commands: tuple[Command, ...]
     variables: tuple[str, ...] = ()
     is_assignment: bool = False
@@ -121,30 +120,30 @@ class Pipeline(Node):
         return target + " | ".join(str(command) for command in self.commands)
 
 
-@dataclass(frozen=True, slots=True)
-class Block(Node):
+class Block(NamedTuple):
     """A sequence of template statements."""
 
+    position: int
     nodes: tuple[Statement, ...] = ()
 
     def __str__(self) -> str:
         return "".join(str(node) for node in self.nodes)
 
 
-@dataclass(frozen=True, slots=True)
-class Action(Node):
+class Action(NamedTuple):
     """A statement of the form `{{pipeline}}`, which prints or assigns a value."""
 
+    position: int
     pipeline: Pipeline
 
     def __str__(self) -> str:
         return f"{{{{{self.pipeline}}}}}"
 
 
-@dataclass(frozen=True, slots=True)
-class Control(Node):
+class Control(NamedTuple):
     """An `if`, `with` or `range` statement with an optional `else` branch."""
 
+    position: int
     keyword: str
     pipeline: Pipeline
     body: Block
@@ -155,20 +154,20 @@ class Control(Node):
         return f"{{{{{self.keyword} {self.pipeline}}}}}{self.body}{other}{{{{end}}}}"
 
 
-@dataclass(frozen=True, slots=True)
-class Jump(Node):
+class Jump(NamedTuple):
     """A `break` or `continue` statement."""
 
+    position: int
     keyword: str
 
     def __str__(self) -> str:
         return f"{{{{{self.keyword}}}}}"
 
 
-@dataclass(frozen=True, slots=True)
-class Call(Node):
+class Call(NamedTuple):
     """A call to a named template, written `{{template "name" pipeline}}`."""
 
+    position: int
     name: str
     pipeline: Pipeline | None
 
@@ -179,10 +178,10 @@ class Call(Node):
 
 Operand = Dot | Nil | Constant | Field | Variable | Function | Chain | Pipeline
 Statement = Text | Action | Control | Jump | Call
+Node = Operand | Statement | Command | Block
 
 
-@dataclass(frozen=True, slots=True)
-class Tree:
+class Tree(NamedTuple):
     """A parsed template with its named definitions.
 
     `functions` maps each function name to the offset of its first use.
@@ -190,5 +189,5 @@ class Tree:
 
     source: str
     body: Block
-    definitions: dict[str, Block] = field(default_factory=dict[str, Block])
-    functions: dict[str, int] = field(default_factory=dict[str, int])
+    definitions: dict[str, Block]
+    functions: dict[str, int]

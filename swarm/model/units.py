@@ -7,7 +7,6 @@ Sources: Go's `time.ParseDuration`, docker/go-units, docker/cli `opts.NanoCPUs`.
 from __future__ import annotations
 
 import re
-from fractions import Fraction
 from unicodedata import east_asian_width
 
 NS_PER_US = 1_000
@@ -130,6 +129,8 @@ def human_duration(duration_ns: int) -> str:
 
 def parse_bytes(text: str) -> int:
     """Parse a size in binary units, such as "512m" or "64KiB" (go-units RAMInBytes)."""
+    from fractions import Fraction
+
     match = _SIZE.fullmatch(text)
     if match is None or len(text) > _LONGEST_NUMBER:
         raise ValueError(f"invalid size: '{text}'")
@@ -153,6 +154,8 @@ def human_size(size: float, digits: int = 4) -> str:
 
 def parse_cpus(text: str) -> int:
     """Parse a CPU count such as "0.5" or "1/4" into nano-CPUs (docker/cli opts.ParseCPUs)."""
+    from fractions import Fraction
+
     if len(text) > _LONGEST_NUMBER or not _RATIONAL.fullmatch(text):
         raise ValueError(f"failed to parse {text} as a rational number")
     try:

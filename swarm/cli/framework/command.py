@@ -6,11 +6,9 @@ by pflag's rules and passes it to click in an unambiguous form.
 
 from __future__ import annotations
 
-import difflib
 import importlib
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 import click
 from click.core import ParameterSource
@@ -24,8 +22,7 @@ from swarm.cli.framework.help import example_of
 CONTEXT_SETTINGS = {"help_option_names": ["--help", "-h"]}
 
 
-@dataclass(frozen=True)
-class LazyCommand:
+class LazyCommand(NamedTuple):
     """A subcommand whose module is imported on first use, to keep startup fast.
 
     `target` is "module:attribute". `help` is the summary shown in the parent's help.
@@ -263,6 +260,8 @@ class DockerGroup(_DockerSyntax, click.Group):
 
 def did_you_mean(typed: str, known: Iterable[str], before: str = "") -> str:
     """Return a "Did you mean" suggestion for a typo, or "" if there is no close match."""
+    import difflib
+
     near = difflib.get_close_matches(typed, known, n=1)
     return f"\nDid you mean `{before}{near[0]}`?" if near else ""
 

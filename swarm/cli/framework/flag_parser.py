@@ -7,7 +7,7 @@ with a dash, and it uses pflag's error messages. See the syntax section of githu
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from typing import NamedTuple
 
 
 class FlagError(Exception):
@@ -22,8 +22,7 @@ class UnknownFlagError(FlagError):
         self.name = name
 
 
-@dataclass(frozen=True)
-class FlagSpec:
+class FlagSpec(NamedTuple):
     """Describes a flag to the parser, including whether it takes a value."""
 
     key: str
@@ -31,12 +30,11 @@ class FlagSpec:
     supported: bool = True
 
 
-@dataclass
-class ParsedLine:
+class ParsedLine(NamedTuple):
     """A command line split into ordered (flag, value) pairs and positional arguments."""
 
-    flags: list[tuple[FlagSpec, str]] = field(default_factory=list[tuple[FlagSpec, str]])
-    arguments: list[str] = field(default_factory=list[str])
+    flags: list[tuple[FlagSpec, str]]
+    arguments: list[str]
 
 
 def parse_line(
@@ -47,7 +45,7 @@ def parse_line(
     `specs` maps each spelling ("--name", "-n") to its flag. Unless `interspersed` is set, flag
     parsing stops at the first argument.
     """
-    parsed = ParsedLine()
+    parsed = ParsedLine(flags=[], arguments=[])
     rest = list(reversed(line))
     while rest:
         word = rest.pop()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import secrets
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
@@ -30,7 +29,9 @@ _DOCKER_HUB = re.compile(r"^(docker\.io/library/|docker\.io/)")
 
 def random_name() -> str:
     """Return a random Docker-style service name, such as "brave_hopper"."""
-    return f"{secrets.choice(_ADJECTIVES)}_{secrets.choice(_PEOPLE)}"
+    import random
+
+    return f"{random.choice(_ADJECTIVES)}_{random.choice(_PEOPLE)}"
 
 
 def hostnames(client: Client) -> dict[str, str]:

@@ -7,9 +7,8 @@ place. Otherwise only changed lines are printed.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from textwrap import wrap
-from typing import TextIO
+from typing import NamedTuple, TextIO
 
 MAX_SLOTS_SHOWN = 20
 _LONGEST_ERROR = 75
@@ -33,8 +32,7 @@ _WIDTH_FOR_WIDE_BAR, _WIDTH_FOR_NARROW_BAR = 110, 50
 _UNLIMITED_WIDTH = 1000
 
 
-@dataclass(frozen=True)
-class SlotView:
+class SlotView(NamedTuple):
     """One task's line in the progress display, labeled by replica ("2/3") or node ID."""
 
     name: str
@@ -42,8 +40,7 @@ class SlotView:
     error: str = ""
 
 
-@dataclass(frozen=True)
-class ServiceView:
+class ServiceView(NamedTuple):
     """A snapshot of a service's progress.
 
     `running` counts running tasks, or completed tasks for a job. `active` counts a job's running

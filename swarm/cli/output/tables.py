@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import groupby
-from typing import Any
+from typing import Any, NamedTuple
 
 from swarm.cli.framework.errors import CliError
 from swarm.client import SwarmError
@@ -19,8 +18,7 @@ _TABLE = "table"
 _JSON = "json"
 
 
-@dataclass(frozen=True)
-class Column:
+class Column(NamedTuple):
     """A table column.
 
     `field` is its key in templates and JSON. `truncate` shortens the value unless `--no-trunc` is

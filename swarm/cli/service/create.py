@@ -40,11 +40,12 @@ def create(session: Session, image: str, command: tuple[str, ...], **flags: Any)
     flags["name"] = flags["name"] or random_name()
     spec = create_spec(flags, image, command)
 
-    from swarm.cli.service.plan import show_plan
     from swarm.cli.service.wait import wait_for_service
     from swarm.client.registry_logins import registry_auth
 
     if flags["plan"]:
+        from swarm.cli.service.plan import show_plan
+
         # Creating a service needs no --check-index, since a duplicate name is rejected anyway.
         change = api.PlannedChange(create_service=api.CreateServiceRequest(spec=spec))
         return show_plan(session.client, [change], flags["format"])

@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import groupby
-from typing import Any, TextIO
+from typing import Any, NamedTuple, TextIO
 
 import click
 
@@ -24,8 +24,7 @@ from swarm.model.units import truncate_id
 _LINES_MAX = 2**31 - 1
 
 
-@dataclass(frozen=True)
-class _PrefixOptions:
+class _PrefixOptions(NamedTuple):
     """Options that control the prefix of each log line."""
 
     raw: bool

@@ -9,13 +9,12 @@ from __future__ import annotations
 import contextlib
 import functools
 import queue
-import shutil
 import sys
 import threading
 import time
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from types import MappingProxyType
+from typing import NamedTuple
 
 import click
 
@@ -44,8 +43,7 @@ _DEBOUNCE_S = 0.05
 """Minimum time between two reads of the service, so that bursts of changes are batched."""
 
 
-@dataclass(frozen=True)
-class Convergence:
+class Convergence(NamedTuple):
     """The progress of a service towards its desired state.
 
     `failure` is the latest error from a replica that isn't running. `ended` says why the service
@@ -318,6 +316,8 @@ def wait_for_service(
     Raise CliError if the service is removed, its update is paused, it rolls back without
     `rollback_requested`, or `timeout_s` expires. Outside a terminal, a default timeout applies.
     """
+    import shutil
+
     tty = sys.stdout.isatty()
     if timeout_s is None and not tty:
         timeout_s = DEFAULT_TIMEOUT_S

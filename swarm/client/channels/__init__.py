@@ -7,6 +7,7 @@ library, which takes longer to import than a whole `swarmctl service ls` may tak
 from __future__ import annotations
 
 import enum
+from functools import partial
 from typing import Any, Protocol
 
 from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
@@ -66,8 +67,7 @@ class Stub:
         self._service = service
 
     def __getattr__(self, name: str) -> Any:
-        method = self._service.methods_by_name[name]
-        return lambda request, timeout=None: self._channel.call(method, request, timeout)
+        return partial(self._channel.call, self._service.methods_by_name[name])
 
 
 def path_of(method: MethodDescriptor) -> str:

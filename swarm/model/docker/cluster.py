@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from swarm import api
+from swarm.model.certificate import subject_and_public_key
 from swarm.model.docker import json_values as values
 from swarm.model.docker.codec import from_json, to_json
 from swarm.model.docker.enum_names import AVAILABILITY, LOCAL_NODE_STATE
@@ -111,14 +112,9 @@ def tls_info_to_json(root_pem: bytes) -> Json:
     """
     if not root_pem:
         return {}
-    # The cryptography package is slow to import, and most commands don't need it.
-    from cryptography import x509
-    from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-
-    root = x509.load_pem_x509_certificate(root_pem)
-    key = root.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    subject, key = subject_and_public_key(root_pem)
     return {
         "TrustRoot": root_pem.decode(),
-        "CertIssuerSubject": to_base64(root.subject.public_bytes()),
+        "CertIssuerSubject": to_base64(subject),
         "CertIssuerPublicKey": to_base64(key),
     }

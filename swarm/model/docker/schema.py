@@ -7,7 +7,7 @@ Only exceptions are listed here. By default, a field like `stop_grace_period_ns`
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from typing import NamedTuple
 
 from google.protobuf.message import Message
 
@@ -23,8 +23,7 @@ SPELLINGS = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Field:
+class Field(NamedTuple):
     """The JSON options of one protobuf field, comparable to a struct tag in Go."""
 
     name: str
@@ -35,8 +34,7 @@ class Field:
     quoted: bool = False  # If True, the number is written as a string.
 
 
-@dataclass(frozen=True, slots=True)
-class Constant:
+class Constant(NamedTuple):
     """A JSON key with a fixed value and no corresponding protobuf field."""
 
     key: str

@@ -1,9 +1,8 @@
 """Tests that the client fails over transparently when managers or leaders are lost."""
 
-import contextlib
 import socket
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -36,10 +35,12 @@ def spec(name: str = "web", replicas: int = 1) -> api.ServiceSpec:
     return made
 
 
-@contextlib.contextmanager
-def client_of(*hosts: str, **settings: float) -> Iterator[Client]:
-    with Client(parse_endpoints(hosts), **settings) as client:
-        yield client
+@pytest.fixture(params=[False, True], ids=["full", "light"])
+def client_of(request) -> Callable[..., Client]:
+    """Return a function that makes a client. Each test runs with both kinds of channel."""
+    return lambda *hosts, **timeouts: Client(
+        parse_endpoints(hosts), short_lived=request.param, **timeouts
+    )
 
 
 def list_services(client: Client) -> list[str]:
@@ -87,7 +88,7 @@ def test_the_users_own_daemon_is_found(tmp_path: Path, monkeypatch) -> None:
     assert default_endpoint(environment).name == f"unix://{own}"
 
 
-def test_an_address_asks_for_a_certificate() -> None:
+def test_an_address_asks_for_a_certificate(client_of) -> None:
     with client_of("127.0.0.1:1") as client, pytest.raises(SwarmError, match="set SWARM_CERT_PATH"):
         list_services(client)
 
@@ -213,14 +214,14 @@ def test_a_certificate_that_is_not_there(tmp_path: Path) -> None:
         found.read()
 
 
-def test_a_list_of_100_000_tasks_is_no_message_too_large(start, cluster) -> None:
+def test_a_list_of_100_000_tasks_is_no_message_too_large(client_of, start, cluster) -> None:
     cluster.nodes["m1"].node.status.message = "x" * (65 << 20)
     with client_of(start().host) as client:
         nodes = client.nodes.list()
     assert sum(view.ByteSize() for view in nodes) > 65 << 20
 
 
-def test_an_address_without_a_certificate_is_passed_over(start, cluster) -> None:
+def test_an_address_without_a_certificate_is_passed_over(client_of, start, cluster) -> None:
     cluster.create(spec())
     manager = start()
     with client_of("127.0.0.1:1", manager.host) as client:
@@ -234,7 +235,7 @@ def test_an_address_without_a_certificate_is_passed_over(start, cluster) -> None
     )
 
 
-def test_a_request_that_no_manager_reads(start) -> None:
+def test_a_request_that_no_manager_reads(client_of, start) -> None:
     with (
         client_of(start().host) as client,
         pytest.raises(SwarmError, match="Make it smaller or split it"),
@@ -242,7 +243,7 @@ def test_a_request_that_no_manager_reads(start) -> None:
         client.services.create(spec("a" * (5 << 20)))
 
 
-def test_nobody_there(sockets: Path) -> None:
+def test_nobody_there(client_of, sockets: Path) -> None:
     hosts = [f"unix://{sockets}/a", f"unix://{sockets}/b"]
     with client_of(*hosts) as client, pytest.raises(SwarmError) as error:
         list_services(client)
@@ -252,13 +253,13 @@ def test_nobody_there(sockets: Path) -> None:
     )
 
 
-def test_the_first_manager_is_down(start, sockets: Path, cluster) -> None:
+def test_the_first_manager_is_down(client_of, start, sockets: Path, cluster) -> None:
     cluster.create(spec())
     with client_of(f"unix://{sockets}/none", start().host) as client:
         assert list_services(client) == ["web"]
 
 
-def test_a_manager_is_killed_between_calls(start, cluster) -> None:
+def test_a_manager_is_killed_between_calls(client_of, start, cluster) -> None:
     cluster.create(spec())
     first, second = start(), start()
     with client_of(f"{first.host},{second.host}") as client:
@@ -268,7 +269,7 @@ def test_a_manager_is_killed_between_calls(start, cluster) -> None:
     assert (first.calls, second.calls) == (["ListServices"], ["ListServices"])
 
 
-def test_a_change_whose_answer_was_lost_is_made_once(start, cluster) -> None:
+def test_a_change_whose_answer_was_lost_is_made_once(client_of, start, cluster) -> None:
     first, second = start(), start()
     first.lose_answers = 1
     with client_of(first.host, second.host) as client:
@@ -278,7 +279,7 @@ def test_a_change_whose_answer_was_lost_is_made_once(start, cluster) -> None:
     assert len(set(cluster.request_ids)) == 1
 
 
-def test_without_a_leader_it_is_asked_again_until_there_is_one(start, cluster) -> None:
+def test_without_a_leader_it_is_asked_again_until_there_is_one(client_of, start, cluster) -> None:
     only = start()
     only.refuse = "there is no leader"
     enter = only._enter
@@ -294,7 +295,7 @@ def test_without_a_leader_it_is_asked_again_until_there_is_one(start, cluster) -
     assert len(only.calls) == 3
 
 
-def test_no_leader_for_good(start) -> None:
+def test_no_leader_for_good(client_of, start) -> None:
     only = start()
     only.refuse = "The swarm does not have a leader."
     with client_of(only.host, deadline_s=0.4) as client:
@@ -309,7 +310,7 @@ def test_no_leader_for_good(start) -> None:
     )
 
 
-def test_manager_error_is_preferred_to_connection_error(start, sockets: Path) -> None:
+def test_manager_error_is_preferred_to_connection_error(client_of, start, sockets: Path) -> None:
     only = start()
     only.refuse = "The swarm does not have a leader."
     gone = [f"unix://{sockets}/gone-{number}" for number in (1, 2)]
@@ -321,7 +322,7 @@ def test_manager_error_is_preferred_to_connection_error(start, sockets: Path) ->
         list_services(client)
 
 
-def test_a_worker_is_passed_over(start, cluster) -> None:
+def test_a_worker_is_passed_over(client_of, start, cluster) -> None:
     worker, manager = start(), start()
     worker.foreign = True
     with client_of(worker.host, manager.host) as client:
@@ -333,7 +334,7 @@ def test_a_worker_is_passed_over(start, cluster) -> None:
     )
 
 
-def test_a_silent_manager_is_passed_over(start, sockets: Path) -> None:
+def test_a_silent_manager_is_passed_over(client_of, start, sockets: Path) -> None:
     """A manager frozen by SIGSTOP still accepts connections but never responds."""
     path = sockets / "silent"
     with socket.socket(socket.AF_UNIX) as silent:
@@ -343,7 +344,7 @@ def test_a_silent_manager_is_passed_over(start, sockets: Path) -> None:
             assert list_services(client) == []
 
 
-def test_refusals_are_not_asked_again(start, cluster) -> None:
+def test_refusals_are_not_asked_again(client_of, start, cluster) -> None:
     first, second = start(), start()
     with client_of(first.host, second.host) as client, pytest.raises(SwarmError) as error:
         client.services.get("nosuch")
@@ -351,7 +352,7 @@ def test_refusals_are_not_asked_again(start, cluster) -> None:
     assert not second.calls
 
 
-def test_a_watch_goes_on_at_the_next_manager(start, cluster) -> None:
+def test_a_watch_goes_on_at_the_next_manager(client_of, start, cluster) -> None:
     first, second = start(), start()
     with client_of(first.host, second.host) as client:
         stream = client.cluster.watch(api.WatchRequest())

@@ -1,8 +1,11 @@
 """Tests that the JSON of nodes, tasks and the cluster matches a Docker daemon's."""
 
+import base64
 from datetime import UTC, datetime
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from swarm import api
 from swarm.model.docker import codec
@@ -200,6 +203,12 @@ def test_tls_info_is_of_the_root() -> None:
     assert shown["TrustRoot"].startswith("-----BEGIN CERTIFICATE-----")
     assert set(shown) == {"TrustRoot", "CertIssuerSubject", "CertIssuerPublicKey"}
     assert tls_info_to_json(b"") == {}
+    parsed = x509.load_pem_x509_certificate(root.certificate_pem)
+    key = parsed.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    assert base64.b64decode(shown["CertIssuerSubject"]) == parsed.subject.public_bytes()
+    assert base64.b64decode(shown["CertIssuerPublicKey"]) == key
+    with pytest.raises(ValueError):
+        tls_info_to_json(root.key_pem)
 
 
 def test_maps_are_written_by_key() -> None:

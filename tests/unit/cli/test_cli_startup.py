@@ -1,0 +1,69 @@
+"""Keeps swarmctl's daily commands quick by checking what they import, which needs no clock.
+
+If a test fails, import the module inside the function that needs it. `python -X importtime -m
+swarm.cli ...` shows who imports it, and `python -m benchmarks.commands` what it costs.
+"""
+
+import subprocess
+import sys
+
+import pytest
+
+from swarm import api
+
+# Each of these takes between 3 and 150 ms to import.
+SLOW_MODULES = {
+    "aiodocker", "aiohttp", "asyncio", "cryptography", "email", "fractions",
+    "google.protobuf.text_format", "grpc", "hashlib", "importlib.metadata", "jsonschema", "logging",
+    "rich", "ruamel", "socket", "ssl", "subprocess", "tarfile", "tempfile",
+}  # fmt: skip
+PROGRAM = """
+import sys
+before = set(sys.modules)
+from swarm.cli.__main__ import main
+for command in sys.argv[1:]:
+    assert main(command.split()) == 0, command
+    print("imported by", command, ":", *sys.modules.keys() - before, file=sys.stderr)
+"""
+DAILY_COMMANDS = (
+    "service create --name web --replicas 2 -p 80:80 -e A=b nginx",
+    "service ls",
+    "service ps web",
+    "service inspect web",
+    "service inspect --format {{.ID}} web",
+    "service update --image nginx:2 web",
+    "service scale web=3",
+    "service logs web",
+    "node ls",
+    "node ps alpha",
+    "node inspect alpha",
+    "network ls",
+    "stack ls",
+    "ps",
+    "logs web",
+    "service rm web",
+)
+
+
+def run_python(program: str, *words: str) -> str:
+    command = [sys.executable, "-c", program, *words]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stderr
+
+
+def test_daily_commands_import_no_slow_module(manager) -> None:
+    lines = run_python(PROGRAM, *DAILY_COMMANDS).splitlines()
+    reports = [line.split(" : ") for line in lines if line.startswith("imported by")]
+    assert len(reports) == len(DAILY_COMMANDS)
+    for command, modules in reports:
+        assert not SLOW_MODULES.intersection(modules.split()), command
+
+
+def test_deferred_module_is_imported_when_it_is_used(
+    manager, cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python")
+    cluster.create(api.ServiceSpec(annotations=api.Annotations(name="web")))
+    assert "google.protobuf.text_format" in run_python(PROGRAM, "service rm web")
+    assert not cluster.services
