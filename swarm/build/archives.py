@@ -1,13 +1,16 @@
-"""Safely extracts untrusted tar archives."""
+"""Safely extracts and reads untrusted tar archives."""
 
 from __future__ import annotations
 
+import io
 import lzma
+import posixpath
 import tarfile
 import zlib
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, Literal
 
 _DAMAGED = (
     tarfile.TarError,
@@ -40,11 +43,60 @@ def unpack(archive: IO[bytes], folder: Path) -> None:
     trusting: dict[str, Any] = {"filter": "fully_trusted"}
     if not hasattr(tarfile, "fully_trusted_filter"):
         trusting = {}
+    with open_archive(archive) as tar:
+        tar.extractall(folder, members=checked_members(tar), **trusting)  # noqa: S202 - members are checked
+
+
+@contextmanager
+def open_archive(archive: IO[bytes], mode: Literal["r", "r|*"] = "r") -> Generator[tarfile.TarFile]:
+    """Open a tar archive, which may be compressed. Raise UnusableArchive if it is corrupt."""
     try:
-        with tarfile.open(fileobj=archive) as tar:
-            tar.extractall(folder, members=checked_members(tar), **trusting)  # noqa: S202 - members are checked
+        with tarfile.open(fileobj=archive, mode=mode) as tar:
+            yield tar
     except _DAMAGED as error:
         raise UnusableArchive(str(error)) from None
+
+
+def copy_as_root(source: IO[bytes], target: IO[bytes], bytes_max: int) -> None:
+    """Copy an archive as it arrives, uncompressed and with root as the owner of every file.
+
+    Raise UnusableArchive if it is corrupt or the copy would be larger than `bytes_max`.
+    """
+    with open_archive(source, "r|*") as tar, tarfile.open(fileobj=target, mode="w") as copy:
+        for member in tar:
+            if target.tell() + member.size > bytes_max:
+                raise UnusableArchive(f"it is larger than {bytes_max} bytes")
+            member.uid = member.gid = 0
+            member.uname = member.gname = ""
+            # Keep only extended attributes, because other headers could override the owner.
+            headers = member.pax_headers.items()
+            member.pax_headers = {k: v for k, v in headers if k.startswith("SCHILY.xattr.")}
+            content = tar.extractfile(member) if member.isreg() else None
+            member.type = tarfile.REGTYPE if content else member.type
+            copy.addfile(member, content)
+
+
+def read_file(tar: tarfile.TarFile, name: str, bytes_max: int) -> bytes | None:
+    """Return the content of a file in the archive, or None if there is no such file.
+
+    Raise UnusableArchive if it is larger than `bytes_max`.
+    """
+    member_by_name = {posixpath.normpath(member.name): member for member in tar}
+    try:
+        file = tar.extractfile(member_by_name[posixpath.normpath(name)])
+    except KeyError:
+        return None
+    content = file.read(bytes_max + 1) if file is not None else None
+    if content is not None and len(content) > bytes_max:
+        raise UnusableArchive(f"{name} is larger than {bytes_max} bytes")
+    return content
+
+
+def add_file(tar: tarfile.TarFile, name: str, content: bytes) -> None:
+    """Add a file to the archive. When it is unpacked, it replaces an earlier one of that name."""
+    info = tarfile.TarInfo(name)
+    info.size, info.mode = len(content), 0o644
+    tar.addfile(info, io.BytesIO(content))
 
 
 def _check_member(member: tarfile.TarInfo, folder: Path) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 INSTRUCTIONS = frozenset(
     [
@@ -34,9 +34,11 @@ INSTRUCTIONS = frozenset(
 )
 _DIRECTIVE = re.compile(r"#\s*(\w+)\s*=\s*(\S+)\s*")
 # A heredoc marker must be a separate word, so that `$((1<<20))` doesn't match.
-_HEREDOC = re.compile(r"(?:^|\s)[0-9]*<<-?(['\"]?)(\w+)\1(?=\s|$)")
+_HEREDOC = re.compile(r"""[0-9]*<<(?P<dash>-?)(['"]?)(?P<name>[\w.-]+)\2""")
+# A shell word, in which quoted parts may contain spaces.
+_WORD = re.compile(r"""(?:\\.|"(?:\\.|[^"\\])*"|'[^']*'|\S)+""")
 _VARIABLE = re.compile(r"\$(?:\{(\w+)(?::([-+])([^}]*))?\}|(\w+))")
-_FROM_FLAG = re.compile(r"--from=(\S+)")
+_FROM_FLAG = re.compile(r"(?:--|--mount=|--mount=.*,)from=([^,]+)")
 
 
 class DockerfileError(ValueError):
@@ -44,16 +46,47 @@ class DockerfileError(ValueError):
 
 
 @dataclass(frozen=True, slots=True)
+class Heredoc:
+    """A here-document. `content` ends with a newline, and `<<-` has removed its leading tabs."""
+
+    name: str
+    content: str
+
+
+@dataclass(frozen=True, slots=True)
 class Instruction:
+    """An instruction. It spans `line` to `last_line`, which count from 1."""
+
     line: int
+    last_line: int
     keyword: str
     rest: str
+    heredocs: tuple[Heredoc, ...] = ()
+
+    def split_flags(self) -> tuple[list[str], str]:
+        """Return the leading flags, such as `--from=build`, and the text after them."""
+        flags: list[str] = []
+        for word in _WORD.finditer(self.rest):
+            if not word[0].startswith("--"):
+                return flags, self.rest[word.start() :]
+            flags.append(word[0])
+        return flags, ""
+
+
+def split_lines(text: str) -> list[str]:
+    """Split a Dockerfile into lines. Unlike `splitlines`, this keeps form feeds and the like."""
+    return re.split(r"\r?\n", text.removeprefix("\ufeff").removesuffix("\n").removesuffix("\r"))
+
+
+def syntax_image(text: str) -> str:
+    """Return the image that a `# syntax=` line names as the Dockerfile's parser, or ""."""
+    return _directives(split_lines(text)).get("syntax", "")
 
 
 def parse(text: str) -> list[Instruction]:
-    """Return the instructions with their starting lines, or raise DockerfileError."""
-    lines = text.removeprefix("\ufeff").splitlines()
-    escape = _escape_char(lines)
+    """Return the instructions of a Dockerfile, or raise DockerfileError."""
+    lines = split_lines(text)
+    escape = _directives(lines).get("escape", "\\")
     found: list[Instruction] = []
     at = 0
     while at < len(lines):
@@ -68,14 +101,9 @@ def parse(text: str) -> list[Instruction]:
             logical += (lines[at - 1].rstrip() if logical else line).removesuffix(escape)
             if not line.endswith(escape):
                 break
-        if not logical.strip():
-            continue
-        found.append(_parse_instruction(start, logical))
-        if found[-1].keyword in ("RUN", "COPY", "ADD"):
-            for _, end in _HEREDOC.findall(logical):
-                while at < len(lines) and lines[at].strip() != end:
-                    at += 1
-                at += 1
+        if logical.strip():
+            found.append(_read_heredocs(_parse_instruction(start, at, logical), lines))
+            at = found[-1].last_line
     first = next((one for one in found if one.keyword != "ARG"), None)
     if first is None:
         raise DockerfileError("1: file with no instructions. Begin with FROM.")
@@ -85,7 +113,7 @@ def parse(text: str) -> list[Instruction]:
 
 
 def base_images(instructions: list[Instruction], build_args: Mapping[str, str]) -> list[str]:
-    """Return the distinct images used by FROM and COPY --from, excluding build stages."""
+    """Return the distinct images that FROM, COPY and RUN use, excluding build stages."""
     values: dict[str, str] = {}
     stages: set[str] = {"scratch"}
     found: dict[str, None] = {}
@@ -104,24 +132,45 @@ def base_images(instructions: list[Instruction], build_args: Mapping[str, str]) 
                     found[name] = None
             if len(words) == 3 and words[1].lower() == "as":
                 stages.add(words[2].lower())
-        elif one.keyword == "COPY" and (source := _FROM_FLAG.search(one.rest)):
-            name = source[1]
-            if name.lower() not in stages and not name.isdecimal():
-                found[name] = None
+        else:
+            for source in filter(None, map(_FROM_FLAG.match, one.split_flags()[0])):
+                if source[1].lower() not in stages and not source[1].isdecimal():
+                    found[source[1]] = None
     return list(found)
 
 
 def line_of(instructions: list[Instruction], step: str) -> int:
     """Return the line number of a build step such as `RUN make all`, or 0 if not found."""
-    wanted = " ".join(step.split())
+    wanted = _comparable(step)
     for one in instructions:
-        shown = " ".join(f"{one.keyword} {one.rest}".split())
+        shown = _comparable(f"{one.keyword} {one.rest}")
         if shown == wanted or (len(wanted) > 12 and shown.startswith(wanted.removesuffix("..."))):
             return one.line
     return 0
 
 
-def _parse_instruction(line: int, logical: str) -> Instruction:
+def _comparable(step: str) -> str:
+    """Drop the quotes and backslashes of a step, as BuildKit does when it prints one."""
+    return " ".join(re.sub(r"""["'\\]""", "", step).split())
+
+
+def _read_heredocs(one: Instruction, lines: list[str]) -> Instruction:
+    """Return the instruction with the here-documents that follow it in `lines`."""
+    if one.keyword not in ("RUN", "COPY", "ADD"):
+        return one
+    heredocs: list[Heredoc] = []
+    at = one.last_line
+    for marker in filter(None, map(_HEREDOC.fullmatch, _WORD.findall(one.rest))):
+        name, indent = marker["name"], "\t" if marker["dash"] else ""
+        end = next((n for n in range(at, len(lines)) if lines[n].lstrip(indent) == name), None)
+        if end is None:
+            raise DockerfileError(f"{one.line}: unterminated heredoc. End it with a line {name}.")
+        heredocs.append(Heredoc(name, "".join(f"{x.lstrip(indent)}\n" for x in lines[at:end])))
+        at = end + 1
+    return replace(one, last_line=at, heredocs=tuple(heredocs))
+
+
+def _parse_instruction(line: int, last_line: int, logical: str) -> Instruction:
     keyword, *others = logical.split(None, 1)
     rest = "".join(others)
     if keyword.upper() not in INSTRUCTIONS:
@@ -132,7 +181,7 @@ def _parse_instruction(line: int, logical: str) -> Instruction:
         raise DockerfileError(
             f"{line}: {keyword.upper()} must have two arguments, as in NAME=VALUE"
         )
-    return Instruction(line, keyword.upper(), rest.strip())
+    return Instruction(line, last_line, keyword.upper(), rest.strip())
 
 
 def _split_words(text: str) -> list[str]:
@@ -142,14 +191,15 @@ def _split_words(text: str) -> list[str]:
         return text.split()
 
 
-def _escape_char(lines: list[str]) -> str:
+def _directives(lines: list[str]) -> dict[str, str]:
+    """Return the parser directives, which are the `# name=value` lines at the very top."""
+    found: dict[str, str] = {}
     for line in lines:
         directive = _DIRECTIVE.fullmatch(line.strip())
         if directive is None:
             break
-        if directive[1].lower() == "escape":
-            return directive[2]
-    return "\\"
+        found[directive[1].lower()] = directive[2]
+    return found
 
 
 def _expand_args(text: str, values: Mapping[str, str]) -> str:

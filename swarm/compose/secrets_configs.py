@@ -68,6 +68,18 @@ def owned_specs(
     return specs
 
 
+def build_secrets(build: Fields, project: Project) -> dict[str, bytes]:
+    """Return the content of the secrets in a `build` section by id, or raise ComposeError."""
+    found: dict[str, bytes] = {}
+    for entry in build.section_list("secrets"):
+        source = entry.text("source")
+        content = project.contents.get(("secrets", source))
+        if content is None:
+            raise entry.error("source", "must name a secret from a file or a variable that is set")
+        found[entry.text("target") or source] = content
+    return found
+
+
 def _read_data(fields: Fields, known: bytes | None) -> bytes:
     """Return the content of a secret or config. Pass `known` if it was already read."""
     given = [key for key in _SOURCES if key in fields.node.entries]

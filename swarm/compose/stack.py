@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.compose.errors import ComposeError, Place
@@ -12,7 +12,7 @@ from swarm.compose.names import Names
 from swarm.compose.networks import parse_networks
 from swarm.compose.project import Note, Project
 from swarm.compose.references import dependency_order
-from swarm.compose.secrets_configs import owned_specs
+from swarm.compose.secrets_configs import build_secrets, owned_specs
 from swarm.compose.service_spec import image_of, service_spec
 from swarm.compose.tree import Mapping, Scalar, as_mapping
 
@@ -37,6 +37,10 @@ class Build:
     # Additional tags for the built image.
     tags: list[str]
     no_cache: bool
+    pull: bool
+    platform: str
+    # The content of each build secret, by the id under which the Dockerfile mounts it.
+    secrets: dict[str, bytes] = field(repr=False)
     place: Place
 
 
@@ -126,6 +130,9 @@ def _parse_build(
         labels=fields.text_map("labels"),
         tags=fields.text_list("tags"),
         no_cache=bool(fields.boolean("no_cache")),
+        pull=bool(fields.boolean("pull")),
+        platform=Fields(node, f"services.{key}").text("platform"),
+        secrets=build_secrets(fields, project),
         place=written.place,
     )
     if build.dockerfile and build.inline:

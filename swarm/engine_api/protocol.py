@@ -38,6 +38,10 @@ class Request:
     body: Json
     upload: BinaryIO = field(default_factory=io.BytesIO)
 
+    def get_all(self, name: str) -> list[str]:
+        """Return every value of a query parameter that may be repeated."""
+        return [value for key, value in self.query.items() if key == name]
+
     def get_bool(self, name: str) -> bool:
         """Parse a boolean query parameter by Docker's rules."""
         return self.query.get(name, "").strip().lower() not in ("", "0", "no", "false", "none")

@@ -17,6 +17,7 @@ from aiohttp import web
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.channels import CallError, StatusCode
 from swarm.engine_api import (
+    build,
     cluster,
     containers,
     execs,
@@ -37,7 +38,7 @@ from swarm.model.docker.versions import API_VERSION, MIN_API_VERSION
 
 _NOUNS = (
     system, cluster, nodes, services, tasks, containers, execs, volumes, secrets_configs,
-    networks, images, logs,
+    networks, images, build, logs,
 )  # fmt: skip
 log = logging.getLogger(__name__)
 # The thread pool sizes for ordinary requests and for long-lived streams (logs, events, exec).

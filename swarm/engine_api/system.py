@@ -74,6 +74,8 @@ def ping_headers(client: Client) -> dict[str, str]:
     """Return the headers of /_ping, from which Docker's client learns which commands to offer."""
     headers = {
         "Api-Version": API_VERSION,
+        # Version 1 tells clients to upload the context to POST /build, and not to use BuildKit.
+        "Builder-Version": "1",
         "Docker-Experimental": "false",
         "Ostype": "linux",
         "Cache-Control": "no-cache, no-store, must-revalidate",

@@ -61,6 +61,13 @@ NETWORKS_PER_SERVICE_MAX = 128
 # A service's aliases are capped because they are resent to agents whenever a task starts or stops.
 ALIASES_MAX = 100
 
+# A Dockerfile is read into memory by whoever parses it.
+DOCKERFILE_BYTES_MAX = 8 << 20
+# The Engine API keeps a build context in a temporary file until the build ends.
+BUILD_CONTEXT_BYTES_MAX = 16 << 30
+# buildah receives a build secret in a variable, and Linux limits each variable to 128 KiB.
+BUILD_SECRET_BYTES_MAX = 100 << 10
+
 # The limit on a node's description leaves room for 2,000 images and 2,000 volumes (370 KiB).
 NODE_DESCRIPTION_BYTES_MAX = 512 << 10
 # The limit on a task's status leaves room for 1,000 published ports (40 KiB).

@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 import json
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -386,6 +387,28 @@ def test_a_body_that_makes_no_sense_is_refused(docker: Docker, body: str) -> Non
     assert response.status == 400
     expected = "TargetPort is out of range" if "TargetPort" in str(body) else "valid"
     assert expected in json.loads(response.read())["message"]
+
+
+@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("buildah"), reason="buildah, and root")
+def test_docker_build_adds_an_image_to_the_cluster(docker: Docker, tmp_path: Path) -> None:
+    (tmp_path / "file").write_text("content")
+    (tmp_path / "other").write_text("FROM swarm/demo\nARG A\nCOPY --link file /\nENV B=$A\n")
+    options = ("--compress", "--tag=built:1", "--tag=built", "--build-arg=A=1", "--label=a=b")
+    said = docker.do("build", *options, f"--file={tmp_path}/other", str(tmp_path))
+    assert said.endswith("Successfully tagged built:1\nSuccessfully tagged built:latest")
+    [image] = json.loads(docker.do("image", "inspect", "built:1"))
+    assert f"Successfully built {image['Id'][7:19]}" in said
+    assert "B=1" in image["Config"]["Env"]
+    assert image["Config"]["Labels"] == {"a": "b"}
+
+    failed = docker.run("build", "-q", "-", stdin="FROM built:1\nRUN cat /file && exit 3\n")
+    assert failed.returncode
+    assert "content" in failed.stderr
+    assert "exit status 3" in failed.stderr
+    refused = docker.run("build", "-", stdin="FROM built:1\nRUNN\n")
+    assert "dockerfile parse error line 2: unknown instruction: RUNN" in refused.stderr
+    answer = docker.get("/build", "POST", "no archive")
+    assert (answer.status, b"context can't be used" in answer.read()) == (400, True)
 
 
 def test_the_socket_is_its_users_alone(docker: Docker) -> None:

@@ -8,8 +8,10 @@ import hashlib
 import os
 import shutil
 import tarfile
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -20,8 +22,9 @@ from swarm.worker.images.layout import Layout
 from swarm.worker.images.serving import load_bases
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
+from swarm.worker.runtime.docker.images import DockerImages
 from swarm.worker.runtime.docker.runtime import DockerRuntime
-from swarm.worker.runtime.port import Identity, RuntimeRefused
+from swarm.worker.runtime.port import Identity, RuntimeFailed, RuntimeRefused
 
 pytestmark = pytest.mark.skipif(
     os.geteuid() != 0 or shutil.which("buildah") is None, reason="buildah, and root"
@@ -81,12 +84,14 @@ def context_of(folder: Path, dockerfile: str) -> Path:
     return archive
 
 
-async def built(builder: Builder, folder: Path, dockerfile: str, base: Path) -> tuple[Any, ...]:
+async def built(
+    builder: Builder, folder: Path, dockerfile: str, base: Path, **more: Any
+) -> tuple[Any, ...]:
     """Build an image into a new store, and return the store, the image and the build output."""
     await builder.load_base(BASE, base)
     context = context_of(folder, dockerfile)
     said = ""
-    settings = api.BuildSettings(names=["app:1"], build_args={"WHO": "you", "TAG": "1"})
+    settings = api.BuildSettings(names=["app:1"], build_args={"WHO": "you", "TAG": "1"}, **more)
     async for text in builder.build(settings, context, folder / "result.tar"):
         said += text
     store = ImageStore(Layout(folder / "images"))
@@ -150,7 +155,7 @@ async def _both_build(dockerd: Path, tmp_path: Path) -> None:
         assert files(one, image)["srv/app/out"][4] == "/etc/passwd"
 
         _, again, said = await built(engine, tmp_path / "engine2", DOCKERFILE, base)
-        assert "Using cache" in said
+        assert "CACHED" in said
         assert again.config_digest == image.config_digest
         _, _, said = await built(buildah, tmp_path / "other2", DOCKERFILE, base)
         assert "Using cache" in said
@@ -162,11 +167,97 @@ async def _both_build(dockerd: Path, tmp_path: Path) -> None:
         for name, builder in (("engine", engine), ("other", buildah)):
             with pytest.raises(RuntimeRefused, match=r"\b3\b"):
                 await built(builder, tmp_path / f"{name}3", failing, base)
-            with pytest.raises(RuntimeRefused, match="etc/passwd"):
+            with pytest.raises(RuntimeRefused, match=r"etc\b.*no such file"):
                 await built(builder, tmp_path / f"{name}4", outside, base)
         assert str(tmp_path) not in await asyncio.to_thread(Path("/proc/self/mounts").read_text)
     finally:
         await runtime.close()
+
+
+@pytest.fixture(params=["docker", "buildah"])
+async def builder(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Builder]:
+    if request.param == "buildah":
+        yield BuildahBuilder(tmp_path / "buildah")
+        return
+    socket = await asyncio.to_thread(request.getfixturevalue, "dockerd")
+    runtime = DockerRuntime(Identity("c", "n"), str(socket), tmp_path / "scratch")
+    yield runtime.images
+    await runtime.close()
+
+
+@pytest.fixture
+async def base(tmp_path: Path) -> Path:
+    await write_demo_image(tmp_path / "base.tar", BASE)
+    return tmp_path / "base.tar"
+
+
+def digest_of(content: str) -> str:
+    return hashlib.sha256(content.encode()).hexdigest()
+
+
+NEW_SYNTAX = r"""# syntax=docker/dockerfile:1.4
+FROM --platform=$BUILDPLATFORM base:1 AS tools
+ARG WHO
+RUN --mount=type=cache,target=/cache --mount=type=bind,source=deep,target=/in <<EOF
+mkdir /made
+# It's a "comment".
+printf '%s\n' "$WHO" \
+  'a\tb' $((1<<3)) >/made/script
+cp /in/file /made/bound
+EOF
+RUN cat <<-ONE >/made/one && cat <<'TWO' >/made/two
+	for $WHO
+	ONE
+for $WHO
+TWO
+RUN <<EOF
+#!/bin/busybox cat
+printed by its interpreter
+EOF
+RUN --mount=type=secret,id=token cp /run/secrets/token /made/token \
+ && stat -f -c 'kept on %T' /run/secrets/token
+FROM base:1 AS wanted
+COPY --link --from=tools /made /made
+COPY --link --chmod=751 deep/file /mode
+FROM not-needed.invalid/image
+"""
+
+
+@pytest.mark.timeout(300)
+async def test_buildkit_syntax_builds_without_docker_hub(
+    builder: Builder, base: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(DockerImages, "pull", AsyncMock(side_effect=RuntimeFailed("offline")))
+    secrets = {"token": "zwölf\n".encode()}
+    store, image, said = await built(
+        builder, tmp_path / "1", NEW_SYNTAX, base, target="wanted", secrets=secrets
+    )
+    made = files(store, image)
+    assert {name[5:]: file[5] for name, file in made.items() if name.startswith("made/")} == {
+        "script": digest_of("you\na\\tb\n8\n"),
+        "bound": digest_of("content"),
+        "one": digest_of("for you\n"),
+        "two": digest_of("for $WHO\n"),
+        "token": digest_of("zwölf\n"),
+    }
+    assert made["mode"][1] == "0o751"
+    assert "printed by its interpreter\n" in said
+    assert "kept on tmpfs" in said
+
+
+@pytest.mark.timeout(300)
+async def test_cache_mount_survives_its_build(builder: Builder, base: Path, tmp_path: Path) -> None:
+    mounted = "FROM base:1\nRUN --mount=type=cache,target=/kept "
+    await built(builder, tmp_path / "1", f"{mounted} echo $((6*7)) >/kept/file", base)
+    _, _, said = await built(builder, tmp_path / "2", f"{mounted} sed s/^/=/ /kept/file", base)
+    assert "=42\n" in said
+
+
+@pytest.mark.timeout(300)
+async def test_platform_is_that_of_the_image(builder: Builder, base: Path, tmp_path: Path) -> None:
+    dockerfile = "FROM scratch\nCOPY deep/file /\n"
+    _, image, _ = await built(builder, tmp_path / "1", dockerfile, base, platform="linux/s390x")
+    assert image.architecture == "s390x"
 
 
 async def test_build_from_demo_image_needs_no_registry(tmp_path: Path) -> None:

@@ -474,6 +474,26 @@ class BuildSettings(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class SecretsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.bytes
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.bytes = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NAMES_FIELD_NUMBER: _builtins.int
     DOCKERFILE_FIELD_NUMBER: _builtins.int
     BUILD_ARGS_FIELD_NUMBER: _builtins.int
@@ -481,10 +501,17 @@ class BuildSettings(_message.Message):
     NO_CACHE_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
     BASES_FIELD_NUMBER: _builtins.int
+    PULL_FIELD_NUMBER: _builtins.int
+    PLATFORM_FIELD_NUMBER: _builtins.int
+    SECRETS_FIELD_NUMBER: _builtins.int
     dockerfile: _builtins.str
     """The Dockerfile's path within the build context. Default: "Dockerfile"."""
     target: _builtins.str
     no_cache: _builtins.bool
+    pull: _builtins.bool
+    """Pull the base images from their registries, even if the cluster or the builder has them."""
+    platform: _builtins.str
+    """The platform to build for, such as "linux/arm64". Default: that of the node that builds."""
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -494,6 +521,10 @@ class BuildSettings(_message.Message):
     @_builtins.property
     def bases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """NAME=DIGEST for each base image. The digest is empty if the cluster doesn't have the image."""
+
+    @_builtins.property
+    def secrets(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
+        """The content of each secret for `RUN --mount=type=secret`, by id. It is never written to disk."""
 
     def __init__(
         self,
@@ -505,10 +536,13 @@ class BuildSettings(_message.Message):
         no_cache: _builtins.bool = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         bases: _abc.Iterable[_builtins.str] | None = ...,
+        pull: _builtins.bool = ...,
+        platform: _builtins.str = ...,
+        secrets: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bases", b"bases", "build_args", b"build_args", "dockerfile", b"dockerfile", "labels", b"labels", "names", b"names", "no_cache", b"no_cache", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bases", b"bases", "build_args", b"build_args", "dockerfile", b"dockerfile", "labels", b"labels", "names", b"names", "no_cache", b"no_cache", "platform", b"platform", "pull", b"pull", "secrets", b"secrets", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

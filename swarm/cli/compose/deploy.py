@@ -215,6 +215,9 @@ def build_images(client: Client, builds: Sequence[Build], *, quiet: bool = False
             labels=build.labels,
             target=build.target,
             no_cache=build.no_cache,
+            pull=build.pull,
+            platform=build.platform,
+            secrets=build.secrets,
         )
         file = str(context / build.dockerfile) if build.dockerfile else None
         try:

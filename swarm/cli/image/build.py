@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import os
 import re
 import shutil
@@ -17,8 +16,10 @@ import click
 
 from swarm import api
 from swarm.build import dockerfile
+from swarm.build.archives import UnusableArchive, add_file, unpack
 from swarm.build.dockerfile import DockerfileError, Instruction
 from swarm.build.dockerignore import BadPattern, Ignore
+from swarm.build.downgrade import downgrade
 from swarm.cli import regular_file
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
@@ -28,7 +29,11 @@ from swarm.cli.image.group import read_chunks
 from swarm.cli.service.values import to_map
 from swarm.client import Client, SwarmError
 
-_STEP = re.compile(r"(?:\[\d+/\d+\] )?STEP (?P<part>\d+/\d+)\s?: (?P<text>.*)", re.IGNORECASE)
+# The line with which buildah, Docker's classic builder or BuildKit announces a step.
+_STEP = re.compile(
+    r"^(?:(?:\[\d+/\d+\] )?STEP \d+/\d+ ?:|#\d+ \[[^]\n]*\d+/\d+\]) (.*)",
+    re.IGNORECASE | re.MULTILINE,
+)
 _FROM_OUTSIDE = ".dockerfile.from-outside-the-context"
 _STDIN = "-"
 
@@ -45,8 +50,7 @@ _STDIN = "-"
         "--cpuset-cpus", "--cpuset-mems", "--iidfile", "--isolation",
         "--memory", "-m", "--memory-swap", "--metadata-file",
         "--network", "--no-cache-filter", "--output", "-o",
-        "--platform", "--provenance", "--pull", "--push", "--sbom",
-        "--secret", "--security-opt", "--shm-size", "--squash", "--ssh",
+        "--provenance", "--push", "--sbom", "--security-opt", "--shm-size", "--squash", "--ssh",
         "--ulimit",
     ),
 )  # fmt: skip
@@ -68,6 +72,15 @@ _STDIN = "-"
 @click.option("--target", type=STRING, help="Set the target build stage to build")
 @ignored_option("--load", help="Load the image into the cluster (always on)")
 @docker_bool_option("--no-cache", help="Do not use cache when building the image")
+@click.option("--platform", type=STRING, help="Set target platform for build")
+@docker_bool_option("--pull", help="Always attempt to pull all referenced images")
+@click.option(
+    "--secret",
+    "secrets",
+    type=LIST,
+    multiple=True,
+    help='Secret to expose to the build (format: "id=mysecret[,src=/local/secret]")',
+)
 @click.option("--progress", type=STRING, help='Set type of progress output (always "plain")')
 @ignored_option(
     "--rm",
@@ -86,6 +99,9 @@ def build(
     labels: tuple[str, ...],
     target: str | None,
     no_cache: bool,
+    platform: str | None,
+    pull: bool,
+    secrets: tuple[str, ...],
     progress: str | None,
     quiet: bool,
     path: str,
@@ -97,6 +113,9 @@ def build(
         labels=to_map(labels),
         target=target or "",
         no_cache=no_cache,
+        platform=platform or "",
+        pull=pull,
+        secrets=dict(_read_secret(text, session.environment) for text in secrets),
     )
     if path == _STDIN:
         image = _build_from_stdin(session.client, settings, file, quiet=quiet)
@@ -136,7 +155,7 @@ def build_image(
     with tempfile.TemporaryFile() as archive:
         _pack_context(archive, context, ignore, {settings.dockerfile: text})
         archive.seek(0)
-        return _run_build(client, settings, archive, source, instructions, quiet=quiet)
+        return _run_build(client, settings, archive, source, text, quiet=quiet)
 
 
 def _run_build(
@@ -144,35 +163,42 @@ def _run_build(
     settings: api.BuildSettings,
     archive: IO[bytes],
     source: Path,
-    instructions: list[Instruction],
+    text: bytes,
     *,
     quiet: bool,
 ) -> api.Image:
     step, output = "", ""
     try:
-        for progress in client.images.build(_build_requests(settings, archive)):
+        for progress in client.images.build(build_requests(settings, archive)):
             if progress.images:
                 return progress.images[0]
             output += progress.text
             if not quiet:
                 click.echo(progress.text, nl=False)
-            match = _STEP.match(progress.text.strip())
-            if match and dockerfile.line_of(instructions, match["text"]):
-                step = match["text"]
+            step = [step, *_STEP.findall(progress.text)][-1]
     except SwarmError as error:
         if quiet:
             click.echo(output, nl=False, err=True)
-        line = dockerfile.line_of(instructions, step) if step else 0
-        if not line:
+        failed = _find_step(text.decode(errors="replace"), step)
+        if failed is None:
             raise
         reason = error.message.removeprefix("Error response from daemon: ")
-        raise CliError(f"{source}:{line}: {step}: {reason}") from None
+        shown = " ".join([failed.keyword, *failed.rest.split()])
+        raise CliError(f"{source}:{failed.line}: {shown}: {reason}") from None
     raise CliError("The build ended without a result. Look in the manager's log.")
 
 
-def _build_requests(
+def _find_step(text: str, step: str) -> Instruction | None:
+    """Return the instruction behind a step that the builder printed, maybe in older syntax."""
+    written = dockerfile.parse(text)
+    line = dockerfile.line_of([*written, *dockerfile.parse(downgrade(text))], step)
+    return next((one for one in written if one.line == line), None)
+
+
+def build_requests(
     settings: api.BuildSettings, archive: IO[bytes]
 ) -> Iterator[api.BuildImageRequest]:
+    """Yield the messages that upload a build. `archive` is the context, a plain tar file."""
     yield api.BuildImageRequest(settings=settings, context_bytes=os.fstat(archive.fileno()).st_size)
     for data in read_chunks(archive):
         yield api.BuildImageRequest(data=data)
@@ -221,14 +247,12 @@ def _pack_context(
     with tarfile.open(fileobj=archive, mode="w", format=tarfile.PAX_FORMAT) as tar:
         for path, name in _walk_context(context, "", ignore):
             if name not in always:
-                _add_file(tar, path, name)
+                _add_path(tar, path, name)
         for name, content in always.items():
-            info = tarfile.TarInfo(name)
-            info.size, info.mode = len(content), 0o644
-            tar.addfile(info, io.BytesIO(content))
+            add_file(tar, name, content)
 
 
-def _add_file(tar: tarfile.TarFile, path: Path, name: str) -> None:
+def _add_path(tar: tarfile.TarFile, path: Path, name: str) -> None:
     try:
         info = tar.gettarinfo(str(path), name)
         if info is None:  # pyright: ignore[reportUnnecessaryComparison] - sockets
@@ -275,6 +299,28 @@ def parse_build_args(pairs: Sequence[str], environment: Mapping[str, str]) -> di
     return values
 
 
+def _read_secret(text: str, environment: Mapping[str, str]) -> tuple[str, bytes]:
+    """Return the id and content of a --secret, which comes from `src=FILE` or `env=VARIABLE`.
+
+    With neither, the id names a variable if one is set, and otherwise a file.
+    """
+    fields = to_map(text.split(","))
+    name, kind = fields.pop("id", ""), fields.pop("type", "")
+    file, variable = fields.pop("src", fields.pop("source", "")), fields.pop("env", "")
+    if not name or fields or kind not in ("", "file", "env"):
+        raise CliError("invalid --secret. Use id=NAME,src=FILE or id=NAME,env=VARIABLE.")
+    if kind == "env" or (not kind and not file and name in environment):
+        variable = variable or file or name
+    try:
+        return name, os.fsencode(environment[variable]) if variable else regular_file.read(
+            file or name
+        )
+    except OSError as error:
+        raise CliError(f"secret {name}: cannot read {file or name}: {error.strerror}") from None
+    except KeyError:
+        raise CliError(f"secret {name}: the variable {variable} is not set") from None
+
+
 def _normalize_tag(text: str) -> str:
     from swarm.model.reference import InvalidReference, parse
 
@@ -292,8 +338,6 @@ def _build_from_stdin(
 
     For an archive, `file` is the path of the Dockerfile inside it.
     """
-    from swarm.build.archives import UnusableArchive, unpack
-
     if file == "-":
         raise CliError("invalid argument: can't use stdin for both build context and dockerfile")
     with tempfile.TemporaryDirectory() as folder, tempfile.TemporaryFile() as given:

@@ -12,7 +12,9 @@ from pathlib import Path
 from typing import Protocol, cast
 
 from swarm import api
-from swarm.build.archives import UnusableArchive, unpack
+from swarm.build.archives import UnusableArchive, open_archive, read_file, unpack
+from swarm.build.downgrade import downgrade, is_unknown_syntax
+from swarm.model.limits import BUILD_SECRET_BYTES_MAX, DOCKERFILE_BYTES_MAX
 from swarm.model.reference import parse
 from swarm.worker.images.room import tree_bytes
 from swarm.worker.runtime.monitored.subprocess_exec import kill_process_tree
@@ -22,6 +24,14 @@ LINE_BYTES_MAX = 1 << 20
 READ_BYTES = 64 * 1024
 _REGISTRIES = Path("/etc/containers/registries.conf")
 _SEARCHED = "unqualified-search-registries"
+# buildah copies secrets to /dev/shm or to $TMPDIR, depending on its version. This command makes
+# both a private tmpfs, which disappears even if buildah is killed.
+_IN_PRIVATE_MEMORY = (
+    "unshare", "--mount", "sh", "-c",
+    'mount -t tmpfs tmpfs /dev/shm && TMPDIR=/dev/shm exec "$@"', "sh",
+)  # fmt: skip
+# The folders in $TMPDIR in which older and newer versions keep `RUN --mount=type=cache`.
+_CACHE_NAMES = ("buildah-cache", "buildah-cache-0")
 # Matches the dumps of internal Go structs in buildah's error messages.
 _INTERNAL_STATE = re.compile(
     r"(error during bulk transfer for copier\.request|&imagebuilder\.Step)\{.*\}:? ?"
@@ -73,6 +83,7 @@ class BuildahBuilder:
         # Containers left by killed builds keep images in use, so remove them first.
         await self._run_buildah("rm", "--all")
         await self._run_buildah("rmi", "--force", "--all" if every else "--prune")
+        await asyncio.to_thread(shutil.rmtree, self._folder / "cache", ignore_errors=True)
         return max(0, before - await asyncio.to_thread(tree_bytes, self._folder))
 
     async def load_base(self, name: str, archive: Path) -> None:
@@ -84,27 +95,16 @@ class BuildahBuilder:
     async def build(
         self, settings: api.BuildSettings, context: Path, result: Path
     ) -> AsyncIterator[str]:
-        folder = context.with_name("context")
-        await asyncio.to_thread(unpack_context, context, folder)
-        dockerfile = _find_dockerfile(folder, settings.dockerfile)
-        identity = context.with_name("id")
-        flags = [
-            "--format=docker", "--isolation=chroot", "--network=host", "--layers", "--force-rm",
-            "--identity-label=false", "--pull=false", f"--iidfile={identity}",
-            # The client has already applied the correct .dockerignore file, so buildah must not
-            # apply one.
-            f"--file={dockerfile}", "--ignorefile=/dev/null",
-        ]  # fmt: skip
-        flags += [f"--build-arg={key}={value}" for key, value in settings.build_args.items()]
-        flags += [f"--label={key}={value}" for key, value in settings.labels.items()]
-        flags += [f"--target={settings.target}"] if settings.target else []
-        flags += ["--no-cache"] if settings.no_cache else []
+        folder, identity = context.with_name("context"), context.with_name("id")
+        await asyncio.to_thread(self._prepare, settings, context, folder)
         process = await asyncio.create_subprocess_exec(
-            *await self._base_argv(), "build", *flags, str(folder),
+            *(_IN_PRIVATE_MEMORY if settings.secrets else ()),
+            *await self._base_argv(), "build", *_build_flags(settings), f"--iidfile={identity}",
+            f"--file={context.with_name('Dockerfile')}", str(folder),
             stdout=PIPE, stderr=STDOUT, start_new_session=True,
             # Put temporary layers beside the context, so they are removed even if buildah is
             # killed.
-            env={**_buildah_env(), "TMPDIR": str(context.parent)},
+            env={**_buildah_env(), **_secrets_env(settings), "TMPDIR": str(context.parent)},
         )  # fmt: skip
         last = held = ""
         try:
@@ -126,6 +126,16 @@ class BuildahBuilder:
             raise RuntimeRefused(_clean_error(last, folder))
         image = await asyncio.to_thread(identity.read_text)
         await self._run_buildah("push", image.strip(), f"docker-archive:{result}")
+
+    def _prepare(self, settings: api.BuildSettings, context: Path, folder: Path) -> None:
+        """Unpack the context into `folder`, and put the Dockerfile and the caches beside it."""
+        unpack_context(context, folder)
+        # Even the newest buildah may lack here-documents, because distributions remove them.
+        text = downgrade(read_dockerfile(context, settings))
+        context.with_name("Dockerfile").write_bytes(text.encode(errors="surrogateescape"))
+        (self._folder / "cache").mkdir(parents=True, exist_ok=True)
+        for name in _CACHE_NAMES:
+            context.with_name(name).symlink_to(self._folder / "cache")
 
     async def _run_buildah(self, *words: str) -> str:
         process = await asyncio.create_subprocess_exec(
@@ -160,6 +170,39 @@ class BuildahBuilder:
         return ["buildah", *options]
 
 
+def _build_flags(settings: api.BuildSettings) -> list[str]:
+    flags = [
+        "--format=docker", "--isolation=chroot", "--network=host", "--layers", "--force-rm",
+        "--identity-label=false", "--pull-always" if settings.pull else "--pull=false",
+        # The client has already applied the correct .dockerignore file, so buildah must not apply
+        # one.
+        "--ignorefile=/dev/null",
+    ]  # fmt: skip
+    flags += [f"--build-arg={key}={value}" for key, value in settings.build_args.items()]
+    flags += [f"--label={key}={value}" for key, value in settings.labels.items()]
+    flags += [f"--secret=id={name},env=SECRET_{name}" for name in settings.secrets]
+    flags += [f"--target={settings.target}"] if settings.target else []
+    flags += [f"--platform={settings.platform}"] if settings.platform else []
+    flags += ["--no-cache"] if settings.no_cache else []
+    return flags
+
+
+def _secrets_env(settings: api.BuildSettings) -> dict[str, str]:
+    """Return the secrets as variables, because buildah copies a secret's file to its disk.
+
+    Raise RuntimeRefused for a secret that can't be a variable.
+    """
+    for name, content in settings.secrets.items():
+        if not re.fullmatch(r"[\w.-]+", name):
+            raise RuntimeRefused(f'Invalid secret id "{name}". Use letters, digits, ".", "_", "-".')
+        if b"\0" in content or len(content) > BUILD_SECRET_BYTES_MAX:
+            raise RuntimeRefused(
+                f"With buildah, the secret {name} must be text of at most "
+                f"{BUILD_SECRET_BYTES_MAX} bytes. Encode binary data with base64."
+            )
+    return {f"SECRET_{name}": os.fsdecode(content) for name, content in settings.secrets.items()}
+
+
 async def _read_lines(output: asyncio.StreamReader) -> AsyncIterator[bytes]:
     """Yield lines including their newlines, and split very long lines into chunks."""
     rest = b""
@@ -185,12 +228,10 @@ def _write_registries(path: Path) -> None:
 
 def _clean_error(last: str, context: Path) -> str:
     """Turn buildah's last line of output into an error message without internal details."""
-    if "Unknown instruction" in last:
-        # The client has already validated the Dockerfile, so an unknown instruction means that
-        # buildah has misparsed a heredoc.
+    if is_unknown_syntax(last):
         return (
-            "This node's buildah doesn't support here-documents (<<). Install version 1.33 or "
-            "later."
+            "This node's buildah is too old for the Dockerfile's syntax. Install a newer buildah. "
+            "`COPY <<END` needs version 1.33."
         )
     text = _INTERNAL_STATE.sub("", last.removeprefix("Error: ").removeprefix("error "))
     text = re.sub(r'^building at STEP ".*?": (?=[a-z])', "", text)
@@ -219,12 +260,20 @@ def unpack_context(archive: Path, folder: Path) -> None:
         raise RuntimeRefused(f"The build context can't be used: {error}") from None
 
 
-def _find_dockerfile(folder: Path, name: str) -> Path:
-    """Return the Dockerfile's path, or raise RuntimeRefused if it isn't inside the context."""
-    path = (folder / (name or "Dockerfile")).resolve()
-    if not path.is_relative_to(folder.resolve()) or not path.is_file():
-        raise RuntimeRefused(f"The build context has no Dockerfile named {name or 'Dockerfile'}.")
-    return path
+def read_dockerfile(context: Path, settings: api.BuildSettings) -> str:
+    """Return the Dockerfile in a context archive, or raise RuntimeRefused.
+
+    Bytes that aren't UTF-8 are kept as surrogates.
+    """
+    name = settings.dockerfile or "Dockerfile"
+    try:
+        with context.open("rb") as file, open_archive(file) as tar:
+            content = read_file(tar, name, DOCKERFILE_BYTES_MAX)
+    except UnusableArchive as error:
+        raise RuntimeRefused(f"The build context can't be used: {error}") from None
+    if content is None:
+        raise RuntimeRefused(f"The build context has no Dockerfile named {name}.")
+    return content.decode(errors="surrogateescape")
 
 
 def _buildah_env() -> Mapping[str, str]:

@@ -359,7 +359,7 @@ async def load_bases(
     for number, base in enumerate(settings.bases):
         name, _, digest = base.rpartition("=")
         archive = folder / f"base{number}.tar"
-        if digest:
+        if digest and not settings.pull:
             await fetcher.ensure_image(digest)
             await store.save([(digest, [full_name(name)])], archive)
         elif is_demo(name):

@@ -2,10 +2,14 @@
 
 import io
 import tarfile
+from types import SimpleNamespace
 
 import pytest
 
 from swarm import api
+from swarm.cli.framework.errors import CliError
+from swarm.cli.image.build import build_image
+from swarm.client import SwarmError
 
 
 def test_a_dockerfile_from_stdin(tmp_path, manager, swarmctl, monkeypatch):
@@ -70,5 +74,44 @@ def test_a_whole_context_from_stdin(sent, manager, swarmctl, monkeypatch):
 
 
 def test_what_other_builders_take_is_not_supported_yet(swarmctl):
-    done = swarmctl("build", "--platform", "linux/arm64", ".")
-    assert (done.code, done.err) == (125, "--platform is not supported yet\n")
+    done = swarmctl("build", "--ssh", "default", ".")
+    assert (done.code, done.err) == (125, "--ssh is not supported yet\n")
+
+
+def test_secrets_come_from_files_and_variables(tmp_path, manager, swarmctl, monkeypatch):
+    (tmp_path / "Dockerfile").write_text("FROM scratch\n")
+    (tmp_path / "key").write_bytes(b"\0key")
+    asked: list[api.BuildSettings] = []
+    monkeypatch.setattr(
+        "swarm.cli.image.build._run_build", lambda _, settings, *__, **___: asked.append(settings)
+    )
+    monkeypatch.setenv("TOKEN", "hush")
+    monkeypatch.chdir(tmp_path)
+    secrets = ("id=a,src=key", "id=b,env=TOKEN", "id=TOKEN", "id=key", "type=env,id=c,src=TOKEN")
+    swarmctl("build", "--pull", "--platform=linux/arm64", *(f"--secret={s}" for s in secrets), ".")
+    assert (asked[0].pull, asked[0].platform) == (True, "linux/arm64")
+    assert asked[0].secrets == {
+        **dict.fromkeys(("a", "key"), b"\0key"),
+        **dict.fromkeys(("b", "TOKEN", "c"), b"hush"),
+    }
+    assert "the variable NONE is not set" in swarmctl("build", "--secret=id=a,env=NONE", ".").err
+    assert "cannot read none" in swarmctl("build", "--secret=id=none", ".").err
+    assert "invalid --secret" in swarmctl("build", "--secret=src=key", ".").err
+
+
+@pytest.mark.parametrize(
+    "announced",
+    [
+        "[2/2] STEP 2/2: RUN eval \"$(printf %b 'exit 3\\n')\"\n",
+        "#4 DONE\n#5 [stage-1 2/2] RUN eval \"$(printf %b 'exit 3\\n')\"\n#5 ERROR\n",
+    ],
+)
+def test_failed_step_is_named_as_it_was_written(announced, tmp_path):
+    def build(_requests):
+        yield api.ImageProgress(text=announced)
+        raise SwarmError("exit code: 3")
+
+    (tmp_path / "Dockerfile").write_text("FROM a\n\nRUN <<END\nexit 3\nEND\n")
+    client = SimpleNamespace(images=SimpleNamespace(build=build))
+    with pytest.raises(CliError, match="Dockerfile:3: RUN <<END: exit code: 3"):
+        build_image(client, api.BuildSettings(), tmp_path, None)

@@ -338,6 +338,24 @@ def test_a_link_by_another_name_is_named(files):
     )
 
 
+def test_build_has_its_secrets_platform_and_pull(files):
+    files.write("token.txt", "hush")
+    stack = files.stack(
+        """
+        services:
+          web:
+            platform: linux/arm64
+            build: {context: ., pull: true, secrets: [token, {source: token, target: npm}]}
+        secrets:
+          token: {file: token.txt}
+        """
+    )
+    (build,) = stack.builds
+    assert (build.pull, build.platform) == (True, "linux/arm64")
+    assert build.secrets == {"token": b"hush", "npm": b"hush"}
+    assert "hush" not in repr(build)
+
+
 def test_a_build_may_hold_its_dockerfile(files):
     stack = files.stack(
         """\

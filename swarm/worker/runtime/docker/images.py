@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, aclosing
 from pathlib import Path
 from typing import Any, cast
 
@@ -18,6 +17,7 @@ from swarm.worker.images.builders import ImageEngine
 from swarm.worker.images.layout import COPY_BYTES
 from swarm.worker.images.registry import decode_login
 from swarm.worker.runtime.docker import errors
+from swarm.worker.runtime.docker.build import DockerBuild
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
 
@@ -105,49 +105,8 @@ class DockerImages(ImageEngine):
     async def build(
         self, settings: api.BuildSettings, context: Path, result: Path
     ) -> AsyncIterator[str]:
-        image = ""
-        async for piece in self._post_build(settings, context):
-            if "stream" in piece:
-                yield str(piece["stream"])
-            elif "aux" in piece:
-                image = str(cast("dict[str, Any]", piece["aux"]).get("ID", image))
-            elif "error" in piece:
-                raise RuntimeRefused(" ".join(str(piece["error"]).split()))
-            elif "status" in piece:
-                yield f"{piece['status']} {piece.get('progress', '')}".strip() + "\n"
-        if not image:
-            raise RuntimeFailed("Docker ended the build without a result.")
-        await self.save(image, result)
-
-    async def _post_build(
-        self, settings: api.BuildSettings, context: Path
-    ) -> AsyncIterator[dict[str, Any]]:
-        params = {
-            "dockerfile": settings.dockerfile or "Dockerfile",
-            "buildargs": json.dumps(dict(settings.build_args)),
-            "labels": json.dumps(dict(settings.labels)),
-            "target": settings.target,
-            "nocache": str(settings.no_cache).lower(),
-            "rm": "true",
-            "forcerm": "true",
-        }
-        url = f"{self._docker.docker_host}/build"
-        try:
-            with context.open("rb") as body:
-                async with self._docker.session.post(
-                    url,
-                    params=params,
-                    data=body,
-                    headers={"Content-Type": "application/x-tar"},
-                    timeout=aiohttp.ClientTimeout(total=None),
-                ) as answer:
-                    if answer.status >= 400:
-                        said: dict[str, Any] = await answer.json()
-                        raise RuntimeRefused(" ".join(str(said.get("message", said)).split()))
-                    async for line in answer.content:
-                        if line.strip():
-                            yield json.loads(line)
-        except (aiohttp.ClientError, OSError, ValueError) as error:
-            raise RuntimeFailed(
-                f"The connection to Docker was lost during the build: {error}"
-            ) from None
+        build = DockerBuild(self._docker, self, settings, context)
+        async with aclosing(build.run()) as output:
+            async for text in output:
+                yield text
+        await self.save(build.image_id, result)

@@ -122,8 +122,8 @@ COPIER = (
         (
             'Error: building at STEP "ECHO ": Build error: Unknown instruction: "ECHO" &image{}',
             (
-                "This node's buildah doesn't support here-documents (<<). Install version "
-                "1.33 or later."
+                "This node's buildah is too old for the Dockerfile's syntax. Install a newer "
+                "buildah. `COPY <<END` needs version 1.33."
             ),
         ),
     ],

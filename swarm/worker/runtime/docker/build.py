@@ -1,0 +1,158 @@
+"""Builds an image with the Docker engine, using its BuildKit if it has one."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import tarfile
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import AbstractAsyncContextManager, aclosing, nullcontext
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+from aiodocker import Docker, DockerError
+
+from swarm import api
+from swarm.build.archives import add_file
+from swarm.build.dockerfile import syntax_image
+from swarm.build.downgrade import downgrade, is_unknown_syntax
+from swarm.worker.images.archive import read_chunks
+from swarm.worker.images.builders import ImageEngine, read_dockerfile
+from swarm.worker.runtime.docker.buildkit import Progress, open_session
+from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+
+# Docker 23 is the first version whose own parser knows here-documents and `COPY --link`.
+_NEW_SYNTAX_API_VERSION = (1, 42)
+# Matches the parts of BuildKit's errors that only name its internals or repeat the command.
+_ERROR_NOISE = re.compile(
+    r"failed to solve( with frontend \S+)?: |rpc error: code = \w+ desc = "
+    r"|failed to (create LLB definition|build LLB): |executor failed running \[.*\]: "
+    r"|failed to walk \S+: |/\S+/buildkit-mount\d+"
+)
+
+
+class DockerBuild:
+    """One build of the tar archive `context`. After `run`, `image_id` names the result."""
+
+    def __init__(
+        self, docker: Docker, images: ImageEngine, settings: api.BuildSettings, context: Path
+    ) -> None:
+        self._docker = docker
+        self._images = images
+        self._settings = settings
+        self._context = context
+        self._progress = Progress()
+        self.image_id = ""
+
+    async def run(self) -> AsyncGenerator[str]:
+        """Build the image and yield the output. Raise RuntimeRefused or RuntimeFailed."""
+        try:
+            await self._adapt_dockerfile()
+            async with self._open_session() as session, aclosing(self._post(session)) as messages:
+                async for message in messages:
+                    if text := self._read_message(message):
+                        yield text
+        except (DockerError, aiohttp.ClientError, ConnectionError, ValueError) as error:
+            raise RuntimeFailed(
+                f"The connection to Docker was lost during the build: {error}"
+            ) from None
+        if not self.image_id:
+            raise RuntimeFailed("Docker ended the build without a result.")
+
+    async def _adapt_dockerfile(self) -> None:
+        """Replace the context's Dockerfile with one in older syntax, if the engine needs that."""
+        text = await asyncio.to_thread(read_dockerfile, self._context, self._settings)
+        older = await asyncio.to_thread(downgrade, text)
+        if older != text and not await self._knows_new_syntax(syntax_image(text)):
+            await asyncio.to_thread(self._append_dockerfile, older)
+
+    async def _knows_new_syntax(self, parser_image: str) -> bool:
+        """Return True if the engine is new enough, or can get the parser of a `# syntax=` line."""
+        if not parser_image:
+            version = str((await self._docker.version())["ApiVersion"])
+            return tuple(map(int, version.split("."))) >= _NEW_SYNTAX_API_VERSION
+        try:
+            if not await self._images.has(parser_image):
+                await self._images.pull(parser_image, "")
+        except (RuntimeRefused, RuntimeFailed):
+            return False
+        return True
+
+    def _append_dockerfile(self, text: str) -> None:
+        name = self._settings.dockerfile or "Dockerfile"
+        try:
+            with tarfile.open(self._context, "a") as tar:
+                add_file(tar, name, text.encode(errors="surrogateescape"))
+        except tarfile.TarError as error:
+            raise RuntimeRefused(f"The build context is not a plain tar archive: {error}") from None
+
+    def _open_session(self) -> AbstractAsyncContextManager[str]:
+        connector = self._docker.connector
+        if not isinstance(connector, aiohttp.UnixConnector):
+            return nullcontext("")
+        return open_session(connector.path, self._settings.secrets, self._context.parent)
+
+    async def _post(self, session: str) -> AsyncGenerator[dict[str, Any]]:
+        """Start the build and yield the engine's messages. BuildKit needs a `session`."""
+        settings = self._settings
+        if settings.secrets and not session:
+            raise RuntimeRefused("Build secrets need Docker on a Unix socket, or buildah.")
+        params = {
+            "dockerfile": settings.dockerfile or "Dockerfile",
+            "buildargs": json.dumps(dict(settings.build_args)),
+            "labels": json.dumps(dict(settings.labels)),
+            "target": settings.target,
+            "platform": settings.platform,
+            "nocache": str(settings.no_cache).lower(),
+            "pull": str(settings.pull).lower(),
+            "forcerm": "true",
+            **({"version": "2", "session": session} if session else {}),
+        }
+        async with self._docker.session.post(
+            f"{self._docker.docker_host}/build",
+            params=params,
+            data=self._read_context(),
+            headers={"Content-Type": "application/x-tar"},
+            timeout=aiohttp.ClientTimeout(total=None),
+            # One message of BuildKit may hold a large burst of output.
+            read_bufsize=4 << 20,
+        ) as answer:
+            if answer.status >= 400:
+                said: dict[str, Any] = await answer.json()
+                raise _build_error(str(said.get("message", said)))
+            async for line in answer.content:
+                if line.strip():
+                    yield json.loads(line)
+
+    async def _read_context(self) -> AsyncIterator[bytes]:
+        # BuildKit recognises an archive by its first 1,024 bytes, which is too little for a PAX
+        # header. So the archive begins with a plain header for its root folder.
+        root = tarfile.TarInfo(".")
+        root.type, root.mode = tarfile.DIRTYPE, 0o755
+        yield root.tobuf(tarfile.USTAR_FORMAT)
+        async for data in read_chunks(self._context):
+            yield data
+
+    def _read_message(self, message: dict[str, Any]) -> str:
+        """Return the output in one of the engine's messages, and record the image's id."""
+        if "error" in message:
+            raise _build_error(str(message["error"]))
+        if message.get("id") == "moby.buildkit.trace":
+            return self._progress.render(message["aux"] or "")
+        if "aux" in message:
+            self.image_id = str(message["aux"].get("ID", self.image_id))
+        if "status" in message:
+            return f"{message['status']} {message.get('progress', '')}".strip() + "\n"
+        return str(message.get("stream", ""))
+
+
+def _build_error(message: str) -> RuntimeRefused:
+    text = _ERROR_NOISE.sub("", " ".join(message.split()))
+    if is_unknown_syntax(text):
+        text += (
+            ". This node's Docker may be too old for the Dockerfile. Install a newer Docker, or "
+            "begin the file with `# syntax=docker/dockerfile:1` and let the node reach Docker Hub."
+        )
+    return RuntimeRefused(text)

@@ -1,0 +1,161 @@
+"""The client's side of a build with the BuildKit that is part of the Docker engine.
+
+Source: docs.docker.com/reference/api/engine, "Initialize interactive session".
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import os
+import uuid
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import grpc
+import grpc.aio
+
+from swarm.api.v1.buildkit_pb2 import BuildkitSecretRequest, BuildkitSecretResponse, BuildkitStatus
+
+_SECRETS = "moby.buildkit.secrets.v1.Secrets"
+_HEALTH = "grpc.health.v1.Health"
+# A serialized HealthCheckResponse with the status SERVING.
+_SERVING = b"\x08\x01"
+_COPY_BYTES = 64 * 1024
+
+
+@asynccontextmanager
+async def open_session(
+    engine_socket: str, secrets: Mapping[str, bytes], folder: Path
+) -> AsyncGenerator[str]:
+    """Open a session and yield its id, or "" if the engine has no BuildKit, such as Podman.
+
+    A session is a connection on which the engine is the gRPC client. It asks for `secrets` there,
+    and mounts them from a tmpfs. Our server listens in `folder`, which must be private. Raise
+    OSError if the engine can't be reached.
+    """
+    session_id = uuid.uuid4().hex
+    async with AsyncExitStack() as stack:
+        from_engine, to_engine = await asyncio.open_unix_connection(engine_socket)
+        stack.callback(to_engine.close)
+        if not await _upgrade(from_engine, to_engine, session_id):
+            yield ""
+            return
+        # gRPC can't serve on an existing connection, so we relay the engine's bytes to a socket.
+        path = await stack.enter_async_context(_serve(secrets, folder))
+        from_server, to_server = await asyncio.open_unix_connection(path)
+        stack.callback(to_server.close)
+        for reader, writer in ((from_engine, to_server), (from_server, to_engine)):
+            stack.callback(asyncio.create_task(_relay(reader, writer)).cancel)
+        yield session_id
+
+
+async def _upgrade(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, session_id: str
+) -> bool:
+    """Ask the engine to turn the connection into a session. Return False if it refuses."""
+    writer.write(
+        "POST /session HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n"
+        f"Content-Length: 0\r\nX-Docker-Expose-Session-Uuid: {session_id}\r\n"
+        f"X-Docker-Expose-Session-Grpc-Method: /{_SECRETS}/GetSecret\r\n\r\n".encode()
+    )
+    try:
+        head = await reader.readuntil(b"\r\n\r\n")
+    except asyncio.IncompleteReadError:
+        raise ConnectionResetError("Docker closed the connection") from None
+    return head.split()[1:2] == [b"101"]
+
+
+@asynccontextmanager
+async def _serve(secrets: Mapping[str, bytes], folder: Path) -> AsyncGenerator[str]:
+    """Answer the engine's health checks and requests for secrets. Yield the socket's path."""
+
+    async def check_health(_request: bytes, _context: object) -> bytes:
+        return _SERVING
+
+    async def get_secret(request: bytes, context: grpc.aio.ServicerContext[Any, Any]) -> bytes:
+        name = BuildkitSecretRequest.FromString(request).id
+        if name not in secrets:
+            await context.abort(grpc.StatusCode.NOT_FOUND, f"secret {name} not found")
+        return BuildkitSecretResponse(data=secrets[name]).SerializeToString()
+
+    methods = ((_HEALTH, "Check", check_health), (_SECRETS, "GetSecret", get_secret))
+    server = grpc.aio.server(
+        handlers=[
+            grpc.method_handlers_generic_handler(
+                service, {name: grpc.unary_unary_rpc_method_handler(answer)}
+            )
+            for service, name, answer in methods
+        ]
+    )
+    # The folder's own path may be too long for a socket address.
+    descriptor = os.open(folder, os.O_PATH)
+    path = f"/proc/self/fd/{descriptor}/session.sock"
+    try:
+        server.add_insecure_port(f"unix:{path}")
+        await server.start()
+        yield path
+    finally:
+        await server.stop(None)
+        os.close(descriptor)
+
+
+async def _relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    with suppress(OSError):
+        while data := await reader.read(_COPY_BYTES):
+            writer.write(data)
+            await writer.drain()
+    writer.close()
+
+
+class Progress:
+    """Turns BuildKit's updates into text like that of `docker build --progress plain`."""
+
+    def __init__(self) -> None:
+        self._header_by_digest: dict[str, tuple[int, str]] = {}
+        self._finished: set[str] = set()
+        self._current = ""
+        self._is_mid_line = False
+
+    def render(self, trace: str) -> str:
+        """Return the text for one base64-encoded `moby.buildkit.trace` message."""
+        status = BuildkitStatus.FromString(base64.b64decode(trace))
+        text = ""
+        for step in status.steps:
+            if step.HasField("started") and step.digest not in self._header_by_digest:
+                self._header_by_digest[step.digest] = (len(self._header_by_digest) + 1, step.name)
+                text += self._switch_to(step.digest)
+        for log in status.logs:
+            text += self._write(log.step_digest, log.data.decode(errors="replace"))
+        for step in status.steps:
+            # If one step fails, BuildKit cancels the steps that run beside it.
+            is_over = step.HasField("completed") and not step.error.endswith("context canceled")
+            if is_over and (step.error or step.digest not in self._finished):
+                self._finished.add(step.digest)
+                result = "ERROR" if step.error else "CACHED" if step.cached else "DONE"
+                text += self._end_line() + self._write(step.digest, f"{result}\n")
+        return text
+
+    def _write(self, digest: str, output: str) -> str:
+        if digest not in self._header_by_digest:
+            return ""
+        text = self._switch_to(digest)
+        number, _ = self._header_by_digest[digest]
+        for line in output.splitlines(keepends=True):
+            text += line if self._is_mid_line else f"#{number} {line}"
+            self._is_mid_line = not line.endswith("\n")
+        return text
+
+    def _switch_to(self, digest: str) -> str:
+        """Return the step's header, unless the previous output came from the same step."""
+        if digest == self._current:
+            return ""
+        self._current = digest
+        number, name = self._header_by_digest[digest]
+        return f"{self._end_line()}#{number} {name}\n"
+
+    def _end_line(self) -> str:
+        was_mid_line, self._is_mid_line = self._is_mid_line, False
+        return "\n" if was_mid_line else ""

@@ -1,0 +1,73 @@
+"""Tests for rewriting newer Dockerfile syntax. A real shell runs the rewritten commands."""
+
+import subprocess
+
+import pytest
+
+from swarm.build.dockerfile import DockerfileError, base_images, parse
+from swarm.build.downgrade import downgrade
+
+
+@pytest.mark.parametrize("shell", [["sh"], ["bash"], ["busybox", "sh"]], ids=" ".join)
+@pytest.mark.parametrize(
+    ("written", "output"),
+    [
+        ("<<EOF\necho a\n\n# comment\necho b \\\n  c\nEOF", "a\nb c\n"),
+        (
+            "<<EOF\nprintf '%s|' \"it's\" '\\c\\0101' '1' `echo 2` $((1<<2)) ü\nEOF",
+            "it's|\\c\\0101|1|2|4|ü|",
+        ),
+        ("<<EOF\r\necho windows\r\nEOF\r", "windows\n"),
+        ("<<EOF\nfalse\necho goes on\nEOF", "goes on\n"),
+        ("<<EOF\ncat\necho stdin is not the script\nEOF", "stdin is not the script\n"),
+        ("<<EOF\ncat <<IN\n  EOF\nIN\nEOF", "  EOF\n"),
+        ("<<-'EOF'\n\techo 'a\n\tb'\n\tEOF", "a\nb\n"),
+        ("<<EOT sh\necho from stdin\nEOT", "from stdin\n"),
+        ('X=1; cat <<a.txt; \\\n cat <<"B"\n$X\na.txt\n$X\nB', "1\n$X\n"),
+        ("<<EOF\n#!/usr/bin/env cat\n\nEOF", "#!/usr/bin/env cat\n\n"),
+        ('echo "not a <<marker here"', "not a <<marker here\n"),
+    ],
+)
+def test_heredoc_runs_as_it_does_with_buildkit(shell, written, output):
+    _, run = parse(downgrade(f"FROM a\nRUN {written}\n"))
+    assert not run.heredocs
+    done = subprocess.run(
+        [*shell, "-c", run.rest], input="", capture_output=True, text=True, check=True
+    )
+    assert done.stdout == output
+
+
+def test_instructions_keep_their_lines_and_other_flags():
+    text = (
+        "# syntax = docker/dockerfile:1.4\n# escape=`\nFROM a\n"
+        "RUN --mount=type=cache,target=/c <<E\nmake\nE\n"
+        'COPY --link --chmod=644 `\n  ["a  b", "/"]\nADD --link=true x /\nRUN ln --link x\n'
+    )
+    assert downgrade(text) == (
+        "# escape=`\n\nFROM a\n"
+        "RUN --mount=type=cache,target=/c eval \"$(printf %b 'make\\n')\"\n\n\n"
+        'COPY --chmod=644 ["a  b", "/"]\n\nADD x /\nRUN ln --link x\n'
+    )
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "FROM a\r\nRUN make",
+        "# syntax=example.com/other\nFROM a\n",
+        "FROM a\nCOPY <<E /file\nRUN <<X\nE\n",
+        "FROM a\nRUN <<E\n",
+    ],
+)
+def test_other_dockerfiles_stay_as_they_are(text):
+    assert downgrade(text) == text
+
+
+def test_heredoc_without_an_end_is_refused():
+    with pytest.raises(DockerfileError, match="2: unterminated heredoc"):
+        parse("FROM a\nRUN <<E\nmake\n E\n")
+
+
+def test_images_that_run_mounts_are_base_images():
+    text = "FROM a AS s\nFROM s\nRUN --mount=from=b,dst=/b --mount=type=bind,from=s cp --from=c\n"
+    assert base_images(parse(text), {}) == ["a", "b"]
