@@ -60,6 +60,15 @@ class Registry(BaseHTTPRequestHandler):
 
     do_HEAD = do_GET  # noqa: N815
 
+    def do_PUT(self) -> None:
+        """Accept every step of an upload, and discard the data."""
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.send_response(201 if self.command == "PUT" else 202)
+        self.send_header("Location", "/v2/upload")
+        self.end_headers()
+
+    do_POST = do_PUT  # noqa: N815
+
     def _refuse(self, code: int, word: str) -> None:
         body = json.dumps({"errors": [{"code": word, "message": word.lower().replace("_", " ")}]})
         self._answer(code, "application/json", body.encode())

@@ -60,6 +60,7 @@ _VERBS = (
     lazy_verb("logout", "image.login:logout", "Log out from a registry"),
     lazy_verb("ps", "container.list:ps", "List containers started with `swarmctl run`"),
     lazy_verb("pull", "image.group:pull", "Download an image from a registry"),
+    lazy_verb("push", "image.group:push", "Upload an image to a registry"),
     lazy_verb("rm", "container.list:rm", "Remove one or more containers"),
     lazy_verb("rmi", "image.group:rm", "Remove one or more images"),
     lazy_verb(
@@ -73,7 +74,7 @@ _VERBS = (
 )
 _DOCKER_VERBS = (
     "builder", "buildx", "checkpoint", "commit", "create", "diff", "export", "import",
-    "manifest", "pause", "plugin", "push", "rename", "search",
+    "manifest", "pause", "plugin", "rename", "search",
     "trust", "unpause", "update",
 )  # fmt: skip
 _DOCKER_FLAGS = ("--config", "--debug", "-D", "--log-level", "-l")

@@ -234,6 +234,17 @@ class Images(_Calls):
         request = api.PullImageRequest(reference=reference, registry_auth=registry_auth)
         return self._connection.follow(lambda s: s.control.PullImage, request, resume=False)
 
+    def push(self, reference: str, *, registry_auth: str = "") -> Iterator[api.ImageProgress]:
+        """Upload an image to the registry in its name, and yield the progress."""
+        request = api.PushImageRequest(reference=reference, registry_auth=registry_auth)
+        return self._connection.follow(lambda s: s.control.PushImage, request, resume=False)
+
+    def resolve(self, queries: Iterable[api.ImageQuery]) -> Sequence[api.ResolvedImage]:
+        """Return each tag's digest, from the cluster or else from the image's registry."""
+        request = api.ResolveImagesRequest(queries=queries)
+        *_, answer = self._connection.follow(lambda s: s.control.ResolveImages, request)
+        return answer.images
+
     def save(self, references: Iterable[str]) -> Iterator[api.SaveImageResponse]:
         request = api.SaveImageRequest(references=references)
         return self._connection.follow(lambda s: s.control.SaveImage, request, resume=False)

@@ -9,34 +9,16 @@ import base64
 import json
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, cast
 
 from swarm.client.errors import SwarmError
+from swarm.model.login import Login
 from swarm.model.reference import parse, server_of
 
 _HELPER_TIMEOUT_S = 60.0
 # Credential helpers use this username when the secret is an identity token.
 _USER_OF_TOKENS = "<token>"
-
-
-@dataclass(frozen=True)
-class Login:
-    username: str = ""
-    password: str = field(default="", repr=False)
-    identity_token: str = field(default="", repr=False)
-
-    def to_header(self, server: str) -> str:
-        """Encode the credentials as the value of Docker's X-Registry-Auth header."""
-        shown = {
-            "username": self.username,
-            "password": self.password,
-            "identitytoken": self.identity_token,
-            "serveraddress": server,
-        }
-        text = json.dumps({key: value for key, value in shown.items() if value})
-        return base64.urlsafe_b64encode(text.encode()).decode()
 
 
 def registry_auth(environment: Mapping[str, str], image: str) -> str:
@@ -79,8 +61,7 @@ class RegistryLogins:
             secret = {"ServerURL": server, "Username": login.username, "Secret": login.password}
             self._run_helper(helper, "store", json.dumps(secret))
         else:
-            pair = f"{login.username}:{login.password}"
-            entry["auth"] = base64.b64encode(pair.encode()).decode()
+            entry["auth"] = login.to_basic()
         content["auths"] = {**_auths_of(content), server: entry}
         self._write_config(content)
         return not helper

@@ -16,7 +16,7 @@ from swarm.build import dockerfile
 from swarm.build.archives import UnusableArchive, copy_as_root, open_archive, read_file
 from swarm.cli.image.build import build_requests
 from swarm.client import Client, SwarmError
-from swarm.engine_api.protocol import Request, Route, Stream, UnsupportedError
+from swarm.engine_api.protocol import Request, Route, Stream, UnsupportedError, json_line
 from swarm.model.docker.json_values import ApiError, Json, get_object
 from swarm.model.limits import BUILD_CONTEXT_BYTES_MAX, DOCKERFILE_BYTES_MAX
 from swarm.model.reference import parse
@@ -44,7 +44,7 @@ def _build(request: Request) -> Stream:
         with tempfile.TemporaryFile() as archive:
             _receive_context(request.upload, archive, settings)
             for message in _run_build(client, request, settings, archive):
-                yield json.dumps(message).encode() + b"\r\n"
+                yield json_line(message)
 
     return Stream(client, "application/json", lines())
 

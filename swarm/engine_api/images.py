@@ -1,22 +1,35 @@
-"""The /images endpoints, and /distribution, which clients query before creating a service."""
+"""The /images endpoints for the images that the cluster has."""
 
 from __future__ import annotations
 
+from collections.abc import Generator, Iterator, Mapping
+from contextlib import contextmanager
 from itertools import groupby
-from typing import Any
 
 from swarm import api
-from swarm.cli.image.group import FILTERS, filter_images, image_json
-from swarm.engine_api.protocol import Request, Route
-from swarm.model.docker.image import size_of
-from swarm.model.docker.json_values import Json, map_to_json
+from swarm.cli.framework.pruning import PRUNE_FILTERS
+from swarm.cli.image.group import FILTERS, filter_images, image_json, load_lines, prune_images
+from swarm.client import NotFoundError, SwarmError
+from swarm.engine_api.protocol import Request, Response, Route, Stream, json_line
+from swarm.model.docker.image import history_to_json, size_of
+from swarm.model.docker.json_values import ApiError, Json, map_to_json
+from swarm.model.limits import IMAGE_BYTES_MAX
 from swarm.model.units import NS_PER_SECOND
 
-_MANIFEST = "application/vnd.oci.image.manifest.v1+json"
+
+@contextmanager
+def _no_such_image(name: str) -> Generator[None]:
+    """Report a missing image in Docker's words, which docker-py looks for."""
+    try:
+        yield
+    except NotFoundError:
+        raise NotFoundError(f"No such image: {name}") from None
 
 
 def _list_images(request: Request) -> list[Json]:
     filters = request.get_filters(FILTERS)
+    if name := request.query.get("filter"):  # API versions before 1.41 have this parameter.
+        filters["reference"] = [name]
     images = request.client.images.list()
     named = groupby(filter_images(images, filters), key=lambda pair: pair[0].id)
     return [_to_summary([*pairs]) for _, pairs in named]
@@ -38,24 +51,88 @@ def _to_summary(pairs: list[tuple[api.Image, str]]) -> Json:
     }
 
 
-def _inspect_image(request: Request) -> Any:
-    return image_json(request.client, request.path["id"])
+def _inspect_image(request: Request) -> Json:
+    with _no_such_image(request.path["id"]):
+        return image_json(request.client, request.path["id"])
 
 
-def _inspect_distribution(request: Request) -> Json:
-    """Return the digest and platform of an image that is stored in the cluster.
+def _image_history(request: Request) -> list[Json]:
+    with _no_such_image(request.path["id"]):
+        return history_to_json(request.client.images.get(request.path["id"]))
 
-    Other images get a 404, and Docker's client warns that it couldn't record the digest.
-    """
-    image = request.client.images.get(request.path["id"]).image
+
+def _tag_image(request: Request) -> Response:
+    repository, tag = request.query.get("repo", ""), request.query.get("tag")
+    with _no_such_image(request.path["id"]):
+        request.client.images.tag(request.path["id"], f"{repository}:{tag}" if tag else repository)
+    return Response(201)
+
+
+def _remove_image(request: Request) -> list[Json] | Response:
+    images, name = request.client.images, request.path["id"]
+    shown_ids = _shown_ids(request)
+    try:
+        with _no_such_image(name):
+            return _removed_to_json(images.remove(name, force=request.get_bool("force")), shown_ids)
+    except SwarmError as error:
+        _, conflict, why = error.message.partition("conflict: ")
+        if not conflict:
+            raise
+        return Response(409, {"message": conflict + why})
+
+
+def _prune_images(request: Request) -> Json:
+    filters = request.get_filters(("dangling", *PRUNE_FILTERS))
+    dangling = filters.pop("dangling", ["true"])[0].lower()
+    if dangling not in ("true", "1", "false", "0"):
+        raise ApiError(f"invalid filter 'dangling={dangling}'")
+    shown_ids = _shown_ids(request)
+    texts = [f"{key}={value}" for key, values in filters.items() for value in values]
+    answer = prune_images(request.client, texts, every=dangling in ("false", "0"))
     return {
-        "Descriptor": {"mediaType": _MANIFEST, "digest": image.id, "size": size_of(image)},
-        "Platforms": [{"architecture": image.architecture, "os": image.os}],
+        "ImagesDeleted": _removed_to_json(answer, shown_ids) or None,
+        "SpaceReclaimed": answer.reclaimed_bytes,
     }
+
+
+def _shown_ids(request: Request) -> dict[str, str]:
+    """Map each image's id to the id that Docker shows, which is the digest of its config."""
+    return {image.id: image.config_digest for image in request.client.images.list()}
+
+
+def _removed_to_json(
+    answer: api.RemoveImageResponse | api.PruneImagesResponse, shown_ids: Mapping[str, str]
+) -> list[Json]:
+    untagged = [{"Untagged": name} for name in answer.untagged]
+    return [*untagged, *({"Deleted": shown_ids.get(key, key)} for key in answer.deleted)]
+
+
+def _load_images(request: Request) -> Stream:
+    lines = [
+        json_line({"stream": f"{line}\n"}) for line in load_lines(request.client, request.upload)
+    ]
+    return Stream(request.client.clone(), "application/json", iter(lines))
+
+
+def _save_images(request: Request) -> Stream:
+    names = [request.path["id"]] if "id" in request.path else request.get_all("names")
+    client = request.client.clone()
+
+    def pieces() -> Iterator[bytes]:
+        with _no_such_image(", ".join(names)):
+            yield from (answer.data for answer in client.images.save(names))
+
+    return Stream(client, "application/x-tar", pieces())
 
 
 ROUTES = (
     Route("GET", "/images/json", _list_images),
+    Route("GET", "/images/get", _save_images),
+    Route("POST", "/images/load", _load_images, upload_bytes_max=IMAGE_BYTES_MAX),
+    Route("POST", "/images/prune", _prune_images),
     Route("GET", "/images/{id:.+}/json", _inspect_image),
-    Route("GET", "/distribution/{id:.+}/json", _inspect_distribution),
+    Route("GET", "/images/{id:.+}/history", _image_history),
+    Route("GET", "/images/{id:.+}/get", _save_images),
+    Route("POST", "/images/{id:.+}/tag", _tag_image),
+    Route("DELETE", "/images/{id:.+}", _remove_image),
 )

@@ -134,3 +134,8 @@ class Route:
 
 def frame(stream: int, data: bytes) -> bytes:
     return _HEAD.pack(stream, len(data)) + data
+
+
+def json_line(message: Json) -> bytes:
+    """Encode one message of a JSON stream, such as the progress of a pull."""
+    return json.dumps(message).encode() + b"\r\n"

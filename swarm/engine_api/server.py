@@ -25,6 +25,7 @@ from swarm.engine_api import (
     logs,
     networks,
     nodes,
+    registries,
     secrets_configs,
     services,
     system,
@@ -38,7 +39,7 @@ from swarm.model.docker.versions import API_VERSION, MIN_API_VERSION
 
 _NOUNS = (
     system, cluster, nodes, services, tasks, containers, execs, volumes, secrets_configs,
-    networks, images, build, logs,
+    networks, images, registries, build, logs,
 )  # fmt: skip
 log = logging.getLogger(__name__)
 # The thread pool sizes for ordinary requests and for long-lived streams (logs, events, exec).

@@ -5,13 +5,14 @@ from __future__ import annotations
 from swarm import api
 from swarm.cli.output.names import random_name
 from swarm.cli.service.list import FILTERS, matches_filters
+from swarm.cli.service.resolve import fall_back, is_pinned_to, needs_digest
+from swarm.client import Client
 from swarm.engine_api.protocol import Request, Response, Route
+from swarm.engine_api.registries import LOGIN_HEADER
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.preserve_fields import preserve_service_fields
 from swarm.model.docker.service import service_spec_from_json, service_to_json
 from swarm.model.stacks import DEFAULT_NETWORK, stack_of
-
-_LOGIN = "X-Registry-Auth"
 
 
 def _list_services(request: Request) -> list[Json]:
@@ -32,7 +33,9 @@ def _create_service(request: Request) -> Response:
     spec = _parse_spec(request.body)
     # Docker's client expects the daemon to generate a name if none is given.
     spec.annotations.name = spec.annotations.name or random_name()
-    answer = request.client.services.create(spec, registry_auth=request.headers.get(_LOGIN, ""))
+    answer = request.client.services.create(
+        spec, registry_auth=request.headers.get(LOGIN_HEADER, "")
+    )
     return Response(
         201, {"ID": answer.service.service.id, "Warnings": list(answer.warnings) or None}
     )
@@ -46,14 +49,33 @@ def _update_service(request: Request) -> Json:
     message = api.UpdateServiceRequest(
         service_id=current.service.id,
         version=request.get_int("version"),
-        registry_auth=request.headers.get(_LOGIN, ""),
+        registry_auth=request.headers.get(LOGIN_HEADER, ""),
     )
     if rollback == "previous":
         message.rollback = True
     else:
         message.spec.CopyFrom(updated_spec(request.body, current.spec))
-    answer = request.client.services.update(message)
-    return {"Warnings": list(answer.warnings) or None}
+    warnings = _keep_digest_if_unreachable(request.client, message, current.spec)
+    warnings += request.client.services.update(message).warnings
+    return {"Warnings": warnings or None}
+
+
+def _keep_digest_if_unreachable(
+    client: Client, update: api.UpdateServiceRequest, current: api.ServiceSpec
+) -> list[str]:
+    """Keep the service's digest if the update drops it and the registry is down. Return warnings.
+
+    Docker's client sends the bare tag both for `--no-resolve-image` and after a failed look-up.
+    Only the registry can tell which of the two has happened.
+    """
+    image = update.spec.task.container.image
+    if not needs_digest(image) or not is_pinned_to(current, image):
+        return []
+    query = api.ImageQuery(reference=image, registry_auth=update.registry_auth)
+    (found,) = client.images.resolve([query])
+    if found.failure != api.RESOLVE_FAILURE_UNREACHABLE:
+        return []
+    return [fall_back(update.spec, current, found)]
 
 
 def updated_spec(body: Json, current: api.ServiceSpec) -> api.ServiceSpec:

@@ -14,7 +14,7 @@ from swarm.local.errors import LocalError
 from swarm.local.record import MANAGER, LocalCluster, LocalNode
 from swarm.local.stage import Stage, port_flag
 from swarm.local.writers import Writers, find_lost, remove_all
-from swarm.worker.runtime.builtin_images.demo import DEMO_NAME
+from swarm.model.reference import DEMO_NAME
 
 Say = Callable[[str], None]
 

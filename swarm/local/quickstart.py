@@ -23,8 +23,9 @@ from swarm.local import members
 from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster
 from swarm.local.stage import Stage, port_flag
+from swarm.model.reference import DEMO_NAME
 from swarm.model.runtimes import RUNTIME_HELP
-from swarm.worker.runtime.builtin_images.demo import DEMO_NAME, has_static_busybox
+from swarm.worker.runtime.builtin_images.demo import has_static_busybox
 from swarm.worker.runtime.select import driver_class
 
 SERVICE = "web"

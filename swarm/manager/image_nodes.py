@@ -35,6 +35,8 @@ class Answering(Protocol):
 # Calls to agents time out quickly because a user is waiting. Slow nodes finish in the background.
 _AGENT_START_S = 10.0
 _PRUNE_S = 4.0
+# The agent gives up on a registry sooner. This limit is for an agent that hangs.
+_RESOLVE_S = 30.0
 
 
 class Upload(Generic[Request]):
@@ -103,6 +105,18 @@ class ImageNodes:
             if time.monotonic() > deadline:
                 raise Unavailable("this node isn't ready to copy images yet")
             await asyncio.sleep(0.1)
+
+    async def ask_registries(self, queries: list[api.ImageQuery]) -> list[api.ResolvedImage]:
+        """Resolve tags through this node's agent. If the agent is down, every look-up fails."""
+        try:
+            async with self.local_agent() as node:
+                request = api.ResolveImagesRequest(queries=queries)
+                return list((await node.Resolve(request, timeout=_RESOLVE_S)).images)
+        except (Unavailable, grpc.aio.AioRpcError) as error:
+            why = error if isinstance(error, Unavailable) else error.details()
+            said = f"The manager's node can't ask the registry ({why})."
+            failed = api.ResolvedImage(failure=api.RESOLVE_FAILURE_UNREACHABLE, error=said)
+            return [failed] * len(queries)
 
     async def prune_images(self, *, every: bool) -> int:
         """Remove unused images on all ready nodes.

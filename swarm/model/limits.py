@@ -67,6 +67,8 @@ DOCKERFILE_BYTES_MAX = 8 << 20
 BUILD_CONTEXT_BYTES_MAX = 16 << 30
 # buildah receives a build secret in a variable, and Linux limits each variable to 128 KiB.
 BUILD_SECRET_BYTES_MAX = 100 << 10
+# The limit for one uploaded image archive or layer. Large machine learning images have 30 GiB.
+IMAGE_BYTES_MAX = 128 << 30
 
 # The limit on a node's description leaves room for 2,000 images and 2,000 volumes (370 KiB).
 NODE_DESCRIPTION_BYTES_MAX = 512 << 10

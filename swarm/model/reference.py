@@ -13,6 +13,8 @@ DEFAULT_DOMAIN = "docker.io"
 _LEGACY_DOMAIN = "index.docker.io"
 DOCKER_HUB = "https://index.docker.io/v1/"
 _HUB_HOSTS = ("", DEFAULT_DOMAIN, _LEGACY_DOMAIN, "registry-1.docker.io")
+# Every node builds this image by itself. It is in no registry.
+DEMO_NAME = "swarm/demo"
 _OFFICIAL = "library/"
 _DEFAULT_TAG = "latest"
 _NAME_LENGTH_MAX = 255
@@ -108,6 +110,12 @@ def full_name(text: str) -> str:
 def short_name(text: str) -> str:
     """Return an image's name and tag without default prefixes or digest, as in "nginx:latest"."""
     return parse(text).with_default_tag().familiar.partition("@")[0]
+
+
+def is_demo(reference: str) -> bool:
+    """Return True if `reference` refers to the demo image, with any tag or digest."""
+    name = reference.partition("@")[0].removeprefix("docker.io/")
+    return name == DEMO_NAME or name.startswith(DEMO_NAME + ":")
 
 
 def server_of(registry: str) -> str:

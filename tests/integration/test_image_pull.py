@@ -14,7 +14,7 @@ import pytest
 from registry import Registry, serve_registry
 
 from swarm import api
-from swarm.client.registry_logins import Login
+from swarm.model.login import Login
 from swarm.security.certificates import (
     Role,
     create_request,

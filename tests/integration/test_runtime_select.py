@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from swarm.model.reference import is_demo
 from swarm.worker.runtime.builtin_images import demo
 from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.select import choose_runtime
@@ -81,4 +82,4 @@ async def test_without_a_static_busybox_it_says_what_to_install(
     ],
 )
 def test_what_is_the_demo(reference: str, expected: bool):
-    assert demo.is_demo(reference) is expected
+    assert is_demo(reference) is expected

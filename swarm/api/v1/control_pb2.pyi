@@ -2504,19 +2504,25 @@ class GetImageResponse(_message.Message):
 
     IMAGE_FIELD_NUMBER: _builtins.int
     CONFIG_FIELD_NUMBER: _builtins.int
+    LAYER_BYTES_FIELD_NUMBER: _builtins.int
     config: _builtins.bytes
     """The image's config as JSON. Empty if no node with the image can be reached."""
     @_builtins.property
     def image(self) -> _image_pb2.Image: ...
+    @_builtins.property
+    def layer_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The stored size of each layer, lowest first. Empty if `config` is."""
+
     def __init__(
         self,
         *,
         image: _image_pb2.Image | None = ...,
         config: _builtins.bytes = ...,
+        layer_bytes: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["image", b"image"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "image", b"image"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "image", b"image", "layer_bytes", b"layer_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -253,6 +253,16 @@ class ControlStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_image__pb2.PullImageRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.ImageProgress.FromString,
                 _registered_method=True)
+        self.PushImage = channel.unary_stream(
+                '/swarm.api.v1.Control/PushImage',
+                request_serializer=swarm_dot_api_dot_v1_dot_image__pb2.PushImageRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.ImageProgress.FromString,
+                _registered_method=True)
+        self.ResolveImages = channel.unary_stream(
+                '/swarm.api.v1.Control/ResolveImages',
+                request_serializer=swarm_dot_api_dot_v1_dot_image__pb2.ResolveImagesRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.ResolveImagesResponse.FromString,
+                _registered_method=True)
         self.BuildImage = channel.stream_stream(
                 '/swarm.api.v1.Control/BuildImage',
                 request_serializer=swarm_dot_api_dot_v1_dot_image__pb2.BuildImageRequest.SerializeToString,
@@ -596,6 +606,20 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def PushImage(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ResolveImages(self, request, context):
+        """Sends one response. It is a stream because a registry may need longer than a client waits for
+        other calls.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def BuildImage(self, request_iterator, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -915,6 +939,16 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.PullImage,
                     request_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.PullImageRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_image__pb2.ImageProgress.SerializeToString,
+            ),
+            'PushImage': grpc.unary_stream_rpc_method_handler(
+                    servicer.PushImage,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.PushImageRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_image__pb2.ImageProgress.SerializeToString,
+            ),
+            'ResolveImages': grpc.unary_stream_rpc_method_handler(
+                    servicer.ResolveImages,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.ResolveImagesRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_image__pb2.ResolveImagesResponse.SerializeToString,
             ),
             'BuildImage': grpc.stream_stream_rpc_method_handler(
                     servicer.BuildImage,
@@ -2158,6 +2192,60 @@ class Control:
             '/swarm.api.v1.Control/PullImage',
             swarm_dot_api_dot_v1_dot_image__pb2.PullImageRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_image__pb2.ImageProgress.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PushImage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/swarm.api.v1.Control/PushImage',
+            swarm_dot_api_dot_v1_dot_image__pb2.PushImageRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_image__pb2.ImageProgress.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ResolveImages(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/swarm.api.v1.Control/ResolveImages',
+            swarm_dot_api_dot_v1_dot_image__pb2.ResolveImagesRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_image__pb2.ResolveImagesResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -80,6 +80,11 @@ class ControlStub:
     LoadImage: _grpc.StreamUnaryMultiCallable[_image_pb2.LoadImageRequest, _image_pb2.LoadImageResponse]
     SaveImage: _grpc.UnaryStreamMultiCallable[_image_pb2.SaveImageRequest, _image_pb2.SaveImageResponse]
     PullImage: _grpc.UnaryStreamMultiCallable[_image_pb2.PullImageRequest, _image_pb2.ImageProgress]
+    PushImage: _grpc.UnaryStreamMultiCallable[_image_pb2.PushImageRequest, _image_pb2.ImageProgress]
+    ResolveImages: _grpc.UnaryStreamMultiCallable[_image_pb2.ResolveImagesRequest, _image_pb2.ResolveImagesResponse]
+    """Sends one response. It is a stream because a registry may need longer than a client waits for
+    other calls.
+    """
     BuildImage: _grpc.StreamStreamMultiCallable[_image_pb2.BuildImageRequest, _image_pb2.ImageProgress]
     ListVolumes: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListVolumesRequest, _control_pb2.ListVolumesResponse]
     """The manager that receives a volume request queries the nodes directly."""
@@ -149,6 +154,11 @@ class ControlAsyncStub(ControlStub):
     LoadImage: _aio.StreamUnaryMultiCallable[_image_pb2.LoadImageRequest, _image_pb2.LoadImageResponse]  # type: ignore[assignment]
     SaveImage: _aio.UnaryStreamMultiCallable[_image_pb2.SaveImageRequest, _image_pb2.SaveImageResponse]  # type: ignore[assignment]
     PullImage: _aio.UnaryStreamMultiCallable[_image_pb2.PullImageRequest, _image_pb2.ImageProgress]  # type: ignore[assignment]
+    PushImage: _aio.UnaryStreamMultiCallable[_image_pb2.PushImageRequest, _image_pb2.ImageProgress]  # type: ignore[assignment]
+    ResolveImages: _aio.UnaryStreamMultiCallable[_image_pb2.ResolveImagesRequest, _image_pb2.ResolveImagesResponse]  # type: ignore[assignment]
+    """Sends one response. It is a stream because a registry may need longer than a client waits for
+    other calls.
+    """
     BuildImage: _aio.StreamStreamMultiCallable[_image_pb2.BuildImageRequest, _image_pb2.ImageProgress]  # type: ignore[assignment]
     ListVolumes: _aio.UnaryUnaryMultiCallable[_control_pb2.ListVolumesRequest, _control_pb2.ListVolumesResponse]  # type: ignore[assignment]
     """The manager that receives a volume request queries the nodes directly."""
@@ -473,6 +483,23 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _image_pb2.PullImageRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_image_pb2.ImageProgress], _abc.AsyncIterator[_image_pb2.ImageProgress]]: ...
+
+    @_abc_1.abstractmethod
+    def PushImage(
+        self,
+        request: _image_pb2.PushImageRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_image_pb2.ImageProgress], _abc.AsyncIterator[_image_pb2.ImageProgress]]: ...
+
+    @_abc_1.abstractmethod
+    def ResolveImages(
+        self,
+        request: _image_pb2.ResolveImagesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_image_pb2.ResolveImagesResponse], _abc.AsyncIterator[_image_pb2.ResolveImagesResponse]]:
+        """Sends one response. It is a stream because a registry may need longer than a client waits for
+        other calls.
+        """
 
     @_abc_1.abstractmethod
     def BuildImage(

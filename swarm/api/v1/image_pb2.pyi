@@ -9,6 +9,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from swarm.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
 import sys
@@ -20,6 +21,27 @@ else:
     from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class _ResolveFailure:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _ResolveFailureEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ResolveFailure.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    RESOLVE_FAILURE_NONE: _ResolveFailure.ValueType  # 0
+    RESOLVE_FAILURE_UNREACHABLE: _ResolveFailure.ValueType  # 1
+    RESOLVE_FAILURE_DENIED: _ResolveFailure.ValueType  # 2
+    RESOLVE_FAILURE_MISSING: _ResolveFailure.ValueType  # 3
+    RESOLVE_FAILURE_OTHER: _ResolveFailure.ValueType  # 4
+
+class ResolveFailure(_ResolveFailure, metaclass=_ResolveFailureEnumTypeWrapper): ...
+
+RESOLVE_FAILURE_NONE: ResolveFailure.ValueType  # 0
+RESOLVE_FAILURE_UNREACHABLE: ResolveFailure.ValueType  # 1
+RESOLVE_FAILURE_DENIED: ResolveFailure.ValueType  # 2
+RESOLVE_FAILURE_MISSING: ResolveFailure.ValueType  # 3
+RESOLVE_FAILURE_OTHER: ResolveFailure.ValueType  # 4
+Global___ResolveFailure: _TypeAlias = ResolveFailure  # noqa: Y015
 
 @_typing.final
 class ImageBlob(_message.Message):
@@ -85,6 +107,7 @@ class Image(_message.Message):
     LABELS_FIELD_NUMBER: _builtins.int
     WHO_FIELD_NUMBER: _builtins.int
     KEEPER_NODE_IDS_FIELD_NUMBER: _builtins.int
+    PLATFORMS_FIELD_NUMBER: _builtins.int
     QUARANTINE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """The digest of the image's manifest, or of its multi-platform index."""
@@ -112,6 +135,10 @@ class Image(_message.Message):
         """The nodes that keep a replica even if none of their tasks needs the image."""
 
     @_builtins.property
+    def platforms(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Platform]:
+        """The platforms that a multi-platform image has. Empty for other images."""
+
+    @_builtins.property
     def quarantine(self) -> _types_pb2.Quarantine:
         """Set while the image is in quarantine. Its replica placement is then frozen."""
 
@@ -129,11 +156,12 @@ class Image(_message.Message):
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         who: _builtins.str = ...,
         keeper_node_ids: _abc.Iterable[_builtins.str] | None = ...,
+        platforms: _abc.Iterable[_types_pb2.Platform] | None = ...,
         quarantine: _types_pb2.Quarantine | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "quarantine", b"quarantine"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["architecture", b"architecture", "blobs", b"blobs", "config_digest", b"config_digest", "created_at_ns", b"created_at_ns", "id", b"id", "keeper_node_ids", b"keeper_node_ids", "labels", b"labels", "meta", b"meta", "names", b"names", "os", b"os", "quarantine", b"quarantine", "who", b"who"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["architecture", b"architecture", "blobs", b"blobs", "config_digest", b"config_digest", "created_at_ns", b"created_at_ns", "id", b"id", "keeper_node_ids", b"keeper_node_ids", "labels", b"labels", "meta", b"meta", "names", b"names", "os", b"os", "platforms", b"platforms", "quarantine", b"quarantine", "who", b"who"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -431,6 +459,146 @@ class PullImageRequest(_message.Message):
 Global___PullImageRequest: _TypeAlias = PullImageRequest  # noqa: Y015
 
 @_typing.final
+class PushImageRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REFERENCE_FIELD_NUMBER: _builtins.int
+    REGISTRY_AUTH_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
+    reference: _builtins.str
+    """The image's name in the cluster, which also says where to push it."""
+    registry_auth: _builtins.str
+    digest: _builtins.str
+    """The image's id. The manager fills it in for the node."""
+    def __init__(
+        self,
+        *,
+        reference: _builtins.str = ...,
+        registry_auth: _builtins.str = ...,
+        digest: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "reference", b"reference", "registry_auth", b"registry_auth"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PushImageRequest: _TypeAlias = PushImageRequest  # noqa: Y015
+
+@_typing.final
+class ImageQuery(_message.Message):
+    """Asks which image a tag refers to."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REFERENCE_FIELD_NUMBER: _builtins.int
+    REGISTRY_AUTH_FIELD_NUMBER: _builtins.int
+    SERVICE_NAME_FIELD_NUMBER: _builtins.int
+    reference: _builtins.str
+    registry_auth: _builtins.str
+    service_name: _builtins.str
+    """If `registry_auth` is empty, the credentials that are stored with this service are used."""
+    def __init__(
+        self,
+        *,
+        reference: _builtins.str = ...,
+        registry_auth: _builtins.str = ...,
+        service_name: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["reference", b"reference", "registry_auth", b"registry_auth", "service_name", b"service_name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ImageQuery: _TypeAlias = ImageQuery  # noqa: Y015
+
+@_typing.final
+class ResolvedImage(_message.Message):
+    """The answer to an ImageQuery. It is empty if there is nothing to look up, as for the demo image."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DIGEST_FIELD_NUMBER: _builtins.int
+    MEDIA_TYPE_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    PLATFORMS_FIELD_NUMBER: _builtins.int
+    IN_CLUSTER_FIELD_NUMBER: _builtins.int
+    FAILURE_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    digest: _builtins.str
+    """The digest, media type and size of the image's manifest or index."""
+    media_type: _builtins.str
+    size_bytes: _builtins.int
+    in_cluster: _builtins.bool
+    """True if the cluster has an image of this name. No registry was asked."""
+    failure: Global___ResolveFailure.ValueType
+    error: _builtins.str
+    """A sentence that explains `failure` to the user."""
+    @_builtins.property
+    def platforms(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.Platform]: ...
+    def __init__(
+        self,
+        *,
+        digest: _builtins.str = ...,
+        media_type: _builtins.str = ...,
+        size_bytes: _builtins.int = ...,
+        platforms: _abc.Iterable[_types_pb2.Platform] | None = ...,
+        in_cluster: _builtins.bool = ...,
+        failure: Global___ResolveFailure.ValueType = ...,
+        error: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "error", b"error", "failure", b"failure", "in_cluster", b"in_cluster", "media_type", b"media_type", "platforms", b"platforms", "size_bytes", b"size_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ResolvedImage: _TypeAlias = ResolvedImage  # noqa: Y015
+
+@_typing.final
+class ResolveImagesRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    QUERIES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def queries(self) -> _containers.RepeatedCompositeFieldContainer[Global___ImageQuery]: ...
+    def __init__(
+        self,
+        *,
+        queries: _abc.Iterable[Global___ImageQuery] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["queries", b"queries"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ResolveImagesRequest: _TypeAlias = ResolveImagesRequest  # noqa: Y015
+
+@_typing.final
+class ResolveImagesResponse(_message.Message):
+    """One answer for each query, in the same order."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IMAGES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def images(self) -> _containers.RepeatedCompositeFieldContainer[Global___ResolvedImage]: ...
+    def __init__(
+        self,
+        *,
+        images: _abc.Iterable[Global___ResolvedImage] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["images", b"images"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ResolveImagesResponse: _TypeAlias = ResolveImagesResponse  # noqa: Y015
+
+@_typing.final
 class BuildSettings(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -623,20 +791,25 @@ Global___ImageConfigRequest: _TypeAlias = ImageConfigRequest  # noqa: Y015
 
 @_typing.final
 class ImageConfigResponse(_message.Message):
-    """The image's config as JSON."""
-
     DESCRIPTOR: _descriptor.Descriptor
 
     CONFIG_FIELD_NUMBER: _builtins.int
+    LAYER_BYTES_FIELD_NUMBER: _builtins.int
     config: _builtins.bytes
+    """The image's config as JSON."""
+    @_builtins.property
+    def layer_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The stored size of each layer, lowest first."""
+
     def __init__(
         self,
         *,
         config: _builtins.bytes = ...,
+        layer_bytes: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "layer_bytes", b"layer_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

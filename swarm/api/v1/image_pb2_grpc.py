@@ -55,6 +55,16 @@ class ImageNodeStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_image__pb2.PullImageRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.ImageProgress.FromString,
                 _registered_method=True)
+        self.Push = channel.unary_stream(
+                '/swarm.api.v1.ImageNode/Push',
+                request_serializer=swarm_dot_api_dot_v1_dot_image__pb2.PushImageRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.ImageProgress.FromString,
+                _registered_method=True)
+        self.Resolve = channel.unary_unary(
+                '/swarm.api.v1.ImageNode/Resolve',
+                request_serializer=swarm_dot_api_dot_v1_dot_image__pb2.ResolveImagesRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.ResolveImagesResponse.FromString,
+                _registered_method=True)
         self.Build = channel.stream_stream(
                 '/swarm.api.v1.ImageNode/Build',
                 request_serializer=swarm_dot_api_dot_v1_dot_image__pb2.BuildImageRequest.SerializeToString,
@@ -95,6 +105,18 @@ class ImageNodeServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Push(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Resolve(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Build(self, request_iterator, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -129,6 +151,16 @@ def add_ImageNodeServicer_to_server(servicer, server):
                     servicer.Pull,
                     request_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.PullImageRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_image__pb2.ImageProgress.SerializeToString,
+            ),
+            'Push': grpc.unary_stream_rpc_method_handler(
+                    servicer.Push,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.PushImageRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_image__pb2.ImageProgress.SerializeToString,
+            ),
+            'Resolve': grpc.unary_unary_rpc_method_handler(
+                    servicer.Resolve,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.ResolveImagesRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_image__pb2.ResolveImagesResponse.SerializeToString,
             ),
             'Build': grpc.stream_stream_rpc_method_handler(
                     servicer.Build,
@@ -250,6 +282,60 @@ class ImageNode:
             '/swarm.api.v1.ImageNode/Pull',
             swarm_dot_api_dot_v1_dot_image__pb2.PullImageRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_image__pb2.ImageProgress.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Push(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/swarm.api.v1.ImageNode/Push',
+            swarm_dot_api_dot_v1_dot_image__pb2.PushImageRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_image__pb2.ImageProgress.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Resolve(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.ImageNode/Resolve',
+            swarm_dot_api_dot_v1_dot_image__pb2.ResolveImagesRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_image__pb2.ResolveImagesResponse.FromString,
             options,
             channel_credentials,
             insecure,

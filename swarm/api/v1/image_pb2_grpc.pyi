@@ -39,6 +39,8 @@ class ImageNodeStub:
     Load: _grpc.StreamUnaryMultiCallable[_image_pb2.LoadImageRequest, _image_pb2.LoadImageResponse]
     Save: _grpc.UnaryStreamMultiCallable[_image_pb2.SaveImageRequest, _image_pb2.SaveImageResponse]
     Pull: _grpc.UnaryStreamMultiCallable[_image_pb2.PullImageRequest, _image_pb2.ImageProgress]
+    Push: _grpc.UnaryStreamMultiCallable[_image_pb2.PushImageRequest, _image_pb2.ImageProgress]
+    Resolve: _grpc.UnaryUnaryMultiCallable[_image_pb2.ResolveImagesRequest, _image_pb2.ResolveImagesResponse]
     Build: _grpc.StreamStreamMultiCallable[_image_pb2.BuildImageRequest, _image_pb2.ImageProgress]
     Config: _grpc.UnaryUnaryMultiCallable[_image_pb2.ImageConfigRequest, _image_pb2.ImageConfigResponse]
 
@@ -51,6 +53,8 @@ class ImageNodeAsyncStub(ImageNodeStub):
     Load: _aio.StreamUnaryMultiCallable[_image_pb2.LoadImageRequest, _image_pb2.LoadImageResponse]  # type: ignore[assignment]
     Save: _aio.UnaryStreamMultiCallable[_image_pb2.SaveImageRequest, _image_pb2.SaveImageResponse]  # type: ignore[assignment]
     Pull: _aio.UnaryStreamMultiCallable[_image_pb2.PullImageRequest, _image_pb2.ImageProgress]  # type: ignore[assignment]
+    Push: _aio.UnaryStreamMultiCallable[_image_pb2.PushImageRequest, _image_pb2.ImageProgress]  # type: ignore[assignment]
+    Resolve: _aio.UnaryUnaryMultiCallable[_image_pb2.ResolveImagesRequest, _image_pb2.ResolveImagesResponse]  # type: ignore[assignment]
     Build: _aio.StreamStreamMultiCallable[_image_pb2.BuildImageRequest, _image_pb2.ImageProgress]  # type: ignore[assignment]
     Config: _aio.UnaryUnaryMultiCallable[_image_pb2.ImageConfigRequest, _image_pb2.ImageConfigResponse]  # type: ignore[assignment]
 
@@ -84,6 +88,20 @@ class ImageNodeServicer(metaclass=_abc_1.ABCMeta):
         request: _image_pb2.PullImageRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_image_pb2.ImageProgress], _abc.AsyncIterator[_image_pb2.ImageProgress]]: ...
+
+    @_abc_1.abstractmethod
+    def Push(
+        self,
+        request: _image_pb2.PushImageRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_image_pb2.ImageProgress], _abc.AsyncIterator[_image_pb2.ImageProgress]]: ...
+
+    @_abc_1.abstractmethod
+    def Resolve(
+        self,
+        request: _image_pb2.ResolveImagesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_image_pb2.ResolveImagesResponse, _abc.Awaitable[_image_pb2.ResolveImagesResponse]]: ...
 
     @_abc_1.abstractmethod
     def Build(

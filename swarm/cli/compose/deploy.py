@@ -13,6 +13,7 @@ import click
 from swarm import api
 from swarm.cli.framework.errors import CliError
 from swarm.cli.output.specdiff import diff_specs
+from swarm.cli.service.resolve import keep_image, pin_images
 from swarm.cli.service.wait import wait_for_service
 from swarm.client import Client, SwarmError
 from swarm.model.docker.service import readable_spec_to_json
@@ -70,19 +71,38 @@ def locate_errors(stack: Stack) -> Generator[None]:
         raise CliError(f"{stack.places[named[0]]}: {reason}") from None
 
 
-def keep_images(stack: Stack, running: Iterable[api.ServiceView]) -> None:
+def resolve_images(
+    client: Client, stack: Stack, when: str, login: Callable[[str], str] | None = None
+) -> None:
+    """Pin the images that the stack doesn't build. `when` is the value of `--resolve-image`."""
+    running = services_of(client, stack.name)
+    specs = _pulling_services(stack) if when == "always" else keep_images(stack, running)
+    if when != "never":
+        deployed = {view.service.name: view.spec for view in running}
+        for warning in pin_images(client, specs, deployed, login):
+            click.echo(f"warning: {warning}", err=True)
+
+
+def keep_images(stack: Stack, running: Iterable[api.ServiceView]) -> list[api.ServiceSpec]:
     """Reuse the deployed image for services whose `image` setting hasn't changed.
 
-    The image is kept even if its tag now points to a newer one. Services that build their own image
-    are skipped.
+    The image is kept even if its tag now points to a newer one. Return the services whose setting
+    is new. Services that build their own image are skipped.
     """
-    built = {build.image for build in stack.builds}
     before = {view.service.name: view.spec for view in running}
-    for spec in stack.services:
-        old, image = before.get(spec.annotations.name), spec.task.container.image
-        same = old is not None and old.annotations.labels.get(IMAGE_LABEL) == image
-        if old is not None and same and image not in built:
-            spec.task.container.image = old.task.container.image
+    changed: list[api.ServiceSpec] = []
+    for spec in _pulling_services(stack):
+        old = before.get(spec.annotations.name)
+        if old is not None and old.annotations.labels.get(IMAGE_LABEL) == spec.task.container.image:
+            keep_image(spec, old)
+        else:
+            changed.append(spec)
+    return changed
+
+
+def _pulling_services(stack: Stack) -> list[api.ServiceSpec]:
+    built = {name for build in stack.builds for name in (build.image, *build.tags)}
+    return [spec for spec in stack.services if spec.task.container.image not in built]
 
 
 def deploy(

@@ -13,10 +13,10 @@ from swarm import api
 from swarm.cli.compose.deploy import deploy as deploy_stack
 from swarm.cli.compose.deploy import (
     deploy_request,
-    keep_images,
     locate_errors,
     print_changes,
     require_services,
+    resolve_images,
     services_of,
     stack_name,
     wait_for_services,
@@ -96,15 +96,14 @@ def deploy(
         raise CliError(f"Invalid option {resolve_image} for flag --resolve-image")
     read = _load_stack(session, name, **sources)
     check_format(plan, format)
-    if resolve_image != "always":
-        keep_images(read, services_of(session.client, name))
+    login = partial(registry_auth, session.environment) if with_registry_auth else None
+    resolve_images(session.client, read, resolve_image, login)
     if plan:
         request = deploy_request(read, prune=prune, check_index=check_index)
         change = api.PlannedChange(deploy_stack=request)
         with locate_errors(read):
             code = show_plan(session.client, [change], format)
         raise click.exceptions.Exit(code)
-    login = partial(registry_auth, session.environment) if with_registry_auth else None
     services = deploy_stack(
         session.client, read, prune=prune, quiet=quiet, check_index=check_index, login=login
     )
@@ -119,6 +118,7 @@ def deploy(
 @click.pass_obj
 def diff(session: Session, name: str, prune: bool, **sources: Sequence[str]) -> None:
     read = _load_stack(session, name, **sources)
+    resolve_images(session.client, read, "always")
     differs = show_diff(session.client, read, prune=prune)
     raise click.exceptions.Exit(EXIT_CHANGES if differs else EXIT_NOTHING_TO_DO)
 

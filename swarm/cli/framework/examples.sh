@@ -206,6 +206,11 @@ swarmctl login -u me --password-stdin registry.example.com <password
 swarmctl pull registry.example.com/db
 # Download an image, for all nodes
 swarmctl image pull registry.example.com/db:latest
+swarmctl tag shop registry.example.com/shop:1
+# Upload an image to the registry in its name
+swarmctl push registry.example.com/shop:1
+# Upload an image without showing the progress
+swarmctl image push --quiet registry.example.com/shop:1
 # Forget the password for a registry
 swarmctl logout registry.example.com
 

@@ -50,7 +50,7 @@ image = DockerGroup(
     "image",
     help="Manage images",
     lazy=(lazy_verb("build", "image.build:build", "Build an image from a Dockerfile"),),
-    unsupported=("history", "import", "push"),
+    unsupported=("history", "import"),
 )
 
 
@@ -109,12 +109,16 @@ def load(session: Session, source: str | None) -> None:
     if source is None and sys.stdin.isatty():
         raise CliError("requested load from stdin, but stdin is empty. Choose a file with --input.")
     with _open_input(source) as file:
-        answer = session.client.images.load(_load_requests(file))
-    for loaded in answer.images:
-        for name in loaded.names:
-            click.echo(f"Loaded image: {name}")
+        for line in load_lines(session.client, file):
+            click.echo(line)
+
+
+def load_lines(client: Client, archive: IO[bytes]) -> Iterator[str]:
+    """Load the images of an archive into the cluster, and yield Docker's line for each."""
+    for loaded in client.images.load(_load_requests(archive)).images:
+        yield from (f"Loaded image: {name}" for name in loaded.names)
         if not loaded.names:
-            click.echo(f"Loaded image ID: {loaded.id}")
+            yield f"Loaded image ID: {loaded.id}"
 
 
 @image.command(
@@ -134,6 +138,19 @@ def pull_image(session: Session, reference: str, *, quiet: bool) -> None:
             click.echo(progress.text, nl=False)
         for loaded in progress.images:
             click.echo(loaded.names[0] if loaded.names else loaded.id)
+
+
+@image.command(
+    "push", help="Upload an image to a registry", unsupported=("--all-tags", "-a", "--platform")
+)
+@flags.docker_bool_option("--quiet", "-q", help="Suppress verbose output")
+@click.argument("reference", metavar="NAME[:TAG]")
+@click.pass_obj
+def push(session: Session, reference: str, quiet: bool) -> None:
+    auth = registry_auth(session.environment, reference)
+    for progress in session.client.images.push(reference, registry_auth=auth):
+        if not quiet:
+            click.echo(progress.text, nl=False)
 
 
 @image.command(
@@ -181,25 +198,29 @@ def rm(session: Session, references: tuple[str, ...], force: bool) -> None:
 @prune_flags
 @click.pass_obj
 def prune(session: Session, all: bool, filter: tuple[str, ...], force: bool) -> None:
-    should_prune = prune_filter(filter)
+    prune_filter(filter)  # Report an invalid filter before asking the user.
     which = "all images without at least one service using them" if all else "all dangling images"
     if not (force or confirm_prune(which)):
         return
-    request = api.PruneImagesRequest(all=all)
-    answer = api.PruneImagesResponse()
-    if filter:
-        images = session.client.images.list()
-        request.image_ids.extend(
-            row.id for row in images if should_prune(row.created_at_ns, row.labels)
-        )
-    # Don't send a prune request if no image matches, since an empty list means "all images".
-    if request.image_ids or not filter:
-        answer = session.client.images.prune(request)
+    answer = prune_images(session.client, filter, every=all)
     if answer.deleted:
         click.echo("Deleted Images:")
         _print_removed(answer)
         click.echo()
     click.echo(f"Total reclaimed space: {human_size(answer.reclaimed_bytes)}")
+
+
+def prune_images(client: Client, filters: Sequence[str], *, every: bool) -> api.PruneImagesResponse:
+    """Remove the unused images that match the KEY=VALUE filters. Named ones need `every`."""
+    request = api.PruneImagesRequest(all=every)
+    if filters:
+        should_prune = prune_filter(filters)
+        request.image_ids.extend(
+            row.id for row in client.images.list() if should_prune(row.created_at_ns, row.labels)
+        )
+        if not request.image_ids:
+            return api.PruneImagesResponse()  # An empty list would mean "all images".
+    return client.images.prune(request)
 
 
 def _load_requests(file: IO[bytes]) -> Iterator[api.LoadImageRequest]:

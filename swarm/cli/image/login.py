@@ -10,9 +10,10 @@ from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.framework.session import Session
-from swarm.client.registry_check import check_login
-from swarm.client.registry_logins import Login, RegistryLogins
+from swarm.client.registry_logins import RegistryLogins
+from swarm.model.login import Login
 from swarm.model.reference import server_of
+from swarm.registry.remote import RegistryError, check_login
 
 
 @click.command(
@@ -48,10 +49,10 @@ def login(
     known = None if username or password else logins.get(key)
     if known is not None and known.password:
         click.echo("Authenticating with existing credentials...")
-        check_login(key, known)
+        _check_login(key, known)
     else:
         given = _prompt_login(username, password)
-        check_login(key, given)
+        _check_login(key, given)
         if logins.store(key, given):
             _warn_of_plain_text(logins)
     click.echo("Login Succeeded")
@@ -70,6 +71,13 @@ def logout(session: Session, server: str | None) -> None:
         click.echo(f"Removing login credentials for {key}")
     else:
         click.echo(f"Not logged in to {key}")
+
+
+def _check_login(server: str, given: Login) -> None:
+    try:
+        check_login(server, given)
+    except RegistryError as error:
+        raise CliError(str(error)) from None
 
 
 def _prompt_login(username: str | None, password: str | None) -> Login:

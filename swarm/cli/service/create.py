@@ -40,16 +40,20 @@ def create(session: Session, image: str, command: tuple[str, ...], **flags: Any)
     flags["name"] = flags["name"] or random_name()
     spec = create_spec(flags, image, command)
 
+    from swarm.cli.service.resolve import pin_images
     from swarm.cli.service.wait import wait_for_service
     from swarm.client.registry_logins import registry_auth
 
+    auth = registry_auth(session.environment, image) if flags["with_registry_auth"] else ""
+    if not flags["no_resolve_image"]:
+        for warning in pin_images(session.client, [spec], {}, lambda _: auth):
+            click.echo(f"warning: {warning}", err=True)
     if flags["plan"]:
         from swarm.cli.service.plan import show_plan
 
         # Creating a service needs no --check-index, since a duplicate name is rejected anyway.
         change = api.PlannedChange(create_service=api.CreateServiceRequest(spec=spec))
         return show_plan(session.client, [change], flags["format"])
-    auth = registry_auth(session.environment, image) if flags["with_registry_auth"] else ""
     answer = session.client.services.create(spec, registry_auth=auth)
     for warning in answer.warnings:
         click.echo(f"warning: {warning}", err=True)

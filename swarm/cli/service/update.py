@@ -17,6 +17,7 @@ from swarm.cli.framework.verbs import remove_command
 from swarm.cli.service import change_flags
 from swarm.cli.service.flags import UNSUPPORTED_IN_BOTH, UPDATE, spec_flags
 from swarm.cli.service.plan import show_plan
+from swarm.cli.service.resolve import pin_images
 from swarm.cli.service.spec import removals_without_effect, update_spec, with_replicas
 from swarm.cli.service.values import resolve_env
 from swarm.cli.service.wait import wait_for_service
@@ -105,29 +106,35 @@ def update(session: Session, service: str, **flags: Any) -> int | None:
         _check_rollback_flags(click.get_current_context())
         return _roll_back(session, service, flags)
     flags["env_add"] = resolve_env(flags["env_add"], session.environment)
-    without_effect: list[str] = []
+    login = partial(registry_auth, session.environment) if flags["with_registry_auth"] else None
+    warnings: list[str] = []
 
     def change(spec: api.ServiceSpec) -> api.ServiceSpec:
         new = update_spec(spec, flags)
-        without_effect[:] = removals_without_effect(spec, flags)
+        warnings[:] = [
+            f"{removal} removed nothing, because service {service} doesn't have it"
+            for removal in removals_without_effect(spec, flags)
+        ]
+        if flags["image"] and not flags["no_resolve_image"]:
+            if new.task.placement.platforms and "@" in spec.task.container.image:
+                new.task.placement.ClearField("platforms")  # They came with the old digest.
+            warnings.extend(pin_images(session.client, [new], {spec.annotations.name: spec}, login))
         return new
 
     check_index = flags["check_index"]
     if flags["plan"]:
         planned = _plan_change(session.client, service, change, check_index)
-        _warn_of_removals(service, without_effect)
+        _print_warnings(warnings)
         return show_plan(session.client, [planned], flags["format"])
-    login = partial(registry_auth, session.environment) if flags["with_registry_auth"] else None
     answer = change_service(session.client, service, change, check_index=check_index, login=login)
-    _warn_of_removals(service, without_effect)
+    _print_warnings(warnings)
     _report_update(session.client, service, answer, flags)
     return None
 
 
-def _warn_of_removals(service: str, without_effect: Sequence[str]) -> None:
-    for removal in without_effect:
-        text = f"warning: {removal} removed nothing, because service {service} doesn't have it"
-        click.echo(text, err=True)
+def _print_warnings(warnings: Sequence[str]) -> None:
+    for warning in warnings:
+        click.echo(f"warning: {warning}", err=True)
 
 
 def _report_update(
@@ -139,8 +146,7 @@ def _report_update(
     rollback_requested: bool = False,
 ) -> None:
     """Print the manager's warnings, then wait for the service unless --detach is given."""
-    for warning in answer.warnings:
-        click.echo(f"warning: {warning}", err=True)
+    _print_warnings(answer.warnings)
     click.echo(service)
     if not flags["detach"]:
         wait_for_service(

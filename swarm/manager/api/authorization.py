@@ -55,6 +55,7 @@ ALLOWED: Final[Mapping[str, Collection[Role]]] = {
     _CONTROL + "RegisterImages": _MANAGERS,
     # Image transfers run on the node that receives the request and are never forwarded.
     **{_CONTROL + name: _USERS for name in ("LoadImage", "SaveImage", "PullImage", "BuildImage")},
+    **{_CONTROL + name: _USERS for name in ("PushImage", "ResolveImages")},
 }
 
 RAFT_METHODS: Final = frozenset(name for name in ALLOWED if name.startswith("/swarm.api.v1.Raft/"))

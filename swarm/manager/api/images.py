@@ -38,10 +38,27 @@ class ImageMethods(ControlRequests):
         try:
             async with self.image_nodes.local_agent() as node:
                 wanted = api.ImageConfigRequest(digest=image.id)
-                config = (await node.Config(wanted, timeout=_CONFIG_S)).config
+                found = await node.Config(wanted, timeout=_CONFIG_S)
         except (Unavailable, grpc.aio.AioRpcError):
-            config = b""
-        return api.GetImageResponse(image=image, config=config)
+            return api.GetImageResponse(image=image)
+        return api.GetImageResponse(image=image, config=found.config, layer_bytes=found.layer_bytes)
+
+    async def ResolveImages(
+        self, request: api.ResolveImagesRequest, context: Context
+    ) -> AsyncIterator[api.ResolveImagesResponse]:
+        """Look up tags in the cluster. Let this node's agent ask the registries for the others."""
+        await self.read(context)
+        store, node_id = self.store, self.image_nodes.own_node_id
+        known = [images.resolve_locally(store, q.reference, node_id) for q in request.queries]
+        queries = [
+            images.with_stored_login(store, query)
+            for query, found in zip(request.queries, known, strict=True)
+            if found is None
+        ]
+        answers = iter(await self.image_nodes.ask_registries(queries) if queries else ())
+        yield api.ResolveImagesResponse(
+            images=[next(answers) if found is None else found for found in known]
+        )
 
     @on_leader
     async def TagImage(self, request: api.TagImageRequest, who: str) -> api.TagImageResponse:
@@ -117,6 +134,16 @@ class ImageMethods(ControlRequests):
         async with self.image_nodes.local_agent() as node:
             async for progress in node.Pull(request):
                 await self._register_local(progress.images, context)
+                yield progress
+
+    async def PushImage(
+        self, request: api.PushImageRequest, context: Context
+    ) -> AsyncIterator[api.ImageProgress]:
+        await self.read(context)
+        request.reference = images.normal_name(request.reference)
+        request.digest = images.resolve(self.store, request.reference).id
+        async with self.image_nodes.local_agent() as node:
+            async for progress in node.Push(request):
                 yield progress
 
     async def BuildImage(

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+from datetime import datetime
 from typing import Any
 
 from swarm import api
+from swarm.model.units import NS_PER_SECOND
 
 
 def size_of(image: api.Image) -> int:
@@ -37,3 +39,32 @@ def image_to_json(image: api.Image, config: bytes) -> dict[str, Any]:
         "Descriptor": {"digest": image.id},
         "Nodes": list(image.keeper_node_ids),
     }
+
+
+def history_to_json(found: api.GetImageResponse) -> list[dict[str, Any]]:
+    """List an image's build steps as Docker's `GET /images/{name}/history` does, newest first."""
+    own: dict[str, Any] = json.loads(found.config) if found.config else {}
+    steps: list[dict[str, Any]] = own.get("history") or [{} for _ in found.layer_bytes]
+    sizes = iter(found.layer_bytes)
+    shown: list[dict[str, Any]] = [
+        {
+            "Id": "<missing>",
+            "Created": created_ns(step) // NS_PER_SECOND,
+            "CreatedBy": step.get("created_by", ""),
+            "Tags": None,
+            "Size": 0 if step.get("empty_layer") else next(sizes, 0),
+            "Comment": step.get("comment", ""),
+        }
+        for step in steps
+    ]
+    if shown:
+        shown[-1] |= {"Id": found.image.config_digest, "Tags": list(found.image.names) or None}
+    return shown[::-1]
+
+
+def created_ns(config: dict[str, Any]) -> int:
+    """Return the creation time of an image or a build step in Unix nanoseconds, or 0 if invalid."""
+    try:
+        return int(datetime.fromisoformat(str(config.get("created"))).timestamp() * 1e9)
+    except (ValueError, OverflowError):
+        return 0

@@ -10,10 +10,10 @@ from swarm import api
 from swarm.gotemplate.values import StrictTextMap
 from swarm.model import container_values, defaults
 from swarm.model.networks import predefined_network_of
+from swarm.model.reference import is_demo
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.core.secrets_configs import Dependencies, task_files
 from swarm.worker.core.template import Values, expand
-from swarm.worker.runtime.builtin_images.demo import is_demo
 from swarm.worker.runtime.port import (
     NODE_LABEL,
     TASK_LABEL,

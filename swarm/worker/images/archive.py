@@ -14,14 +14,12 @@ from pathlib import Path
 from typing import Any, BinaryIO, cast
 
 from swarm.model import reference as references
+from swarm.model.manifests import CONFIG_TYPE, INDEX_TYPES, MANIFEST_TYPE
 from swarm.worker.images.layout import (
-    CONFIG_TYPE,
     COPY_BYTES,
-    INDEX_TYPES,
     JSON_BYTES_MAX,
     LAYER_TYPE,
     MALFORMED,
-    MANIFEST_TYPE,
     NAME,
     Descriptor,
     ImageDamaged,

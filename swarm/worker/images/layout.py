@@ -23,12 +23,6 @@ from swarm.worker.images.room import BLOCK_BYTES, check_more
 from swarm.worker.runtime.builtin_images.archive import ARCHITECTURES
 from swarm.worker.uninterrupted import uninterrupted
 
-MANIFEST_TYPE = "application/vnd.oci.image.manifest.v1+json"
-INDEX_TYPES = (
-    "application/vnd.oci.image.index.v1+json",
-    "application/vnd.docker.distribution.manifest.list.v2+json",
-)
-CONFIG_TYPE = "application/vnd.oci.image.config.v1+json"
 LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar"
 NAME = "org.opencontainers.image.ref.name"
 # This annotation marks images that are shared across the cluster, not just pulled by this node.

@@ -12,6 +12,7 @@ import grpc.aio
 
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
+from swarm.model.reference import is_demo
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel, node_channel
 from swarm.worker.images.fetcher import ImageFetcher, UnknownImage
@@ -20,7 +21,6 @@ from swarm.worker.images.registry import can_pull, pull
 from swarm.worker.images.serving import ImageServer
 from swarm.worker.images.store import ImageStore
 from swarm.worker.network.doctor import Doctor
-from swarm.worker.runtime.builtin_images.demo import is_demo
 from swarm.worker.runtime.port import Images, Runtime, RuntimeFailed, RuntimeRefused, TaskRun
 
 log = logging.getLogger(__name__)
@@ -157,6 +157,9 @@ class NodeImages:
                 return run
             # The image may have been built or loaded after the service was created.
             digest = await self._digest_of(run.container.image)
+        elif self.store.pulled_digest(run.container.image):
+            # The registry's image is in the cache, so the task can start without asking a manager.
+            return await self._from_registry(run)
         try:
             if digest:
                 await self._fetcher.ensure_image(digest)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import base64
 import json
 import os
 import shutil
@@ -12,7 +11,8 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 
-from swarm.model.reference import is_loopback, parse, server_of
+from swarm.model.login import Login
+from swarm.model.reference import is_loopback, parse
 from swarm.worker.images.builders import image_engine
 from swarm.worker.images.room import DISK_FULL_HINT, room_bytes
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
@@ -129,28 +129,14 @@ def _skopeo_auths(reference: str, registry_auth: str) -> dict[str, dict[str, str
     if not login:
         return {}
     registry = parse(reference).domain
-    if token := login.get("identitytoken"):
-        return {registry: {"identitytoken": token}}
-    pair = f"{login.get('username', '')}:{login.get('password', '')}"
-    return {registry: {"auth": base64.b64encode(pair.encode()).decode()}}
+    if login.identity_token:
+        return {registry: {"identitytoken": login.identity_token}}
+    return {registry: {"auth": login.to_basic()}}
 
 
-def decode_login(reference: str, registry_auth: str) -> dict[str, str]:
-    """Decode a login into `username` and `password`, or `identitytoken`.
-
-    Return an empty dict if the login is for a different registry than the image's, so that
-    credentials don't leak. Raise RuntimeRefused if it can't be decoded.
-    """
-    if not registry_auth:
-        return {}
+def decode_login(reference: str, registry_auth: str) -> Login | None:
+    """Return the login for the image's registry, if any. Raise RuntimeRefused if it's malformed."""
     try:
-        padded = registry_auth + "=" * (-len(registry_auth) % 4)
-        login: dict[str, str] = json.loads(base64.urlsafe_b64decode(padded))
-        server = login.get("serveraddress", "")
-    except (ValueError, AttributeError):
-        raise RuntimeRefused(
-            "The registry login can't be read. Run `swarmctl login` again.", "registry_auth"
-        ) from None
-    if server and server_of(server) != server_of(parse(reference).name):
-        return {}
-    return login
+        return Login.from_header(registry_auth, parse(reference).domain) if registry_auth else None
+    except ValueError as error:
+        raise RuntimeRefused(str(error), "registry_auth") from None

@@ -22,7 +22,7 @@ from swarm.api.v1.network_pb2_grpc import add_NetworkNodeServicer_to_server
 from swarm.api.v1.usage_pb2_grpc import add_TaskNodeServicer_to_server
 from swarm.api.v1.volume_pb2_grpc import add_VolumeNodeServicer_to_server
 from swarm.daemon.keepalive import SERVER_KEEPALIVE
-from swarm.model.reference import full_name, short_name
+from swarm.model.reference import full_name, is_demo, parse, short_name
 from swarm.security.certificates import Role
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle
@@ -35,11 +35,13 @@ from swarm.worker.images.builders import Builder, builder_of
 from swarm.worker.images.fetcher import TICKET, ImageFetcher, UnknownImage
 from swarm.worker.images.layout import ImageDamaged
 from swarm.worker.images.pieces import is_piece, read_piece
+from swarm.worker.images.push import push
 from swarm.worker.images.registry import pull
+from swarm.worker.images.resolver import Resolver
 from swarm.worker.images.store import ImageStore
 from swarm.worker.measuring import TaskNode
 from swarm.worker.network.doctor import Doctor, NetworkNode
-from swarm.worker.runtime.builtin_images.demo import is_demo, write_demo_image
+from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.port import PathNotFound, Runtime, RuntimeFailed, RuntimeRefused
 from swarm.worker.volumes import VolumeNode
 
@@ -55,7 +57,7 @@ _ALLOWED: Final = {
     **{f"/swarm.api.v1.ImagePeer/{n}": _NODES for n in ("WatchPieces", "PieceList", "ReadPiece")},
     **{
         f"/swarm.api.v1.ImageNode/{name}": frozenset({Role.MANAGER})
-        for name in ("Load", "Save", "Pull", "Build", "Config", "Prune")
+        for name in ("Load", "Save", "Pull", "Push", "Resolve", "Build", "Config", "Prune")
     },
     **{f"/swarm.api.v1.ContainerNode/{n}": frozenset({Role.MANAGER}) for n in _CONTAINER_METHODS},
     "/swarm.api.v1.NetworkNode/Examine": frozenset({Role.MANAGER}),
@@ -243,6 +245,7 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
         self._fetcher = fetcher
         self._runtime = runtime
         self._guard = guard
+        self._resolver = Resolver()
         self._builds = 0
         # This lock keeps builds from starting while the build cache is being pruned.
         self._builder_free = asyncio.Lock()
@@ -315,9 +318,25 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
             async with self._store.scratch_dir() as folder:
                 archive = folder / "archive.tar"
                 await pull(self._runtime, request.reference, request.registry_auth, archive)
-                name = short_name(request.reference)
-                images = await self._store.load(archive, [name] if ":" in name else [])
+                has_tag = parse(request.reference).with_default_tag().tag
+                names = [short_name(request.reference)] if has_tag else []
+                images = await self._store.load(archive, names)
             yield api.ImageProgress(images=images)
+
+    async def Push(
+        self, request: api.PushImageRequest, context: Context
+    ) -> AsyncIterator[api.ImageProgress]:
+        async with self._guard(context, "ImageNode", "Push"):
+            await self._fetcher.ensure_image(request.digest)
+            async for text in push(self._store, request):
+                yield api.ImageProgress(text=text)
+
+    async def Resolve(
+        self, request: api.ResolveImagesRequest, context: Context
+    ) -> api.ResolveImagesResponse:
+        async with self._guard(context, "ImageNode", "Resolve"):
+            found = await asyncio.gather(*map(self._resolver.resolve, request.queries))
+            return api.ResolveImagesResponse(images=found)
 
     async def Build(
         self, request_iterator: AsyncIterator[api.BuildImageRequest], context: Context
@@ -345,7 +364,8 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
         async with self._guard(context, "ImageNode", "Config"):
             await self._fetcher.ensure_image(request.digest)
             config = await asyncio.to_thread(self._store.read_config, request.digest)
-            return api.ImageConfigResponse(config=config)
+            sizes = await asyncio.to_thread(self._store.layer_sizes, request.digest)
+            return api.ImageConfigResponse(config=config, layer_bytes=sizes)
 
 
 async def load_bases(

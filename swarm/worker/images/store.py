@@ -9,11 +9,12 @@ import tempfile
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
-from datetime import datetime
 from pathlib import Path
 from typing import Any
 
 from swarm import api
+from swarm.model.docker.image import created_ns
+from swarm.model.manifests import media_type_of, platforms_of
 from swarm.model.reference import parse
 from swarm.worker.images.archive import Loaded, load_archive, save_archives
 from swarm.worker.images.layout import MALFORMED, NAME, Descriptor, ImageDamaged, Layout
@@ -167,10 +168,15 @@ class ImageStore:
             id=loaded.descriptor["digest"],
             names=loaded.names if names is None else names,
             config_digest=stored.config_digest,
-            created_at_ns=_unix_ns(config.get("created")),
+            created_at_ns=created_ns(config),
             architecture=str(config.get("architecture", "")),
             os=str(config.get("os", "")),
             labels=_image_labels(config),
+            platforms=platforms_of(
+                inner.get("platform", {})
+                for inner in self.layout.read_json(loaded.descriptor["digest"]).get("manifests", ())
+                if self.layout.has_blob(inner["digest"])
+            ),
         )
         for digest in sorted(self.layout.reachable_blobs([loaded.descriptor])):
             image.blobs.append(
@@ -204,6 +210,11 @@ class ImageStore:
         stored = self.layout.read_image(self.get_descriptor(digest))
         return self.layout.blob_path(stored.config_digest).read_bytes()
 
+    def layer_sizes(self, digest: str) -> list[int]:
+        """Return the stored size of each layer in bytes, lowest first."""
+        stored = self.layout.read_image(self.get_descriptor(digest))
+        return [self.layout.blob_path(layer).stat().st_size for layer in stored.layers]
+
     async def adopt_image(self, image: api.Image) -> None:
         """Register a downloaded image, or raise RuntimeFailed if it is invalid."""
         descriptor: Descriptor = {"digest": image.id, **self._type_and_size(image.id)}
@@ -219,11 +230,8 @@ class ImageStore:
         self.changed()
 
     def _type_and_size(self, digest: str) -> dict[str, Any]:
-        content = self.layout.read_json(digest)
-        is_index = "manifests" in content
-        plain = "application/vnd.oci.image.{}.v1+json".format("index" if is_index else "manifest")
         size = self.layout.blob_path(digest).stat().st_size
-        return {"mediaType": content.get("mediaType", plain), "size": size}
+        return {"mediaType": media_type_of(self.layout.read_json(digest)), "size": size}
 
     async def remove_images(self, digests: set[str]) -> None:
         """Delete the local copies of images that were removed from the cluster."""
@@ -266,11 +274,3 @@ def _image_labels(config: dict[str, Any]) -> dict[str, str]:
     inner: dict[str, Any] = config.get("config") or {}
     labels: dict[str, Any] = inner.get("Labels") or {}
     return {str(key): str(value) for key, value in labels.items()}
-
-
-def _unix_ns(text: object) -> int:
-    """Convert an image's creation time to Unix nanoseconds, or return 0 if it is invalid."""
-    try:
-        return int(datetime.fromisoformat(str(text)).timestamp() * 1e9)
-    except (ValueError, OverflowError):
-        return 0

@@ -188,6 +188,9 @@ class Manager(ControlServicer, DaemonServicer):
         self.server.stop(0).wait()
         self.executor.shutdown(wait=True)
 
+    def ResolveImages(self, request, context):
+        yield api.ResolveImagesResponse(images=[api.ResolvedImage() for _ in request.queries])
+
     def _enter(self, name: str, request: Any, context: grpc.ServicerContext) -> None:
         self.calls.append(name)
         self.requests.append(request)

@@ -140,7 +140,7 @@ def test_forced_removal_of_missing_image_only_warns(no_images, manager, swarmctl
 @pytest.mark.parametrize(
     ("words", "unsupported"),
     [
-        (("image", "push", "a"), "'swarmctl image push'"),
+        (("image", "import", "a"), "'swarmctl image import'"),
         (("stack", "config", "--skip-interpolation"), "--skip-interpolation"),
     ],
 )

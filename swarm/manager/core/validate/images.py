@@ -9,8 +9,9 @@ from swarm.manager.core.store.kinds import KIND_BY_TYPE
 from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model.docker.image import size_of
+from swarm.model.manifests import INDEX_TYPES, MANIFEST_TYPE
 from swarm.model.messages import copy_with
-from swarm.model.reference import InvalidReference, Reference, parse
+from swarm.model.reference import InvalidReference, Reference, is_demo, parse
 
 _SHORTEST_ID = 4
 _SHA256 = "sha256:"
@@ -62,10 +63,39 @@ def resolve(view: View, text: str) -> api.Image:
     return found
 
 
+def resolve_locally(view: View, text: str, node_id: str) -> api.ResolvedImage | None:
+    """Resolve a reference without a registry, or return None if node `node_id` must ask one.
+
+    The result is empty for the demo image, and if the node's runtime doesn't use images. Raise
+    InvalidRequest for an invalid reference.
+    """
+    digest = _parse_reference(text).digest
+    image = view.image(digest) if digest else find_by_name(view, text)
+    if image is not None:
+        return api.ResolvedImage(
+            digest=image.id,
+            media_type=INDEX_TYPES[0] if image.platforms else MANIFEST_TYPE,
+            size_bytes=sum(blob.size_bytes for blob in image.blobs if blob.digest == image.id),
+            platforms=image.platforms
+            or [api.Platform(os=image.os, architecture=image.architecture)],
+            in_cluster=True,
+        )
+    node = view.node(node_id)
+    runs_processes = node is not None and node.description.engine.runtime == "process"
+    return api.ResolvedImage() if is_demo(text) or runs_processes else None
+
+
+def with_stored_login(view: View, query: api.ImageQuery) -> api.ImageQuery:
+    """Return the query with its service's registry login, unless it brings one of its own."""
+    service = view.service_by_name(query.service_name)
+    stored = service.registry_auth if service is not None else ""
+    return api.ImageQuery(reference=query.reference, registry_auth=query.registry_auth or stored)
+
+
 def pin_digest(view: View, container: api.ContainerSpec) -> None:
     """Pin the container's image to its digest, so that all nodes run the same image.
 
-    This applies only to images stored in the cluster. Other images are resolved by each node.
+    This applies only to images stored in the cluster. Clients pin other images.
     """
     try:
         reference = parse(container.image)
@@ -215,7 +245,10 @@ def _by_id(view: View, text: str) -> api.Image | None:
     if len(ids) == 1:
         return view.image(ids[0])
     by_config = [row for row in view.images() if row.config_digest.startswith(_SHA256 + digits)]
-    return by_config[0] if len(by_config) == 1 else None
+    # An image that was loaded and also pushed has two rows, because pushing compresses its layers.
+    if len({row.config_digest for row in by_config}) != 1:
+        return None
+    return max(by_config, key=lambda row: (bool(row.names), row.id))
 
 
 def _parse_reference(text: str) -> Reference:

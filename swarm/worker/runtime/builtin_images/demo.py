@@ -12,10 +12,10 @@ import struct
 import tempfile
 from pathlib import Path
 
+from swarm.model.reference import DEMO_NAME
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.port import Images, RuntimeFailed
 
-DEMO_NAME = "swarm/demo"
 DEMO_REFERENCE = "swarm/demo:latest"
 BUSYBOX_PATHS = ("/bin/busybox", "/usr/bin/busybox", "/sbin/busybox")
 ELF_INTERPRETER = 3  # A program with a PT_INTERP header is dynamically linked.
@@ -49,12 +49,6 @@ hostname: $(hostname)
 $(tr '\\000' '\\n' < /proc/1/environ)"
 printf 'Content-Type: text/plain\\n\\n%s\\n' "$page"
 """
-
-
-def is_demo(reference: str) -> bool:
-    """Return True if `reference` refers to the demo image, with any tag or digest."""
-    name = reference.partition("@")[0].removeprefix("docker.io/")
-    return name == DEMO_NAME or name.startswith(DEMO_NAME + ":")
 
 
 async def write_demo_image(archive: Path, reference: str = DEMO_REFERENCE) -> None:

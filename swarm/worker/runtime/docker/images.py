@@ -88,12 +88,13 @@ class DockerImages(ImageEngine):
 
         Raise RuntimeRefused for a bad name or login, and RuntimeFailed if a retry may succeed.
         """
-        name, auth = reference, decode_login(reference, registry_auth)
+        name, login = reference, decode_login(reference, registry_auth)
+        auth = login.to_json() if login else None
         if auth and "/" not in reference:
             # aiodocker requires a slash in the image name when credentials are given.
             name = f"docker.io/library/{reference}"
         try:
-            async for _ in self._docker.images.pull(name, auth=auth or None, stream=True):
+            async for _ in self._docker.images.pull(name, auth=auth, stream=True):
                 pass
         except (DockerError, aiohttp.ClientError, OSError) as error:
             raise errors.pull_error(reference, error) from None

@@ -18,8 +18,9 @@ from aiodocker.containers import DockerContainer
 from aiodocker.execs import Exec
 
 from swarm.model.docker.versions import PLATFORM_NAME
+from swarm.model.reference import is_demo
 from swarm.worker.runtime import port
-from swarm.worker.runtime.builtin_images.demo import ensure_demo_image, is_demo
+from swarm.worker.runtime.builtin_images.demo import ensure_demo_image
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, ensure_probe_image, run_probe
 from swarm.worker.runtime.docker import state
 from swarm.worker.runtime.docker.container_config import container_config

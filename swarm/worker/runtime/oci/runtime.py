@@ -15,8 +15,9 @@ from typing import Any, Self
 from swarm import api
 from swarm.model.docker.codec import from_json
 from swarm.model.docker.json_values import ApiError
+from swarm.model.reference import is_demo
 from swarm.worker.images.layout import Layout, StoredImage
-from swarm.worker.runtime.builtin_images.demo import ensure_demo_image, is_demo
+from swarm.worker.runtime.builtin_images.demo import ensure_demo_image
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, ensure_probe_image, run_probe
 from swarm.worker.runtime.monitored import healthcheck
 from swarm.worker.runtime.monitored.contents import LocalContents

@@ -26,7 +26,7 @@ from typing import Any, NamedTuple, Self, TypedDict
 from swarm import api
 from swarm.model.file_target import CONFIGS_FOLDER, SECRETS_FOLDER
 from swarm.model.networks import NONE
-from swarm.worker.runtime.builtin_images.demo import is_demo
+from swarm.model.reference import is_demo
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, run_probe
 from swarm.worker.runtime.monitored.contents import LocalContents
 from swarm.worker.runtime.monitored.options import launch_options, run_options

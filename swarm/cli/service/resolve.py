@@ -1,0 +1,86 @@
+"""Pins a service's image to the digest that its tag has now, so that all replicas run the same."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+
+from swarm import api
+from swarm.client import Client
+from swarm.model.reference import InvalidReference, is_demo, parse, short_name
+
+
+def pin_images(
+    client: Client,
+    specs: Sequence[api.ServiceSpec],
+    deployed: Mapping[str, api.ServiceSpec],
+    login: Callable[[str], str] | None,
+) -> list[str]:
+    """Add the registry's digest and platforms to each spec. Return warnings for the user.
+
+    `deployed` maps service names to their current specs. `login` returns the credentials for an
+    image. Images of the cluster are left as they are, because the managers pin them.
+    """
+    specs = [spec for spec in specs if needs_digest(spec.task.container.image)]
+    queries = [
+        api.ImageQuery(
+            reference=spec.task.container.image,
+            registry_auth=login(spec.task.container.image) if login else "",
+            service_name=spec.annotations.name,
+        )
+        for spec in specs
+    ]
+    warnings: list[str] = []
+    for spec, found in zip(specs, client.images.resolve(queries) if specs else (), strict=True):
+        if found.error:
+            warnings.append(fall_back(spec, deployed.get(spec.annotations.name), found))
+        elif found.digest and not found.in_cluster:
+            _pin_image(spec, found)
+    return warnings
+
+
+def needs_digest(image: str) -> bool:
+    """Return True for a valid reference without a digest. The manager reports invalid ones."""
+    try:
+        return not parse(image).digest and not is_demo(image)
+    except InvalidReference:
+        return False
+
+
+def is_pinned_to(spec: api.ServiceSpec | None, image: str) -> bool:
+    """Return True if the spec has the same name and tag as `image`, and a digest."""
+    current = spec.task.container.image if spec is not None else ""
+    return "@" in current and short_name(current) == short_name(image)
+
+
+def keep_image(spec: api.ServiceSpec, deployed: api.ServiceSpec) -> None:
+    """Give `spec` the deployed image, and the platforms that came with its digest."""
+    spec.task.container.image = deployed.task.container.image
+    if "@" in spec.task.container.image and not spec.task.placement.platforms:
+        spec.task.placement.platforms.extend(deployed.task.placement.platforms)
+
+
+def fall_back(
+    spec: api.ServiceSpec, deployed: api.ServiceSpec | None, found: api.ResolvedImage
+) -> str:
+    """Choose the image after a failed look-up, and return the warning.
+
+    A service keeps the digest that it has for this tag. Dropping it would replace working tasks by
+    tasks whose image can't be pulled.
+    """
+    name, image = spec.annotations.name, spec.task.container.image
+    failed = f"The digest of image {image} is unknown. {found.error}"
+    if deployed is not None and is_pinned_to(deployed, image):
+        keep_image(spec, deployed)
+        return f"{failed} Service {name} keeps its current image."
+    return f"{failed} Service {name} uses the tag, so nodes may run different versions."
+
+
+def _pin_image(spec: api.ServiceSpec, found: api.ResolvedImage) -> None:
+    container = spec.task.container
+    container.image = f"{short_name(container.image)}@{found.digest}"
+    if not spec.task.placement.platforms:
+        # Images say "arm" for all 32-bit versions, but nodes say "armv7l". As in Docker, such an
+        # image may run on any architecture.
+        spec.task.placement.platforms.extend(
+            api.Platform(os=one.os) if one.architecture == "arm" else one for one in found.platforms
+        )

@@ -1,0 +1,64 @@
+"""Registry credentials, and their encoding in Docker's X-Registry-Auth header."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from swarm.model.reference import server_of
+
+
+@dataclass(frozen=True)
+class Login:
+    username: str = ""
+    password: str = field(default="", repr=False)
+    identity_token: str = field(default="", repr=False)
+
+    @classmethod
+    def from_json(cls, fields: Mapping[str, Any]) -> Login | None:
+        """Read Docker's AuthConfig, with keys in any case. Return None if it has no secret."""
+        names = ("username", "password", "identitytoken")
+        login = cls(*(_text(fields, name) for name in names))
+        return login if login.password or login.identity_token else None
+
+    @classmethod
+    def from_header(cls, header: str, registry: str) -> Login | None:
+        """Decode an X-Registry-Auth header. Raise ValueError if it is malformed.
+
+        Return None if it is empty or names another registry, so that credentials don't leak.
+        """
+        padded = header + "=" * (-len(header) % 4)
+        try:
+            fields: dict[str, Any] = json.loads(base64.urlsafe_b64decode(padded) or "{}") or {}
+            server = _text(fields, "serveraddress")
+        except (ValueError, AttributeError, RecursionError):
+            raise ValueError(
+                "The registry login can't be read. Run `swarmctl login` again."
+            ) from None
+        if server and server_of(server) != server_of(registry):
+            return None
+        return cls.from_json(fields)
+
+    def to_json(self) -> dict[str, str]:
+        shown = {
+            "username": self.username,
+            "password": self.password,
+            "identitytoken": self.identity_token,
+        }
+        return {key: value for key, value in shown.items() if value}
+
+    def to_header(self, server: str) -> str:
+        """Encode the credentials as the value of Docker's X-Registry-Auth header."""
+        text = json.dumps(self.to_json() | {"serveraddress": server})
+        return base64.urlsafe_b64encode(text.encode()).decode()
+
+    def to_basic(self) -> str:
+        """Encode the username and password as HTTP's basic authentication does."""
+        return base64.b64encode(f"{self.username}:{self.password}".encode()).decode()
+
+
+def _text(fields: Mapping[str, Any], name: str) -> str:
+    return next((str(value) for key, value in fields.items() if key.lower() == name and value), "")

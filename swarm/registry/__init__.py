@@ -1,0 +1,1 @@
+"""The OCI distribution protocol. `remote` is a client, and the rest is the cluster's registry."""

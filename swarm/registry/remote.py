@@ -1,0 +1,299 @@
+"""A blocking client for a registry, with basic or token authentication.
+
+It follows the OCI distribution specification and Docker's "Token Authentication Specification".
+"""
+
+from __future__ import annotations
+
+import hashlib
+import http.client
+import json
+import ssl
+from collections.abc import Mapping
+from email.message import Message
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.error import HTTPError, URLError
+from urllib.parse import urlencode, urljoin, urlsplit
+from urllib.request import (
+    HTTPSHandler,
+    OpenerDirector,
+    ProxyHandler,
+    Request,
+    build_opener,
+    parse_http_list,
+    parse_keqv_list,
+)
+
+from swarm import api
+from swarm.model.login import Login
+from swarm.model.manifests import INDEX_TYPES, MANIFEST_TYPES, media_type_of, platforms_of
+from swarm.model.reference import DOCKER_HUB, Reference, is_loopback, server_of
+
+_TIMEOUT_S = 15.0
+# A registry may verify and move a large blob before it answers an upload.
+_UPLOAD_TIMEOUT_S = 600.0
+_ANSWER_BYTES_MAX = 4 << 20
+_PLATFORMS_MAX = 64
+_CERTIFICATE_FOLDERS = (Path("/etc/docker/certs.d"), Path("/etc/containers/certs.d"))
+_ACCEPT = {"Accept": ", ".join((*INDEX_TYPES, *MANIFEST_TYPES))}
+_MALFORMED = (ValueError, KeyError, TypeError, AttributeError, RecursionError)
+
+
+class RegistryError(Exception):
+    """A request to a registry failed. The message is a complete sentence for the user."""
+
+
+class UnreachableError(RegistryError):
+    """The registry is down or overloaded, so a later attempt may succeed."""
+
+
+class DeniedError(RegistryError):
+    """The registry wants a login, or has refused the one that was sent."""
+
+
+class MissingError(RegistryError):
+    """The registry doesn't have the requested manifest or blob."""
+
+
+class _Response(NamedTuple):
+    status: int
+    headers: Message
+    body: bytes
+
+
+class RemoteRegistry:
+    """A session with one registry. Call `connect` first. All methods raise RegistryError."""
+
+    def __init__(self, server: str, login: Login | None) -> None:
+        server = server_of(server)
+        self._name = "docker.io" if server == DOCKER_HUB else server
+        self._host = "registry-1.docker.io" if server == DOCKER_HUB else server
+        self._login = login
+        self._opener = OpenerDirector()
+        self._root = f"https://{self._host}/v2/"
+        self._authorization = ""
+
+    def connect(self) -> None:
+        """Check that the registry answers. As in Docker, plain HTTP is allowed on loopback."""
+        try:
+            self._opener = _make_opener(self._host)
+        except OSError as error:
+            raise RegistryError(
+                f"The certificates for registry {self._name} can't be read ({_describe(error)})."
+            ) from None
+        try:
+            self._send(Request(self._root))  # noqa: S310 - the scheme is https
+        except UnreachableError:
+            if not is_loopback(self._host):
+                raise
+            self._root = f"http://{self._host}/v2/"
+            self._send(Request(self._root))  # noqa: S310 - the scheme is http
+
+    def check_login(self) -> None:
+        try:
+            self._call("GET", "")
+        except MissingError:
+            raise RegistryError(
+                f"{self._name} doesn't answer like a registry (status 404). Check its name."
+            ) from None
+
+    def resolve(self, image: Reference) -> api.ResolvedImage:
+        """Return the digest and the platforms of the image's manifest."""
+        path = f"{image.path}/manifests/{image.digest or image.with_default_tag().tag}"
+        content = self._call("GET", path, _ACCEPT).body
+        try:
+            manifest: dict[str, Any] = json.loads(content)
+            return api.ResolvedImage(
+                digest=image.digest or f"sha256:{hashlib.sha256(content).hexdigest()}",
+                media_type=media_type_of(manifest),
+                size_bytes=len(content),
+                platforms=self._platforms(image.path, manifest)[:_PLATFORMS_MAX],
+            )
+        except _MALFORMED:
+            raise RegistryError(f"Registry {self._name} sent an invalid manifest.") from None
+
+    def _platforms(self, repository: str, manifest: Mapping[str, Any]) -> list[api.Platform]:
+        if "manifests" in manifest:
+            return platforms_of(inner.get("platform", {}) for inner in manifest["manifests"])
+        try:
+            config = self._call("GET", f"{repository}/blobs/{manifest['config']['digest']}")
+        except RegistryError:
+            return []  # The digest is useful without the platform, and blobs have other servers.
+        return platforms_of([json.loads(config.body)])
+
+    def push_blob(self, repository: str, digest: str, file: Path) -> bool:
+        """Upload a blob. Return False if the registry had it already."""
+        try:
+            self._call("HEAD", f"{repository}/blobs/{digest}")
+        except (MissingError, DeniedError):
+            started = self._call("POST", f"{repository}/blobs/uploads/", body=b"")
+            target = _with_query(started.headers.get("Location", ""), {"digest": digest})
+            headers = {
+                "Content-Type": "application/octet-stream",
+                "Content-Length": str(file.stat().st_size),
+            }
+            self._call("PUT", target, headers, file)
+            return True
+        return False
+
+    def push_manifest(self, repository: str, tag_or_digest: str, content: bytes) -> None:
+        headers = {"Content-Type": media_type_of(json.loads(content))}
+        self._call("PUT", f"{repository}/manifests/{tag_or_digest}", headers, content)
+
+    def _call(
+        self,
+        method: str,
+        path: str,
+        headers: Mapping[str, str] | None = None,
+        body: bytes | Path | None = None,
+    ) -> _Response:
+        """Send a request, and repeat it once with credentials if the registry asks for them."""
+        url = self._checked_url(urljoin(self._root, path))
+        is_registry = urlsplit(url).hostname == urlsplit(self._root).hostname
+        request = Request(url, headers=dict(headers or {}), method=method)  # noqa: S310 - checked
+        answer = self._send(request, self._authorization if is_registry else "", body)
+        if answer.status == HTTPStatus.UNAUTHORIZED and is_registry:
+            self._authorization = self._authorize(answer.headers.get("WWW-Authenticate", ""))
+            answer = self._send(request, self._authorization, body)
+        return self._check_status(answer)
+
+    def _authorize(self, challenge: str) -> str:
+        """Return the Authorization header that answers a WWW-Authenticate challenge."""
+        kind, _, rest = challenge.partition(" ")
+        basic = f"Basic {self._login.to_basic()}" if self._login else ""
+        if kind.lower() != "bearer":
+            return basic
+        pairs = [pair for pair in parse_http_list(rest) if "=" in pair]
+        asked = {key.lower(): value for key, value in parse_keqv_list(pairs).items()}
+        answer = self._check_status(self._request_token(asked, basic))
+        try:
+            granted: dict[str, str] = json.loads(answer.body)
+            return f"Bearer {granted.get('token') or granted['access_token']}"
+        except _MALFORMED:
+            raise RegistryError(f"Registry {self._name} sent no token.") from None
+
+    def _request_token(self, challenge: Mapping[str, str], basic: str) -> _Response:
+        realm = self._checked_url(challenge.get("realm", ""))
+        query = {key: challenge[key] for key in ("service", "scope") if key in challenge}
+        query["client_id"] = "swarmctl"
+        if self._login and self._login.identity_token:
+            query |= {"grant_type": "refresh_token", "refresh_token": self._login.identity_token}
+            return self._send(Request(realm), body=urlencode(query).encode())  # noqa: S310 - checked
+        if self._login:
+            query["account"] = self._login.username
+        return self._send(Request(_with_query(realm, query)), basic)  # noqa: S310 - checked
+
+    def _checked_url(self, url: str) -> str:
+        """Return a URL that the registry has named, unless it would expose the credentials."""
+        parts = urlsplit(url)
+        stays_local = is_loopback(self._host) and is_loopback(parts.netloc)
+        if parts.scheme == "https" or (parts.scheme == "http" and stays_local):
+            return url
+        raise RegistryError(
+            f"Registry {self._name} asks for a request to {parts.netloc or 'nobody'} without "
+            "encryption."
+        )
+
+    def _send(
+        self, request: Request, authorization: str = "", body: bytes | Path | None = None
+    ) -> _Response:
+        if authorization:
+            # Redirects often lead to a storage provider, which must not see the credentials.
+            request.add_unredirected_header("Authorization", authorization)
+        try:
+            if not isinstance(body, Path):
+                return self._open(request, body, _TIMEOUT_S)
+            with body.open("rb") as file:
+                return self._open(request, file, _UPLOAD_TIMEOUT_S)
+        except (OSError, http.client.HTTPException, ValueError) as error:
+            raise UnreachableError(
+                f"Registry {self._name} can't be reached ({_describe(error)})."
+            ) from None
+
+    def _open(self, request: Request, body: Any, timeout_s: float) -> _Response:
+        try:
+            answer = self._opener.open(request, body, timeout_s)
+        except HTTPError as error:
+            answer = error
+        with answer:
+            return _Response(answer.status or 0, answer.headers, answer.read(_ANSWER_BYTES_MAX))
+
+    def _check_status(self, answer: _Response) -> _Response:
+        name, status = self._name, answer.status
+        if status < HTTPStatus.MULTIPLE_CHOICES:
+            return answer
+        if status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+            why = "refused the login" if self._login else "needs a login, or has no such image"
+            raise DeniedError(f"Registry {name} {why}.")
+        if status == HTTPStatus.NOT_FOUND:
+            raise MissingError(f"Registry {name} has no such image.")
+        if status == HTTPStatus.TOO_MANY_REQUESTS:
+            raise UnreachableError(f"Registry {name} is limiting requests from this node.")
+        if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+            raise UnreachableError(f"Registry {name} has failed (status {status}).")
+        raise RegistryError(f"Registry {name} refused the request ({_reason_in(answer)}).")
+
+
+def check_login(server: str, login: Login) -> None:
+    """Raise RegistryError if the registry is unreachable or refuses the credentials."""
+    registry = RemoteRegistry(server, login)
+    try:
+        registry.connect()
+        registry.check_login()
+    except UnreachableError as error:
+        raise UnreachableError(f"{error} Check its name and the network.") from None
+    except DeniedError:
+        raise DeniedError(
+            f"registry {server} refused the login: incorrect username or password"
+        ) from None
+
+
+def _with_query(url: str, query: Mapping[str, str]) -> str:
+    return f"{url}{'&' if '?' in url else '?'}{urlencode(query)}"
+
+
+def _make_opener(host: str) -> OpenerDirector:
+    """Return an opener that uses Docker's certificates for the host.
+
+    As in Docker, the certificate of a registry on loopback isn't verified.
+    """
+    trust = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    for folder in _CERTIFICATE_FOLDERS:
+        for file in sorted((folder / host).glob("*.crt")):
+            trust.load_verify_locations(file)
+        for file in sorted((folder / host).glob("*.cert")):
+            trust.load_cert_chain(file, file.with_suffix(".key"))
+    if not is_loopback(host):
+        trust.load_default_certs()
+        return build_opener(HTTPSHandler(context=trust))
+    return build_opener(_LoopbackHandler(trust), ProxyHandler({}))
+
+
+class _LoopbackHandler(HTTPSHandler):
+    """Skips certificate checks on loopback, but not for other hosts that the registry names."""
+
+    def __init__(self, local: ssl.SSLContext) -> None:
+        super().__init__(context=local)
+        local.check_hostname = False
+        local.verify_mode = ssl.CERT_NONE
+
+    def https_open(self, req: Request) -> http.client.HTTPResponse:
+        if is_loopback(req.host):
+            return super().https_open(req)
+        return self.do_open(http.client.HTTPSConnection, req)
+
+
+def _reason_in(answer: _Response) -> str:
+    try:
+        return " ".join(str(json.loads(answer.body)["errors"][0]["message"])[:200].split())
+    except (*_MALFORMED, IndexError):
+        return f"status {answer.status}"
+
+
+def _describe(error: Exception) -> str:
+    cause = error.reason if isinstance(error, URLError) else error
+    if isinstance(cause, OSError) and cause.strerror:
+        return cause.strerror
+    return " ".join(str(cause)[:200].split()) or type(cause).__name__

@@ -1,0 +1,85 @@
+"""Ask registries which image a tag refers to, without making users wait for a silent one."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import TypeVar
+
+from swarm import api
+from swarm.model.reference import Reference, parse
+from swarm.registry.remote import (
+    DeniedError,
+    MissingError,
+    RegistryError,
+    RemoteRegistry,
+    UnreachableError,
+)
+from swarm.worker.images.registry import decode_login
+
+T = TypeVar("T")
+
+# A registry gets this long for its first answer. A firewall that drops packets never sends one.
+_CONNECT_S = 3.0
+# If the registry was silent last time, it gets only this long until it answers again.
+_CONNECT_AGAIN_S = 0.3
+_LOOKUP_S = 20.0
+_LOOKUPS_MAX = 32
+_FAILURES: dict[type[RegistryError], api.ResolveFailure.ValueType] = {
+    UnreachableError: api.RESOLVE_FAILURE_UNREACHABLE,
+    DeniedError: api.RESOLVE_FAILURE_DENIED,
+    MissingError: api.RESOLVE_FAILURE_MISSING,
+}
+
+
+class Resolver:
+    def __init__(self) -> None:
+        self._silent_registries: set[str] = set()
+        self._turns = asyncio.Semaphore(_LOOKUPS_MAX)
+
+    async def resolve(self, query: api.ImageQuery) -> api.ResolvedImage:
+        """Return the image's digest and platforms, or the reason why they are unknown."""
+        image = parse(query.reference)
+        registry = RemoteRegistry(image.domain, decode_login(query.reference, query.registry_auth))
+        try:
+            async with self._turns:
+                return await self._ask(registry, image)
+        except RegistryError as error:
+            failure = _FAILURES.get(type(error), api.RESOLVE_FAILURE_OTHER)
+            return api.ResolvedImage(failure=failure, error=str(error))
+
+    async def _ask(self, registry: RemoteRegistry, image: Reference) -> api.ResolvedImage:
+        silent = self._silent_registries
+        connect_s = _CONNECT_AGAIN_S if image.domain in silent else _CONNECT_S
+
+        def connect() -> None:
+            registry.connect()
+            # This also runs if the answer came too late, so a slow registry gets its time back.
+            silent.discard(image.domain)
+
+        try:
+            try:
+                await _in_daemon_thread(connect, connect_s)
+            except TimeoutError:
+                silent.add(image.domain)
+                raise
+            return await _in_daemon_thread(lambda: registry.resolve(image), _LOOKUP_S)
+        except TimeoutError:
+            raise UnreachableError(f"Registry {image.domain} can't be reached (timeout).") from None
+
+
+async def _in_daemon_thread(work: Callable[[], T], timeout_s: float) -> T:
+    """Run `work` in a thread that can be abandoned, because a DNS query can't be interrupted."""
+    result: Future[T] = Future()
+    result.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            result.set_result(work())
+        except Exception as error:
+            result.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return await asyncio.wait_for(asyncio.wrap_future(result), timeout_s)

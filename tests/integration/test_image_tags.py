@@ -1,0 +1,174 @@
+"""Tests that tags are resolved, pulled and pushed, with Docker's registry and Docker's client."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from docker_cli import DockerCli
+from docker_registry import DockerRegistry, skopeo, versions, write_app
+from local_clusters import Local, Locals, until
+
+pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="oci needs root")]
+
+STACK = """
+version: "3.8"
+services:
+  app:
+    image: {image}
+    deploy: {{update_config: {{monitor: 1ms}}}}
+"""
+
+
+@pytest.fixture(scope="module")
+def local() -> Iterator[Local]:
+    made = Locals()
+    yield made.up(1, 1, "oci")
+    made.close()
+
+
+@pytest.fixture
+def docker(local: Local, monkeypatch: pytest.MonkeyPatch) -> DockerCli:
+    client = DockerCli(Path(re.findall(r"DOCKER_HOST=unix://(\S+)", local.do("local", "env"))[0]))
+    monkeypatch.setenv("DOCKER_CONFIG", str(client.folder))
+    return client
+
+
+@pytest.fixture
+def registry(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[DockerRegistry]:
+    made = DockerRegistry(tmp_path / "registry", private=getattr(request, "param", False))
+    made.start()
+    yield made
+    made.stop()
+
+
+def push(folder: Path, version: str, image: str) -> str:
+    """Push a version under the name `image`, and return the name with its digest."""
+    done = skopeo(
+        "copy", "--dest-tls-verify=false", "--dest-creds=me:secret",
+        f"--digestfile={folder}/digest", f"docker-archive:{write_app(folder, version)}",
+        f"docker://{image}",
+    )  # fmt: skip
+    assert done.returncode == 0, done.stderr
+    return f"{image}@{(folder / 'digest').read_text()}"
+
+
+def image_of(docker: DockerCli, service: str, spec: str = "Spec") -> str:
+    template = f"{{{{.{spec}.TaskTemplate.ContainerSpec.Image}}}}"
+    return docker.do("service", "inspect", "-f", template, service)
+
+
+def test_tag_that_is_pushed_again_is_deployed(
+    local: Local, docker: DockerCli, registry: DockerRegistry, tmp_path: Path
+) -> None:
+    image = f"{registry.address}/app:latest"
+    file = tmp_path / "stack.yml"
+    file.write_text(STACK.format(image=image))
+    deploy = ("stack", "deploy", "-c", str(file))
+    update = ("service", "update", "-d", "--update-parallelism=0", "--image", image, "app")
+    # Docker's client deploys the stack `one`, and swarmctl deploys `two`.
+    services = ("app", "one_app", "two_app")
+    pinned = push(tmp_path, "v1", image)
+    local.do("service", "create", "-d", "--name=app", "--update-monitor=1ms", image)
+    docker.do(*deploy, "one")
+    local.do(*deploy, "two")
+    assert [image_of(docker, name) for name in services] == [pinned] * 3
+    assert [versions(local, name, 1) for name in services] == [["v1"]] * 3
+
+    pinned = push(tmp_path, "v2", image)
+    assert "Unchanged service" in local.do(*deploy, "--resolve-image=changed", "two")
+    docker.do(*update)
+    docker.do(*deploy, "one")
+    local.do(*deploy, "two")
+    until(lambda: all(versions(local, name, 1) == ["v2"] for name in services), 90)
+
+    # Replicas that start later run the deployed image, not the newest or a cached one.
+    newest = push(tmp_path, "v3", image)
+    local.do("service", "scale", "-d", "app=4")
+    assert versions(local, "app", 4) == ["v2"] * 4
+    assert len(set(local.running("app").values())) == 2
+    local.do(*update)
+    until(lambda: versions(local, "app", 4) == ["v3"] * 4, 90)
+    docker.do(*update)
+    assert image_of(docker, "app", "PreviousSpec") == newest
+
+    registry.stop()
+    tasks = [local.running(name) for name in services]
+    for client, stack in ((docker, "one"), (local, "two")):
+        for done in (client.run(*deploy, stack), client.run(*update)):
+            assert done.returncode == 0, done.stderr
+            assert "can't be reached" in done.stdout + done.stderr
+            assert "keeps its current image" in done.stdout + done.stderr
+    assert [image_of(docker, name) for name in services] == [newest, pinned, pinned]
+    assert [local.running(name) for name in services] == tasks
+    done = local.run("service", "create", "-d", "--replicas=0", "--name=new", image)
+    assert "Service new uses the tag" in done.stderr
+    assert image_of(docker, "new") == image
+    local.do("service", "rm", *services, "new")
+
+
+@pytest.mark.parametrize("registry", [True], indirect=True)
+def test_private_tag_is_resolved_with_the_login(
+    local: Local, docker: DockerCli, registry: DockerRegistry, tmp_path: Path
+) -> None:
+    image = f"{registry.address}/private:1"
+    pinned = push(tmp_path, "v1", image)
+    create = ("service", "create", "-d", "--replicas=0")
+    assert "needs a login" in local.run(*create, "--name=denied", image).stderr
+    login = ("login", "-u", "me", "--password-stdin", registry.address)
+    assert "incorrect username or password" in docker.run(*login, stdin="wrong").stderr
+    assert "Login Succeeded" in docker.do(*login, stdin="secret")
+    docker.do(*create, "--name=private", "--with-registry-auth", image)
+    assert image_of(docker, "private") == pinned
+
+    # The login that is stored with the service is enough for later updates.
+    pinned = push(tmp_path, "v2", image)
+    local.do("service", "update", "-d", "--image", image, "private")
+    assert image_of(docker, "private") == pinned
+    for client, name in ((docker, "private"), (local, "denied")):
+        words = ("--with-registry-auth", "--no-resolve-image", "--image", image, name)
+        client.do("service", "update", "-d", *words)
+        assert image_of(docker, name) == image
+    local.do("service", "rm", "denied", "private")
+
+
+def test_docker_loads_tags_pushes_pulls_and_removes(
+    local: Local, docker: DockerCli, registry: DockerRegistry, tmp_path: Path
+) -> None:
+    archive, image = write_app(tmp_path, "v1", "mine:1"), f"{registry.address}/mine:1"
+    assert docker.do("load", "-i", str(archive)) == "Loaded image: mine:1"
+    docker.do("tag", "mine:1", image)
+    (loaded,) = json.loads(docker.do("image", "inspect", image))
+    digest = loaded["Descriptor"]["digest"]
+    assert f"1: digest: {digest}" in docker.do("push", image)
+    assert "Layer already exists" in local.do("push", image)
+    inspected = skopeo("inspect", "--tls-verify=false", "-f", "{{.Digest}}", f"docker://{image}")
+    assert inspected.stdout.strip() == digest
+    (step,) = docker.lines("history", "--human=false", "--format={{.CreatedBy}} {{.Size}}", image)
+    assert step.startswith("swarm ")
+    assert int(step.split()[1]) > 100_000
+
+    # The cluster has this name, so its registry is not asked.
+    requests = registry.log.read_text().count("/v2/")
+    local.do("service", "create", "-d", "--replicas=0", "--name=own", image)
+    docker.do("service", "update", "-d", "--image", image, "own")
+    assert image_of(docker, "own") == f"{image}@{digest}"
+    assert registry.log.read_text().count("/v2/") == requests
+    assert docker.get(f"/images/{loaded['Id']}?force=1", "DELETE").status == 409
+    local.do("service", "rm", "own")
+
+    docker.do("save", "-o", str(tmp_path / "saved.tar"), "mine:1", image)
+    assert docker.do("rmi", image) == f"Untagged: {image}"
+    assert docker.lines("rmi", "mine:1") == ["Untagged: mine:1", f"Deleted: {loaded['Id']}"]
+    assert "No such image: mine:1" in docker.run("image", "inspect", "mine:1").stderr
+    assert f"Downloaded newer image for {image}" in docker.do("pull", image)
+    assert docker.do("images", "-q", "--no-trunc", image) == loaded["Id"]
+    assert docker.get(f"/images/create?fromImage={image}&tag=2", "POST").status == 404
+    assert len(docker.lines("load", "-i", str(tmp_path / "saved.tar"))) == 2
+    assert "deleted:" not in docker.do("image", "prune", "-af", "--filter=label=other")
+    assert f"deleted: {loaded['Id']}" in docker.do("image", "prune", "-af")
+    assert docker.do("images", "-q") == ""
