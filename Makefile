@@ -91,6 +91,7 @@ torture: venv  ## real managers killed, cut off, out of disk, as root: [MANAGERS
 
 .PHONY: bench
 bench:  ## measure beside Docker Swarm and etcd, as root: ROUNDS=N [OUT=folder for JSON]
+	$(BIN)/python -m benchmarks.commands --swarm $(if $(OUT),--json $(OUT)/commands.json)
 	$(BIN)/python -m benchmarks.replicas --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/replicas.json)
 	$(BIN)/python -m benchmarks.writes --etcd --swarm --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/writes.json)
 	$(BIN)/python -m benchmarks.failover --rounds $(or $(ROUNDS),3) --worker-rounds $(or $(ROUNDS),3) --swarm $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/failover.json)

@@ -135,6 +135,18 @@ class Engine:
         return True
 
 
+async def start_in_swarm_mode(stack: contextlib.AsyncExitStack) -> Engine:
+    """Start a Docker Swarm of one node with the demo image. It runs until `stack` is closed."""
+    if why := why_unavailable():
+        raise SystemExit(f"Docker Swarm can't run here: {why}")
+    engine = Engine()
+    stack.callback(engine.stop)
+    engine.start()
+    await engine.load_demo_image()
+    engine.docker("swarm", "init", "--advertise-addr", "127.0.0.1", "--listen-addr", "127.0.0.1")
+    return engine
+
+
 def _remove_folder(folder: Path) -> None:
     """Delete an engine's folder, retrying while its last processes exit."""
     for _ in range(20):

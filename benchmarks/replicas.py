@@ -69,9 +69,7 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
     async with contextlib.AsyncExitStack() as stack:
         systems: dict[str, Measure] = {}
         if "docker" in arguments.on:
-            if why := engines.why_unavailable():
-                raise SystemExit(f"--on docker: {why}")
-            engine = await _engine_in_swarm_mode(stack)
+            engine = await engines.start_in_swarm_mode(stack)
             systems[SWARM] = lambda n: asyncio.to_thread(_docker_swarm, engine, n)
             environment = {"DOCKER_HOST": f"unix://{engine.socket}"}
         else:
@@ -85,15 +83,6 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
             await run(1)  # This warm-up round is not reported.
         for replicas in arguments.replicas:
             await _take_turns(systems, replicas, arguments.rounds, report)
-
-
-async def _engine_in_swarm_mode(stack: contextlib.AsyncExitStack) -> Engine:
-    engine = Engine()
-    stack.callback(engine.stop)
-    engine.start()
-    await engine.load_demo_image()
-    engine.docker("swarm", "init", "--advertise-addr", "127.0.0.1", "--listen-addr", "127.0.0.1")
-    return engine
 
 
 async def _take_turns(

@@ -14,6 +14,7 @@ is left unchanged, and an interrupted installation is repeated.
 """
 
 import argparse
+import compileall
 import hashlib
 import importlib.util
 import os
@@ -67,8 +68,12 @@ class Environment:
     def make(self, *, dev: bool) -> None:
         packages = hash_files([requirements(dev)])
         source = "checkout" if dev else hash_files(source_files())
-        if self.is_current(packages, source):
-            return
+        if not self.is_current(packages, source):
+            self.install(packages, source, dev=dev)
+        if self.stamp.read_text().split()[1] == "checkout":
+            compile_checkout()
+
+    def install(self, packages: str, source: str, *, dev: bool) -> None:
         if not self.is_usable():
             self.create()
         self.stamp.unlink(missing_ok=True)
@@ -132,6 +137,15 @@ class Environment:
                 content = path.read_bytes()
                 if content.startswith(here):
                     path.write_bytes(there + content.removeprefix(here))
+
+
+def compile_checkout() -> None:
+    """Cache the bytecode of an editable installation. pip does this for all other packages.
+
+    Otherwise every command would compile it again if PYTHONDONTWRITEBYTECODE is set, or if the user
+    can't write to the checkout. A failure only costs time, so it is ignored.
+    """
+    compileall.compile_dir(ROOT / "swarm", quiet=2)
 
 
 def requirements(dev: bool) -> Path:

@@ -6,6 +6,7 @@ by pflag's rules and passes it to click in an unambiguous form.
 
 from __future__ import annotations
 
+import difflib
 import importlib
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple, cast
@@ -260,8 +261,6 @@ class DockerGroup(_DockerSyntax, click.Group):
 
 def did_you_mean(typed: str, known: Iterable[str], before: str = "") -> str:
     """Return a "Did you mean" suggestion for a typo, or "" if there is no close match."""
-    import difflib
-
     near = difflib.get_close_matches(typed, known, n=1)
     return f"\nDid you mean `{before}{near[0]}`?" if near else ""
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import textwrap
 from collections.abc import Sequence
 from pathlib import Path
 from typing import cast
@@ -68,8 +69,6 @@ def describe_commands(title: str, commands: Sequence[tuple[str, str]]) -> str:
 
 def describe_example(example: str) -> str:
     """Return the `Example:` section, or "" if there is no example."""
-    import textwrap
-
     return f"Example:\n{textwrap.indent(example, '  ')}" if example else ""
 
 
@@ -114,8 +113,6 @@ def _wrap_help(text: str, indent: int) -> str:
 
 
 def _wrap_line(line: str, width: int) -> list[str]:
-    import textwrap
-
     # Don't split values such as "global-job" across lines.
     return textwrap.wrap(line, width, break_on_hyphens=False) or [""]
 

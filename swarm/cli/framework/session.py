@@ -21,6 +21,8 @@ class Session:
     certificate_files: Mapping[str, str] = field(default_factory=dict[str, str])
     environment: Mapping[str, str] = field(default_factory=lambda: dict(os.environ))
     context: str = ""
+    # A command that makes many calls for a long time clears this before it uses the client.
+    short_lived: bool = True
     _client: Client | None = None
 
     @property
@@ -30,7 +32,7 @@ class Session:
 
             files = self.certificate_files
             managers = find_managers(self.environment, self.hosts, self.context, files)
-            self._client = Client(*managers, short_lived=True)
+            self._client = Client(*managers, short_lived=self.short_lived)
         return self._client
 
     def close(self) -> None:
