@@ -1,5 +1,3 @@
-"""The version of the installed package, as shown by `swarmctl version`."""
+"""The version of this package. pyproject.toml reads it from here."""
 
-from importlib.metadata import version
-
-VERSION = version("swarm")
+VERSION = "0.1.0"

@@ -6,6 +6,7 @@ fail them.
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import sys
@@ -28,6 +29,15 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
 IN_CI = bool(os.environ.get("CI"))
+
+
+def pytest_collection_finish() -> None:
+    """Exclude the imported modules and collected tests from garbage collections.
+
+    Otherwise each full collection takes 0.2 s, and the simulator runs one for every seed.
+    """
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.hookimpl(wrapper=True)

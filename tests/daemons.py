@@ -168,7 +168,9 @@ class Daemon:
         if self._channel is None:
             options = [
                 ("grpc.use_local_subchannel_pool", 1),
-                ("grpc.max_reconnect_backoff_ms", 200),
+                # By default, gRPC waits a second before it tries a starting daemon again.
+                ("grpc.initial_reconnect_backoff_ms", 100),
+                ("grpc.max_reconnect_backoff_ms", 100),
                 ("grpc.max_receive_message_length", -1),
             ]
             self._channel = grpc.secure_channel(

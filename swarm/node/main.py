@@ -3,6 +3,7 @@
 import asyncio
 import faulthandler
 import fcntl
+import gc
 import logging
 import os
 import signal
@@ -20,6 +21,7 @@ from swarm.node import config as settings
 from swarm.node.config import ConfigError, NodeConfig, reload_config
 from swarm.node.errors import EXPECTED_ERRORS, StateError
 from swarm.node.systemd import Supervisor
+from swarm.version import VERSION
 
 if TYPE_CHECKING:
     from swarm.node.node import Node
@@ -103,7 +105,7 @@ class _Group(_Command, click.Group):
     metavar="KIND=VALUE",
     help="Offer a resource: KIND=COUNT, or KIND=NAME for each one",
 )
-@click.version_option(package_name="swarm", prog_name="swarmd")
+@click.version_option(VERSION, prog_name="swarmd")
 @click.pass_context
 def command(ctx: click.Context, **flags: Any) -> None:
     """Run this machine as a node of a cluster.
@@ -163,6 +165,7 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
     # gRPC must be imported after its environment variables are set. The import is slow, so delaying
     # it also lets us report invalid flags quickly.
     os.environ.update(GRPC_SETTINGS | os.environ)
+    gc.disable()  # Imports leave no garbage, so collections would only slow the start down.
     from swarm.manager.api.authorization import check_certificates, refuse_nobody
     from swarm.manager.api.interceptor import Interceptor
     from swarm.node.daemon_api import ControlOnSocket, DaemonApi
@@ -172,6 +175,8 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
     from swarm.node.node import Node
     from swarm.security.tls import local_server_credentials
 
+    gc.freeze()
+    gc.enable()
     stop = asyncio.Event()
 
     def on_stop_signal(number: signal.Signals) -> None:

@@ -24,9 +24,11 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field, fields, replace
-from importlib.metadata import version
 from pathlib import Path
 from typing import Any
+
+if __name__ == "__main__":
+    gc.disable()  # Imports leave no garbage, so collections would only slow the start down.
 
 from swarm import api
 from swarm.daemon.priority import prefer_this_process
@@ -38,6 +40,7 @@ from swarm.security.certificates import Role
 from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel
+from swarm.version import VERSION
 from swarm.worker.agent import Agent, AgentDependencies, NodeNotice, Stopping
 from swarm.worker.core import effects, events
 from swarm.worker.core.state_machine import TASK, AgentConfig, AgentCore
@@ -382,7 +385,7 @@ def describe(config: Config, choice: Choice) -> api.NodeDescription:
             generic=parse_generic_resources(config.generic_resources),
         ),
         engine=api.EngineDescription(
-            engine_version=version("swarm"),
+            engine_version=VERSION,
             labels=config.labels,
             runtime=choice.runtime.name,
             runtime_reason=_runtime_reason(config.runtime, choice),
@@ -419,6 +422,8 @@ async def _run_process(config_path: str) -> None:
 
 
 def main() -> int:
+    gc.freeze()
+    gc.enable()
     parser = argparse.ArgumentParser(prog="swarm.worker.main")
     parser.add_argument("--config", required=True, metavar="FILE", help="JSON; - for stdin")
     arguments = parser.parse_args()

@@ -118,6 +118,22 @@ def test_a_wheelhouse_may_be_named_from_where_one_is(
     assert wheelhouses == [tmp_path / "wheels"]
 
 
+def test_editable_checkout_is_compiled_despite_the_setting(tmp_path: Path) -> None:
+    """PYTHONDONTWRITEBYTECODE would otherwise make every command compile the package."""
+    for folder in ("deploy", "swarm", ".venv/bin"):
+        (tmp_path / folder).mkdir(parents=True)
+    script = shutil.copy(ROOT / "deploy/environment.py", tmp_path / "deploy")
+    for name in ("swarm/version.py", "requirements-dev.txt"):
+        (tmp_path / name).touch()
+    # This stand-in for the environment's Python passes the version check, and installs nothing.
+    python = tmp_path / ".venv/bin/python"
+    python.write_text(f"#!/bin/sh\necho '{sys.version_info[:2]}'\n")
+    python.chmod(0o755)
+    environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1"}
+    subprocess.run([sys.executable, script, "--dev"], env=environment, check=True)
+    assert list(tmp_path.glob("swarm/__pycache__/version.*.pyc"))
+
+
 def test_install_ignores_umask_and_swarm_host(tmp_path: Path) -> None:
     """The install must work with a strict umask and with SWARM_HOST pointing elsewhere."""
     python = tmp_path / "venv/bin/python"
