@@ -56,8 +56,6 @@ def up(managers: int, workers: int, runtime: str, folder: str | None) -> None:
     with _as_cli_errors(), _sigterm_interrupts():
         made = clusters.up(_cluster_dir(folder), managers, workers, runtime, click.echo)
     click.echo(f"The cluster is ready: {len(made.nodes)} nodes, runtime {made.runtime}")
-    # Without this, `docker build` uses buildx if it is installed, and not the cluster.
-    click.echo("export DOCKER_BUILDKIT=0")
     option = f" --dir {shlex.quote(folder)}" if folder else ""
     click.echo(f'To use it: eval "$(swarmctl local env{option})"')
     click.echo(f"To remove it:  swarmctl local down{option}")
@@ -102,6 +100,8 @@ def env(folder: str | None) -> None:
     # Docker's clients take only one address, so choose a manager that is running.
     manager = next(filter(processes.find_daemon, cluster.managers), cluster.managers[0])
     click.echo(f"export DOCKER_HOST={shlex.quote(f'unix://{manager.docker_socket}')}")
+    # Without this, `docker build` uses buildx if it is installed, and not the cluster.
+    click.echo("export DOCKER_BUILDKIT=0")
     option = f" --dir {shlex.quote(folder)}" if folder else ""
     click.echo(f'# Run this: eval "$(swarmctl local env{option})"')
 

@@ -44,6 +44,7 @@ def test_a_cluster_is_ready_when_up_returns(locals_: Locals) -> None:
     assert local.do("local", "env").splitlines()[0] == (
         f"export SWARM_HOST={','.join(local.hosts())}"
     )
+    assert "export DOCKER_BUILDKIT=0" in local.do("local", "env").splitlines()
     again = local.run("local", "up")
     assert again.returncode == 1
     assert "already" in again.stderr
