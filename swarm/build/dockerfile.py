@@ -34,7 +34,7 @@ INSTRUCTIONS = frozenset(
 )
 _DIRECTIVE = re.compile(r"#\s*(\w+)\s*=\s*(\S+)\s*")
 # A heredoc marker must be a separate word, so that `$((1<<20))` doesn't match.
-_HEREDOC = re.compile(r"""[0-9]*<<(?P<dash>-?)(['"]?)(?P<name>[\w.-]+)\2""")
+_HEREDOC = re.compile(r"""[0-9]*<<(?P<dash>-?)(?P<quote>['"]?)(?P<name>[\w.-]+)(?P=quote)""")
 # A shell word, in which quoted parts may contain spaces.
 _WORD = re.compile(r"""(?:\\.|"(?:\\.|[^"\\])*"|'[^']*'|\S)+""")
 _VARIABLE = re.compile(r"\$(?:\{(\w+)(?::([-+])([^}]*))?\}|(\w+))")
@@ -51,6 +51,8 @@ class Heredoc:
 
     name: str
     content: str
+    # Variables in the content are replaced unless the name is in quotes.
+    expands: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,14 +122,14 @@ def base_images(instructions: list[Instruction], build_args: Mapping[str, str]) 
     is_before = True
     for one in instructions:
         if one.keyword == "ARG" and is_before:
-            for word in _split_words(one.rest):
+            for word in split_words(one.rest):
                 name, _, default = word.partition("=")
-                values[name] = build_args.get(name, _expand_args(default, values))
+                values[name] = build_args.get(name, expand(default, values))
         elif one.keyword == "FROM":
             is_before = False
             words = [word for word in one.rest.split() if not word.startswith("--")]
             if words:
-                name = _expand_args(words[0], values)
+                name = expand(words[0], values)
                 if name.lower() not in stages:
                     found[name] = None
             if len(words) == 3 and words[1].lower() == "as":
@@ -165,7 +167,8 @@ def _read_heredocs(one: Instruction, lines: list[str]) -> Instruction:
         end = next((n for n in range(at, len(lines)) if lines[n].lstrip(indent) == name), None)
         if end is None:
             raise DockerfileError(f"{one.line}: unterminated heredoc. End it with a line {name}.")
-        heredocs.append(Heredoc(name, "".join(f"{x.lstrip(indent)}\n" for x in lines[at:end])))
+        content = "".join(f"{line.lstrip(indent)}\n" for line in lines[at:end])
+        heredocs.append(Heredoc(name, content, expands=not marker["quote"]))
         at = end + 1
     return replace(one, last_line=at, heredocs=tuple(heredocs))
 
@@ -184,7 +187,8 @@ def _parse_instruction(line: int, last_line: int, logical: str) -> Instruction:
     return Instruction(line, last_line, keyword.upper(), rest.strip())
 
 
-def _split_words(text: str) -> list[str]:
+def split_words(text: str) -> list[str]:
+    """Split the arguments of ARG or ENV, and remove their quotes."""
     try:
         return shlex.split(text)
     except ValueError:
@@ -202,7 +206,9 @@ def _directives(lines: list[str]) -> dict[str, str]:
     return found
 
 
-def _expand_args(text: str, values: Mapping[str, str]) -> str:
+def expand(text: str, values: Mapping[str, str]) -> str:
+    """Replace the variables in `text`. A variable that isn't in `values` is empty."""
+
     def look_up(match: re.Match[str]) -> str:
         known = values.get(match[1] or match[4], "")
         if match[2] == "-":

@@ -6,10 +6,14 @@ Source: docs.docker.com/reference/dockerfile, "Here-Documents" and "COPY --link"
 
 from __future__ import annotations
 
+import hashlib
 import re
 import shlex
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 
 from swarm.build.dockerfile import DockerfileError, Instruction, parse, split_lines, syntax_image
+from swarm.build.variables import Variables
 
 _OFFICIAL_SYNTAX = re.compile(r"(docker\.io/)?docker/dockerfile(-upstream)?([:@].*)?")
 _SYNTAX_LINE = re.compile(r"#\s*syntax\s*=", re.IGNORECASE)
@@ -19,24 +23,39 @@ _UNKNOWN_SYNTAX = re.compile(
 )
 
 
-def downgrade(text: str) -> str:
+@dataclass(frozen=True, slots=True)
+class Downgraded:
+    """A Dockerfile in older syntax. Every instruction is still on its line.
+
+    If there are `files`, the builder needs an image named `files_image` that holds them.
+    """
+
+    text: str
+    files_image: str = ""
+    files: dict[str, str] = field(default_factory=dict[str, str])
+
+
+def downgrade(text: str, build_args: Mapping[str, str], *, pull: bool = False) -> Downgraded:
     """Return a Dockerfile that builds the same image with older syntax.
 
-    Every instruction stays on its line. `COPY <<END` has no older form, so it is left as it is. So
-    is an invalid Dockerfile, which the builder then rejects.
+    `COPY <<END` is left as it is if it uses an unknown variable, or if the builder must `pull` all
+    images. So is an invalid Dockerfile, which the builder then rejects.
     """
     try:
         instructions = parse(text)
     except DockerfileError:
-        return text
+        return Downgraded(text)
+    files = {} if pull else _inline_files(instructions, build_args)
+    # The domain .invalid makes sure that no registry is ever asked for this image.
+    image = f"heredocs.invalid/files:{hashlib.sha256(ascii(files).encode()).hexdigest()[:32]}"
     original = split_lines(text)
     lines = list(original)
     for one in instructions:
-        if older := _older_form(one):
+        if older := _older_form(one, image, files):
             lines[one.line - 1 : one.last_line] = [older] + [""] * (one.last_line - one.line)
     if _OFFICIAL_SYNTAX.fullmatch(syntax_image(text)):
         _remove_syntax_line(lines)
-    return text if lines == original else "\n".join(lines) + "\n"
+    return Downgraded(text if lines == original else "\n".join(lines) + "\n", image, files)
 
 
 def is_unknown_syntax(error: str) -> bool:
@@ -52,16 +71,33 @@ def _remove_syntax_line(lines: list[str]) -> None:
     lines.insert(end, "")
 
 
-def _older_form(one: Instruction) -> str:
+def _inline_files(instructions: list[Instruction], build_args: Mapping[str, str]) -> dict[str, str]:
+    """Return the content of each `COPY <<NAME` that is certain, by the path LINE/NAME."""
+    variables = Variables(build_args)
+    files: dict[str, str] = {}
+    for one in instructions:
+        variables.apply(one)
+        for doc in one.heredocs if one.keyword != "RUN" else ():
+            content = variables.expand(doc.content) if doc.expands else doc.content
+            if content is not None:
+                files[f"{one.line}/{doc.name}"] = content
+    return files
+
+
+def _older_form(one: Instruction, files_image: str, files: Mapping[str, str]) -> str:
     """Return the instruction as one line of older syntax, or "" if it stays as it is."""
     flags, arguments = one.split_flags()
-    if one.keyword == "RUN" and one.heredocs:
-        return " ".join(["RUN", *flags, _on_one_line(_script(one))])
     # `--link` lets BuildKit reuse a layer on top of another base. A plain copy has the same files.
     kept = [flag for flag in flags if flag.partition("=")[0] != "--link"]
-    if one.keyword in ("COPY", "ADD") and kept != flags and not one.heredocs:
-        return " ".join([one.keyword, *kept, arguments])
-    return ""
+    if not one.heredocs:
+        return " ".join([one.keyword, *kept, arguments]) if kept != flags else ""
+    if one.keyword == "RUN":
+        return " ".join(["RUN", *flags, _on_one_line(_script(one))])
+    sources = [f"{one.line}/{doc.name}" for doc in one.heredocs]
+    *written, target = arguments.split()
+    if len(written) != len(sources) or not all(source in files for source in sources):
+        return ""
+    return " ".join(["COPY", f"--from={files_image}", *kept, *sources, target])
 
 
 def _script(one: Instruction) -> str:

@@ -216,7 +216,14 @@ printed by its interpreter
 EOF
 RUN --mount=type=secret,id=token cp /run/secrets/token /made/token \
  && stat -f -c 'kept on %T' /run/secrets/token
+COPY <<three <<'four' /made/
+for $WHO
+three
+for $WHO
+four
 FROM base:1 AS wanted
+COPY --chmod=710 --chown=7 <<EOF /inline
+EOF
 COPY --link --from=tools /made /made
 COPY --link --chmod=751 deep/file /mode
 FROM not-needed.invalid/image
@@ -238,8 +245,11 @@ async def test_buildkit_syntax_builds_without_docker_hub(
         "bound": digest_of("content"),
         "one": digest_of("for you\n"),
         "two": digest_of("for $WHO\n"),
+        "three": digest_of("for you\n"),
+        "four": digest_of("for $WHO\n"),
         "token": digest_of("zwölf\n"),
     }
+    assert made["inline"][1:3] == ("0o710", 7)
     assert made["mode"][1] == "0o751"
     assert "printed by its interpreter\n" in said
     assert "kept on tmpfs" in said

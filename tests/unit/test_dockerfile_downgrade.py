@@ -29,7 +29,7 @@ from swarm.build.downgrade import downgrade
     ],
 )
 def test_heredoc_runs_as_it_does_with_buildkit(shell, written, output):
-    _, run = parse(downgrade(f"FROM a\nRUN {written}\n"))
+    _, run = parse(downgrade(f"FROM a\nRUN {written}\n", {}).text)
     assert not run.heredocs
     done = subprocess.run(
         [*shell, "-c", run.rest], input="", capture_output=True, text=True, check=True
@@ -43,7 +43,7 @@ def test_instructions_keep_their_lines_and_other_flags():
         "RUN --mount=type=cache,target=/c <<E\nmake\nE\n"
         'COPY --link --chmod=644 `\n  ["a  b", "/"]\nADD --link=true x /\nRUN ln --link x\n'
     )
-    assert downgrade(text) == (
+    assert downgrade(text, {}).text == (
         "# escape=`\n\nFROM a\n"
         "RUN --mount=type=cache,target=/c eval \"$(printf %b 'make\\n')\"\n\n\n"
         'COPY --chmod=644 ["a  b", "/"]\n\nADD x /\nRUN ln --link x\n'
@@ -55,12 +55,42 @@ def test_instructions_keep_their_lines_and_other_flags():
     [
         "FROM a\r\nRUN make",
         "# syntax=example.com/other\nFROM a\n",
-        "FROM a\nCOPY <<E /file\nRUN <<X\nE\n",
+        "FROM a\nCOPY <<E /file\nRUN <<X $UNKNOWN\nE\n",
         "FROM a\nRUN <<E\n",
+        "FROM a\nCOPY <<E other /folder/\nE\n",
     ],
 )
 def test_other_dockerfiles_stay_as_they_are(text):
-    assert downgrade(text) == text
+    assert downgrade(text, {}).text == text
+
+
+@pytest.mark.parametrize(
+    ("before", "written", "content"),
+    [
+        ("", r"costs $ 5, \$uri, 'a' $(date)", "costs $ 5, $uri, 'a' $(date)"),
+        ("ARG GIVEN=no A=1", "$GIVEN ${A}x", "yes 1x"),
+        ("ARG TOP", "$TOP", "top"),
+        ('ENV A="a b" E=\nENV B $A/c', "$B ${E:-none}", "a b/c none"),
+        ("ENV A=1\nFROM first", "$A", "1"),
+        ("ENV A=1\nFROM other", "$A", None),
+        ("", "$TOP", None),
+        ("", "$GIVEN", None),
+        ("ENV A=1\nENV A=$PATH", "$A", None),
+        ("ENV A=1\nENV B='$A'", "$B", None),
+        ("ENV A=1", "${A#1}", None),
+        ("", r"a\nb", None),
+    ],
+)
+def test_copied_heredoc_is_rewritten_only_if_certain(before, written, content):
+    text = f"ARG TOP=top\nFROM a AS first\n{before}\nCOPY --link <<E /file\n{written}\nE\n"
+    older = downgrade(text, {"GIVEN": "yes"})
+    if content is None:
+        assert older.text == text
+        return
+    [(path, file)] = older.files.items()
+    assert file == f"{content}\n"
+    assert parse(older.text)[-1].rest == f"--from={older.files_image} {path} /file"
+    assert downgrade(text, {"GIVEN": "yes"}, pull=True).text == text
 
 
 def test_heredoc_without_an_end_is_refused():

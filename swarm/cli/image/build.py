@@ -191,7 +191,7 @@ def _run_build(
 def _find_step(text: str, step: str) -> Instruction | None:
     """Return the instruction behind a step that the builder printed, maybe in older syntax."""
     written = dockerfile.parse(text)
-    line = dockerfile.line_of([*written, *dockerfile.parse(downgrade(text))], step)
+    line = dockerfile.line_of([*written, *dockerfile.parse(downgrade(text, {}).text)], step)
     return next((one for one in written if one.line == line), None)
 
 

@@ -13,10 +13,11 @@ from typing import Protocol, cast
 
 from swarm import api
 from swarm.build.archives import UnusableArchive, open_archive, read_file, unpack
-from swarm.build.downgrade import downgrade, is_unknown_syntax
+from swarm.build.downgrade import Downgraded, downgrade, is_unknown_syntax
 from swarm.model.limits import BUILD_SECRET_BYTES_MAX, DOCKERFILE_BYTES_MAX
 from swarm.model.reference import parse
 from swarm.worker.images.room import tree_bytes
+from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.monitored.subprocess_exec import kill_process_tree
 from swarm.worker.runtime.port import Images, Runtime, RuntimeFailed, RuntimeRefused
 
@@ -96,7 +97,10 @@ class BuildahBuilder:
         self, settings: api.BuildSettings, context: Path, result: Path
     ) -> AsyncIterator[str]:
         folder, identity = context.with_name("context"), context.with_name("id")
-        await asyncio.to_thread(self._prepare, settings, context, folder)
+        # Even the newest buildah may lack here-documents, because distributions remove them.
+        older = await downgrade_for(settings, await read_dockerfile(context, settings))
+        await asyncio.to_thread(self._prepare, older.text, context, folder)
+        await load_inline_files(self, older, context.parent)
         process = await asyncio.create_subprocess_exec(
             *(_IN_PRIVATE_MEMORY if settings.secrets else ()),
             *await self._base_argv(), "build", *_build_flags(settings), f"--iidfile={identity}",
@@ -127,11 +131,9 @@ class BuildahBuilder:
         image = await asyncio.to_thread(identity.read_text)
         await self._run_buildah("push", image.strip(), f"docker-archive:{result}")
 
-    def _prepare(self, settings: api.BuildSettings, context: Path, folder: Path) -> None:
+    def _prepare(self, text: str, context: Path, folder: Path) -> None:
         """Unpack the context into `folder`, and put the Dockerfile and the caches beside it."""
         unpack_context(context, folder)
-        # Even the newest buildah may lack here-documents, because distributions remove them.
-        text = downgrade(read_dockerfile(context, settings))
         context.with_name("Dockerfile").write_bytes(text.encode(errors="surrogateescape"))
         (self._folder / "cache").mkdir(parents=True, exist_ok=True)
         for name in _CACHE_NAMES:
@@ -260,20 +262,40 @@ def unpack_context(archive: Path, folder: Path) -> None:
         raise RuntimeRefused(f"The build context can't be used: {error}") from None
 
 
-def read_dockerfile(context: Path, settings: api.BuildSettings) -> str:
+async def read_dockerfile(context: Path, settings: api.BuildSettings) -> str:
     """Return the Dockerfile in a context archive, or raise RuntimeRefused.
 
     Bytes that aren't UTF-8 are kept as surrogates.
     """
     name = settings.dockerfile or "Dockerfile"
-    try:
+
+    def read() -> bytes | None:
         with context.open("rb") as file, open_archive(file) as tar:
-            content = read_file(tar, name, DOCKERFILE_BYTES_MAX)
+            return read_file(tar, name, DOCKERFILE_BYTES_MAX)
+
+    try:
+        content = await asyncio.to_thread(read)
     except UnusableArchive as error:
         raise RuntimeRefused(f"The build context can't be used: {error}") from None
     if content is None:
         raise RuntimeRefused(f"The build context has no Dockerfile named {name}.")
     return content.decode(errors="surrogateescape")
+
+
+async def downgrade_for(settings: api.BuildSettings, text: str) -> Downgraded:
+    return await asyncio.to_thread(downgrade, text, dict(settings.build_args), pull=settings.pull)
+
+
+async def load_inline_files(builder: Builder, older: Downgraded, folder: Path) -> None:
+    """Give the builder the image from which a downgraded Dockerfile copies its here-documents."""
+    entries = [
+        Entry(path, content.encode(errors="surrogateescape"), mode=0o644)
+        for path, content in older.files.items()
+    ]
+    if entries:
+        archive = folder / "inline-files.tar"
+        await asyncio.to_thread(write_archive, archive, older.files_image, entries, {})
+        await builder.load_base(older.files_image, archive)
 
 
 def _buildah_env() -> Mapping[str, str]:

@@ -17,9 +17,14 @@ from aiodocker import Docker, DockerError
 from swarm import api
 from swarm.build.archives import add_file
 from swarm.build.dockerfile import syntax_image
-from swarm.build.downgrade import downgrade, is_unknown_syntax
+from swarm.build.downgrade import is_unknown_syntax
 from swarm.worker.images.archive import read_chunks
-from swarm.worker.images.builders import ImageEngine, read_dockerfile
+from swarm.worker.images.builders import (
+    ImageEngine,
+    downgrade_for,
+    load_inline_files,
+    read_dockerfile,
+)
 from swarm.worker.runtime.docker.buildkit import Progress, open_session
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
@@ -63,10 +68,11 @@ class DockerBuild:
 
     async def _adapt_dockerfile(self) -> None:
         """Replace the context's Dockerfile with one in older syntax, if the engine needs that."""
-        text = await asyncio.to_thread(read_dockerfile, self._context, self._settings)
-        older = await asyncio.to_thread(downgrade, text)
-        if older != text and not await self._knows_new_syntax(syntax_image(text)):
-            await asyncio.to_thread(self._append_dockerfile, older)
+        text = await read_dockerfile(self._context, self._settings)
+        older = await downgrade_for(self._settings, text)
+        if older.text != text and not await self._knows_new_syntax(syntax_image(text)):
+            await asyncio.to_thread(self._append_dockerfile, older.text)
+            await load_inline_files(self._images, older, self._context.parent)
 
     async def _knows_new_syntax(self, parser_image: str) -> bool:
         """Return True if the engine is new enough, or can get the parser of a `# syntax=` line."""

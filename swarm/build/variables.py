@@ -1,0 +1,57 @@
+"""Follows ARG and ENV through a Dockerfile, as far as its text tells their values.
+
+A variable that the Dockerfile doesn't set is unknown, because the base image may set it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+from swarm.build.dockerfile import Instruction, expand, split_words
+
+# An escape, a variable, or a `${` that begins a form which `expand` doesn't know.
+_SPECIAL = re.compile(r"\\.|\$\{(\w+)(?::[-+][^}$\\]*)?\}|\$(\w+)|\$\{", re.DOTALL)
+
+
+class Variables:
+    def __init__(self, build_args: Mapping[str, str]) -> None:
+        self._build_args = build_args
+        self._before_first_stage: dict[str, str] = {}
+        self._values = self._before_first_stage
+        self._values_by_stage: dict[str, dict[str, str]] = {}
+
+    def apply(self, one: Instruction) -> None:
+        """Record the effect of the next instruction."""
+        if one.keyword == "FROM":
+            words = one.split_flags()[1].lower().split() or [""]
+            self._values = dict(self._values_by_stage.get(words[0], {}))
+            if len(words) == 3:
+                self._values_by_stage[words[2]] = self._values
+        elif one.keyword in ("ARG", "ENV"):
+            for name, value in self._assignments(one).items():
+                self._values.pop(name, None)
+                if value is not None:
+                    self._values[name] = value
+
+    def expand(self, text: str) -> str | None:
+        """Replace the variables in `text`, or return None if the result isn't certain."""
+        for match in _SPECIAL.finditer(text):
+            if match[0] != "\\$" and (match[1] or match[2]) not in self._values:
+                return None
+        return "$".join(expand(part, self._values) for part in text.split("\\$"))
+
+    def _assignments(self, one: Instruction) -> dict[str, str | None]:
+        """Return the values that an ARG or ENV sets. None stands for an unknown value."""
+        words = split_words(one.rest)
+        if one.keyword == "ENV" and "=" not in words[0]:
+            words = [f"{words[0]}={words[1]}" if len(words) == 2 else words[0]]
+        # `split_words` loses the quotes and escapes that keep a `$` from being replaced.
+        is_ambiguous = "$" in one.rest and re.search(r"['\\]", one.rest) is not None
+        found: dict[str, str | None] = {}
+        for name, equals, value in (word.partition("=") for word in words):
+            found[name] = self.expand(value) if equals and not is_ambiguous else None
+            if one.keyword == "ARG":
+                default = found[name] if equals else self._before_first_stage.get(name)
+                found[name] = self._build_args.get(name, default)
+        return found
