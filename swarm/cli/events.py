@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 
 import click
 
@@ -15,15 +16,22 @@ from swarm.cli.framework.flags import STRING, filter_option, parse_filters
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import parse_template
 from swarm.cli.output.moment import fixed_nano, parse_time
+from swarm.cli.output.names import passes_filters
 from swarm.client import Client
 from swarm.gotemplate import Template, TemplateError, to_json
 from swarm.gotemplate.values import TextMap
 from swarm.model.docker.json_values import Json
 from swarm.model.units import NS_PER_SECOND
 
-KINDS = ("config", "network", "node", "secret", "service", "task")
-
+DOCKER_KINDS = (
+    "builder", "config", "container", "daemon", "image", "network", "node", "plugin", "secret",
+    "service", "volume",
+)  # fmt: skip
+KINDS = tuple(sorted((*DOCKER_KINDS, "task")))
 FILTERS = (*KINDS, "event", "label", "scope", "type")
+# In Docker, these events belong to one engine and not to the swarm.
+_LOCAL_KINDS = ("container", "image", "volume")
+_LOCAL_ACTIONS = ("connect", "disconnect")
 
 
 @click.command("events", cls=DockerCommand, help="Get real time events from the server")
@@ -77,33 +85,45 @@ def follow_events(client: Client, request: api.EventsRequest) -> Iterator[api.Cl
 
 
 def matches_filters(event: api.ClusterEvent, filters: Mapping[str, Sequence[str]]) -> bool:
-    actions, scopes = filters.get("event", ()), filters.get("scope", ())
-    if (actions and event.action not in actions) or (scopes and "swarm" not in scopes):
-        return False
-    if filters.get("label"):
-        return False  # cluster events have no labels
-    return all(_is_about(event, kind, filters[kind]) for kind in KINDS if kind in filters)
+    fits: dict[str, Callable[[str], bool]] = {
+        # The filter "health_status" matches the action "health_status: healthy".
+        "event": lambda text: text in (event.action, event.action.partition(":")[0]),
+        "scope": lambda text: text == _scope_of(event),
+        **{kind: partial(_is_about, event, kind) for kind in KINDS},
+    }
+    # As in Docker, an event's attributes include the labels of its container or image.
+    return passes_filters(filters, fits, event.attributes)
 
 
-def _is_about(event: api.ClusterEvent, kind: str, references: Iterable[str]) -> bool:
-    """Return True if the event is about one of the given objects.
+def _scope_of(event: api.ClusterEvent) -> str:
+    return "local" if event.kind in _LOCAL_KINDS or event.action in _LOCAL_ACTIONS else "swarm"
 
-    A task's events also match its service and its node.
+
+def _is_about(event: api.ClusterEvent, kind: str, reference: str) -> bool:
+    """Return True if the event is about the given object.
+
+    A task's events also match its service and its node, and a container's match its image.
     """
     attributes = event.attributes
-    known = [event.id, attributes.get("name", "")] if event.kind == kind else []
     if event.kind == "task" and kind in ("service", "node"):
-        known = [attributes.get(kind, "")]
-    return any(reference in known for reference in references)
+        return reference == attributes.get(kind, "")
+    if kind == "image" and event.kind in ("container", "image"):
+        name = attributes.get("image" if event.kind == "container" else "name", "")
+        return reference in (event.id, name, name.rpartition(":")[0])
+    is_id = event.id.startswith(reference) if kind == "container" else event.id == reference
+    return event.kind == kind and (is_id or reference == attributes.get("name", ""))
 
 
 def event_to_json(event: api.ClusterEvent) -> Json:
     """Convert an event to the Engine API's JSON."""
+    # Clients of API versions before 1.52 may read a container's event from these older fields.
+    older = {"status": event.action, "id": event.id, "from": event.attributes.get("image", "")}
     return {
+        **(older if event.kind == "container" else {}),
         "Type": event.kind,
         "Action": event.action,
         "Actor": {"ID": event.id, "Attributes": TextMap(sorted(event.attributes.items()))},
-        "scope": "swarm",
+        "scope": _scope_of(event),
         "time": event.at_ns // NS_PER_SECOND,
         "timeNano": event.at_ns,
     }

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import click
 
-from swarm.cli.container.list import exit_code, find_container, health_of, newest_task, state_of
+from swarm.cli.container.list import find_container
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.flags import STRING, inspect_format_option
@@ -18,10 +18,9 @@ from swarm.cli.output.inspect import print_inspect
 from swarm.cli.secrets_configs import CONFIG, SECRET
 from swarm.client import AmbiguousError, Client, NotFoundError
 from swarm.model.docker import codec
-from swarm.model.docker.container import engine_json
+from swarm.model.docker.container import container_to_json
 from swarm.model.docker.image import image_to_json
 from swarm.model.docker.json_values import Json
-from swarm.model.docker.network import endpoints_to_json
 from swarm.model.docker.service import service_to_json
 from swarm.model.docker.task import task_to_json
 from swarm.model.reference import InvalidReference, parse
@@ -99,26 +98,14 @@ def _container_json(client: Client, reference: str) -> Json:
 
     If the container is stopped and has no task, use its service's fields instead.
     """
-    view = find_container(client, reference)
-    task = newest_task(client, view.service.id)
-    word = state_of(view, task)
-    state: Json = {"Status": word, "Running": word == "running"}
-    shown = engine_json(view) | {"State": state}
-    if task is None:
-        return {
-            "ID": view.service.id,
-            "Spec": codec.to_json(view.spec.task),
-            "ServiceID": view.service.id,
-        } | shown
-    status = task.task.status
-    state |= {
-        "Pid": status.container.pid if state["Running"] else 0,
-        "ExitCode": exit_code(task),
-        "Error": status.err,
-        "Health": {"Status": health_of(task)},
-    }
-    shown["NetworkSettings"]["Networks"] = endpoints_to_json(task)
-    return task_to_json(task) | shown
+    container = find_container(client, reference)
+    service_id = container.service.id
+    # swarmctl knows a container by the id of its service.
+    shown = container_to_json(container) | {"Id": service_id}
+    if container.task is None:
+        spec = codec.to_json(container.spec.task)
+        return {"ID": service_id, "Spec": spec, "ServiceID": service_id} | shown
+    return task_to_json(container.task) | shown
 
 
 def _image_json(client: Client, reference: str) -> Json:

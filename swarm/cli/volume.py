@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 
 import click
 
@@ -15,6 +17,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
 from swarm.cli.output.names import label_fields, matches_name, natural_key, passes_filters
 from swarm.cli.output.tables import Column, print_list
+from swarm.cli.service.values import to_map
 from swarm.client import Client, NotFoundError
 from swarm.model.docker.volume import volume_to_json
 from swarm.model.stacks import ANONYMOUS_LABEL
@@ -35,7 +38,44 @@ _COLUMNS = (
 )
 
 
-volume = DockerGroup("volume", help="Manage volumes", unsupported=("create", "update"))
+volume = DockerGroup("volume", help="Manage volumes", unsupported=("update",))
+
+
+@volume.command(
+    "create",
+    help="Create a volume",
+    epilog="The volume takes up no node until a task first mounts it.",
+    unsupported=(
+        "--availability", "--group", "--limit-bytes", "--required-bytes", "--scope", "--secret",
+        "--sharing", "--topology-preferred", "--topology-required", "--type",
+    ),
+)  # fmt: skip
+@click.option(
+    "--driver", "-d", type=flags.STRING, default="local", help="Specify volume driver name"
+)
+@click.option("--label", type=flags.LIST, multiple=True, help="Set metadata for a volume")
+@click.option(
+    "--opt", "-o", type=flags.metavar("map"), multiple=True, help="Set driver specific options"
+)
+@click.argument("name", metavar="VOLUME", required=False)
+@click.pass_obj
+def create(
+    session: Session, name: str | None, driver: str, label: Sequence[str], opt: Sequence[str]
+) -> None:
+    wanted = api.Volume(name=name or "", driver=driver, labels=to_map(label), options=to_map(opt))
+    click.echo(create_volume(session.client, wanted).name)
+
+
+def create_volume(client: Client, wanted: api.Volume) -> api.Volume:
+    """Create a volume, and name it if it has no name. As in Docker, return one that exists."""
+    if not wanted.name:
+        wanted.name = secrets.token_hex(32)
+        wanted.labels[ANONYMOUS_LABEL] = ""
+        return client.volumes.create(wanted)
+    existing = [found for found in client.volumes.list().volumes if found.name == wanted.name]
+    if existing and wanted.driver not in ("", existing[0].driver):
+        raise CliError(f"volume {wanted.name} already exists with the driver {existing[0].driver}")
+    return existing[0] if existing else client.volumes.create(wanted)
 
 
 @volume.command("ls", aliases=("list",), help="List volumes")
@@ -84,7 +124,7 @@ def rm(session: Session, names: tuple[str, ...], force: bool, node: str | None) 
     def remove(name: str) -> None:
         named = [found for found in known if found.name == name]
         if named:
-            remove_volumes(session.client, named)
+            remove_volumes(session.client, named, keep_definition=node is not None)
         elif not force:
             raise _no_such(name)
 
@@ -100,21 +140,13 @@ def prune(session: Session, all: bool, filter: tuple[str, ...], force: bool) -> 
     which = "all volumes that no service needs" if all else "anonymous volumes of removed services"
     if not (force or confirm_prune(which)):
         return
-    dangling = [
-        found
-        for found in all_volumes(session.client)
-        if found.dangling
-        and (all or ANONYMOUS_LABEL in found.labels)
-        and should_prune(found.created_at_ns, found.labels)
-    ]
-    hostnames = {found.node_id: found.hostname for found in dangling}
-    gone, errors = _try_remove(session.client, dangling, dangling=True)
+    gone, errors = prune_volumes(session.client, should_prune, every=all)
     if gone:
         click.echo("Deleted Volumes:")
-        for removal in gone:
-            click.echo(f"{removal.name} on {hostnames[removal.node_id]}")
+        for found, _ in gone:
+            click.echo(f"{found.name} on {found.hostname}" if found.node_id else found.name)
         click.echo()
-    click.echo(f"Total reclaimed space: {human_size(sum(one.reclaimed_bytes for one in gone))}")
+    click.echo(f"Total reclaimed space: {human_size(sum(freed for _, freed in gone))}")
     if errors:
         raise CliError("\n".join(errors))
 
@@ -136,7 +168,9 @@ def all_volumes(client: Client) -> list[api.Volume]:
     )
 
 
-def remove_volumes(client: Client, volumes: Sequence[api.Volume]) -> None:
+def remove_volumes(
+    client: Client, volumes: Sequence[api.Volume], *, keep_definition: bool = False
+) -> None:
     """Remove volumes, or raise CliError.
 
     If any of them is known to be in use, fail before removing anything.
@@ -144,6 +178,37 @@ def remove_volumes(client: Client, volumes: Sequence[api.Volume]) -> None:
     _, errors = _try_remove(client, volumes, dangling=False)
     if errors:
         raise CliError("\n".join(errors))
+    if not keep_definition:
+        _remove_definitions(client, volumes)
+
+
+def prune_volumes(
+    client: Client, should_prune: Callable[[int, Mapping[str, str]], bool], *, every: bool
+) -> tuple[list[tuple[api.Volume, int]], list[str]]:
+    """Remove unused anonymous volumes, or `every` unused one.
+
+    Return each removed volume with the bytes freed, and an error line for each failure.
+    """
+    known = all_volumes(client)
+    dangling = [
+        found
+        for found in known
+        if found.dangling
+        and (every or ANONYMOUS_LABEL in found.labels)
+        and should_prune(found.created_at_ns, found.labels)
+    ]
+    removals, errors = _try_remove(client, dangling, dangling=True)
+    freed = {(one.name, one.node_id): one.reclaimed_bytes for one in removals}
+    gone = [(one, freed[key]) for one in known if (key := (one.name, one.node_id)) in freed]
+    remaining = {one.name for one in known if (one.name, one.node_id) not in freed}
+    _remove_definitions(client, [one for one, _ in gone if one.name not in remaining])
+    return gone, errors
+
+
+def _remove_definitions(client: Client, volumes: Sequence[api.Volume]) -> None:
+    for definition_id in {found.id for found in volumes if found.id}:
+        with suppress(NotFoundError):
+            client.volumes.remove_definition(definition_id)
 
 
 def _try_remove(

@@ -257,6 +257,15 @@ class Images(_Calls):
 
 
 class Volumes(_Calls):
+    def create(self, volume: api.Volume) -> api.Volume:
+        """Store a volume's definition. A node creates the volume when a task first mounts it."""
+        request = api.CreateVolumeRequest(volume=volume)
+        return self._connection.call(lambda s: s.control.CreateVolume, request).volume
+
+    def remove_definition(self, reference: str) -> None:
+        request = api.RemoveVolumeDefinitionRequest(reference=reference)
+        self._connection.call(lambda s: s.control.RemoveVolumeDefinition, request)
+
     def list(self, *, deadline_s: float | None = None) -> api.ListVolumesResponse:
         request = api.ListVolumesRequest()
         return self._connection.call(lambda s: s.control.ListVolumes, request, deadline_s)

@@ -32,10 +32,10 @@ def _list_images(request: Request) -> list[Json]:
         filters["reference"] = [name]
     images = request.client.images.list()
     named = groupby(filter_images(images, filters), key=lambda pair: pair[0].id)
-    return [_to_summary([*pairs]) for _, pairs in named]
+    return [image_summary([*pairs]) for _, pairs in named]
 
 
-def _to_summary(pairs: list[tuple[api.Image, str]]) -> Json:
+def image_summary(pairs: list[tuple[api.Image, str]]) -> Json:
     """Return an image's summary for `GET /images/json`, listing only the given names."""
     image, names = pairs[0][0], [name for _, name in pairs if name]
     return {

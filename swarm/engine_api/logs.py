@@ -8,12 +8,19 @@ from collections.abc import Iterator
 from urllib.parse import quote_plus
 
 from swarm import api
-from swarm.cli.events import FILTERS, event_to_json, follow_events, kinds_of, matches_filters
+from swarm.cli.events import (
+    DOCKER_KINDS,
+    FILTERS,
+    event_to_json,
+    kinds_of,
+    matches_filters,
+)
 from swarm.cli.output.moment import fixed_nano, parse_time
 from swarm.cli.service.logs import follow_logs, log_options
 from swarm.client import Client
 from swarm.engine_api import protocol
-from swarm.engine_api.containers import get_task
+from swarm.engine_api.containers.lookup import container_of
+from swarm.model.containers import is_container
 from swarm.model.docker.json_values import ApiError
 
 
@@ -23,17 +30,33 @@ def _service_logs(request: protocol.Request) -> protocol.Stream:
 
 
 def _task_logs(request: protocol.Request) -> protocol.Stream:
-    view = get_task(request.client, request.path["id"])
+    view = request.client.tasks.get(request.path["id"])
     return _stream_logs(request, view.task.id, view.task.service_id, view.spec)
 
 
+def _container_logs(request: protocol.Request) -> protocol.Stream:
+    """Stream a container's logs. Following ends when the container is stopped."""
+    container = container_of(request)
+    service_id = container.task.task.service_id if container.task else container.service.id
+    may_write = not container.spec.unstarted and container.state != "exited"
+    return _stream_logs(
+        request, container.service.id, service_id, container.spec, may_follow=may_write
+    )
+
+
 def _stream_logs(
-    request: protocol.Request, reference: str, service_id: str, spec: api.ServiceSpec
+    request: protocol.Request,
+    reference: str,
+    service_id: str,
+    spec: api.ServiceSpec,
+    *,
+    may_follow: bool = True,
 ) -> protocol.Stream:
     """Stream a service's or task's logs. Without a TTY, stdout and stderr are multiplexed."""
     query = request.query
     options = log_options(query.get("since"), query.get("until"), query.get("tail", "all"))
-    options.follow = request.get_bool("follow")
+    options.follow = may_follow and request.get_bool("follow")
+    options.until_stopped = is_container(spec)
     options.stdout, options.stderr = request.get_bool("stdout"), request.get_bool("stderr")
     if not (options.stdout or options.stderr):
         raise ApiError("Bad parameters: you must choose at least one stream")
@@ -79,14 +102,16 @@ def _stream_events(request: protocol.Request) -> protocol.Stream:
     message = api.EventsRequest(
         since_ns=parse_time("since", request.query.get("since"), now_ns),
         until_ns=parse_time("until", request.query.get("until"), now_ns),
-        kinds=kinds_of(filters),
+        kinds=kinds_of(filters) or DOCKER_KINDS,
     )
     client: Client = request.client.clone()
 
     def lines() -> Iterator[bytes]:
-        for event in follow_events(client, message):
-            if matches_filters(event, filters):
-                yield json.dumps(event_to_json(event)).encode() + b"\n"
+        # The first answer has no events. It sends the headers, for which clients wait before they
+        # cause the events that they expect.
+        for answer in client.cluster.events(message):
+            chosen = (event for event in answer.events if matches_filters(event, filters))
+            yield b"".join(json.dumps(event_to_json(e)).encode() + b"\n" for e in chosen)
 
     return protocol.Stream(client, "application/json", lines())
 
@@ -94,6 +119,6 @@ def _stream_events(request: protocol.Request) -> protocol.Stream:
 ROUTES = (
     protocol.Route("GET", "/services/{id}/logs", _service_logs),
     protocol.Route("GET", "/tasks/{id}/logs", _task_logs),
-    protocol.Route("GET", "/containers/{id}/logs", _task_logs),
+    protocol.Route("GET", "/containers/{id}/logs", _container_logs),
     protocol.Route("GET", "/events", _stream_events),
 )

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from swarm.cli.framework.pruning import PRUNE_FILTERS, prune_filter
 from swarm.cli.network.connect import connect_container, disconnect_container
 from swarm.cli.network.group import prune_networks
 from swarm.cli.network.list import FILTERS, find_networks, inspect_network
-from swarm.engine_api.containers import plain_reference
+from swarm.client.containers import get_container
+from swarm.engine_api.containers.config import network_reference
 from swarm.engine_api.protocol import Request, Response, Route
-from swarm.model.docker.json_values import Json, get_object, get_text, get_texts, reject_keys
+from swarm.model.docker.json_values import Json, get_object, get_text
 from swarm.model.docker.network import network_spec_from_json, network_to_json
 
 
@@ -31,21 +31,21 @@ def _remove_network(request: Request) -> Response:
 
 
 def _prune_networks(request: Request) -> Json:
-    filters = request.get_filters(PRUNE_FILTERS)
-    should_prune = prune_filter([f"{key}={value}" for key in filters for value in filters[key]])
-    return {"NetworksDeleted": prune_networks(request.client, should_prune) or None}
+    return {"NetworksDeleted": prune_networks(request.client, request.get_prune_filter()) or None}
 
 
 def _connect_container(request: Request) -> None:
-    endpoint = get_object(request.body, "EndpointConfig") or {}
-    reject_keys(endpoint, ("IPAMConfig", "Links", "DriverOpts", "MacAddress"))
-    container = plain_reference(get_text(request.body, "Container"))
-    connect_container(request.client, request.path["id"], container, get_texts(endpoint, "Aliases"))
+    network = request.path["id"]
+    joined = network_reference(network, get_object(request.body, "EndpointConfig") or {})
+    connect_container(request.client, network, _name_of_container(request), joined.aliases)
 
 
 def _disconnect_container(request: Request) -> None:
-    container = plain_reference(get_text(request.body, "Container"))
-    disconnect_container(request.client, request.path["id"], container)
+    disconnect_container(request.client, request.path["id"], _name_of_container(request))
+
+
+def _name_of_container(request: Request) -> str:
+    return get_container(request.client, get_text(request.body, "Container")).service.name
 
 
 ROUTES = (

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, BinaryIO, cast
 
+from swarm.cli.framework.pruning import PRUNE_FILTERS, prune_filter
 from swarm.client import Client
 from swarm.model.docker.json_values import ApiError, Json
 
@@ -78,6 +79,12 @@ class Request:
                 raise ApiError(f"invalid filter '{key}': choose from {', '.join(sorted(allowed))}")
         return {key: values for key, values in filters.items() if values}
 
+    def get_prune_filter(self, *extra: str) -> Callable[[int, Mapping[str, str]], bool]:
+        """Return the test for a prune's filters. The caller handles the `extra` filters."""
+        filters = self.get_filters((*PRUNE_FILTERS, *extra))
+        own = [f"{key}={value}" for key in PRUNE_FILTERS for value in filters.get(key, ())]
+        return prune_filter(own)
+
 
 def _filter_values(key: str, value: Any) -> list[str]:
     if isinstance(value, dict):
@@ -95,6 +102,7 @@ class Response:
 
     status: int
     content: Any = None
+    headers: Mapping[str, str] = field(default_factory=dict[str, str])
 
 
 @dataclass(frozen=True)
@@ -104,6 +112,7 @@ class Stream:
     client: Client
     content_type: str
     pieces: Iterator[bytes]
+    headers: Mapping[str, str] = field(default_factory=dict[str, str])
 
 
 @dataclass(frozen=True)
@@ -113,6 +122,10 @@ class Hijack:
     client: Client
     content_type: str
     run: Callable[[socket.socket], None]
+
+
+class ConflictError(ApiError):
+    """Raised if an object's state doesn't allow the request. It maps to HTTP 409."""
 
 
 class UnsupportedError(ApiError):

@@ -20,7 +20,7 @@ from swarm.engine_api import (
     build,
     cluster,
     containers,
-    execs,
+    disk_usage,
     images,
     logs,
     networks,
@@ -32,13 +32,21 @@ from swarm.engine_api import (
     tasks,
     volumes,
 )
-from swarm.engine_api.protocol import Hijack, Request, Response, Route, Stream, UnsupportedError
+from swarm.engine_api.protocol import (
+    ConflictError,
+    Hijack,
+    Request,
+    Response,
+    Route,
+    Stream,
+    UnsupportedError,
+)
 from swarm.engine_api.upload import open_upload
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.versions import API_VERSION, MIN_API_VERSION
 
 _NOUNS = (
-    system, cluster, nodes, services, tasks, containers, execs, volumes, secrets_configs,
+    system, cluster, nodes, services, tasks, containers, disk_usage, volumes, secrets_configs,
     networks, images, registries, build, logs,
 )  # fmt: skip
 log = logging.getLogger(__name__)
@@ -124,7 +132,9 @@ class Server:
         return handle
 
     async def _send_stream(self, request: web.Request, answer: Stream) -> web.StreamResponse:
-        response = web.StreamResponse(headers={"Content-Type": answer.content_type})
+        response = web.StreamResponse(
+            headers={"Content-Type": answer.content_type, **answer.headers}
+        )
         next_piece = _in_thread(self._followers, next, answer.pieces, None)
         try:
             # Wait briefly for the first chunk, so that an early failure gets an error status.
@@ -236,7 +246,7 @@ async def _read_body(request: web.Request) -> Json:
 def _to_response(answer: Any) -> web.Response:
     made = answer if isinstance(answer, Response) else Response(200, answer)
     if made.content is None:
-        return web.Response(status=made.status)
+        return web.Response(status=made.status, headers=made.headers)
     return _json_response(made.content, made.status)
 
 
@@ -252,6 +262,8 @@ def _error_response(error: SwarmError | ApiError) -> web.Response:
     message, status = str(error), 400
     if isinstance(error, UnsupportedError):
         status = 501
+    elif isinstance(error, ConflictError):
+        status = 409
     elif isinstance(error, SwarmError):
         message = error.message.removeprefix("Error response from daemon: ")
         message = message.removeprefix("Error: ")

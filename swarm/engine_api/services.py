@@ -9,6 +9,7 @@ from swarm.cli.service.resolve import fall_back, is_pinned_to, needs_digest
 from swarm.client import Client
 from swarm.engine_api.protocol import Request, Response, Route
 from swarm.engine_api.registries import LOGIN_HEADER
+from swarm.model.containers import is_container
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.preserve_fields import preserve_service_fields
 from swarm.model.docker.service import service_spec_from_json, service_to_json
@@ -21,7 +22,7 @@ def _list_services(request: Request) -> list[Json]:
     return [
         service_to_json(view, with_status=with_status)
         for view in services
-        if matches_filters(view, filters)
+        if not is_container(view.spec) and matches_filters(view, filters)
     ]
 
 

@@ -8,6 +8,7 @@ from swarm import api
 from swarm.cli.service.tasks import FILTERS, filter_tasks, node_id
 from swarm.client import NotFoundError
 from swarm.engine_api.protocol import Request, Route
+from swarm.model.containers import container_id_of_task, is_container
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.task import task_to_json
 
@@ -20,6 +21,7 @@ def _list_tasks(request: Request) -> list[Json]:
     if of_services == [] or of_nodes == []:
         return []
     tasks = request.client.tasks.list(service_ids=of_services, node_ids=of_nodes)
+    tasks = [view for view in tasks if of_services or not is_container(view.spec)]
     if "true" in filters.get("_up-to-date", ()):
         newest = _newest_revisions(request)
         tasks = [t for t in tasks if t.task.revision == newest.get(t.task.service_id)]
@@ -30,11 +32,13 @@ def _list_tasks(request: Request) -> list[Json]:
 def task_for_clients(view: api.TaskView) -> Json:
     """Convert a task to the JSON that Docker's clients expect.
 
-    The task ID doubles as the container ID. As in Docker, a job's replicas are numbered from 0.
+    As in Docker, a job's replicas are numbered from 0.
     """
     shown = task_to_json(view)
     if "ContainerStatus" in shown["Status"]:
-        shown["Status"]["ContainerStatus"]["ContainerID"] = view.task.id
+        shown["Status"]["ContainerStatus"]["ContainerID"] = container_id_of_task(
+            view.task, view.spec
+        )
     if view.spec.HasField("replicated_job"):
         shown["Slot"] = view.task.slot - 1
     return shown

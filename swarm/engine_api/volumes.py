@@ -2,12 +2,27 @@
 
 from __future__ import annotations
 
+import time
+
 from swarm import api
-from swarm.cli.volume import FILTERS, all_volumes, matches_filters, remove_volumes
-from swarm.client import NotFoundError
-from swarm.engine_api.protocol import Request, Response, Route
-from swarm.model.docker.json_values import Json
+from swarm.cli.framework.pruning import PRUNE_FILTERS
+from swarm.cli.volume import (
+    FILTERS,
+    all_volumes,
+    create_volume,
+    matches_filters,
+    prune_volumes,
+    remove_volumes,
+)
+from swarm.client import Client, NotFoundError, SwarmError
+from swarm.engine_api.protocol import ConflictError, Request, Response, Route
+from swarm.model.docker.json_values import Json, get_map, get_text, reject_keys
+from swarm.model.docker.versions import API_VERSION
 from swarm.model.docker.volume import volume_to_json
+
+_ERROR_PREFIX = "Error response from daemon: "
+# A node deletes a container shortly after the cluster has forgotten it, and reports nothing then.
+_RELEASE_TIMEOUT_S, _RELEASE_POLL_S = 10.0, 0.1
 
 
 def _list_volumes(request: Request) -> Json:
@@ -30,18 +45,66 @@ def _inspect_volume(request: Request) -> Json:
     return volume_to_json(_find_volumes(request)[0])
 
 
+def _create_volume(request: Request) -> Response:
+    body = request.body
+    reject_keys(body, ("ClusterVolumeSpec",))
+    wanted = api.Volume(
+        name=get_text(body, "Name"),
+        driver=get_text(body, "Driver"),
+        labels=get_map(body, "Labels"),
+        options=get_map(body, "DriverOpts"),
+    )
+    return Response(201, volume_to_json(create_volume(request.client, wanted)))
+
+
 def _remove_volume(request: Request) -> Response:
     """Remove a volume from all nodes. With `force`, a missing volume isn't an error."""
     try:
-        remove_volumes(request.client, _find_volumes(request))
+        remove_volumes(request.client, _await_release(request))
     except NotFoundError:
         if not request.get_bool("force"):
             raise
+    except SwarmError as error:
+        if "volume is in use" in error.message:
+            raise ConflictError(error.message.removeprefix(_ERROR_PREFIX)) from None
+        raise
     return Response(204)
+
+
+def _await_release(request: Request) -> list[api.Volume]:
+    """Return the requested volumes, once their nodes have deleted the removed containers."""
+    deadline = time.monotonic() + _RELEASE_TIMEOUT_S
+    volumes = _find_volumes(request)
+    while any(found.in_use for found in volumes) and time.monotonic() < deadline:
+        if _is_mounted(request.client, request.path["id"]):
+            break
+        time.sleep(_RELEASE_POLL_S)
+        volumes = _find_volumes(request)
+    return volumes
+
+
+def _is_mounted(client: Client, name: str) -> bool:
+    specs = (view.spec.task.container for view in client.services.list())
+    return any(mount.source == name for spec in specs for mount in spec.mounts)
+
+
+def _prune_volumes(request: Request) -> Json:
+    should_prune = request.get_prune_filter("all")
+    named_too = request.get_filters((*PRUNE_FILTERS, "all")).get("all", ())
+    # Before API version 1.42, a prune also removed volumes that have a name.
+    version = tuple(map(int, request.path.get("version", API_VERSION).split(".")))
+    every = version < (1, 42) or any(text.lower() in ("true", "1") for text in named_too)
+    gone, _ = prune_volumes(request.client, should_prune, every=every)
+    return {
+        "VolumesDeleted": list(dict.fromkeys(found.name for found, _ in gone)),
+        "SpaceReclaimed": sum(freed for _, freed in gone),
+    }
 
 
 ROUTES = (
     Route("GET", "/volumes", _list_volumes),
+    Route("POST", "/volumes/create", _create_volume),
+    Route("POST", "/volumes/prune", _prune_volumes),
     Route("GET", "/volumes/{id}", _inspect_volume),
     Route("DELETE", "/volumes/{id}", _remove_volume),
 )

@@ -70,6 +70,9 @@ BUILD_SECRET_BYTES_MAX = 100 << 10
 # The limit for one uploaded image archive or layer. Large machine learning images have 30 GiB.
 IMAGE_BYTES_MAX = 128 << 30
 
+# Volume definitions are capped because `volume ls` returns them all in one message.
+VOLUME_DEFINITIONS_MAX = 10_000
+
 # The limit on a node's description leaves room for 2,000 images and 2,000 volumes (370 KiB).
 NODE_DESCRIPTION_BYTES_MAX = 512 << 10
 # The limit on a task's status leaves room for 1,000 published ports (40 KiB).
@@ -143,8 +146,8 @@ FROM_USER = FieldLimits(
         # Subnet strings must be short, because managers cache them after parsing.
         "subnet": 64,
     },
-    # Keep network specs small, so that the list of all networks fits in one message.
-    message_bytes={"NetworkSpec": 8 << 10},
+    # Keep networks and volumes small, so that a list of all of them fits in one message.
+    message_bytes={"NetworkSpec": 8 << 10, "Volume": 8 << 10},
 )
 FROM_NODE = FieldLimits(
     # Allow long strings, because a container engine's error message can quote a whole command.

@@ -196,7 +196,9 @@ def test_the_running_tasks_of_all_nodes_are_its_containers(docker: Docker) -> No
     until(lambda: len(docker.lines(*containers)) == 2, saying="one on each node")
     container_id, name = docker.lines(*containers)[0].split()
     assert name.startswith("all.")
-    assert name.endswith(container_id)
+    task_id = name.rpartition(".")[2]
+    of_task = docker.do("inspect", "--format={{.Status.ContainerStatus.ContainerID}}", task_id)
+    assert (of_task, len(container_id)) == (container_id, 64)
     assert docker.do("logs", container_id[:12]).startswith("demo listens on port")
     state = json.loads(docker.do("inspect", "--format={{json .State}}", name))
     assert state["Running"]
@@ -332,7 +334,7 @@ def test_volumes_are_those_of_all_nodes(docker: Docker) -> None:
         (("inspect", "nobody"), "no such object: nobody"),
         (("service", "create", "--network=far", "swarm/demo"), "network far not found"),
         (("service", "create", "--name=a b", "swarm/demo"), "name"),
-        (("run", "swarm/demo"), "this socket serves the whole cluster"),
+        (("pause", "nobody"), "this socket serves the whole cluster"),
         (("swarm", "leave"), "you are attempting to leave the swarm"),
     ],
 )

@@ -268,6 +268,16 @@ class ControlStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_image__pb2.BuildImageRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.ImageProgress.FromString,
                 _registered_method=True)
+        self.CreateVolume = channel.unary_unary(
+                '/swarm.api.v1.Control/CreateVolume',
+                request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.CreateVolumeRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.CreateVolumeResponse.FromString,
+                _registered_method=True)
+        self.RemoveVolumeDefinition = channel.unary_unary(
+                '/swarm.api.v1.Control/RemoveVolumeDefinition',
+                request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumeDefinitionRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumeDefinitionResponse.FromString,
+                _registered_method=True)
         self.ListVolumes = channel.unary_unary(
                 '/swarm.api.v1.Control/ListVolumes',
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.ListVolumesRequest.SerializeToString,
@@ -626,8 +636,20 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CreateVolume(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveVolumeDefinition(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListVolumes(self, request, context):
-        """The manager that receives a volume request queries the nodes directly.
+        """The manager that receives one of these two requests queries the nodes directly.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -954,6 +976,16 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.BuildImage,
                     request_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.BuildImageRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_image__pb2.ImageProgress.SerializeToString,
+            ),
+            'CreateVolume': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateVolume,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.CreateVolumeRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.CreateVolumeResponse.SerializeToString,
+            ),
+            'RemoveVolumeDefinition': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveVolumeDefinition,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumeDefinitionRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumeDefinitionResponse.SerializeToString,
             ),
             'ListVolumes': grpc.unary_unary_rpc_method_handler(
                     servicer.ListVolumes,
@@ -2273,6 +2305,60 @@ class Control:
             '/swarm.api.v1.Control/BuildImage',
             swarm_dot_api_dot_v1_dot_image__pb2.BuildImageRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_image__pb2.ImageProgress.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CreateVolume(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/CreateVolume',
+            swarm_dot_api_dot_v1_dot_control__pb2.CreateVolumeRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_control__pb2.CreateVolumeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveVolumeDefinition(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/RemoveVolumeDefinition',
+            swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumeDefinitionRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumeDefinitionResponse.FromString,
             options,
             channel_credentials,
             insecure,

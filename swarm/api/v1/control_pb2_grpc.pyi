@@ -86,8 +86,10 @@ class ControlStub:
     other calls.
     """
     BuildImage: _grpc.StreamStreamMultiCallable[_image_pb2.BuildImageRequest, _image_pb2.ImageProgress]
+    CreateVolume: _grpc.UnaryUnaryMultiCallable[_control_pb2.CreateVolumeRequest, _control_pb2.CreateVolumeResponse]
+    RemoveVolumeDefinition: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveVolumeDefinitionRequest, _control_pb2.RemoveVolumeDefinitionResponse]
     ListVolumes: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListVolumesRequest, _control_pb2.ListVolumesResponse]
-    """The manager that receives a volume request queries the nodes directly."""
+    """The manager that receives one of these two requests queries the nodes directly."""
     RemoveVolumes: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveVolumesRequest, _control_pb2.RemoveVolumesResponse]
     AbandonVolume: _grpc.UnaryUnaryMultiCallable[_control_pb2.AbandonVolumeRequest, _control_pb2.AbandonVolumeResponse]
     """Stops tasks from waiting for a volume's node. The data stays on that node."""
@@ -160,8 +162,10 @@ class ControlAsyncStub(ControlStub):
     other calls.
     """
     BuildImage: _aio.StreamStreamMultiCallable[_image_pb2.BuildImageRequest, _image_pb2.ImageProgress]  # type: ignore[assignment]
+    CreateVolume: _aio.UnaryUnaryMultiCallable[_control_pb2.CreateVolumeRequest, _control_pb2.CreateVolumeResponse]  # type: ignore[assignment]
+    RemoveVolumeDefinition: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveVolumeDefinitionRequest, _control_pb2.RemoveVolumeDefinitionResponse]  # type: ignore[assignment]
     ListVolumes: _aio.UnaryUnaryMultiCallable[_control_pb2.ListVolumesRequest, _control_pb2.ListVolumesResponse]  # type: ignore[assignment]
-    """The manager that receives a volume request queries the nodes directly."""
+    """The manager that receives one of these two requests queries the nodes directly."""
     RemoveVolumes: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveVolumesRequest, _control_pb2.RemoveVolumesResponse]  # type: ignore[assignment]
     AbandonVolume: _aio.UnaryUnaryMultiCallable[_control_pb2.AbandonVolumeRequest, _control_pb2.AbandonVolumeResponse]  # type: ignore[assignment]
     """Stops tasks from waiting for a volume's node. The data stays on that node."""
@@ -509,12 +513,26 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_abc.Iterator[_image_pb2.ImageProgress], _abc.AsyncIterator[_image_pb2.ImageProgress]]: ...
 
     @_abc_1.abstractmethod
+    def CreateVolume(
+        self,
+        request: _control_pb2.CreateVolumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.CreateVolumeResponse, _abc.Awaitable[_control_pb2.CreateVolumeResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def RemoveVolumeDefinition(
+        self,
+        request: _control_pb2.RemoveVolumeDefinitionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.RemoveVolumeDefinitionResponse, _abc.Awaitable[_control_pb2.RemoveVolumeDefinitionResponse]]: ...
+
+    @_abc_1.abstractmethod
     def ListVolumes(
         self,
         request: _control_pb2.ListVolumesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.ListVolumesResponse, _abc.Awaitable[_control_pb2.ListVolumesResponse]]:
-        """The manager that receives a volume request queries the nodes directly."""
+        """The manager that receives one of these two requests queries the nodes directly."""
 
     @_abc_1.abstractmethod
     def RemoveVolumes(

@@ -71,6 +71,7 @@ class NetworkSpec(_message.Message):
     ENCRYPTED_FIELD_NUMBER: _builtins.int
     INGRESS_FIELD_NUMBER: _builtins.int
     OPTIONS_FIELD_NUMBER: _builtins.int
+    BRIDGE_FIELD_NUMBER: _builtins.int
     subnet: _builtins.str
     """An IPv4 subnet such as "10.0.1.0/24". If empty, one is taken from the cluster's address pool."""
     gateway: _builtins.str
@@ -83,6 +84,8 @@ class NetworkSpec(_message.Message):
     """Traffic between machines travels through WireGuard."""
     ingress: _builtins.bool
     """The network carries the published ports of tasks that have no other suitable network."""
+    bridge: _builtins.bool
+    """A client of Docker's asked for a bridge network. It works like every other network."""
     @_builtins.property
     def annotations(self) -> _types_pb2.Annotations: ...
     @_builtins.property
@@ -100,10 +103,11 @@ class NetworkSpec(_message.Message):
         encrypted: _builtins.bool = ...,
         ingress: _builtins.bool = ...,
         options: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        bridge: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations", "attachable", b"attachable", "encrypted", b"encrypted", "gateway", b"gateway", "ingress", b"ingress", "internal", b"internal", "options", b"options", "subnet", b"subnet"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations", "attachable", b"attachable", "bridge", b"bridge", "encrypted", b"encrypted", "gateway", b"gateway", "ingress", b"ingress", "internal", b"internal", "options", b"options", "subnet", b"subnet"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

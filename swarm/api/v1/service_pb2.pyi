@@ -647,6 +647,7 @@ class ContainerSpec(_message.Message):
     SECRETS_FIELD_NUMBER: _builtins.int
     CONFIGS_FIELD_NUMBER: _builtins.int
     ATTACH_FIRST_FIELD_NUMBER: _builtins.int
+    HEALTH_IS_ADVISORY_FIELD_NUMBER: _builtins.int
     image: _builtins.str
     hostname: _builtins.str
     dir: _builtins.str
@@ -667,6 +668,10 @@ class ContainerSpec(_message.Message):
     attach_first: _builtins.bool
     """Hold the first output until a client attaches, and close stdin when that client's input ends
     (Docker's StdinOnce).
+    """
+    health_is_advisory: _builtins.bool
+    """The health check only informs, as in Docker's containers. The task runs from its start, and
+    isn't stopped if it becomes unhealthy.
     """
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
@@ -748,10 +753,11 @@ class ContainerSpec(_message.Message):
         secrets: _abc.Iterable[Global___SecretReference] | None = ...,
         configs: _abc.Iterable[Global___ConfigReference] | None = ...,
         attach_first: _builtins.bool = ...,
+        health_is_advisory: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_init", b"_init", "_oom_score_adj", b"_oom_score_adj", "_stop_grace_period_ns", b"_stop_grace_period_ns", "dns", b"dns", "health_check", b"health_check", "init", b"init", "oom_score_adj", b"oom_score_adj", "privileges", b"privileges", "stop_grace_period_ns", b"stop_grace_period_ns"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_init", b"_init", "_oom_score_adj", b"_oom_score_adj", "_stop_grace_period_ns", b"_stop_grace_period_ns", "args", b"args", "attach_first", b"attach_first", "capability_add", b"capability_add", "capability_drop", b"capability_drop", "command", b"command", "configs", b"configs", "device_requests", b"device_requests", "devices", b"devices", "dir", b"dir", "dns", b"dns", "env", b"env", "groups", b"groups", "health_check", b"health_check", "host_ipc", b"host_ipc", "host_pid", b"host_pid", "hostname", b"hostname", "hosts", b"hosts", "image", b"image", "init", b"init", "labels", b"labels", "mounts", b"mounts", "oom_score_adj", b"oom_score_adj", "open_stdin", b"open_stdin", "privileged", b"privileged", "privileges", b"privileges", "read_only", b"read_only", "secrets", b"secrets", "stop_grace_period_ns", b"stop_grace_period_ns", "stop_signal", b"stop_signal", "sysctls", b"sysctls", "tty", b"tty", "ulimits", b"ulimits", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_init", b"_init", "_oom_score_adj", b"_oom_score_adj", "_stop_grace_period_ns", b"_stop_grace_period_ns", "args", b"args", "attach_first", b"attach_first", "capability_add", b"capability_add", "capability_drop", b"capability_drop", "command", b"command", "configs", b"configs", "device_requests", b"device_requests", "devices", b"devices", "dir", b"dir", "dns", b"dns", "env", b"env", "groups", b"groups", "health_check", b"health_check", "health_is_advisory", b"health_is_advisory", "host_ipc", b"host_ipc", "host_pid", b"host_pid", "hostname", b"hostname", "hosts", b"hosts", "image", b"image", "init", b"init", "labels", b"labels", "mounts", b"mounts", "oom_score_adj", b"oom_score_adj", "open_stdin", b"open_stdin", "privileged", b"privileged", "privileges", b"privileges", "read_only", b"read_only", "secrets", b"secrets", "stop_grace_period_ns", b"stop_grace_period_ns", "stop_signal", b"stop_signal", "sysctls", b"sysctls", "tty", b"tty", "ulimits", b"ulimits", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__init: _TypeAlias = _typing.Literal["init"]  # noqa: Y015
     _WhichOneofArgType__init: _TypeAlias = _typing.Literal["_init", b"_init"]  # noqa: Y015
@@ -1164,10 +1170,13 @@ class ServiceSpec(_message.Message):
     DEPENDS_ON_FIELD_NUMBER: _builtins.int
     ALIASES_FIELD_NUMBER: _builtins.int
     REMOVE_AFTER_NS_FIELD_NUMBER: _builtins.int
+    UNSTARTED_FIELD_NUMBER: _builtins.int
     remove_after_ns: _builtins.int
     """If set, the service is removed this long after its last task ends. It allows at most one
     replica.
     """
+    unstarted: _builtins.bool
+    """The service's task is placed and prepared, but not started, as after `docker create`."""
     @_builtins.property
     def annotations(self) -> _types_pb2.Annotations: ...
     @_builtins.property
@@ -1211,10 +1220,11 @@ class ServiceSpec(_message.Message):
         depends_on: _abc.Iterable[Global___ServiceDependency] | None = ...,
         aliases: _abc.Iterable[_builtins.str] | None = ...,
         remove_after_ns: _builtins.int | None = ...,
+        unstarted: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "annotations", b"annotations", "endpoint", b"endpoint", "global_job", b"global_job", "global_service", b"global_service", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "aliases", b"aliases", "annotations", b"annotations", "depends_on", b"depends_on", "endpoint", b"endpoint", "global_job", b"global_job", "global_service", b"global_service", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "aliases", b"aliases", "annotations", b"annotations", "depends_on", b"depends_on", "endpoint", b"endpoint", "global_job", b"global_job", "global_service", b"global_service", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "unstarted", b"unstarted", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__remove_after_ns: _TypeAlias = _typing.Literal["remove_after_ns"]  # noqa: Y015
     _WhichOneofArgType__remove_after_ns: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns"]  # noqa: Y015

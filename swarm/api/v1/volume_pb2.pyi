@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from swarm.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -20,6 +21,10 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class Volume(_message.Message):
+    """A volume on a node, or the definition of a volume that `volume create` has stored. A definition
+    has no node. Its volume is created wherever a task first mounts it.
+    """
+
     DESCRIPTOR: _descriptor.Descriptor
 
     @_typing.final
@@ -72,6 +77,8 @@ class Volume(_message.Message):
     IN_USE_FIELD_NUMBER: _builtins.int
     DANGLING_FIELD_NUMBER: _builtins.int
     HOSTNAME_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    META_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     node_id: _builtins.str
     driver: _builtins.str
@@ -84,10 +91,14 @@ class Volume(_message.Message):
     dangling: _builtins.bool
     """True if no container mounts the volume and no service refers to it. Managers set this."""
     hostname: _builtins.str
+    id: _builtins.str
+    """The id of the volume's definition, or empty if a task has created the volume without one."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
     def options(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    @_builtins.property
+    def meta(self) -> _types_pb2.Meta: ...
     def __init__(
         self,
         *,
@@ -101,10 +112,12 @@ class Volume(_message.Message):
         in_use: _builtins.bool = ...,
         dangling: _builtins.bool = ...,
         hostname: _builtins.str = ...,
+        id: _builtins.str = ...,
+        meta: _types_pb2.Meta | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at_ns", b"created_at_ns", "dangling", b"dangling", "driver", b"driver", "hostname", b"hostname", "in_use", b"in_use", "labels", b"labels", "mountpoint", b"mountpoint", "name", b"name", "node_id", b"node_id", "options", b"options"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at_ns", b"created_at_ns", "dangling", b"dangling", "driver", b"driver", "hostname", b"hostname", "id", b"id", "in_use", b"in_use", "labels", b"labels", "meta", b"meta", "mountpoint", b"mountpoint", "name", b"name", "node_id", b"node_id", "options", b"options"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

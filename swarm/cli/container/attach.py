@@ -14,7 +14,7 @@ from dataclasses import dataclass
 import click
 
 from swarm import api
-from swarm.cli.container.list import find_container, is_up, newest_task
+from swarm.cli.container.list import find_container
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.flags import STRING, docker_bool_option
@@ -50,8 +50,9 @@ detach_keys_option = click.option(
 def attach(session: Session, reference: str, detach_keys: str, no_stdin: bool) -> int:
     keys = DetachKeys(detach_keys)
     client = session.client
-    task = newest_task(client, find_container(client, reference).service.id)
-    if task is None or not is_up(task):
+    container = find_container(client, reference)
+    task = container.task
+    if task is None or container.state != "running":
         raise CliError("You cannot attach to a stopped container, start it first")
     spec = task.spec.task.container
     stdin = spec.open_stdin and not no_stdin

@@ -9,7 +9,7 @@ import click
 
 from swarm import api
 from swarm.cli.container.exec import container_task
-from swarm.cli.container.list import IsServiceError, find_container, newest_task
+from swarm.cli.container.list import IsServiceError, find_container
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import docker_bool_option, ignored_option
@@ -62,7 +62,7 @@ def split_container_path(text: str) -> tuple[str, str]:
 def _task_with_files(client: Client, reference: str) -> api.Task:
     """Return the task of a container, which may have exited, or a service's running task."""
     try:
-        newest = newest_task(client, find_container(client, reference).service.id)
+        newest = find_container(client, reference).task
     except IsServiceError:
         newest = None
     return newest.task if newest is not None else container_task(client, reference)

@@ -15,21 +15,25 @@ from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_ERROR, EXIT_USAGE, CliError, act_on_each
 from swarm.cli.framework.pruning import confirm_prune, prune_filter, prune_flags
 from swarm.cli.framework.session import Session
-from swarm.cli.output.names import display_image, hostnames, matches_name, passes_filters
+from swarm.cli.output.names import (
+    display_image,
+    hostnames,
+    label_fields,
+    matches_name,
+    passes_filters,
+)
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.update import change_service, scale_to
 from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client.containers import list_containers, read_container
+from swarm.model.containers import ALIVE_STATES, STATES, Container, is_container, object_id_of
 from swarm.model.docker.enum_names import PROTOCOL
-from swarm.model.docker.json_values import map_to_json
-from swarm.model.stacks import RUN_LABEL
 from swarm.model.tasks import is_terminal
 from swarm.model.units import NS_PER_SECOND, ellipsis, human_duration, quote, truncate_id
 
 _COMMAND_WIDTH = 20
 _PENDING_NOTICE_S = 3.0
 FILTERS = ("ancestor", "id", "label", "name", "status")
-_STATES = ("created", "dead", "exited", "paused", "removing", "restarting", "running")
-_ALIVE = ("running", "restarting")
 _COLUMNS = (
     Column("ID", "CONTAINER ID", truncate_id),
     Column("Image", "IMAGE", display_image),
@@ -110,57 +114,29 @@ def ps(
     quiet: bool,
 ) -> None:
     filters = flags.parse_filters(filter, FILTERS)
-    flags.filter_choices(filters, "status", _STATES)
+    flags.filter_choices(filters, "status", STATES)
     most = 1 if latest else max(last, 0)
     nodes = hostnames(session.client)
     every = all or most or "status" in filters
     rows = [
-        _container_row(view, task, nodes, no_trunc=no_trunc)
-        for view, task in _list_containers(session.client)
-        if (every or state_of(view, task) in _ALIVE) and _passes_filters(view, task, filters)
+        _container_row(container, nodes, no_trunc=no_trunc)
+        for container in list_containers(session.client)
+        if (every or container.state in ALIVE_STATES) and _passes_filters(container, filters)
     ]
     print_list(rows[: most or None], _COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc)
 
 
-def _list_containers(client: Client) -> list[tuple[api.ServiceView, api.TaskView | None]]:
-    """Return all containers, newest first, each paired with its latest task."""
-    services = client.services.list()
-    ran = [view for view in services if RUN_LABEL in view.spec.annotations.labels]
-    newest: dict[str, api.TaskView] = {}
-    if ran:
-        tasks = client.tasks.list(service_ids=[view.service.id for view in ran])
-        newest = {v.task.service_id: v for v in sorted(tasks, key=_task_created_ns)}
-    ran.sort(key=_created_ns, reverse=True)
-    return [(view, newest.get(view.service.id)) for view in ran]
-
-
-def _passes_filters(
-    view: api.ServiceView, task: api.TaskView | None, filters: Mapping[str, Sequence[str]]
-) -> bool:
-    container, name = view.spec.task.container, view.spec.annotations.name
-    ids = [view.service.id, *([task.task.id] if task is not None else [])]
+def _passes_filters(container: Container, filters: Mapping[str, Sequence[str]]) -> bool:
+    name, image = container.service.name, container.spec.task.container.image
+    ids = [container.service.id, *([container.task.task.id] if container.task else [])]
     fits: dict[str, Callable[[str], bool]] = {
-        "ancestor": lambda text: display_image(text) == display_image(container.image),
+        "ancestor": lambda text: display_image(text) == display_image(image),
         "id": lambda text: any(known.startswith(text) for known in ids),
         # Docker prefixes container names with a slash, so filters like "^/web$" must match too.
         "name": lambda text: matches_name(name, text) or matches_name(f"/{name}", text),
-        "status": lambda text: text.lower() == state_of(view, task),
+        "status": lambda text: text.lower() == container.state,
     }
     return passes_filters(filters, fits, container.labels)
-
-
-def state_of(view: api.ServiceView, task: api.TaskView | None) -> str:
-    """Return the container's state as Docker names it, such as "running" or "exited".
-
-    `task` is None if the container was just created or was stopped long ago.
-    """
-    if is_terminal(task.task) if task is not None else not view.spec.replicated.replicas:
-        return "exited"
-    if is_up(task) or health_of(task) == "starting":
-        return "running"
-    # A desired state of READY means that the task is waiting for its restart delay to pass.
-    waits = task is not None and task.task.desired_state == api.TASK_STATE_READY
-    return "restarting" if waits else "created"
 
 
 @click.command(
@@ -179,19 +155,18 @@ def rm(session: Session, references: tuple[str, ...], force: bool, volumes: bool
 
     def remove(reference: str) -> None:
         try:
-            view = find_container(session.client, reference)
+            container = find_container(session.client, reference)
         except IsServiceError:
             raise
         except NotFoundError as error:
             # Scripts rely on `rm --force` succeeding even if the container doesn't exist.
             raise CliError(error.message, 0 if force else EXIT_ERROR) from None
-        state = state_of(view, newest_task(session.client, view.service.id))
-        if not force and state in _ALIVE:
+        if not force and container.state in ALIVE_STATES:
             raise CliError(
-                f"cannot remove container {reference}: container is {state}: stop the "
+                f"cannot remove container {reference}: container is {container.state}: stop the "
                 "container before removing or force remove"
             )
-        _remove_service(session.client, view.service.id)
+        session.client.services.remove(container.service.id)
 
     act_on_each(references, remove)
 
@@ -203,127 +178,79 @@ def prune(session: Session, filter: tuple[str, ...], force: bool) -> None:
     is_meant = prune_filter(filter)
     if not (force or confirm_prune("all stopped containers")):
         return
-    gone = [
-        view.service.id
-        for view, task in _list_containers(session.client)
-        if state_of(view, task) == "exited"
-        and is_meant(_created_ns(view), view.spec.task.container.labels)
+    if gone := prune_containers(session.client, is_meant):
+        click.echo("\n".join(["Deleted Containers:", *(found.service.id for found in gone)]))
+
+
+def prune_containers(
+    client: Client, should_prune: Callable[[int, Mapping[str, str]], bool]
+) -> list[Container]:
+    """Remove the stopped containers that `should_prune` selects, and return them."""
+    chosen = [
+        container
+        for container in list_containers(client)
+        if (container.state == "exited" or container.spec.unstarted)
+        and should_prune(container.service.meta.created_at_ns, container.labels)
     ]
-    if gone:
-        click.echo("Deleted Containers:")
-        act_on_each(gone, lambda service_id: remove_if_exists(session.client, service_id))
+    for container in chosen:
+        remove_if_exists(client, container.service.id)
+    return chosen
 
 
 class IsServiceError(NotFoundError):
     """Raised when a container command is given a service or one of its tasks."""
 
 
-def find_container(client: Client, reference: str) -> api.ServiceView:
-    """Look up a container by name, service ID or task ID, or raise CliError."""
+def find_container(client: Client, reference: str) -> Container:
+    """Look up a container by name, container ID, service ID or task ID, or raise CliError."""
     try:
-        found = client.services.get(reference)
+        found = client.services.get(object_id_of(reference) or reference)
     except NotFoundError:
         try:
             owner = client.tasks.get(reference).task.service_id
             found = client.services.get(owner)
         except NotFoundError:
             raise NotFoundError(f"Error: no such container: {reference}") from None
-    if RUN_LABEL not in found.spec.annotations.labels:
+    if not is_container(found.spec):
         raise IsServiceError(f"{reference} is a service. Use `swarmctl service` instead.")
-    return found
+    return read_container(client, found)
 
 
 def newest_task(client: Client, service_id: str) -> api.TaskView | None:
     tasks = client.tasks.list(service_ids=[service_id])
-    return max(tasks, key=_task_created_ns, default=None)
+    return max(tasks, key=lambda view: view.task.meta.created_at_ns, default=None)
 
 
 def scale_to_zero(client: Client, service_id: str) -> None:
     change_service(client, service_id, scale_to(0))
 
 
-def _remove_service(client: Client, service_id: str) -> None:
-    client.services.remove(service_id)
-
-
 def remove_if_exists(client: Client, service_id: str) -> None:
     try:
-        _remove_service(client, service_id)
+        client.services.remove(service_id)
     except NotFoundError:
         pass  # With --rm, the cluster may have removed the container already.
 
 
 def _container_row(
-    view: api.ServiceView, task: api.TaskView | None, nodes: Mapping[str, str], *, no_trunc: bool
+    container: Container, nodes: Mapping[str, str], *, no_trunc: bool
 ) -> dict[str, object]:
-    container = view.spec.task.container
-    command = " ".join([*container.command, *container.args])
-    labels, state = map_to_json(container.labels), state_of(view, task)
-    created_s = _created_ns(view) // NS_PER_SECOND
-
-    def label(name: str) -> str:
-        return labels.get(name, "")
-
+    command, now_ns = " ".join(container.command), time.time_ns()
+    created_ns = container.service.meta.created_at_ns
+    created = time.gmtime(created_ns // NS_PER_SECOND)
     return {
-        "ID": view.service.id,
-        "Image": container.image,
+        "ID": container.service.id,
+        "Image": container.spec.task.container.image,
         "Command": quote(command if no_trunc else ellipsis(command, _COMMAND_WIDTH)),
-        "RunningFor": f"{_time_since(_created_ns(view))} ago",
-        "Status": _status_text(task, state) if task is not None else state.capitalize(),
-        "State": state,
-        "CreatedAt": time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", time.gmtime(created_s)),
-        "Labels": ",".join(f"{key}={value}" for key, value in labels.items()),
-        "Label": label,
+        "RunningFor": f"{human_duration(max(now_ns - created_ns, 0))} ago",
+        "Status": container.describe_status(now_ns),
+        "State": container.state,
+        "CreatedAt": time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", created),
+        **label_fields(container.labels),
         "Ports": ", ".join(
             f"*:{port.published_port}->{port.target_port}/{PROTOCOL.name_of(port.protocol)}"
-            for port in view.service.ports
+            for port in container.service.ports
         ),
-        "Names": view.spec.annotations.name,
-        "Node": nodes.get(task.task.node_id, "") if task is not None else "",
+        "Names": container.service.name,
+        "Node": nodes.get(container.task.task.node_id, "") if container.task else "",
     }
-
-
-def _status_text(task: api.TaskView, state: str) -> str:
-    since = _time_since(task.task.status.timestamp_ns)
-    if state == "exited":
-        return f"Exited ({exit_code(task)}) {since} ago"
-    if state == "restarting":
-        return f"Restarting {_time_since(_task_created_ns(task))} ago"
-    if state != "running":
-        return "Created"
-    return f"Up {since} (health: starting)" if health_of(task) == "starting" else f"Up {since}"
-
-
-def exit_code(task: api.TaskView) -> int:
-    """Return the task's exit code, 0 if it is still running, or 125 if it failed to start."""
-    status = task.task.status
-    if status.container.HasField("exit_code"):
-        return status.container.exit_code
-    return 125 if is_terminal(task.task) else 0
-
-
-def health_of(task: api.TaskView | None) -> str:
-    """Return the task's health as Docker names it.
-
-    A task is "starting" until its first health check passes. A running task is always healthy,
-    because unhealthy tasks are stopped.
-    """
-    if task is not None and task.task.status.state == api.TASK_STATE_STARTING:
-        return "starting"
-    return "healthy" if is_up(task) else "unhealthy"
-
-
-def is_up(task: api.TaskView | None) -> bool:
-    return task is not None and task.task.status.state == api.TASK_STATE_RUNNING
-
-
-def _time_since(at_ns: int) -> str:
-    return human_duration(max(time.time_ns() - at_ns, 0))
-
-
-def _created_ns(view: api.ServiceView) -> int:
-    return view.service.meta.created_at_ns
-
-
-def _task_created_ns(view: api.TaskView) -> int:
-    return view.task.meta.created_at_ns

@@ -6,6 +6,7 @@ The container is stored as a service with one replica that isn't restarted by de
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 import click
@@ -24,13 +25,10 @@ from swarm.cli.service.create import read_env_flags
 from swarm.cli.service.flags import RUN, spec_flags
 from swarm.cli.service.mount_flag import parse_tmpfs
 from swarm.cli.service.spec import apply_flags
-from swarm.client import Client, SwarmError
+from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client.containers import read_container
 from swarm.client.registry_logins import registry_auth
-from swarm.model.stacks import RUN_LABEL
-
-# With `run --rm`, an attached client removes the container itself. In case the client dies, the
-# cluster also removes the exited container after this delay.
-_REMOVE_AFTER_NS = 30_000_000_000
+from swarm.model.containers import REMOVE_AFTER_NS, has_started, new_container_spec
 
 
 @click.command(
@@ -90,7 +88,7 @@ def run(
     by_stream = not detach and bool(flags["tty"] or flags["interactive"])
     spec.task.container.attach_first = by_stream
     if rm:
-        spec.remove_after_ns = 0 if detach else _REMOVE_AFTER_NS
+        spec.remove_after_ns = 0 if detach else REMOVE_AFTER_NS
     client = session.client
     auth = registry_auth(session.environment, image) if flags["with_registry_auth"] else ""
     try:
@@ -99,6 +97,7 @@ def run(
         raise CliError(error.message, EXIT_USAGE) from None
     if detach:
         click.echo(service_id)
+        _await_start(client, service_id)
         return 0
     try:
         if by_stream:
@@ -119,12 +118,8 @@ def run(
 
 
 def _build_spec(image: str, command: Sequence[str], flags: Mapping[str, Any]) -> api.ServiceSpec:
-    spec = api.ServiceSpec(annotations=api.Annotations(labels={RUN_LABEL: "true"}))
-    spec.replicated.replicas = 1
-    spec.task.restart.condition = api.RESTART_CONDITION_NONE
-    spec.task.resources.limits.SetInParent()
+    spec = new_container_spec()
     spec.task.container.CopyFrom(api.ContainerSpec(image=image, args=command, dns=api.DnsConfig()))
-    spec.endpoint.SetInParent()
     try:
         apply_flags(spec, flags, RUN)
     except CliError as error:
@@ -137,6 +132,19 @@ def _build_spec(image: str, command: Sequence[str], flags: Mapping[str, Any]) ->
         shared = f"/dev/shm:mode=1777,size={flags['shm_size']}"  # noqa: S108 - a container path
         spec.task.container.mounts.append(parse_tmpfs(shared))
     return spec
+
+
+def _await_start(client: Client, service_id: str) -> None:
+    """Wait until the container has started, has failed to start, or has to wait for a node."""
+    tables = [api.TABLE_SERVICE, api.TABLE_TASK]
+    with suppress(NotFoundError):  # With --rm, the container may be gone already.
+        for _ in client.cluster.watch(api.WatchRequest(tables=tables, service_id=service_id)):
+            task = read_container(client, client.services.get(service_id)).task
+            if task is not None and has_started(task.task):
+                return
+            if task is not None and task.task.status.err:
+                click.echo(f"swarmctl: not running yet: {task.task.status.err}", err=True)
+                return
 
 
 def _follow_until_exit(client: Client, service_id: str) -> ExitStatus:

@@ -2,17 +2,31 @@
 
 from __future__ import annotations
 
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+
 import click
 
 from swarm import api
-from swarm.cli.container.list import find_container, newest_task, state_of, watch_tasks
+from swarm.cli.container.list import (
+    find_container,
+    newest_task,
+    remove_if_exists,
+    scale_to_zero,
+    watch_tasks,
+)
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError, act_on_each
 from swarm.cli.framework.session import Session
-from swarm.cli.service.update import change_service
-from swarm.client import Client, SwarmError
+from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client.containers import Runs, list_containers, watch_container
+from swarm.model.containers import Container, has_started, was_cancelled
 from swarm.model.docker.container import published_ports
 from swarm.model.tasks import is_terminal
+
+# A start fails if no node has taken the container after this time.
+_PLACEMENT_TIMEOUT_S = 10.0
 
 
 @click.command(
@@ -47,25 +61,83 @@ def _start_task(client: Client, reference: str, *, force: bool) -> None:
 
     With `force`, restart the container if it is already running.
     """
-    view = find_container(client, reference)
-    before = newest_task(client, view.service.id)
-    if state_of(view, before) == "running" and not force:
-        return
-    before_id = before.task.id if before is not None else ""
-    created_ns = before.task.meta.created_at_ns if before is not None else 0
-    change_service(client, view.service.id, _force_new_task)
-    for task in watch_tasks(client, view.service.id):
-        is_new = task.id != before_id and task.meta.created_at_ns >= created_ns
-        if is_new and task.status.state >= api.TASK_STATE_RUNNING:
-            if is_terminal(task) and not task.status.container.HasField("exit_code"):
-                raise CliError(f"cannot start container {reference}: {task.status.err}")
-            return
+    container = find_container(client, reference)
+    if force or container.state != "running":
+        start_container(client, container)
 
 
-def _force_new_task(spec: api.ServiceSpec) -> api.ServiceSpec:
-    spec.replicated.replicas = 1
-    spec.task.force_update += 1
-    return spec
+def start_container(client: Client, container: Container) -> None:
+    """Start a container, or replace its running task, and wait until it runs.
+
+    Raise SwarmError if it can't start. The container is then stopped, or removed if it has `--rm`.
+    """
+    service_id = container.service.id
+    # A container that was only created already has a task, maybe with files copied into it.
+    is_prepared = container.spec.unstarted and container.status.state <= api.TASK_STATE_READY
+
+    def start_spec(spec: api.ServiceSpec) -> None:
+        spec.unstarted, spec.replicated.replicas = False, 1
+        spec.task.force_update += not is_prepared
+
+    _release_ports(client, container)
+    with client.clone() as watching, ExitStack() as on_failure:
+        # Watch first, because a container of `--rm` may be gone soon after its start.
+        changes = watch_container(watching, container)
+        earlier = {key for key, task in next(changes).tasks.items() if _is_past(task)}
+        if container.spec.HasField("remove_after_ns"):
+            on_failure.callback(remove_if_exists, client, service_id)
+        client.services.edit(service_id, start_spec)
+        if not container.spec.HasField("remove_after_ns"):
+            on_failure.callback(scale_to_zero, client, service_id)
+        task = _await_start(client, watching, service_id, changes, earlier)
+        if not has_started(task):
+            raise CliError(f"cannot start container {container.service.name}: {task.status.err}")
+        on_failure.pop_all()
+
+
+def _is_past(task: api.Task) -> bool:
+    return task.status.state >= api.TASK_STATE_STARTING
+
+
+def _await_start(
+    client: Client, watching: Client, service_id: str, changes: Iterator[Runs], earlier: set[str]
+) -> api.Task:
+    """Return the next task once it has started, has failed, or has found no node for too long."""
+    unplaced: list[api.Task] = []
+
+    def give_up_if_unplaced() -> None:
+        with suppress(SwarmError):
+            newest = newest_task(client, service_id)
+            if newest is not None and newest.task.status.state == api.TASK_STATE_PENDING:
+                unplaced.append(newest.task)
+                watching.close()
+
+    timer = threading.Timer(_PLACEMENT_TIMEOUT_S, give_up_if_unplaced)
+    timer.daemon = True
+    timer.start()
+    try:
+        for runs in changes:
+            for task in runs.tasks.values():
+                is_decided = has_started(task) or (is_terminal(task) and not was_cancelled(task))
+                if is_decided and task.id not in earlier:
+                    return task
+    except (SwarmError, ValueError):  # A closed channel raises ValueError.
+        if not unplaced:
+            raise
+        return unplaced[0]
+    finally:
+        timer.cancel()
+    raise CliError("the container was removed before it started")
+
+
+def _release_ports(client: Client, starting: Container) -> None:
+    """Take the ports that a container needs away from containers that have exited."""
+    wanted = {(port.protocol, port.published_port) for port in starting.spec.endpoint.ports}
+    for other in list_containers(client) if wanted else ():
+        held = {(port.protocol, port.published_port) for port in other.service.ports}
+        if held & wanted and other.state == "exited" and other.id != starting.id:
+            with suppress(NotFoundError):
+                scale_to_zero(client, other.service.id)
 
 
 @click.command(
@@ -88,12 +160,12 @@ def wait(session: Session, references: tuple[str, ...]) -> None:
 
 def _exit_code(client: Client, reference: str) -> int:
     """Wait for a container to exit and return its exit code. Raise CliError if it is unknown."""
-    view = find_container(client, reference)
-    newest = newest_task(client, view.service.id)
-    if newest is None and state_of(view, newest) == "exited":
+    container = find_container(client, reference)
+    newest = container.task
+    if newest is None and container.state == "exited":
         raise CliError(f"Container {reference} was stopped. Its exit code is unknown.")
     task_id = newest.task.id if newest is not None else ""
-    ended = _wait_for_exit(client, view.service.id, task_id)
+    ended = _wait_for_exit(client, container.service.id, task_id)
     if not ended.status.container.HasField("exit_code"):
         raise CliError(f"container {reference} did not run: {ended.status.err}")
     return ended.status.container.exit_code
@@ -112,7 +184,8 @@ def _wait_for_exit(client: Client, service_id: str, task_id: str) -> api.Task:
 @click.argument("private_port", metavar="PRIVATE_PORT[/PROTO]", required=False)
 @click.pass_obj
 def port(session: Session, reference: str, private_port: str | None) -> None:
-    published = published_ports(find_container(session.client, reference))
+    service = find_container(session.client, reference).service
+    published = published_ports(api.ServiceView(service=service))
     if private_port is None:
         for target, addresses in published.items():
             for address in addresses:

@@ -18,6 +18,7 @@ from swarm.cli.framework.flags import INT, STRING
 from swarm.cli.framework.session import Session
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.model import defaults
+from swarm.model.containers import Container
 from swarm.model.signals import signal_number
 from swarm.model.stacks import RUN_LABEL
 from swarm.model.tasks import is_terminal
@@ -43,18 +44,28 @@ def stop(
     session: Session, references: tuple[str, ...], signal: str | None, timeout: int | None
 ) -> None:
     client = session.client
-    _parse_signal(signal or "SIGTERM")
+    parse_signal(signal or "SIGTERM")
 
     def stop_one(reference: str) -> None:
-        view = find_container(client, reference)
-        tasks = running_tasks(client, view.service.id)
-        stopped = bool(tasks) and _stop_task(client, tasks[-1], view.spec, signal or "", timeout)
-        with suppress(NotFoundError):  # With --rm, the container may be gone already.
-            if not stopped or view.spec.task.restart.condition != api.RESTART_CONDITION_NONE:
-                scale_to_zero(client, view.service.id)
-            _wait_until_ended(client, view.service.id)
+        stop_container(client, find_container(client, reference), signal or "", timeout)
 
     act_on_each(references, stop_one)
+
+
+def stop_container(
+    client: Client, container: Container, signal: str, timeout_s: int | None
+) -> None:
+    """Stop a container for good, and wait until it has ended."""
+    service_id, spec = container.service.id, container.spec
+    if spec.unstarted:
+        return
+    tasks = running_tasks(client, service_id)
+    stopped = bool(tasks) and _stop_task(client, tasks[-1], spec, signal, timeout_s)
+    with suppress(NotFoundError):  # With --rm, the container may be gone already.
+        if not stopped or spec.task.restart.condition != api.RESTART_CONDITION_NONE:
+            scale_to_zero(client, service_id)
+        if container.state != "dead":  # A node that is down can't confirm anything.
+            _wait_until_ended(client, service_id)
 
 
 def _stop_task(
@@ -62,7 +73,7 @@ def _stop_task(
 ) -> bool:
     """Stop a task with a signal, and return True on success.
 
-    Unlike scaling the service to zero, this preserves the task's log and exit code.
+    Unlike scaling the service to zero, this can choose the signal and the grace period.
     """
     grace_ns = grace_of(spec.task.container, timeout_s)
     try:
@@ -90,14 +101,16 @@ def grace_of(container: api.ContainerSpec, timeout_s: int | None) -> int:
 @click.argument("references", metavar="CONTAINER", nargs=-1, required=True)
 @click.pass_obj
 def kill(session: Session, references: tuple[str, ...], signal: str) -> None:
-    client, number = session.client, _parse_signal(signal)
+    client = session.client
+    parse_signal(signal)
+    act_on_each(references, lambda name: kill_task(client, container_task(client, name), signal))
 
-    def kill_one(reference: str) -> None:
-        task = container_task(client, reference)
-        send_signal(client, task, api.TaskSignal(name=signal))
-        _prevent_restart(client, task, number)
 
-    act_on_each(references, kill_one)
+def kill_task(client: Client, task: api.Task, signal: str) -> None:
+    """Send a signal to a task. A container of `run` isn't restarted if the signal stops it."""
+    number = parse_signal(signal)
+    send_signal(client, task, api.TaskSignal(name=signal))
+    _prevent_restart(client, task, number)
 
 
 def send_signal(client: Client, task: api.Task, signal: api.TaskSignal) -> None:
@@ -108,7 +121,7 @@ def send_signal(client: Client, task: api.Task, signal: api.TaskSignal) -> None:
         raise CliError(ended.reason if ended is not None else "")
 
 
-def _parse_signal(signal: str) -> int:
+def parse_signal(signal: str) -> int:
     """Return the number of a signal, or raise CliError if the name is unknown."""
     try:
         return signal_number(signal)

@@ -151,6 +151,8 @@ swarmctl network rm front
 # Remove all networks that no service uses, without asking
 swarmctl network prune --force
 
+# Create a volume. It is placed on the node whose task first mounts it
+swarmctl volume create --label team=shop uploads
 # List the volumes, and the nodes that have them
 swarmctl volume ls
 # Show in which folder a volume keeps its data

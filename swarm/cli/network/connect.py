@@ -10,13 +10,14 @@ from collections.abc import Callable, Sequence
 import click
 
 from swarm import api
-from swarm.cli.container.list import IsServiceError, find_container, newest_task, state_of
+from swarm.cli.container.list import IsServiceError, find_container
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import LIST, ignored_option
 from swarm.cli.framework.session import Session
 from swarm.cli.service.wait import wait_for_service
 from swarm.client import Client
+from swarm.client.containers import watch_container
 
 _EPILOG = "A running container is replaced, and loses the files that aren't in a volume."
 
@@ -82,13 +83,13 @@ def _edit_container(
     If `container` is actually a service, raise a CliError that points the user to `service update`.
     """
     try:
-        view = find_container(client, container)
+        found = find_container(client, container)
     except IsServiceError:
         raise CliError(
             f"{container} wasn't started with `swarmctl run`. To change a service's networks, run "
             f"`swarmctl service update {suggested_flag} SERVICE`."
         ) from None
-    has_exited = state_of(view, newest_task(client, view.service.id)) == "exited"
+    has_exited = found.state == "exited"
 
     def edit_spec(spec: api.ServiceSpec) -> None:
         change(spec)
@@ -99,5 +100,10 @@ def _edit_container(
             # Scale to zero. Otherwise, changing the spec would restart the exited container.
             spec.replicated.replicas = 0
 
-    client.services.edit(view.service.id, edit_spec)
-    wait_for_service(client, view.service.id, container, quiet=True)
+    edited = client.services.edit(found.service.id, edit_spec).service.service
+    if found.spec.unstarted:
+        # Wait for the new task, or a start could still run the old one.
+        for runs in watch_container(client, found):
+            if any(task.revision == edited.task_revision for task in runs.tasks.values()):
+                return
+    wait_for_service(client, found.service.id, container, quiet=True)

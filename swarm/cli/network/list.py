@@ -16,6 +16,7 @@ from swarm.cli.output.inspect import print_inspect
 from swarm.cli.output.names import label_fields, matches_name, natural_key, passes_filters
 from swarm.cli.output.tables import Column, print_list
 from swarm.client import Client
+from swarm.client.containers import list_containers
 from swarm.model.docker.json_values import Json, rfc3339_nano
 from swarm.model.docker.network import (
     driver_of,
@@ -26,11 +27,11 @@ from swarm.model.docker.network import (
 )
 from swarm.model.docker.template_types import Time
 from swarm.model.networks import PREDEFINED
-from swarm.model.tasks import is_terminal
+from swarm.model.units import truncate_id
 
 FILTERS = ("dangling", "driver", "id", "label", "name", "scope", "type")
 _COLUMNS = (
-    Column("ID", "NETWORK ID", truncate=lambda network_id: network_id[:12]),
+    Column("ID", "NETWORK ID", truncate_id),
     Column("Name", "NAME"),
     Column("Driver", "DRIVER"),
     Column("Scope", "SCOPE"),
@@ -99,12 +100,15 @@ def find_networks(client: Client, filters: Mapping[str, Sequence[str]]) -> list[
 def inspect_network(client: Client, reference: str, *, verbose: bool = False) -> Json:
     """Return a network and its containers as JSON. With `verbose`, add its services."""
     network = client.networks.get(reference)
-    tasks = [
-        view.task
-        for view in client.tasks.list()
-        if find_address(view.task.addresses, network.id).address and not is_terminal(view.task)
+    members = [
+        (container, container.task.task)
+        for container in list_containers(client, with_tasks=True)
+        if container.task is not None
+        and container.state in ("running", "dead")
+        and find_address(container.task.task.addresses, network.id).address
     ]
-    shown = network_to_json(network, tasks)
+    tasks = [task for _, task in members]
+    shown = network_to_json(network, (container for container, _ in members))
     if verbose:
         services = [view.service for view in client.services.list()]
         nodes = [view.node for view in client.nodes.list()]

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Sequence
 
 from swarm import api
 from swarm.manager.api.interceptor import Context
@@ -55,15 +55,11 @@ class EventMethods(ControlRequests):
         return [change for change in kept if change.at_ns >= request.since_ns], missed
 
     def _build_response(
-        self, changes: Iterable[StoreChange], request: api.EventsRequest
+        self, changes: Sequence[StoreChange], request: api.EventsRequest
     ) -> api.EventsResponse:
         until_ns = request.until_ns or float("inf")
-        events = [
-            event
-            for event in events_of(changes, self.store)
-            if event.at_ns <= until_ns and (not request.kinds or event.kind in request.kinds)
-        ]
-        return api.EventsResponse(events=events)
+        events = events_of(changes, self.store, request.kinds)
+        return api.EventsResponse(events=[event for event in events if event.at_ns <= until_ns])
 
 
 def _left_s(request: api.EventsRequest) -> float | None:

@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from dataclasses import dataclass
+from itertools import chain
 
 from swarm import api
 from swarm.manager.agents import NodeVolumes
@@ -14,6 +15,23 @@ from swarm.manager.core.validate import abandoned_volumes, volumes
 class VolumeMethods(ControlRequests):
     node_volumes: NodeVolumes
 
+    @on_leader
+    async def CreateVolume(
+        self, request: api.CreateVolumeRequest, who: str
+    ) -> api.CreateVolumeResponse:
+        key = await self.create_object(
+            request.request_id, lambda ids: volumes.create(self.store, request.volume, ids, who)
+        )
+        row = self.written_object(api.Volume, key)
+        return api.CreateVolumeResponse(volume=volumes.describe_definition(row))
+
+    @on_leader
+    async def RemoveVolumeDefinition(
+        self, request: api.RemoveVolumeDefinitionRequest, who: str
+    ) -> api.RemoveVolumeDefinitionResponse:
+        await self.remove_object(api.Volume, request, who)
+        return api.RemoveVolumeDefinitionResponse()
+
     async def ListVolumes(
         self, request: api.ListVolumesRequest, context: Context
     ) -> api.ListVolumesResponse:
@@ -25,7 +43,7 @@ class VolumeMethods(ControlRequests):
         needed = volumes.NeededVolumes(store)
         hostnames = {node.id: node.description.hostname or node.id for node in store.nodes()}
         answer = api.ListVolumesResponse(
-            volumes=[volume for on_node in found.values() for volume in on_node],
+            volumes=volumes.with_definitions(store, chain(*found.values())),
             missing_nodes=[hostnames[key] for key in hostnames if key not in found],
         )
         for volume in answer.volumes:
@@ -49,6 +67,8 @@ class VolumeMethods(ControlRequests):
                 left.append(
                     api.VolumeRemoval(name=place.name, node_id=place.node_id, refusal=refusal)
                 )
+            elif not place.node_id:  # No node has this volume, so there is no data to remove.
+                left.append(api.VolumeRemoval(name=place.name, reclaimed_bytes=0))
             else:
                 going[place.node_id].append(place.name)
         return api.RemoveVolumesResponse(removals=[*left, *await self.node_volumes.remove(going)])

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterator, Sequence
 
 from swarm import api
+from swarm.manager.core.container_events import container_events
 from swarm.manager.core.store import StoreChange, View
+from swarm.model.containers import is_container
 
 # Only these task states produce an event. The others are too brief to interest users.
 _TASK_STATES = (
@@ -18,16 +20,58 @@ _TASK_STATES = (
     api.TASK_STATE_ORPHANED,
 )
 
+# These kinds of events describe what an engine does, and are sent only on request.
+_ENGINE_KINDS = frozenset({"container", "image", "network", "volume"})
+
 Attributes = dict[str, str]
 
 
-def events_of(changes: Iterable[StoreChange], view: View) -> Iterator[api.ClusterEvent]:
-    """Yield an event for each change that is visible to users, in order."""
+def events_of(
+    changes: Sequence[StoreChange], view: View, kinds: Collection[str] = ()
+) -> Iterator[api.ClusterEvent]:
+    """Yield the events of the changes, in order.
+
+    Events about containers, images and volumes are only yielded if `kinds` names them.
+    """
+    # The events of a removed container need its spec, which may be deleted by now.
+    rows = (change.row for change in changes)
+    specs = {(r.service_id, r.revision): r.spec for r in rows if isinstance(r, api.ServiceRevision)}
+
+    def find_spec(service_id: str, revision: int) -> api.ServiceSpec | None:
+        return specs.get((service_id, revision)) or view.spec(service_id, revision)
+
     for change in changes:
-        event = _event_of(change, view)
-        if event is not None:
-            event.store_version, event.at_ns = change.store_version, change.at_ns
-            yield event
+        # A container isn't reported twice, as a container and as the service that it is stored as.
+        row = change.row
+        spec = find_spec(row.id, row.revision) if isinstance(row, api.Service) else None
+        is_hidden = "container" in kinds and spec is not None and is_container(spec)
+        found = [None if is_hidden else _event_of(change, view)]
+        if _ENGINE_KINDS.intersection(kinds):
+            found += [*container_events(change, view, find_spec), *_storage_events(change)]
+        for event in filter(None, found):
+            if not kinds or event.kind in kinds:
+                event.store_version, event.at_ns = change.store_version, change.at_ns
+                yield event
+
+
+def _storage_events(change: StoreChange) -> Iterator[api.ClusterEvent]:
+    """Yield Docker's events about images and about the volumes of `volume create`."""
+    row = change.row
+    if isinstance(row, api.Volume):
+        action = "destroy" if change.new is None else "create"
+        attributes = {"driver": row.driver}
+        yield api.ClusterEvent(kind="volume", action=action, id=row.name, attributes=attributes)
+    elif isinstance(row, api.Image):
+        before = set(change.old.names if isinstance(change.old, api.Image) else ())
+        after = set(row.names if change.new is not None else ())
+        actions = [("tag", name) for name in sorted(after - before)]
+        actions += [("untag", name) for name in sorted(before - after)]
+        actions += [("delete", row.config_digest)] if change.new is None else []
+        for action, name in actions:
+            attributes = {**row.labels, "name": name}
+            yield api.ClusterEvent(
+                kind="image", action=action, id=row.config_digest, attributes=attributes
+            )
 
 
 def _event_of(change: StoreChange, view: View) -> api.ClusterEvent | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm import api
+from swarm.model.containers import Container
 from swarm.model.docker.codec import from_json
 from swarm.model.docker.json_values import (
     ApiError,
@@ -22,13 +23,13 @@ from swarm.model.docker.json_values import (
 from swarm.model.networks import HOST, INGRESS_NAME, NONE, PREDEFINED, ip_of
 from swarm.model.tasks import container_name_of, is_terminal
 
-OVERLAY = "overlay"
+OVERLAY, BRIDGE = "overlay", "bridge"
 # As in Docker, the presence of this driver option enables encryption, regardless of its value.
 ENCRYPTED_OPTION = "encrypted"
 
 
 def driver_of(network: api.Network) -> str:
-    return {HOST: "host", NONE: "null"}.get(network.id, OVERLAY)
+    return {HOST: "host", NONE: "null"}.get(network.id, BRIDGE if network.spec.bridge else OVERLAY)
 
 
 def scope_of(network: api.Network) -> str:
@@ -44,8 +45,14 @@ def check_driver(driver: str, scope: str) -> None:
 
 
 def network_spec_from_json(source: Json) -> api.NetworkSpec:
-    """Parse the body of POST /networks/create. Raise ApiError for unsupported options."""
-    check_driver(get_text(source, "Driver"), get_text(source, "Scope"))
+    """Parse the body of POST /networks/create. Raise ApiError for unsupported options.
+
+    A bridge network, which is Docker's default, becomes a network that containers may join.
+    """
+    driver, scope = get_text(source, "Driver"), get_text(source, "Scope")
+    is_bridge = driver in ("", BRIDGE) and not get_bool(source, "Ingress")
+    if not (is_bridge and scope in ("", "local", "swarm")):
+        check_driver(driver, scope)
     reject_keys(source, ("EnableIPv6", "ConfigOnly", "ConfigFrom"))
     if get_value(source, "EnableIPv4") is False:
         raise ApiError("A network without IPv4 is not supported.")
@@ -66,11 +73,12 @@ def network_spec_from_json(source: Json) -> api.NetworkSpec:
         ingress=get_bool(source, "Ingress"),
         encrypted=ENCRYPTED_OPTION in options,
         options=options,
+        bridge=is_bridge,
     )
 
 
-def network_to_json(network: api.Network, tasks: Iterable[api.Task] = ()) -> Json:
-    """Return Docker's Network object. `tasks` are listed as its containers."""
+def network_to_json(network: api.Network, containers: Iterable[Container] = ()) -> Json:
+    """Return Docker's Network object, with the given containers as its members."""
     spec = network.spec
     subnets = [{"Subnet": network.subnet, "Gateway": network.gateway}] if network.subnet else []
     implied_options = {ENCRYPTED_OPTION: ""} if spec.encrypted else {}
@@ -89,13 +97,14 @@ def network_to_json(network: api.Network, tasks: Iterable[api.Task] = ()) -> Jso
         "ConfigFrom": {"Network": ""},
         "ConfigOnly": False,
         "Containers": {
-            task.id: {
-                "Name": container_name_of(task),
-                "EndpointID": task.id,
-                "IPv4Address": find_address(task.addresses, network.id).address,
+            member.id: {
+                "Name": member.service.name,
+                "EndpointID": member.task.task.id,
+                "IPv4Address": find_address(member.task.task.addresses, network.id).address,
                 "IPv6Address": "",
             }
-            for task in tasks
+            for member in containers
+            if member.task is not None
         },
         "Options": map_to_json({**implied_options, **spec.options}),
         "Labels": map_to_json(spec.annotations.labels),
@@ -175,6 +184,8 @@ def _endpoint_to_json(reference: api.NetworkReference, address: str) -> Json:
     ip, _, prefix_length = address.partition("/")
     return {
         "Aliases": list(reference.aliases) or None,
+        "IPAMConfig": None,
+        "Links": None,
         "NetworkID": reference.network_id,
         "IPAddress": ip,
         "IPPrefixLen": int(prefix_length or 0),

@@ -37,6 +37,7 @@ def preserve_service_fields(spec: api.ServiceSpec, current: api.ServiceSpec) -> 
     container, before = spec.task.container, current.task.container
     _copy_unset(container, before, _NEWER_CONTAINER_FIELDS)
     container.attach_first = before.attach_first
+    container.health_is_advisory, spec.unstarted = before.health_is_advisory, current.unstarted
     _preserve_host_access(container, before)
     _preserve_port_addresses(spec.endpoint.ports, current.endpoint.ports)
     # Docker's clients append ":latest" to untagged images. Undo that to avoid restarting tasks.

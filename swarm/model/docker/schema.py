@@ -156,8 +156,8 @@ LAYOUTS: Mapping[type[Message], tuple[str | Field | Constant, ...]] = {
 
 # Docker has no equivalent of these fields, so the codec neither writes nor reads them.
 HIDDEN_FIELDS: Mapping[type[Message], tuple[str, ...]] = {
-    api.ServiceSpec: ("depends_on", "aliases", "remove_after_ns"),
-    api.ContainerSpec: ("attach_first",),
+    api.ServiceSpec: ("depends_on", "aliases", "remove_after_ns", "unstarted"),
+    api.ContainerSpec: ("attach_first", "health_is_advisory"),
     api.NetworkReference: ("network_name", "implicit", "encrypted"),
     api.NodeSpec: ("drain",),
     api.NodeDescription: ("images", "volumes", "port_faults"),

@@ -7,22 +7,20 @@ from dataclasses import dataclass
 from typing import Literal
 
 from swarm import api
-from swarm.gotemplate.values import StrictTextMap
 from swarm.model import container_values, defaults
+from swarm.model.containers import container_id_of_task, swarm_labels
 from swarm.model.networks import predefined_network_of
+from swarm.model.placeholders import Values, expand_container, placeholder_values
 from swarm.model.reference import is_demo
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.core.secrets_configs import Dependencies, task_files
-from swarm.worker.core.template import Values, expand
 from swarm.worker.runtime.port import (
     NODE_LABEL,
-    TASK_LABEL,
     Port,
     RuntimeRefused,
     TaskNetwork,
     TaskRun,
 )
-from swarm.worker.runtime.volumes import SERVICE_LABEL
 
 _PROTOCOL_NAMES: dict[int, Literal["tcp", "udp", "sctp"]] = {
     api.PROTOCOL_TCP: "tcp",
@@ -95,7 +93,8 @@ def task_run(
         )
     container = deepcopy(spec.task.container)
     dependencies = dependencies or Dependencies()
-    values = _values(task, spec, node)
+    platform = api.Platform(architecture=node.architecture, os=node.os)
+    values = placeholder_values(task, spec, node.id, node.hostname, platform)
     try:
         _expand_templates(container, values)
     except ValueError as error:
@@ -110,6 +109,7 @@ def task_run(
         task_id=task.id,
         name=task_name(task),
         container=container,
+        container_id=container_id_of_task(task, spec),
         resources=spec.task.resources,
         log_driver=spec.task.log_driver,
         files=files,
@@ -127,31 +127,20 @@ def _is_job(spec: api.ServiceSpec) -> bool:
 
 def _expand_templates(container: api.ContainerSpec, values: Values) -> None:
     """Expand the spec's templates in place, and raise ValueError if a result is invalid."""
-    container.env[:] = [expand(entry, values) for entry in container.env]
+    expand_container(container, values)
     for entry in container.env:
         container_values.check_variable(entry)
-    container.hostname = expand(container.hostname, values)
     if container.hostname:
         container_values.check_hostname(container.hostname)
     for mount in container.mounts:
-        mount.source, mount.target = expand(mount.source, values), expand(mount.target, values)
-        for texts in (mount.volume_options, mount.volume_labels):
-            texts.update({key: expand(text, values) for key, text in texts.items()})
         container_values.check_mount_target(mount.target)
         if mount.type == api.MOUNT_TYPE_BIND:
             container_values.check_bind_source(mount.source)
 
 
 def task_labels(task: api.Task, node_id: str) -> dict[str, str]:
-    """Return the labels that Docker Swarm adds to a task's container (moby executor/container)."""
-    return {
-        "com.docker.swarm.task": "",
-        TASK_LABEL: task.id,
-        "com.docker.swarm.task.name": task_name(task),
-        NODE_LABEL: node_id,
-        SERVICE_LABEL: task.service_id,
-        "com.docker.swarm.service.name": task.service_name,
-    }
+    """Return the labels that Docker Swarm adds to a task's container on the given node."""
+    return swarm_labels(task) | {NODE_LABEL: node_id}
 
 
 def _use_router_dns(dns: api.DnsConfig) -> None:
@@ -160,22 +149,6 @@ def _use_router_dns(dns: api.DnsConfig) -> None:
     if not any(option.startswith("ndots:") for option in dns.options):
         # As in Docker, resolve short names as service names before trying search domains.
         dns.options.append("ndots:0")
-
-
-def _values(task: api.Task, spec: api.ServiceSpec, node: NodeFacts) -> Values:
-    return {
-        "Service": {
-            "ID": task.service_id,
-            "Name": task.service_name,
-            "Labels": StrictTextMap(spec.annotations.labels),
-        },
-        "Node": {
-            "ID": node.id,
-            "Hostname": node.hostname,
-            "Platform": {"Architecture": node.architecture, "OS": node.os},
-        },
-        "Task": {"ID": task.id, "Name": task_name(task), "Slot": str(task.slot)},
-    }
 
 
 def _generic_env(task: api.Task) -> tuple[str, ...]:

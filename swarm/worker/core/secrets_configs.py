@@ -18,7 +18,7 @@ from swarm import api
 from swarm.gotemplate import Limits, Template, TemplateError
 from swarm.model import defaults
 from swarm.model.file_target import target_path
-from swarm.worker.core.template import Values
+from swarm.model.placeholders import Values
 from swarm.worker.runtime.port import RuntimeRefused, TaskFile
 
 GOLANG = "golang"

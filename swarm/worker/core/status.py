@@ -7,6 +7,9 @@ from collections.abc import Sequence
 from swarm import api
 from swarm.worker.runtime.port import Exit, Started
 
+# These limits keep a status small, because it is stored for every task.
+_WORDS_MAX, _WORD_LENGTH_MAX = 32, 256
+
 
 def next_status(
     previous: api.TaskStatus,
@@ -24,6 +27,13 @@ def next_status(
         status.container.pid = started.pid
     status.endpoints.extend(endpoints)
     return status
+
+
+def image_command(command: Sequence[str], container: api.ContainerSpec) -> Sequence[str]:
+    """Return the words of a command line that come from the image, shortened for display."""
+    own_words = len(command) if container.command else len(container.args)
+    words = command[: max(len(command) - own_words, 0)]
+    return [word[:_WORD_LENGTH_MAX] for word in words[:_WORDS_MAX]]
 
 
 def exit_error(end: Exit) -> str:

@@ -23,6 +23,7 @@ from enum import Enum
 
 from swarm import api
 from swarm.model import defaults
+from swarm.model.containers import is_container
 from swarm.model.networks import predefined_network_of
 from swarm.worker.core import effects, events, task_messages
 from swarm.worker.core.network.facts import strip_prefix
@@ -35,7 +36,7 @@ from swarm.worker.core.run import (
     task_run,
 )
 from swarm.worker.core.secrets_configs import Dependencies, needs_files
-from swarm.worker.core.status import exit_error, next_status
+from swarm.worker.core.status import exit_error, image_command, next_status
 from swarm.worker.core.timers import Retries
 from swarm.worker.runtime.port import (
     ContainerState,
@@ -391,8 +392,13 @@ class TaskStateMachine:
     def _health_reported(self, status: HealthStatus) -> None:
         self._retries.note_success("health")
         self._health = status
-        if status is HealthStatus.UNHEALTHY and not self._is_ending:
+        if self._is_ending:
+            return
+        if status is HealthStatus.UNHEALTHY and not self._health_is_advisory:
             self._fault = "task: unhealthy container"
+        elif self._shows_health_changes and self.status.container.health != self._health_word:
+            # A later timestamp makes managers prefer this status to the last one of the same state.
+            self._put_status(self._next_status(self.status.state, self.status.timestamp_ns + 1))
 
     def _ports_opened(self, endpoints: Sequence[api.PortEndpoint]) -> None:
         if not self._rotation.on_opened(endpoints):
@@ -403,6 +409,20 @@ class TaskStateMachine:
             # timestamp, so that managers prefer it to a delayed one with the old ports.
             at_ns = self.status.timestamp_ns + 1
             self._put_status(self._next_status(api.TASK_STATE_RUNNING, at_ns))
+
+    @property
+    def _health_is_advisory(self) -> bool:
+        return self.spec is not None and self.spec.task.container.health_is_advisory
+
+    @property
+    def _shows_health_changes(self) -> bool:
+        """True for a container of `run`. A service's task shows its health by its state."""
+        return self.spec is not None and is_container(self.spec)
+
+    @property
+    def _health_word(self) -> str:
+        health = self._health or HealthStatus.NONE
+        return "" if health is HealthStatus.NONE else health.value
 
     @property
     def _to_stop(self) -> bool:
@@ -486,7 +506,8 @@ class TaskStateMachine:
         if not self._watches_health and not self._retries.is_paused("health"):
             self._watches_health = True
             self._out.append(effects.WatchHealth(self.id))
-        if self._health in _HEALTHY and not self._rotation.is_opening:
+        is_fit = self._health is not None if self._health_is_advisory else self._health in _HEALTHY
+        if is_fit and not self._rotation.is_opening:
             self._set_state(api.TASK_STATE_RUNNING, "started", now_ns)
 
     def _task_ports(self) -> list[effects.TaskPort]:
@@ -567,7 +588,13 @@ class TaskStateMachine:
 
     def _next_status(self, state: api.TaskState.ValueType, at_ns: int) -> api.TaskStatus:
         endpoints = self._rotation.endpoints if state == api.TASK_STATE_RUNNING else ()
-        return next_status(self.status, state, at_ns, self._started, endpoints)
+        status = next_status(self.status, state, at_ns, self._started, endpoints)
+        if self._health_word:
+            status.container.health = self._health_word
+        if self._started is not None and self.spec is not None:
+            own = self.spec.task.container
+            status.container.image_command[:] = image_command(self._started.command, own)
+        return status
 
     def _put_status(self, status: api.TaskStatus) -> None:
         self.task.status.CopyFrom(status)

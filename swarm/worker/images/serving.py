@@ -317,7 +317,10 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
             yield api.ImageProgress(text=f"Pulling {request.reference}\n")
             async with self._store.scratch_dir() as folder:
                 archive = folder / "archive.tar"
-                await pull(self._runtime, request.reference, request.registry_auth, archive)
+                if is_demo(request.reference):  # Compose pulls every image that it doesn't find.
+                    await write_demo_image(archive, request.reference)
+                else:
+                    await pull(self._runtime, request.reference, request.registry_auth, archive)
                 has_tag = parse(request.reference).with_default_tag().tag
                 names = [short_name(request.reference)] if has_tag else []
                 images = await self._store.load(archive, names)

@@ -133,6 +133,8 @@ class TaskRun:
     name: str
     # The service's container spec, with templates expanded and the task's labels added.
     container: api.ContainerSpec
+    # The id by which clients of the cluster's Docker API know the container.
+    container_id: str = ""
     resources: api.ResourceRequirements = field(default_factory=api.ResourceRequirements)
     log_driver: api.LogDriver = field(default_factory=api.LogDriver)
     files: tuple[TaskFile, ...] = ()
@@ -158,6 +160,11 @@ class TaskRun:
         container.ClearField("mounts")
         container.mounts.extend(mounts)
         return replace(self, container=container)
+
+    @property
+    def hostname(self) -> str:
+        """The container's hostname. As in Docker, the default is its short id."""
+        return self.container.hostname or (self.container_id or self.task_id)[:12]
 
     @property
     def address(self) -> str:
@@ -193,6 +200,8 @@ class Started:
     address: str = ""
     endpoints: Mapping[Port, Endpoint] = field(default_factory=dict[Port, Endpoint])
     netns: str = ""
+    # The whole command line of the main process, or nothing if the driver uses no image.
+    command: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.cli.container.list import _print_pending_reason, _status_text
+from swarm.cli.container.list import _print_pending_reason
 from swarm.cli.container.run import _build_spec
 from swarm.cli.container.stop import _RunningTasks
 from swarm.cli.framework.errors import CliError
@@ -18,6 +18,7 @@ from swarm.cli.service.port_flag import parse_publish
 from swarm.cli.service.values import parse_host, parse_ulimit
 from swarm.client import Client
 from swarm.client.endpoints import parse_endpoints
+from swarm.model.containers import Container
 from swarm.model.stacks import RUN_LABEL
 
 FLAGS = {
@@ -106,10 +107,10 @@ def test_stop_waits_for_the_last_task_that_runs() -> None:
 def test_status_is_dockers() -> None:
     view = api.TaskView()
     view.task.status.state = api.TASK_STATE_RUNNING
-    assert _status_text(view, "running").startswith("Up ")
+    assert Container.of_task(view).describe_status(0).startswith("Up ")
     view.task.status.state = api.TASK_STATE_FAILED
     view.task.status.container.exit_code = 3
-    assert _status_text(view, "exited").startswith("Exited (3) ")
+    assert Container.of_task(view).describe_status(0).startswith("Exited (3) ")
 
 
 def test_run_ends_when_nobody_reads_its_output(manager, cluster) -> None:
@@ -304,7 +305,7 @@ def test_a_container_that_is_restarted(manager, cluster, swarmctl) -> None:
 
 
 def test_a_container_whose_health_is_not_known_yet_is_up(manager, cluster, swarmctl) -> None:
-    assert swarmctl("run", "-d", "--name", "one", "demo:1").code == 0
+    assert swarmctl("run", "-d", "--name", "one", "--health-cmd", "true", "demo:1").code == 0
     (task,) = cluster.tasks.values()
     health = ("inspect", "--type", "container", "-f", "{{.State.Status}} {{.State.Health.Status}}")
     assert swarmctl(*health, "one").out == "running healthy\n"

@@ -14,10 +14,10 @@ def watched(manager_class, cluster, monkeypatch) -> None:
     def watch(_self, _request, _context):
         started = api.Task(id="new", meta={"created_at_ns": time.time_ns()})
         started.status.state = api.TASK_STATE_RUNNING
-        for task in (*cluster.tasks.values(), started):
-            event = api.WatchEvent()
-            event.object.task.CopyFrom(task)
-            yield api.WatchResponse(events=[event], current=True)
+        listed = [api.Object(service=service) for service in cluster.services.values()]
+        listed += [api.Object(task=task) for task in cluster.tasks.values()]
+        for objects in (listed, [api.Object(task=started)]):
+            yield api.WatchResponse(events=[{"object": each} for each in objects], current=True)
 
     monkeypatch.setattr(manager_class, "Watch", watch)
 

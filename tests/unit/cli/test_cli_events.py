@@ -82,10 +82,11 @@ def test_formats(manager, told, swarmctl) -> None:
     assert (nodes.code, nodes.out) == (0, "<no value>\nbeta\n<no value>\n")
     bad = swarmctl("events", "--format", "{{.Nope")
     assert (bad.code, bad.out) == (64, "")
-    kind = swarmctl("events", "--filter", "type=volume")
-    assert (kind.code, kind.err) == (
-        1,
-        "invalid filter 'type=volume': choose from config, network, node, secret, service, task\n",
+    kind = swarmctl("events", "--filter", "type=mood")
+    assert kind.code == 1
+    assert kind.err == (
+        "invalid filter 'type=mood': choose from builder, config, container, daemon, image, "
+        "network, node, plugin, secret, service, task, volume\n"
     )
     assert swarmctl("events", "--filter", "type=task").code == 0
     assert manager.requests[-1].kinds == ["task"]

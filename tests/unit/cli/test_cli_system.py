@@ -28,7 +28,10 @@ def test_prune_takes_anonymous_volumes_if_it_is_told_to(
     manager_class, monkeypatch, request, cluster, swarmctl
 ) -> None:
     labels = {"com.docker.volume.anonymous": ""}
-    found = [api.Volume(name=name, dangling=True, labels=labels) for name in ("cafe", "beef")]
+    found = [
+        api.Volume(name=name, node_id="m1", dangling=True, labels=labels)
+        for name in ("cafe", "beef")
+    ]
     del found[1].labels["com.docker.volume.anonymous"]
     monkeypatch.setattr(
         manager_class,
@@ -36,7 +39,7 @@ def test_prune_takes_anonymous_volumes_if_it_is_told_to(
         lambda *_: api.ListVolumesResponse(volumes=found),
         raising=False,
     )
-    gone = api.RemoveVolumesResponse(removals=[api.VolumeRemoval(name="cafe")])
+    gone = api.RemoveVolumesResponse(removals=[api.VolumeRemoval(name="cafe", node_id="m1")])
     monkeypatch.setattr(manager_class, "RemoveVolumes", lambda *_: gone, raising=False)
     monkeypatch.setattr(manager_class, "PruneImages", lambda *_: api.PruneImagesResponse())
     request.getfixturevalue("manager")

@@ -8,11 +8,12 @@ import pytest
 from swarm import api
 from swarm.cli.container.exec import running_tasks
 from swarm.client import Client
+from swarm.client.containers import list_containers
 from swarm.client.endpoints import parse_endpoints
-from swarm.engine_api.containers import ROUTES
 from swarm.engine_api.protocol import Request
 from swarm.engine_api.services import updated_spec
 from swarm.engine_api.tasks import task_for_clients
+from swarm.model.containers import container_id_of
 from swarm.model.docker.json_values import ApiError
 from swarm.model.stacks import STACK_LABEL
 
@@ -33,7 +34,7 @@ def test_a_task_names_the_container_that_clients_find() -> None:
     container = api.ContainerStatus(container_id="the engine's")
     task = api.Task(id="task1", status=api.TaskStatus(container=container))
     shown = task_for_clients(api.TaskView(task=task))
-    assert shown["Status"]["ContainerStatus"]["ContainerID"] == "task1"
+    assert shown["Status"]["ContainerStatus"]["ContainerID"] == container_id_of("task1")
 
 
 def test_containers_on_a_node_that_is_down_are_dead(manager, cluster) -> None:
@@ -45,9 +46,8 @@ def test_containers_on_a_node_that_is_down_are_dead(manager, cluster) -> None:
     cluster.nodes["w1"].node.status.state = api.NODE_STATE_DOWN
     client = Client(parse_endpoints([manager.host]))
     assert [task.id for task in running_tasks(client, service.id)] == [running.id]
-    (listing,) = [route.handler for route in ROUTES if route.path == "/containers/json"]
-    asked = Request(client, path={}, query={"all": "1"}, headers={}, body={})
-    assert {c["Id"]: c["State"] for c in listing(asked)} == {lost.id: "dead", running.id: "running"}
+    states = {found.service.id: found.state for found in list_containers(client, with_tasks=True)}
+    assert states == {lost.id: "dead", running.id: "running"}
 
 
 def _asked(query: Mapping[str, str]) -> Request:

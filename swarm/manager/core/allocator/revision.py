@@ -9,6 +9,7 @@ from swarm.manager.core.entry_order import keep_entry_order
 from swarm.manager.core.store import View, revision_id
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.store.retention import prunable_revisions
+from swarm.model.containers import is_stopped
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
 from swarm.model.tasks import is_desired_running
@@ -23,6 +24,7 @@ def next_revision(
     """
     number = max(view.revisions_of_service(current.id)) + 1
     service = with_endpoints(view, current, spec)
+    service.name = spec.annotations.name or service.name
     service.revision = number
     service.task_revision = number if is_job(spec) else task_revision(view, current.id, spec)
     service.task_revision = service.task_revision or number
@@ -75,7 +77,9 @@ def with_endpoints(view: View, current: api.Service, spec: api.ServiceSpec) -> a
     service = copy_with(current)
     service.ClearField("quarantine")
     start = int(service.id, 36) if service.id.isalnum() else 0
-    filled = ports.allocate_ports(view, spec.endpoint.ports, start, current)
+    # As in Docker, a container takes its ports when it starts.
+    wanted = () if spec.unstarted or is_stopped(spec) else spec.endpoint.ports
+    filled = ports.allocate_ports(view, wanted, start, current)
     del service.ports[:]
     service.ports.extend(filled)
     service.ClearField("addresses")

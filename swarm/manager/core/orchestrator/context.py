@@ -69,6 +69,8 @@ class PassContext:
 
         A global service's task has its node id set in advance, but still goes through scheduling.
         """
+        if self.is_unstarted(service.id):
+            desired = api.TASK_STATE_READY
         status = api.TaskStatus(
             state=api.TASK_STATE_PENDING, timestamp_ns=self.now_ns, message=PENDING_MESSAGE
         )
@@ -123,6 +125,12 @@ class PassContext:
     def create_revision(self, row: api.ServiceRevision) -> None:
         self.changes += 1
         self.draft.create(row)
+
+    def is_unstarted(self, service_id: str) -> bool:
+        """Return True if the service's tasks may be prepared, but not started yet."""
+        service = self.draft.service(service_id)
+        spec = self.draft.spec(service_id, service.revision) if service is not None else None
+        return spec is not None and spec.unstarted
 
     def restart_policy(self, task: api.Task) -> api.RestartPolicy:
         spec = self.draft.spec(task.service_id, task.revision)

@@ -53,7 +53,7 @@ def _finished_at_ns(
     ctx: PassContext, service: api.Service, spec: api.ServiceSpec, tasks: Sequence[api.Task]
 ) -> int | None:
     """Return the time at which the service finished, or None if it may still run a task."""
-    if not slots.may_start(ctx, tasks):
+    if spec.unstarted or not slots.may_start(ctx, tasks):
         return None
     if not spec.replicated.replicas:
         return None if any(is_desired_running(task) for task in tasks) else 0

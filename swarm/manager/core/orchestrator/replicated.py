@@ -14,6 +14,7 @@ from swarm.manager.core.orchestrator.slot import keep_in_place
 from swarm.manager.core.orchestrator.update import last_update_task, updating_until_ns
 from swarm.manager.core.orchestrator.update_status import config_of
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Intents, Plan, Slice
+from swarm.model.containers import is_container, is_stopped
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
 
 
@@ -80,6 +81,11 @@ def reconcile_slot(
     tasks: Sequence[api.Task],
 ) -> None:
     """Create, repair, update, move or remove one replica of a service, as requested."""
+    if key.slot == 1 and (is_stopped(spec) or (is_container(spec) and intent is Intent.REMOVE)):
+        # A stopped container keeps its tasks, which have its exit code, its log and its files.
+        slots.clean_up_stopped(ctx, tasks)
+        slots.stop_tasks(ctx, tasks)
+        return
     if intent is Intent.REMOVE:
         slots.remove_tasks(ctx, tasks)
         return

@@ -288,7 +288,7 @@ def restart_task(ctx: PassContext, service: api.Service, key: SlotKey, old: api.
 
 def start_if_due(ctx: PassContext, key: SlotKey, current: api.Task) -> None:
     """Start a READY task once its restart delay has elapsed and its predecessors have stopped."""
-    if current.desired_state != api.TASK_STATE_READY:
+    if current.desired_state != api.TASK_STATE_READY or ctx.is_unstarted(key.service_id):
         return
     if _is_delayed(ctx, current):
         ctx.work_queue.wake_at(key, current.start_after_ns)

@@ -20,6 +20,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.work_queue import Intent
 from swarm.manager.core.scheduler.explain import why_unfit
 from swarm.manager.core.store import precondition
+from swarm.model.containers import is_stopped
 from swarm.model.modes import is_job
 from swarm.model.tasks import SlotKey, is_desired_running
 
@@ -185,7 +186,7 @@ def progress_of(
 ) -> Progress:
     """Return a replica's update progress. Set a timer if it is waiting out `--update-delay`."""
     occupant = slots.current_task(ctx, tasks)
-    if occupant is None or not _can_update(ctx, service, key):
+    if occupant is None or is_stopped(spec) or not _can_update(ctx, service, key):
         return Progress.DONE
     if occupant.revision != service.task_revision and not _replacement_gave_up(ctx, service, tasks):
         if slots.waits_for_room(ctx, service, occupant):

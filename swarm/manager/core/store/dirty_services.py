@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import TypeVar
 
 from swarm import api
+from swarm.model.containers import is_stopped
 from swarm.model.tasks import SlotKey, is_desired_running, slot_key
 
 _Key = TypeVar("_Key", bound=Hashable)
@@ -129,6 +130,8 @@ def _is_converged(service: api.Service, spec: api.ServiceSpec, tally: Tally) -> 
         return False
     if service.update.state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_ROLLBACK_STARTED):
         return False
+    if is_stopped(spec):
+        return not tally.wanted
     if not spec.replicated.replicas:
         # A service scaled to 0 may still have failed tasks that must be marked for removal.
         return not tally.lingering

@@ -24,6 +24,7 @@ StoreObject = (
     | api.Config
     | api.Image
     | api.Network
+    | api.Volume
 )
 Row = TypeVar("Row", bound=StoreObject)
 RowKey = tuple[api.Table.ValueType, str]
@@ -142,6 +143,7 @@ KINDS: Sequence[Kind[Any]] = (
         ids_in_spec=lambda spec: [network.network_id for network in spec.task.networks],
         name_taken="network with name {name} already exists. Choose another name, or remove it.",
     ),
+    Kind(api.Volume, api.TABLE_VOLUME, names=lambda volume: [volume.name]),
 )
 TABLES = tuple(kind.table for kind in KINDS)
 KIND_BY_TABLE: Mapping[int, Kind[Any]] = {kind.table: kind for kind in KINDS}

@@ -10,7 +10,7 @@ from swarm.manager.core.store.kinds import KINDS, StoreObject
 from swarm.manager.core.store.results import Remembered
 
 FORMAT = 1
-# The newest data format version that this swarmd can read. Version 2 added networks.
+# The newest data format version that this swarmd can read. Level 2 added networks and volumes.
 FEATURE_LEVEL = 2
 # Snapshots are split into chunks of a few hundred rows, as loading a chunk blocks the event loop.
 PIECE_BYTES_MAX = 64 << 10

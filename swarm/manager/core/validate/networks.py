@@ -224,7 +224,9 @@ def _check_joinable(network: api.Network, spec: api.ServiceSpec) -> None:
             raise InvalidRequest(f"network {name} can't be combined with other networks")
         if network.id == networks.NONE and spec.endpoint.ports:
             raise InvalidRequest("a service on the network none can't publish ports")
-    elif RUN_LABEL in spec.annotations.labels and not network.spec.attachable:
+    elif RUN_LABEL in spec.annotations.labels and not (
+        network.spec.attachable or network.spec.bridge
+    ):
         raise InvalidRequest(
             f"network {name} not manually attachable. Create it with --attachable, or use "
             "`swarmctl service create`.",

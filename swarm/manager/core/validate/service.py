@@ -19,6 +19,7 @@ from swarm.manager.core.validate import (
     objects,
     secret_config_references,
     service_spec,
+    volumes,
 )
 from swarm.manager.core.validate.errors import (
     ErrorCode,
@@ -27,6 +28,7 @@ from swarm.manager.core.validate.errors import (
     out_of_sequence,
 )
 from swarm.model import defaults
+from swarm.model.containers import is_container
 from swarm.model.modes import is_job
 
 _LOGIN_BYTES_MAX = 64 << 10
@@ -78,6 +80,8 @@ def update(
     assert old_spec is not None, "a service's current revision is never pruned"
     spec = normalize_spec(view, spec, old_spec)
     _check_unchangeable(old_spec, spec)
+    if spec.annotations.name != current.name:
+        objects.check_name_free(view, api.Service, spec.annotations.name)
     try:
         if spec != old_spec or is_job(spec):
             service, row = next_revision(view, current, spec, who)
@@ -162,6 +166,7 @@ def normalize_spec(
     spec = defaults.with_defaults(spec)
     secret_config_references.resolve(view, spec.task.container)
     networks.resolve_references(view, spec)
+    volumes.apply_definitions(view, spec.task.container)
     service_spec.check(spec)
     images.pin_digest(view, spec.task.container)
     if old_spec is not None:
@@ -237,7 +242,7 @@ def _spec_of(view: View, service: api.Service, revision: int) -> api.ServiceSpec
 
 
 def _check_unchangeable(old: api.ServiceSpec, new: api.ServiceSpec) -> None:
-    if new.annotations.name != old.annotations.name:
+    if new.annotations.name != old.annotations.name and not is_container(old):
         raise InvalidRequest(
             "renaming services is not supported. Create a service with the new name, then "
             f"remove {old.annotations.name}."

@@ -9,6 +9,7 @@ from swarm.manager.core.validate import container_spec, secret_config_references
 from swarm.manager.core.validate.annotations import check_labels, check_name
 from swarm.manager.core.validate.errors import InvalidRequest
 from swarm.model import restart
+from swarm.model.containers import is_container
 from swarm.model.limits import TASKS_MAX
 from swarm.model.modes import is_job, is_per_node
 from swarm.model.units import format_duration
@@ -68,6 +69,8 @@ def _check_mode(spec: api.ServiceSpec) -> None:
         )
     if spec.HasField("remove_after_ns"):
         _check_expiry(spec)
+    if spec.unstarted and not is_container(spec):
+        raise InvalidRequest("only a container can be created without being started")
     if is_job(spec) and (spec.HasField("update") or spec.HasField("rollback")):
         raise InvalidRequest("update and rollback options can't be used with a job")
 

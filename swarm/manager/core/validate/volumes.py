@@ -1,4 +1,4 @@
-"""Check whether a volume is still used by a service or a task.
+"""Define volumes, and check whether a volume is still used by a service or a task.
 
 Anonymous volumes aren't named in any spec, so each node reports which replica they belong to.
 """
@@ -9,11 +9,75 @@ from collections.abc import Collection, Iterable, Iterator
 from itertools import chain
 
 from swarm import api
-from swarm.manager.core.store import View
+from swarm.manager.core.store import Ids, View
+from swarm.manager.core.upgrade import is_upgrading
+from swarm.manager.core.validate import objects
+from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
+from swarm.model.limits import VOLUME_DEFINITIONS_MAX
+from swarm.model.messages import copy_with
 from swarm.model.tasks import is_desired_running, is_terminal
 
 _PLACEHOLDER = re.compile(r"\{\{.*?\}\}")
+_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}")
+_LOCAL_DRIVER = "local"
+
+
+def create(view: View, wanted: api.Volume, ids: Ids, who: str) -> api.Transaction:
+    """Build a transaction that stores a volume's definition, or raise InvalidRequest."""
+    if not _NAME.fullmatch(wanted.name):
+        raise InvalidRequest(
+            "A volume's name has up to 200 letters, digits, '_', '.' and '-', with a letter or "
+            "digit first."
+        )
+    if wanted.driver not in ("", _LOCAL_DRIVER):
+        raise InvalidRequest(
+            f"The volume driver {wanted.driver} can't be checked on all nodes. Name it where you "
+            f"mount the volume: --mount volume-driver={wanted.driver},..."
+        )
+    check_labels("volume labels", wanted.labels)
+    objects.check_name_free(view, api.Volume, wanted.name)
+    if is_upgrading(view):
+        raise InvalidRequest(
+            "Volumes can't be created until the cluster's upgrade is finished.",
+            ErrorCode.FAILED_PRECONDITION,
+        )
+    if len(view.rows(api.Volume)) >= VOLUME_DEFINITIONS_MAX:
+        raise InvalidRequest(
+            f"At most {VOLUME_DEFINITIONS_MAX} volumes can be created. Run `swarmctl volume "
+            "prune --all`.",
+            ErrorCode.FAILED_PRECONDITION,
+        )
+    row = api.Volume(id=ids.new(), name=wanted.name, driver=_LOCAL_DRIVER)
+    row.labels.update(wanted.labels)
+    row.options.update(wanted.options)
+    return objects.create(row, who)
+
+
+def apply_definitions(view: View, container: api.ContainerSpec) -> None:
+    """Give each mount the options of its volume's definition, unless it has its own."""
+    for mount in container.mounts:
+        if mount.type != api.MOUNT_TYPE_VOLUME or mount.volume_driver or mount.volume_options:
+            continue
+        definition = view.get_by_name(api.Volume, mount.source)
+        if definition is not None and definition.options:
+            mount.volume_driver = definition.driver
+            mount.volume_options.update(definition.options)
+
+
+def with_definitions(view: View, on_nodes: Iterable[api.Volume]) -> list[api.Volume]:
+    """Return the nodes' volumes with their definitions, and the definitions that no node has."""
+    definitions = {row.name: describe_definition(row) for row in view.rows(api.Volume)}
+    listed = [copy_with(volume, id="") for volume in on_nodes]
+    for volume in listed:
+        if (definition := definitions.get(volume.name)) is not None:
+            volume.MergeFrom(definition)
+    placed = {volume.name for volume in listed}
+    return [*listed, *(row for name, row in definitions.items() if name not in placed)]
+
+
+def describe_definition(row: api.Volume) -> api.Volume:
+    return copy_with(row, created_at_ns=row.meta.created_at_ns)
 
 
 class VolumeNames:
@@ -88,7 +152,9 @@ def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:
         if anonymous is not None:
             users = [*_users_of_slot(view, anonymous, node_ids)]
         else:
-            users = [*_tasks_with(view, name, node_ids), *_stopped_services_with(view, name)]
+            # A volume that no node has yet is about to be created for the tasks that mount it.
+            where = node_ids if all(node_ids) else [node.id for node in view.nodes()]
+            users = [*_tasks_with(view, name, where), *_stopped_services_with(view, name)]
         if users:
             raise InvalidRequest(
                 f"remove {name}: volume is in use - [{', '.join(users)}]",

@@ -9,6 +9,8 @@ from typing import Any
 from swarm import api
 from swarm.model import defaults
 from swarm.model.docker.codec import to_json
+from swarm.model.docker.container import CONFIG_KEYS, HOST_CONFIG_KEYS, rename_keys
+from swarm.model.networks import HOST
 from swarm.worker.runtime.port import CLUSTER_LABEL, NODE_LABEL, TASK_LABEL, Identity, TaskRun
 from swarm.worker.runtime.task_files import MountedFile
 
@@ -17,30 +19,6 @@ NANOSECONDS = 1_000_000_000
 ADDRESS_LABEL = "swarm.task.address"
 # This label lists a task's ports, because Podman reports exposed ports only on its own networks.
 PORTS_LABEL = "swarm.task.ports"
-
-# Docker names some settings differently for services and for containers. These tables map the
-# service's names to the container's.
-_CONFIG_KEYS = {
-    "Env": "Env",
-    "Dir": "WorkingDir",
-    "User": "User",
-    "Hostname": "Hostname",
-    "TTY": "Tty",
-    "OpenStdin": "OpenStdin",
-    "StopSignal": "StopSignal",
-    "Healthcheck": "Healthcheck",
-}
-_HOST_CONFIG_KEYS = {
-    "Init": "Init",
-    "ReadOnly": "ReadonlyRootfs",
-    "Mounts": "Mounts",
-    "Ulimits": "Ulimits",
-    "Sysctls": "Sysctls",
-    "CapabilityAdd": "CapAdd",
-    "CapabilityDrop": "CapDrop",
-    "Groups": "GroupAdd",
-    "OomScoreAdj": "OomScoreAdj",
-}
 
 
 def container_config(
@@ -52,9 +30,11 @@ def container_config(
         _complete_mount(mount, identity)
     for path, target in files:
         spec.mounts.add(type=api.MOUNT_TYPE_BIND, source=str(path), target=target, read_only=True)
+    if run.container_id and run.predefined_network != HOST:
+        spec.hostname = run.hostname
     spec_json = to_json(spec)
     ports = [f"{port.target}/{port.protocol}" for port in run.ports]
-    return _rename_keys(spec_json, _CONFIG_KEYS) | {
+    return rename_keys(spec_json, CONFIG_KEYS) | {
         "Image": image,
         "Entrypoint": list(spec.command) or None,
         "Cmd": list(spec.args) or None,
@@ -71,12 +51,8 @@ def container_config(
         "AttachStdout": spec.attach_first,
         "StopTimeout": -(-spec.stop_grace_period_ns // NANOSECONDS),
         "ExposedPorts": {port: {} for port in ports},
-        "HostConfig": _rename_keys(spec_json, _HOST_CONFIG_KEYS) | _host_config(run),
+        "HostConfig": rename_keys(spec_json, HOST_CONFIG_KEYS) | _host_config(run),
     }
-
-
-def _rename_keys(source: dict[str, Any], names: dict[str, str]) -> dict[str, Any]:
-    return {new: source[old] for old, new in names.items() if old in source}
 
 
 def _host_config(run: TaskRun) -> dict[str, Any]:

@@ -43,6 +43,7 @@ def parse_started(shown: dict[str, Any]) -> Started:
         address=address,
         endpoints=endpoints,
         netns=f"/proc/{pid}/ns/net" if pid and not on_host else "",
+        command=[*(shown["Config"].get("Entrypoint") or ()), *(shown["Config"].get("Cmd") or ())],
     )
 
 

@@ -19,7 +19,6 @@ from swarm.worker.runtime.oci.container import (
     HostSetup,
     capabilities_of,
     command_line,
-    default_hostname,
     runtime_config,
 )
 from swarm.worker.runtime.oci.network import ContainerNetwork
@@ -96,7 +95,7 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
     for name in ("rootfs", "upper", "work"):
         (directory / name).mkdir(parents=True, exist_ok=True)
     mount_overlay(root, inputs.layers, directory / "upper", directory / "work")
-    hostname = run.container.hostname or default_hostname(run.task_id)
+    hostname = run.hostname
     binds = [
         *_write_etc_files(run, inputs, hostname),
         *(BindMount(str(file.path), file.target, True) for file in inputs.files),

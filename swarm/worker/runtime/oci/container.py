@@ -151,24 +151,22 @@ def runtime_config(
     }
 
 
-def command_line(run: TaskRun, image: Mapping[str, Any]) -> list[str]:
-    """Combine ENTRYPOINT and CMD into a command line.
-
-    As in Docker, overriding the entrypoint also discards the image's CMD. Raise RuntimeRefused if
-    there is no command to run.
-    """
+def main_command(run: TaskRun, image: Mapping[str, Any]) -> list[str]:
+    """Combine ENTRYPOINT and CMD. As in Docker, an own entrypoint also discards the image's CMD."""
     if run.container.command:
-        argv = [*run.container.command, *run.container.args]
-    else:
-        argv = [*(image.get("Entrypoint") or ()), *(run.container.args or image.get("Cmd") or ())]
-    if run.container.init:
-        argv = ["/sbin/docker-init", "--", *argv]
-    if not argv or argv == ["/sbin/docker-init", "--"]:
+        return [*run.container.command, *run.container.args]
+    return [*(image.get("Entrypoint") or ()), *(run.container.args or image.get("Cmd") or ())]
+
+
+def command_line(run: TaskRun, image: Mapping[str, Any]) -> list[str]:
+    """Return the arguments of the first process, or raise RuntimeRefused if there is no command."""
+    argv = main_command(run, image)
+    if not argv:
         raise RuntimeRefused(
             f'Image "{run.container.image}" has no command. Add a command to the service.',
             "command",
         )
-    return argv
+    return ["/sbin/docker-init", "--", *argv] if run.container.init else argv
 
 
 def container_env(run: TaskRun, image: Mapping[str, Any], hostname: str, home: str) -> list[str]:
@@ -182,7 +180,7 @@ def container_env(run: TaskRun, image: Mapping[str, Any], hostname: str, home: s
 def _process_config(
     run: TaskRun, image: Mapping[str, Any], user: ContainerUser, capabilities: list[str]
 ) -> dict[str, Any]:
-    hostname = run.container.hostname or default_hostname(run.task_id)
+    hostname = run.hostname
     return {
         **user_config(user, capabilities),
         "terminal": run.container.tty,
@@ -212,11 +210,6 @@ def user_config(user: ContainerUser, capabilities: list[str]) -> dict[str, Any]:
         "user": {"uid": user.uid, "gid": user.gid, "additionalGids": [user.gid, *user.groups]},
         "capabilities": {"bounding": capabilities, "effective": held, "permitted": held},
     }
-
-
-def default_hostname(task_id: str) -> str:
-    """Return the first 12 characters of the task ID, as Docker does with container IDs."""
-    return task_id[:12]
 
 
 def _rlimit_value(value: int) -> int:

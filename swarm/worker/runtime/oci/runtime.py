@@ -26,6 +26,7 @@ from swarm.worker.runtime.monitored.runtime import MonitoredRuntime
 from swarm.worker.runtime.monitored.task_dir import NEVER, TaskDir
 from swarm.worker.runtime.mounts import container_mounts, volume_names
 from swarm.worker.runtime.oci import bundle, cgroup, execution
+from swarm.worker.runtime.oci.container import main_command
 from swarm.worker.runtime.oci.execution import start_failure
 from swarm.worker.runtime.oci.images import OciImages
 from swarm.worker.runtime.oci.network import OciNetworks
@@ -220,6 +221,7 @@ class OciRuntime(MonitoredRuntime):
                 if host
             },
             netns=netns,
+            command=run.get("command", ()),
         )
 
     def _netns_of(self, task_id: str, run: dict[str, Any]) -> str:
@@ -336,6 +338,7 @@ def _run_record(run: TaskRun, image: dict[str, Any]) -> dict[str, Any]:
         "ports": [[port.target, port.protocol] for port in run.ports],
         "shell": image.get("Shell") or healthcheck.SHELL,
         "groups": list(run.container.groups),
+        "command": main_command(run, image),
         "volumes": volume_names(run.container.mounts),
     }
 

@@ -1,0 +1,136 @@
+"""Find and watch the cluster's containers. `swarm.model.containers` says what a container is."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from swarm import api
+from swarm.client.client import Client
+from swarm.client.errors import AmbiguousError, NotFoundError, SwarmError
+from swarm.model.containers import Container, is_container, object_id_of
+from swarm.model.tasks import is_terminal
+
+_HEX_DIGITS = frozenset("0123456789abcdef")
+# swarmctl shows this many characters of a service's id.
+_SHORT_ID_LENGTH = 12
+
+
+def list_containers(client: Client, *, with_tasks: bool = False) -> list[Container]:
+    """Return the containers, newest first. `with_tasks` adds the started tasks of services."""
+    services = [view for view in client.services.list() if is_container(view.spec)]
+    service_ids = None if with_tasks else [view.service.id for view in services]
+    tasks = client.tasks.list(service_ids=service_ids) if with_tasks or services else ()
+    runs: defaultdict[str, list[api.TaskView]] = defaultdict(list)
+    for view in tasks:
+        runs[view.task.service_id].append(view)
+    found = [Container.of_service(view, runs[view.service.id]) for view in services]
+    if with_tasks:
+        found += [Container.of_task(view) for view in tasks if _has_own_container(view)]
+    return sorted(found, key=lambda container: -container.service.meta.created_at_ns)
+
+
+def _has_own_container(view: api.TaskView) -> bool:
+    state = view.task.status.state
+    has_started = state >= api.TASK_STATE_STARTING and state != api.TASK_STATE_REJECTED
+    return has_started and not is_container(view.spec)
+
+
+def read_container(client: Client, view: api.ServiceView) -> Container:
+    """Return the container that a service of `run` stands for."""
+    return Container.of_service(view, client.tasks.list(service_ids=[view.service.id]))
+
+
+def get_container(client: Client, reference: str) -> Container:
+    """Find a container by its name, its id or the start of its id, or raise NotFoundError.
+
+    The id of a task is not the id of its container, as in Docker.
+    """
+    reference = reference.removeprefix("/")
+    object_id = object_id_of(reference)
+    wanted = object_id or reference
+    with suppress(NotFoundError, AmbiguousError):
+        view = client.services.get(wanted)
+        is_meant = wanted == view.service.name or len(wanted) >= _SHORT_ID_LENGTH
+        if is_meant and is_container(view.spec):
+            return read_container(client, view)
+    if object_id or "." in reference:
+        with suppress(NotFoundError):
+            task = client.tasks.get(wanted)
+            if not is_container(task.spec):
+                return Container.of_task(task)
+    elif _HEX_DIGITS.issuperset(reference):
+        found = [c for c in list_containers(client, with_tasks=True) if c.id.startswith(reference)]
+        if len(found) > 1:
+            raise AmbiguousError(f"multiple IDs found with provided prefix: {reference}")
+        if found:
+            return found[0]
+    raise NotFoundError(f"No such container: {reference}")
+
+
+@dataclass
+class Runs:
+    """A container's tasks by id, as a watch has reported them. Tasks that have ended are kept."""
+
+    tasks: dict[str, api.Task] = field(default_factory=dict[str, api.Task])
+    # The ids of the tasks that the cluster still has.
+    stored_ids: set[str] = field(default_factory=set[str])
+    has_service: bool = False
+
+
+def watch_briefly(client: Client, container: Container, timeout_s: float) -> Iterator[Runs]:
+    """Yield what `watch_container` yields, but end after `timeout_s` seconds at the latest."""
+    watching, deadline = client.clone(), time.monotonic() + timeout_s
+    timer = threading.Timer(timeout_s, watching.close)
+    timer.daemon = True
+    timer.start()
+    try:
+        yield from watch_container(watching, container)
+    except (SwarmError, ValueError):  # A closed channel raises ValueError.
+        if time.monotonic() < deadline:
+            raise
+    finally:
+        timer.cancel()
+        watching.close()
+
+
+def watch_container(client: Client, container: Container) -> Iterator[Runs]:
+    """Yield a container's runs now and after each change, until the container is removed."""
+    only = None if container.is_standalone or container.task is None else container.task.task
+    runs, is_listed = Runs(), False
+
+    def request() -> api.WatchRequest:
+        nonlocal runs, is_listed
+        ended = {key: task for key, task in runs.tasks.items() if is_terminal(task)}
+        runs, is_listed = Runs(ended), False
+        tables = [api.TABLE_TASK] if only else [api.TABLE_TASK, api.TABLE_SERVICE]
+        service_id = only.service_id if only else container.service.id
+        return api.WatchRequest(tables=tables, service_id=service_id)
+
+    for answer in client.cluster.watch(request):
+        for event in answer.events:
+            if only is None or event.object.task.id == only.id:
+                _apply_event(runs, event)
+        is_listed |= answer.current
+        if is_listed:
+            yield runs
+            if not (runs.has_service or runs.stored_ids):
+                return
+
+
+def _apply_event(runs: Runs, event: api.WatchEvent) -> None:
+    task = event.object.task
+    if event.object.HasField("service"):
+        runs.has_service = not event.deleted
+    elif not event.deleted:
+        runs.tasks[task.id] = task
+        runs.stored_ids.add(task.id)
+    else:
+        runs.stored_ids.discard(task.id)
+        runs.tasks[task.id] = task
+        if not is_terminal(task):
+            del runs.tasks[task.id]

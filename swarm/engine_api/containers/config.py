@@ -1,0 +1,241 @@
+"""Turn the body of `POST /containers/create` into the spec of a container's service."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm import api
+from swarm.cli.service.mount_flag import parse_tmpfs, parse_volume
+from swarm.model.containers import REMOVE_AFTER_NS, new_container_spec
+from swarm.model.docker import json_values as values
+from swarm.model.docker.codec import from_json
+from swarm.model.docker.container import CONFIG_KEYS, HOST_CONFIG_KEYS
+from swarm.model.docker.enum_names import PROTOCOL
+from swarm.model.docker.json_values import ApiError, Json
+from swarm.model.docker.restart import parse_restart
+from swarm.model.limits import DURATION_NS_MAX
+from swarm.model.networks import HOST, NONE, parse_host_ip, predefined_network_of
+from swarm.model.placeholders import escape_container
+from swarm.model.security_options import parse_security_options
+from swarm.model.units import NS_PER_SECOND
+
+# A container would not do its work, or would be less safe, if these settings were ignored.
+_REFUSED = (
+    "Links", "VolumesFrom", "VolumeDriver", "Cgroup", "CgroupParent", "DeviceCgroupRules",
+    "UTSMode", "StorageOpt", "MaskedPaths", "ReadonlyPaths",
+)  # fmt: skip
+# These settings only tune a container. Docker also warns and continues if it can't apply them.
+_IGNORED = (
+    "CpuShares", "CpusetCpus", "CpusetMems", "CpuRealtimePeriod", "CpuRealtimeRuntime",
+    "BlkioWeight", "BlkioWeightDevice", "BlkioDeviceReadBps", "BlkioDeviceWriteBps",
+    "BlkioDeviceReadIOps", "BlkioDeviceWriteIOps", "OomKillDisable",
+)  # fmt: skip
+# Maps each setting that names a mode to the modes that containers can have.
+_MODES = {
+    "PidMode": ("", "host"),
+    "IpcMode": ("", "private", "shareable", "host"),
+    "UsernsMode": ("", "host"),
+    "CgroupnsMode": ("", "private"),
+    "Runtime": ("", "runc"),
+    "Isolation": ("", "default"),
+}
+_NO_NETWORK = ("", "default", "bridge")
+_CPU_PERIOD_US = 100_000
+
+
+def container_spec_from_json(body: Json, image: Json) -> tuple[api.ServiceSpec, list[str]]:
+    """Return the spec of an unstarted container, and warnings. `image` is its image's `Config`.
+
+    Raise ApiError or ValueError for a setting that is invalid or not supported.
+    """
+    host = values.get_object(body, "HostConfig") or {}
+    _check_supported(body, host)
+    spec = new_container_spec()
+    spec.unstarted = True
+    spec.update.parallelism, spec.update.monitor_ns = 1, 0
+    spec.task.container.CopyFrom(_parse_container(body, host))
+    spec.task.resources.CopyFrom(_parse_resources(host))
+    _set_policies(spec, host)
+    endpoints = _endpoints_of(body, host)
+    spec.task.networks.extend(network_reference(*item) for item in endpoints.items())
+    warnings = [
+        f"{key} is not supported, and was ignored."
+        for key in _IGNORED
+        if values.get_value(host, key)
+    ]
+    ports = list(_parse_ports(body, host, image))
+    if ports and predefined_network_of(spec.task):
+        warnings.append("Published ports are discarded on the networks host and none.")
+    else:
+        spec.endpoint.ports.extend(ports)
+    if any(values.get_list(endpoint, "Links") for endpoint in endpoints.values()):
+        warnings.append("Links are ignored. Containers find each other by their names and aliases.")
+    return spec, warnings
+
+
+def network_reference(network: str, endpoint: Json) -> api.NetworkReference:
+    """Parse Docker's `EndpointSettings`, or raise ApiError if they aren't supported."""
+    values.reject_keys(endpoint, ("IPAMConfig", "DriverOpts", "MacAddress"))
+    aliases = dict.fromkeys(values.get_texts(endpoint, "Aliases"))
+    return api.NetworkReference(network_id=network, aliases=aliases)
+
+
+def _check_supported(body: Json, host: Json) -> None:
+    values.reject_keys(body, ("MacAddress",))
+    values.reject_keys(host, _REFUSED)
+    for key, modes in _MODES.items():
+        if (mode := values.get_text(host, key)) not in modes:
+            raise ApiError(f"{key} {mode} is not supported")
+
+
+def _parse_container(body: Json, host: Json) -> api.ContainerSpec:
+    as_service = {own: values.get_value(body, key) for own, key in CONFIG_KEYS.items()}
+    as_service |= {own: values.get_value(host, key) for own, key in HOST_CONFIG_KEYS.items()}
+    container = from_json(
+        api.ContainerSpec, as_service | {"Labels": values.get_map(body, "Labels")}
+    )
+    container.image = values.get_text(body, "Image")
+    container.health_is_advisory = True
+    _set_command(container, body)
+    _set_host_access(container, host)
+    _add_mounts(container, body, host)
+    if container.hostname and (domain := values.get_text(body, "Domainname")):
+        container.hostname += f".{domain}"
+    # Attaching makes a non-terminal's stdin close with the client, which only StdinOnce asks for.
+    container.attach_first = values.get_bool(body, "StdinOnce") or (
+        values.get_bool(body, "AttachStdout") and (container.tty or not container.open_stdin)
+    )
+    if values.get_value(body, "StopTimeout") is not None:
+        timeout_ns = values.get_int(body, "StopTimeout", low=-1, bits=31) * NS_PER_SECOND
+        container.stop_grace_period_ns = timeout_ns if timeout_ns >= 0 else DURATION_NS_MAX
+    container.dns.nameservers.extend(values.get_texts(host, "Dns"))
+    container.dns.search.extend(values.get_texts(host, "DnsSearch"))
+    container.dns.options.extend(values.get_texts(host, "DnsOptions"))
+    entries = (text.partition(":") for text in values.get_texts(host, "ExtraHosts"))
+    container.hosts.extend(f"{address} {name}" for name, _, address in entries)
+    escape_container(container)  # Docker expands placeholders only for services.
+    return container
+
+
+def _set_command(container: api.ContainerSpec, body: Json) -> None:
+    entrypoint, arguments = _get_words(body, "Entrypoint"), _get_words(body, "Cmd")
+    if values.get_value(body, "Entrypoint") is not None and not any(entrypoint):
+        # An empty entrypoint replaces the image's, so the command runs by itself.
+        entrypoint, arguments = arguments[:1], arguments[1:]
+    container.command.extend(entrypoint)
+    container.args.extend(arguments)
+
+
+def _get_words(body: Json, key: str) -> list[str]:
+    """Read a list of strings, which Docker also accepts as one string."""
+    value = values.get_value(body, key)
+    return [value] if isinstance(value, str) else values.get_texts(body, key)
+
+
+def _set_host_access(container: api.ContainerSpec, host: Json) -> None:
+    container.privileged = values.get_bool(host, "Privileged")
+    container.host_pid = values.get_text(host, "PidMode") == "host"
+    container.host_ipc = values.get_text(host, "IpcMode") == "host"
+    container.devices.extend(from_json(api.Device, d) for d in values.get_objects(host, "Devices"))
+    for request in values.get_objects(host, "DeviceRequests"):
+        # Docker takes alternative lists of capabilities. Its clients send only one.
+        first, *others = values.get_list(request, "Capabilities") or [None]
+        if others:
+            raise ApiError("alternative Capabilities of a device request are not supported")
+        flat = request | {values.match_key(request, "Capabilities"): first}
+        container.device_requests.append(from_json(api.DeviceRequest, flat))
+    if options := values.get_texts(host, "SecurityOpt"):
+        container.privileges.CopyFrom(parse_security_options(options))
+
+
+def _add_mounts(container: api.ContainerSpec, body: Json, host: Json) -> None:
+    mounts = container.mounts
+    mounts.extend(map(parse_volume, values.get_texts(host, "Binds")))
+    tmpfs = values.get_map(host, "Tmpfs")
+    if shared_bytes := values.get_int(host, "ShmSize"):
+        tmpfs.setdefault("/dev/shm", f"mode=1777,size={shared_bytes}")  # noqa: S108
+    mounts.extend(parse_tmpfs(f"{target}:{options}") for target, options in tmpfs.items())
+    taken = {mount.target for mount in mounts}
+    for target in values.get_object(body, "Volumes") or ():
+        if target not in taken:
+            mounts.add(type=api.MOUNT_TYPE_VOLUME, target=target)
+
+
+def _parse_resources(host: Json) -> api.ResourceRequirements:
+    quota_us = max(values.get_int(host, "CpuQuota", low=-1, bits=32), 0)
+    period_us = values.get_int(host, "CpuPeriod") or _CPU_PERIOD_US
+    resources = api.ResourceRequirements(
+        limits=api.Resources(
+            nano_cpus=values.get_int(host, "NanoCpus") or quota_us * NS_PER_SECOND // period_us,
+            memory_bytes=values.get_int(host, "Memory"),
+        ),
+        reservations=api.Resources(memory_bytes=values.get_int(host, "MemoryReservation")),
+        pids_limit=max(values.get_int(host, "PidsLimit", low=-1), 0),
+    )
+    memory_bytes, total_bytes = (
+        resources.limits.memory_bytes,
+        values.get_int(host, "MemorySwap", -1),
+    )
+    if total_bytes and memory_bytes:
+        resources.swap_bytes = total_bytes - memory_bytes if total_bytes > 0 else -1
+    if values.get_value(host, "MemorySwappiness") not in (None, -1):
+        resources.memory_swappiness = values.get_int(host, "MemorySwappiness")
+    return resources
+
+
+def _set_policies(spec: api.ServiceSpec, host: Json) -> None:
+    """Set how the container is restarted, removed and logged."""
+    policy = values.get_object(host, "RestartPolicy") or {}
+    spec.task.restart.CopyFrom(parse_restart(values.get_text(policy, "Name") or "no"))
+    spec.task.restart.max_attempts = values.get_int(policy, "MaximumRetryCount")
+    if values.get_bool(host, "AutoRemove"):
+        if spec.task.restart.condition != api.RESTART_CONDITION_NONE:
+            raise ApiError("can't create 'AutoRemove' container with restart policy")
+        spec.remove_after_ns = REMOVE_AFTER_NS if spec.task.container.attach_first else 0
+    log = values.get_object(host, "LogConfig") or {}
+    name, options = values.get_text(log, "Type"), values.get_map(log, "Config")
+    if name or options:
+        spec.task.log_driver.CopyFrom(api.LogDriver(name=name or "json-file", options=options))
+
+
+def _endpoints_of(body: Json, host: Json) -> dict[str, Json]:
+    """Map each network that the container joins to its `EndpointSettings`."""
+    mode = (
+        NONE if values.get_bool(body, "NetworkDisabled") else values.get_text(host, "NetworkMode")
+    )
+    if mode.startswith("container:"):
+        raise ApiError("A container can't share another's network. Put both on the same network.")
+    networking = values.get_object(body, "NetworkingConfig") or {}
+    named = values.get_object(networking, "EndpointsConfig") or {}
+    endpoints = {name: values.get_object(named, name) or {} for name in named}
+    for name in _NO_NETWORK:
+        network_reference(name, endpoints.pop(name, {}))
+    if mode in (HOST, NONE):
+        return {mode: {}}
+    # A client may name the first network by its id here, and by its name in the endpoints.
+    return endpoints or ({} if mode in _NO_NETWORK else {mode: {}})
+
+
+def _parse_ports(body: Json, host: Json, image: Json) -> Iterator[api.PortConfig]:
+    named = values.get_object(host, "PortBindings") or {}
+    bindings = {port: values.get_objects(named, port) for port in named}
+    if values.get_bool(host, "PublishAllPorts"):
+        for source in (body, image):
+            for port in values.get_object(source, "ExposedPorts") or ():
+                bindings[port] = bindings.get(port) or [{}]
+    for port, addresses in bindings.items():
+        target, _, protocol = port.partition("/")
+        for address in addresses:
+            yield api.PortConfig(
+                target_port=_parse_port(target),
+                protocol=PROTOCOL.value_of(protocol or "tcp"),
+                published_port=_parse_port(values.get_text(address, "HostPort") or "0"),
+                host_ip=parse_host_ip(values.get_text(address, "HostIp")),
+                publish_mode=api.PUBLISH_MODE_INGRESS,
+            )
+
+
+def _parse_port(text: str) -> int:
+    if not (text.isascii() and text.isdigit()):
+        raise ApiError(f"invalid port '{text}': it must be one number")
+    return int(text)

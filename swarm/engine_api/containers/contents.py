@@ -1,0 +1,85 @@
+"""The files and processes of a container, for `docker cp` and `docker top`."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+
+from swarm import api
+from swarm.client import NotFoundError
+from swarm.client.containers import watch_briefly
+from swarm.engine_api.containers.lookup import container_of, running_task
+from swarm.engine_api.protocol import ConflictError, Request, Response, Route, Stream
+from swarm.model.docker.json_values import ApiError, Json
+from swarm.model.docker.path_stat import PATH_STAT_HEADER, path_stat_to_header
+from swarm.model.tasks import is_desired_running
+
+_CHUNK_BYTES = 256 << 10
+# An archive passes through without being stored, so only the container's disk is a real limit.
+_ARCHIVE_BYTES_MAX = 1 << 40
+# Wait this long for a node to fetch the image of a container that was just created.
+_PREPARE_TIMEOUT_S = 300.0
+
+
+@contextmanager
+def _open_files(request: Request) -> Generator[tuple[str, str]]:
+    """Return the id of the task that has the container's files, and the requested path."""
+    path = request.query.get("path")
+    if not path:
+        raise ApiError("bad parameter: path cannot be empty")
+    task_id = _await_prepared(request)
+    try:
+        yield task_id, path
+    except NotFoundError:
+        name = request.path["id"]
+        raise NotFoundError(f"Could not find the file {path} in container {name}") from None
+
+
+def _await_prepared(request: Request) -> str:
+    container = container_of(request)
+    if container.task is not None and container.state != "created":
+        return container.task.task.id
+    for runs in watch_briefly(request.client, container, _PREPARE_TIMEOUT_S):
+        for task in runs.tasks.values():
+            if task.status.err and task.status.state > api.TASK_STATE_RUNNING:
+                raise ConflictError(task.status.err)
+            if is_desired_running(task) and task.status.state >= api.TASK_STATE_READY:
+                return task.id
+    raise ConflictError(f"No node has prepared container {container.service.name}.")
+
+
+def _stat_path(request: Request) -> Response:
+    with _open_files(request) as place:
+        found = request.client.tasks.stat_path(*place)
+    return Response(200, headers={PATH_STAT_HEADER: path_stat_to_header(found)})
+
+
+def _read_archive(request: Request) -> Stream:
+    with _open_files(request) as place, ExitStack() as on_error:
+        client = on_error.enter_context(request.client.clone())
+        found, chunks = client.tasks.read_files(*place)
+        on_error.pop_all()
+    return Stream(
+        client, "application/x-tar", chunks, {PATH_STAT_HEADER: path_stat_to_header(found)}
+    )
+
+
+def _write_archive(request: Request) -> None:
+    with _open_files(request) as (task_id, path):
+        chunks = iter(partial(request.upload.read, _CHUNK_BYTES), b"")
+        request.client.tasks.write_files(task_id, path, chunks)
+
+
+def _list_processes(request: Request) -> Json:
+    task = running_task(container_of(request))
+    table = request.client.tasks.list_processes(task.id, request.query.get("ps_args", ""))
+    return {"Titles": list(table.titles), "Processes": [list(row.cells) for row in table.rows]}
+
+
+ROUTES = (
+    Route("HEAD", "/containers/{id}/archive", _stat_path),
+    Route("GET", "/containers/{id}/archive", _read_archive),
+    Route("PUT", "/containers/{id}/archive", _write_archive, upload_bytes_max=_ARCHIVE_BYTES_MAX),
+    Route("GET", "/containers/{id}/top", _list_processes),
+)

@@ -1,0 +1,54 @@
+"""The /system/df endpoint. Nodes don't measure containers and volumes, so those have no size."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+
+from swarm import api
+from swarm.cli.volume import all_volumes
+from swarm.client.containers import list_containers
+from swarm.engine_api.containers.listing import summarize_containers
+from swarm.engine_api.images import image_summary
+from swarm.engine_api.protocol import Request, Route
+from swarm.model.docker.json_values import Json
+from swarm.model.docker.volume import volume_to_json
+
+# Docker reports this size for whatever it hasn't measured.
+_UNKNOWN = -1
+
+
+def _report_disk_usage(request: Request) -> Json:
+    client = request.client
+    images = client.images.list()
+    containers = summarize_containers(client, list_containers(client, with_tasks=True))
+    mounted = Counter(mount.get("Name") for shown in containers for mount in shown["Mounts"])
+    volumes = {
+        volume.name: volume_to_json(volume)
+        | {"UsageData": {"Size": _UNKNOWN, "RefCount": mounted[volume.name] or int(volume.in_use)}}
+        for volume in all_volumes(client)
+    }
+    blob_bytes = {blob.digest: blob.size_bytes for image in images for blob in image.blobs}
+    return {
+        "LayersSize": sum(blob_bytes.values()),
+        "Images": _images_to_json(images, containers),
+        "Containers": containers,
+        "Volumes": list(volumes.values()),
+        "BuildCache": [],
+    }
+
+
+def _images_to_json(images: Sequence[api.Image], containers: Sequence[Json]) -> list[Json]:
+    users = Counter(shown["ImageID"] for shown in containers)
+    owners = Counter(blob.digest for image in images for blob in image.blobs)
+    return [
+        image_summary([(image, name) for name in image.names or [""]])
+        | {
+            "Containers": users[image.config_digest],
+            "SharedSize": sum(blob.size_bytes for blob in image.blobs if owners[blob.digest] > 1),
+        }
+        for image in images
+    ]
+
+
+ROUTES = (Route("GET", "/system/df", _report_disk_usage),)

@@ -1,0 +1,92 @@
+"""Translate store changes into the events that Docker's engine reports about its containers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from swarm import api
+from swarm.manager.core.store import StoreChange, View
+from swarm.model.containers import Container, has_started, is_container
+from swarm.model.tasks import is_terminal
+
+# Returns the spec of a service's revision, or None if it is no longer known.
+FindSpec = Callable[[str, int], api.ServiceSpec | None]
+
+
+def container_events(
+    change: StoreChange, view: View, find_spec: FindSpec
+) -> Iterator[api.ClusterEvent]:
+    """Yield a change's container events, and the network and volume events that go with them."""
+    row = change.row
+    if isinstance(row, api.Service):
+        spec = find_spec(row.id, row.revision)
+        if spec is not None and is_container(spec):
+            yield from _service_events(change, Container(row, spec, None))
+    elif isinstance(row, api.Task):
+        spec = find_spec(row.service_id, row.revision)
+        if spec is not None:
+            yield from _task_events(change, row, _container_of(row, spec, view))
+
+
+def _container_of(task: api.Task, spec: api.ServiceSpec, view: View) -> Container:
+    task_view = api.TaskView(task=task, spec=spec)
+    if not is_container(spec):
+        return Container.of_task(task_view)
+    removed = api.Service(id=task.service_id, name=task.service_name)
+    return Container(view.service(task.service_id) or removed, spec, task_view)
+
+
+def _service_events(change: StoreChange, container: Container) -> Iterator[api.ClusterEvent]:
+    if not isinstance(change.old, api.Service):
+        yield _event(container, "create")
+    elif change.new is None:
+        yield _event(container, "destroy")
+    elif change.old.name != container.service.name:
+        yield _event(container, "rename", oldName=f"/{change.old.name}")
+
+
+def _task_events(
+    change: StoreChange, task: api.Task, container: Container
+) -> Iterator[api.ClusterEvent]:
+    old = change.old if isinstance(change.old, api.Task) else api.Task()
+    if change.new is None:
+        if has_started(task) and not container.is_standalone:
+            yield _event(container, "destroy")
+        return
+    if has_started(task) and not has_started(old):
+        if not container.is_standalone:
+            yield _event(container, "create")
+        yield from _attachment_events(container, "connect", "mount")
+        yield _event(container, "start")
+    health = task.status.container.health
+    if health not in (old.status.container.health, "starting"):
+        yield _event(container, f"health_status: {health}")
+    if has_started(task) and is_terminal(task) and not is_terminal(old):
+        if task.status.err.endswith("out of memory"):
+            yield _event(container, "oom")
+        yield from _attachment_events(container, "disconnect", "unmount")
+        if task.status.state == api.TASK_STATE_SHUTDOWN:
+            yield _event(container, "stop")
+        yield _event(container, "die", exitCode=str(container.exit_code))
+
+
+def _event(container: Container, action: str, **details: str) -> api.ClusterEvent:
+    image = container.spec.task.container.image.partition("@")[0]
+    attributes = container.labels | {"image": image, "name": container.service.name} | details
+    return api.ClusterEvent(kind="container", action=action, id=container.id, attributes=attributes)
+
+
+def _attachment_events(
+    container: Container, network_action: str, volume_action: str
+) -> Iterator[api.ClusterEvent]:
+    for network in container.spec.task.networks:
+        attributes = {"container": container.id, "name": network.network_name}
+        yield api.ClusterEvent(
+            kind="network", action=network_action, id=network.network_id, attributes=attributes
+        )
+    for mount in container.spec.task.container.mounts:
+        if mount.type == api.MOUNT_TYPE_VOLUME and mount.source:
+            attributes = {"container": container.id, "destination": mount.target}
+            yield api.ClusterEvent(
+                kind="volume", action=volume_action, id=mount.source, attributes=attributes
+            )

@@ -1,0 +1,213 @@
+"""Docker's containers, as the cluster models them.
+
+A container of `swarmctl run` or `docker run` is a service with one replica. Each start of it is a
+new task. The tasks of all other services count as containers too, one for each task.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from swarm import api
+from swarm.model.stacks import RUN_LABEL
+from swarm.model.tasks import container_name_of, is_desired_running, is_terminal
+from swarm.model.units import NS_PER_SECOND, human_duration
+
+STATES = ("created", "dead", "exited", "paused", "removing", "restarting", "running")
+ALIVE_STATES = ("running", "restarting")
+# Docker's client exits with this code if a container could not be started.
+EXIT_NOT_STARTED = 125
+# With `run --rm`, an attached client has the container removed once it has all output. In case the
+# client dies, the cluster also removes the exited container after this delay.
+REMOVE_AFTER_NS = 30 * NS_PER_SECOND
+
+_DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
+_OBJECT_ID_LENGTH = 25
+# A container id is a hash of an object's id, followed by that id as a number. The hash makes short
+# ids differ, and the number lets a full id be looked up directly.
+_HASH_DIGITS = 31
+_CONTAINER_ID = re.compile("[0-9a-f]{64}")
+_OBJECT_ID = re.compile("[0-9a-z]{1,25}")
+
+
+def new_container_spec() -> api.ServiceSpec:
+    """Return the spec of a container without a name and an image. It isn't restarted."""
+    spec = api.ServiceSpec(annotations=api.Annotations(labels={RUN_LABEL: "true"}))
+    spec.replicated.replicas = 1
+    spec.task.restart.condition = api.RESTART_CONDITION_NONE
+    spec.task.resources.limits.SetInParent()
+    spec.endpoint.SetInParent()
+    return spec
+
+
+def is_container(spec: api.ServiceSpec) -> bool:
+    """Return True if the service is a container that `run` or `docker create` made."""
+    return RUN_LABEL in spec.annotations.labels and spec.HasField("replicated")
+
+
+def is_stopped(spec: api.ServiceSpec) -> bool:
+    """Return True if the service is a container that must not run until it is started again."""
+    return is_container(spec) and not spec.replicated.replicas
+
+
+def container_id_of(object_id: str) -> str:
+    """Return the 64 hex digits that Docker's clients know a service's or a task's container by."""
+    number = int(object_id, 36) if _OBJECT_ID.fullmatch(object_id) else 0
+    return f"{hashlib.sha256(object_id.encode()).hexdigest()[:_HASH_DIGITS]}{number:033x}"
+
+
+def container_id_of_task(task: api.Task, spec: api.ServiceSpec) -> str:
+    return container_id_of(task.service_id if is_container(spec) else task.id)
+
+
+def object_id_of(container_id: str) -> str:
+    """Return the service or task id behind a full container id, or "" for any other text."""
+    if not _CONTAINER_ID.fullmatch(container_id):
+        return ""
+    number = int(container_id[_HASH_DIGITS:], 16)
+    places = reversed(range(_OBJECT_ID_LENGTH))
+    object_id = "".join(_DIGITS[number // 36**place % 36] for place in places)
+    return object_id if container_id_of(object_id) == container_id else ""
+
+
+def swarm_labels(task: api.Task) -> dict[str, str]:
+    """Return the labels that Docker Swarm adds to a task's container (moby executor/container)."""
+    return {
+        "com.docker.swarm.task": "",
+        "com.docker.swarm.task.id": task.id,
+        "com.docker.swarm.task.name": container_name_of(task),
+        "com.docker.swarm.node.id": task.node_id,
+        "com.docker.swarm.service.id": task.service_id,
+        "com.docker.swarm.service.name": task.service_name,
+    }
+
+
+def has_started(task: api.Task) -> bool:
+    """Return True if the task's process runs or has run."""
+    status = task.status
+    was_running = status.state == api.TASK_STATE_RUNNING or task.running_at_ns
+    return bool(was_running or status.container.container_id)
+
+
+def latest_run(tasks: Iterable[api.TaskView]) -> api.TaskView | None:
+    """Return a container's newest task. A task that was cancelled before it ran comes last."""
+
+    def rank(view: api.TaskView) -> tuple[bool, int]:
+        return not was_cancelled(view.task), view.task.meta.created_at_ns
+
+    return max(tasks, key=rank, default=None)
+
+
+def was_cancelled(task: api.Task) -> bool:
+    """Return True if the task was told to stop before it started."""
+    state = task.status.state
+    if state == api.TASK_STATE_SHUTDOWN:
+        return not task.status.HasField("container")
+    return state < api.TASK_STATE_STARTING and not is_desired_running(task)
+
+
+@dataclass(frozen=True, slots=True)
+class Container:
+    """One container. `task` is its latest run, or None if it has none."""
+
+    service: api.Service
+    spec: api.ServiceSpec
+    task: api.TaskView | None
+
+    @classmethod
+    def of_service(cls, view: api.ServiceView, tasks: Iterable[api.TaskView]) -> Container:
+        return cls(view.service, view.spec, latest_run(tasks))
+
+    @classmethod
+    def of_task(cls, view: api.TaskView) -> Container:
+        """Describe a task of an ordinary service. Only its host ports are its own."""
+        task = view.task
+        ports = [p for p in view.spec.endpoint.ports if p.publish_mode == api.PUBLISH_MODE_HOST]
+        stand_in = api.Service(
+            id=task.id, name=container_name_of(task), meta=task.meta, ports=ports
+        )
+        return cls(stand_in, view.spec, view)
+
+    @property
+    def id(self) -> str:
+        return container_id_of(self.service.id)
+
+    @property
+    def is_standalone(self) -> bool:
+        """False for a task of an ordinary service."""
+        return is_container(self.spec)
+
+    @property
+    def labels(self) -> dict[str, str]:
+        own = dict(self.spec.task.container.labels)
+        return own if self.is_standalone or not self.task else own | swarm_labels(self.task.task)
+
+    @property
+    def status(self) -> api.TaskStatus:
+        return self.task.task.status if self.task else api.TaskStatus()
+
+    @property
+    def command(self) -> list[str]:
+        """The command line. The part that comes from the image is known once the task has run."""
+        own = self.spec.task.container
+        return [*(own.command or self.status.container.image_command), *own.args]
+
+    @property
+    def ports(self) -> Sequence[api.PortConfig]:
+        """The published ports, which a container has only while it runs."""
+        return self.service.ports if self.state in ALIVE_STATES else ()
+
+    @property
+    def state(self) -> str:
+        """One of `STATES`. A container that ran on a node that is now down is "dead"."""
+        if self.spec.unstarted:
+            return "created"
+        if self.task is None:
+            return "created" if self.spec.replicated.replicas else "exited"
+        task = self.task.task
+        if is_terminal(task) or was_cancelled(task):
+            return "exited"
+        if task.status.state >= api.TASK_STATE_STARTING:
+            return "dead" if self.task.node_down else "running"
+        if is_stopped(self.spec):
+            return "exited"
+        # A desired state of READY means that the task is waiting for its restart delay to pass.
+        return "restarting" if task.desired_state == api.TASK_STATE_READY else "created"
+
+    @property
+    def exit_code(self) -> int:
+        """The exit code, 0 if the container hasn't exited, or 125 if it failed to start."""
+        if self.status.container.HasField("exit_code"):
+            return self.status.container.exit_code
+        return EXIT_NOT_STARTED if self.status.state >= api.TASK_STATE_FAILED else 0
+
+    @property
+    def health(self) -> str:
+        """Docker's word for the result of the health check, or "none" if there is no check."""
+        if self.status.container.health:
+            return self.status.container.health if self.state == "running" else "unhealthy"
+        if list(self.spec.task.container.health_check.test[:1]) in ([], ["NONE"]):
+            return "none"
+        # Agents of older versions don't report health, but run a task only while it is healthy.
+        is_up = self.status.state == api.TASK_STATE_RUNNING
+        return "healthy" if is_up else "unhealthy" if self.state == "exited" else "starting"
+
+    def describe_status(self, now_ns: int) -> str:
+        """Return the text of the STATUS column of `docker ps`, such as "Up 5 minutes (healthy)"."""
+
+        def since(at_ns: int) -> str:
+            return human_duration(max(now_ns - at_ns, 0))
+
+        task, state = self.task.task if self.task else None, self.state
+        if task is None or state in ("created", "dead"):
+            return state.capitalize()
+        if state == "exited":
+            return f"Exited ({self.exit_code}) {since(task.status.timestamp_ns)} ago"
+        if state == "restarting":
+            return f"Restarting {since(task.meta.created_at_ns)} ago"
+        health = "starting" if task.status.state == api.TASK_STATE_STARTING else self.health
+        remark = {"none": "", "starting": " (health: starting)"}.get(health, f" ({health})")
+        return f"Up {since(task.running_at_ns or task.status.timestamp_ns)}{remark}"

@@ -1,0 +1,75 @@
+"""Expand placeholders such as {{.Node.Hostname}} in --hostname, --env and --mount.
+
+Placeholders are Go templates over the fields of Service, Node and Task.
+Source: docs.docker.com, docker service create, "Create services using templates".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from swarm import api
+from swarm.gotemplate import UNTRUSTED_LIMITS, Template, TemplateError
+from swarm.gotemplate.values import StrictTextMap
+from swarm.model.tasks import container_name_of
+from swarm.model.units import ellipsis
+
+_SHOWN_WIDTH = 100
+
+Values = Mapping[str, "str | Values"]
+
+
+class PlaceholderError(ValueError):
+    """A value in a service spec contains an invalid template placeholder."""
+
+
+def placeholder_values(
+    task: api.Task, spec: api.ServiceSpec, node_id: str, hostname: str, platform: api.Platform
+) -> Values:
+    """Return the fields that placeholders can use for a task on the given node."""
+    return {
+        "Service": {
+            "ID": task.service_id,
+            "Name": task.service_name,
+            "Labels": StrictTextMap(spec.annotations.labels),
+        },
+        "Node": {
+            "ID": node_id,
+            "Hostname": hostname,
+            "Platform": {"Architecture": platform.architecture, "OS": platform.os},
+        },
+        "Task": {"ID": task.id, "Name": container_name_of(task), "Slot": str(task.slot)},
+    }
+
+
+def expand_container(container: api.ContainerSpec, values: Values) -> None:
+    """Expand the placeholders of a container spec in place, or raise PlaceholderError."""
+    _rewrite_container(container, lambda text: expand(text, values))
+
+
+def escape_container(container: api.ContainerSpec) -> None:
+    """Change a container spec in place, so that expanding it gives back the present texts."""
+    _rewrite_container(container, lambda text: text.replace("{{", '{{"{{"}}'))
+
+
+def _rewrite_container(container: api.ContainerSpec, rewrite: Callable[[str], str]) -> None:
+    container.env[:] = [rewrite(entry) for entry in container.env]
+    container.hostname = rewrite(container.hostname)
+    for mount in container.mounts:
+        mount.source, mount.target = rewrite(mount.source), rewrite(mount.target)
+        for texts in (mount.volume_options, mount.volume_labels):
+            texts.update({key: rewrite(text) for key, text in texts.items()})
+
+
+def expand(text: str, values: Values) -> str:
+    """Expand every placeholder in `text`. Raise PlaceholderError if one is invalid."""
+    if "{{" not in text:
+        return text
+    try:
+        return Template.parse(text).render(values, strict=True, limits=UNTRUSTED_LIMITS)
+    except TemplateError as error:
+        raise PlaceholderError(
+            f"The placeholder in '{ellipsis(text, _SHOWN_WIDTH)}' is not valid ({error}). "
+            f"Use a field of .Service, .Node or .Task, such as {{{{.Node.Hostname}}}}. To "
+            f'write a literal {{{{, use {{{{"{{{{"}}}}.'
+        ) from None

@@ -1,0 +1,75 @@
+"""A container can be created without being started, and keeps its last task when it is stopped."""
+
+import pytest
+
+from swarm import api
+from swarm.model.containers import new_container_spec
+from swarm.model.messages import copy_with
+
+
+def container(restart=api.RESTART_CONDITION_NONE, **fields) -> api.ServiceSpec:
+    spec = copy_with(new_container_spec(), **fields)
+    spec.task.container.image = "nginx"
+    spec.task.restart.condition = restart
+    return spec
+
+
+def test_unstarted_task_is_placed_and_waits_for_its_start(cluster):
+    cluster.create_service("c", container(unstarted=True))
+    cluster.obey()
+    cluster.fail_over()
+    cluster.pass_time(60)
+    cluster.obey()
+    [task] = cluster.tasks("c")
+    assert (bool(task.node_id), task.desired_state) == (True, api.TASK_STATE_READY)
+    cluster.update_service("c", container())
+    cluster.obey()
+    assert [running.id for running in cluster.running("c")] == [task.id]
+
+
+def test_unstarted_task_of_a_lost_node_is_not_started(cluster):
+    cluster.create_service("c", container(unstarted=True))
+    [task] = cluster.tasks("c")
+    cluster.remove_node(task.node_id)
+    cluster.obey()
+    assert [task.desired_state for task in cluster.live("c")] == [api.TASK_STATE_READY]
+
+
+def test_unstarted_container_of_rm_outlives_a_rejection(cluster):
+    cluster.create_service("c", container(unstarted=True, remove_after_ns=0))
+    cluster.report(cluster.tasks("c")[0], api.TASK_STATE_REJECTED)
+    cluster.pass_time(60)
+    assert cluster.store.service("c") is not None
+
+
+def test_stopped_container_keeps_its_task_and_starts_again(cluster):
+    spec = container(api.RESTART_CONDITION_ANY)
+    cluster.create_service("c", spec)
+    cluster.obey()
+    [first] = cluster.running("c")
+    cluster.scale("c", 0)
+    cluster.obey()
+    cluster.fail_over()
+    cluster.pass_time(60)
+    assert [(t.id, t.status.state) for t in cluster.tasks("c")] == [
+        (first.id, api.TASK_STATE_SHUTDOWN)
+    ]
+    assert "c" not in cluster.store.dirty_services()
+    spec.task.force_update = 1
+    cluster.update_service("c", spec)
+    cluster.obey()
+    assert (len(cluster.running("c")), len(cluster.tasks("c"))) == (1, 2)
+
+
+@pytest.mark.parametrize("state", [api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED])
+def test_changing_a_stopped_container_does_not_start_it(cluster, state):
+    spec = container()
+    cluster.create_service("c", spec)
+    [task] = cluster.tasks("c")
+    cluster.report(task, state)
+    spec.replicated.replicas, spec.task.force_update = 0, 1
+    cluster.update_service("c", spec)
+    cluster.pass_time(60)
+    assert [kept.id for kept in cluster.tasks("c")] == [task.id]
+    cluster.remove_service("c")
+    assert not cluster.tasks("c")
