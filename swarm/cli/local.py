@@ -19,6 +19,7 @@ from swarm.local import cluster as clusters
 from swarm.local import partition, processes, record
 from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster
+from swarm.model.host_access import ALLOW_HELP, parse_allowed
 from swarm.model.runtimes import RUNTIME_HELP
 
 _COLUMNS = (
@@ -36,6 +37,7 @@ _COLUMNS = (
 local = DockerGroup("local", help="Manage a test cluster on this machine")
 
 
+_ALLOW = flags.Value("list", lambda text: ",".join(parse_allowed([text])))
 _runtime_option = click.option("--runtime", type=flags.STRING, default="auto", help=RUNTIME_HELP)
 _dir_option = click.option(
     "--dir",
@@ -49,13 +51,19 @@ _dir_option = click.option(
 @click.option("--managers", type=flags.UINT, default="3", help="Start this many managers")
 @click.option("--workers", type=flags.UINT, default="2", help="Start this many workers")
 @_runtime_option
+@click.option("--allow", type=_ALLOW, multiple=True, help=ALLOW_HELP)
 @_dir_option
-def up(managers: int, workers: int, runtime: str, folder: str | None) -> None:
+def up(
+    managers: int, workers: int, runtime: str, allow: tuple[str, ...], folder: str | None
+) -> None:
     if managers < 1:
         raise CliError("A cluster needs at least one manager. Use --managers 1 or more.")
     with _as_cli_errors(), _sigterm_interrupts():
-        made = clusters.up(_cluster_dir(folder), managers, workers, runtime, click.echo)
+        made = clusters.up(
+            _cluster_dir(folder), managers, workers, runtime, click.echo, ",".join(allow)
+        )
     click.echo(f"The cluster is ready: {len(made.nodes)} nodes, runtime {made.runtime}")
+    click.echo(f"Published ports answer on {made.nodes[0].host}, and on localhost if free there")
     option = f" --dir {shlex.quote(folder)}" if folder else ""
     click.echo(f'To use it: eval "$(swarmctl local env{option})"')
     click.echo(f"To remove it:  swarmctl local down{option}")

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from swarm import api
 from swarm.compose.errors import ComposeError
 from swarm.compose.fields import Fields
+from swarm.compose.host_access import parse_device_request
 from swarm.compose.tree import Scalar, at_path
 from swarm.model import defaults
 from swarm.model.docker import enum_names
@@ -143,6 +144,8 @@ def _apply_resources(task: api.TaskSpec, fields: Fields | None) -> None:
     if reservations is None:
         return
     _apply_amounts(task.resources.reservations, reservations)
+    requests = reservations.section_list("devices")
+    task.container.device_requests.extend(map(parse_device_request, requests))
     for generic in reservations.section_list("generic_resources"):
         discrete = generic.section("discrete_resource_spec")
         if discrete is None:

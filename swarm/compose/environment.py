@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import posixpath
+from collections.abc import Iterable
 from collections.abc import Mapping as Variables
 from dataclasses import replace
 from typing import TypeAlias
@@ -12,6 +14,7 @@ from swarm.compose.project import Contents, Note
 from swarm.compose.reading import Files
 from swarm.compose.references import source_names
 from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text
+from swarm.model.security_options import seccomp_profile_of
 
 # Values of the environment variables used by included Compose files, keyed by (location, name).
 Values: TypeAlias = dict[tuple[Place, str], str]
@@ -106,6 +109,16 @@ class Environment:
                     )
                     left_out.append(Note(node.place, text))
         return found, left_out
+
+    def read_seccomp_profiles(self, services: Iterable[Mapping], folder: str) -> Contents:
+        """Read the files that the services name in `security_opt`, or raise ComposeError."""
+        found: Contents = {}
+        for service in services:
+            for option in as_listing(service.get("security_opt"), "security_opt"):
+                if name := seccomp_profile_of(as_text(option, "security_opt")):
+                    path = posixpath.normpath(posixpath.join(folder, name))
+                    found["seccomp", name] = self._files.read_text(path, option.place).encode()
+        return found
 
     def _read_content(self, node: Mapping) -> bytes | None:
         file, named = node.get("file"), node.get("environment")

@@ -266,6 +266,7 @@ class Loader:
             for section in _SECTIONS[1:]
         }
         contents, left_out = environment.read_contents(sections, chosen.services)
+        contents |= environment.read_seccomp_profiles(services.values(), folder)
         unset = [
             Note(place, f'The "{variable}" variable is not set. Defaulting to a blank string.')
             for variable, place in self._unset.items()

@@ -55,8 +55,7 @@ def _parse_mount(volume: Fields, project: Project, names: Names, notes: list[Not
         raise volume.error("type", "needs a target")
     if (bind := volume.section("bind")) is not None:
         mount.bind_propagation = bind.text("propagation")
-        # We never create a bind mount's source. If it is missing on the node, the task fails.
-        bind.pop_node("create_host_path")
+        mount.bind_create_source = bool(bind.boolean("create_host_path"))
     if (options := volume.section("volume")) is not None:
         mount.volume_no_copy = bool(options.boolean("nocopy"))
     if (tmpfs := volume.section("tmpfs")) is not None:

@@ -9,8 +9,8 @@ from swarm.compose.fields import Fields
 from swarm.compose.project import Note
 from swarm.model.docker import enum_names
 from swarm.model.limits import PORT_MAX
+from swarm.model.networks import parse_host_ip
 
-_ANY_ADDRESS = ("", "0.0.0.0", "::")  # noqa: S104  (nothing listens here)
 _PUBLISHED = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 
 
@@ -21,13 +21,6 @@ def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> Non
     path = fields.path_of("ports")
     for port in fields.section_list("ports"):
         config = _parse_port(port)
-        if (address := port.text("host_ip")) not in _ANY_ADDRESS:
-            # The warning omits the port number so that a port range is reported only once.
-            text = (
-                f"{path}: the address {address} is ignored. The port is open at every address of "
-                "every node. Close it in your firewall if others must not reach it."
-            )
-            notes.append(Note(port.node.place_of("host_ip"), text))
         if config.protocol == api.PROTOCOL_SCTP:
             # Skip SCTP ports with a warning. Otherwise the manager would reject the whole stack.
             text = (
@@ -39,7 +32,7 @@ def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> Non
             continue
         for published in _published_ports(port):
             config.published_port = published
-            # We ignore host IPs, so entries that differ only in their host IP are duplicates.
+            # Files often list a port twice, for "0.0.0.0" and for "::".
             if config not in spec.endpoint.ports or not published:
                 spec.endpoint.ports.append(config)
 
@@ -51,6 +44,10 @@ def _parse_port(port: Fields) -> api.PortConfig:
     config = api.PortConfig(name=port.text("name"), target_port=target)
     config.protocol = port.enum_value("protocol", enum_names.PROTOCOL)
     config.publish_mode = port.enum_value("mode", enum_names.PUBLISH_MODE)
+    try:
+        config.host_ip = parse_host_ip(port.text("host_ip"))
+    except ValueError:
+        raise port.error("host_ip", "must be an IP address of a node") from None
     return config
 
 

@@ -9,7 +9,7 @@ from typing import TypeAlias
 from swarm.compose.errors import Place
 from swarm.compose.tree import Mapping
 
-# The contents of secrets and configs, keyed by section and name.
+# The contents of secrets, configs and seccomp profiles, keyed by section and name.
 Contents: TypeAlias = dict[tuple[str, str], bytes]
 
 

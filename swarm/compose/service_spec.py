@@ -13,6 +13,7 @@ from swarm import api
 from swarm.compose.deploy import apply_deploy, apply_restart
 from swarm.compose.errors import ComposeError
 from swarm.compose.fields import Fields
+from swarm.compose.host_access import apply_host_access
 from swarm.compose.mounts import apply_mounts
 from swarm.compose.names import Names
 from swarm.compose.networks import parse_references
@@ -24,14 +25,11 @@ from swarm.model.stacks import IMAGE_LABEL, STACK_LABEL
 
 # Maps ignored Compose keys to the explanation shown in their warning.
 _IGNORED_REASONS = {
-    "privileged": "privileged containers are not supported. Use cap_add.",
-    "devices": "devices are not supported",
     "pull_policy": "images are pulled only if the node doesn't have them",
     "attach": "see the output with logs",
     "develop": "files are not watched",
     "volumes_from": "use the same named volume in both services instead",
     "domainname": "put the domain in hostname",
-    "security_opt": "security options are not supported",
     "annotations": "use labels instead",
     "external_links": "put both services on the same external network",
 }
@@ -65,6 +63,7 @@ def service_spec(
     apply_deploy(spec, fields)
     apply_ports(spec, fields, notes)
     apply_mounts(spec.task.container, fields, project, names, notes)
+    apply_host_access(spec.task.container, fields, project, notes)
     apply_files(spec.task.container, fields, project, names)
     _apply_log_driver(spec.task, fields)
     _apply_dependencies(spec, fields, names, notes)

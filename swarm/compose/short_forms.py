@@ -83,6 +83,8 @@ def volume_mapping(written: str, place: Place) -> Mapping:
     entries["type"] = Scalar("bind" if is_bind else "volume", place)
     entries["source"] = Scalar(parts[0], place)
     entries["target"] = Scalar(parts[1], place)
+    if is_bind:
+        _set_nested(entries, "bind", "create_host_path", True, place)
     for option in parts[2].split(",") if len(parts) == 3 else ():
         _apply_option(option, entries, is_bind, place)
     return Mapping(entries, place)

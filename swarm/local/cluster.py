@@ -42,7 +42,9 @@ def default_folder() -> Path:
     return Path(state) / "swarm" / "local"
 
 
-def up(folder: Path, managers: int, workers: int, runtime: str, say: Say) -> LocalCluster:
+def up(
+    folder: Path, managers: int, workers: int, runtime: str, say: Say, allow: str = ""
+) -> LocalCluster:
     """Start a cluster and wait until all its nodes are ready.
 
     If this fails or is interrupted, remove the partial cluster. Raise LocalError or SwarmError.
@@ -51,7 +53,7 @@ def up(folder: Path, managers: int, workers: int, runtime: str, say: Say) -> Loc
     with record.locked(folder):
         _remove_unfinished(folder)
         try:
-            return _start_cluster(folder, managers, workers, runtime, say)
+            return _start_cluster(folder, managers, workers, runtime, say, allow)
         except BaseException:
             _remove_everything(folder)
             raise
@@ -65,12 +67,12 @@ def clear(folder: Path) -> None:
 
 
 def _start_cluster(
-    folder: Path, managers: int, workers: int, runtime: str, say: Say
+    folder: Path, managers: int, workers: int, runtime: str, say: Say, allow: str
 ) -> LocalCluster:
     chosen = _choose_runtime(folder, runtime, say)
     claim = addresses.claim(folder, managers + workers)
     try:
-        cluster = _plan_cluster(folder, claim, managers, chosen)
+        cluster = replace(_plan_cluster(folder, claim, managers, chosen), allow=allow)
         record.save(cluster)
         if claim.shared:
             say(_SHARED)
@@ -312,8 +314,8 @@ def _remove_folder(folder: Path, made: Sequence[Path]) -> None:
         # A killed build leaves its containers' root filesystems mounted.
         unmount_below(path)
         shutil.rmtree(path, ignore_errors=True)
-    (folder / record.FILE).unlink(missing_ok=True)
-    (folder / record.LOCK).unlink(missing_ok=True)
+    for name in (record.LOCALHOST_LOCK, record.FILE, record.LOCK):
+        (folder / name).unlink(missing_ok=True)
     with suppress(OSError):
         folder.rmdir()
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from swarm.local.errors import LocalError
-from swarm.local.record import LocalCluster, LocalNode
+from swarm.local.record import LOCALHOST_LOCK, LocalCluster, LocalNode
 from swarm.worker.runtime.processes import (
     ProcessId,
     is_alive,
@@ -60,6 +60,8 @@ def start(node: LocalNode, cluster: LocalCluster) -> None:
                 *("--advertise-addr", node.host),
                 *("--hostname", node.name),
                 *("--runtime", cluster.runtime),
+                *("--allow", cluster.allow),
+                *("--localhost-lock", str(cluster.folder / LOCALHOST_LOCK)),
             ],
             stdin=subprocess.DEVNULL,
             stdout=log,

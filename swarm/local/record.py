@@ -17,7 +17,7 @@ from swarm.daemon.sockets.unix_path import docker_socket_of
 from swarm.local.errors import LocalError
 
 MANAGER, WORKER = "manager", "worker"
-FILE, LOCK = "cluster.json", "lock"
+FILE, LOCK, LOCALHOST_LOCK = "cluster.json", "lock", "localhost.lock"
 
 _LOCK_TIMEOUT_S = 120.0
 _LOCK_POLL_S = 0.05
@@ -64,6 +64,7 @@ class LocalCluster:
     - `complete`: False until `local up` has finished.
     - `sockets`: a separate folder for sockets, if their paths would otherwise be too long.
     - `docker_host`: $DOCKER_HOST at creation, so that later commands use the same engine.
+    - `allow`: the value of `swarmd --allow` on all nodes.
     """
 
     folder: Path
@@ -73,6 +74,7 @@ class LocalCluster:
     complete: bool = False
     sockets: str = ""
     docker_host: str = ""
+    allow: str = ""
 
     def node(self, name: str) -> LocalNode:
         """Return the node with this name, or raise LocalError."""

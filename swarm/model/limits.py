@@ -60,6 +60,10 @@ NETWORKS_MAX = 2_000
 NETWORKS_PER_SERVICE_MAX = 128
 # A service's aliases are capped because they are resent to agents whenever a task starts or stops.
 ALIASES_MAX = 100
+# The addresses on which a service publishes one port are capped because each pair is compared.
+ADDRESSES_PER_PORT_MAX = 16
+# A node reports only this many ports that it can't listen on, to keep its description small.
+PORT_FAULTS_MAX = 20
 
 # A Dockerfile is read into memory by whoever parses it.
 DOCKERFILE_BYTES_MAX = 8 << 20
@@ -145,6 +149,7 @@ FROM_USER = FieldLimits(
         "network_name": 4 << 10,
         # Subnet strings must be short, because managers cache them after parsing.
         "subnet": 64,
+        "host_ip": 64,
     },
     # Keep networks and volumes small, so that a list of all of them fits in one message.
     message_bytes={"NetworkSpec": 8 << 10, "Volume": 8 << 10},

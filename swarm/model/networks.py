@@ -10,6 +10,8 @@ HOST = "host"
 NONE = "none"
 PREDEFINED = (HOST, NONE)
 
+LOCALHOST = "127.0.0.1"
+
 INGRESS_NAME = "ingress"
 INGRESS_SUBNET = "10.255.0.0/16"
 # Tasks that aren't attached to any network get an address from this node-local subnet.
@@ -70,6 +72,18 @@ def parse_host_ip(text: str) -> str:
     if address.is_multicast or "%" in text:
         raise ValueError(f"a port can't be published on the address {text}")
     return "" if address.is_unspecified else str(address)
+
+
+def format_host_port(host_ip: str, port: int | str) -> str:
+    """Return "80", "127.0.0.1:80" or "[::1]:80"."""
+    if not host_ip:
+        return str(port)
+    return f"[{host_ip}]:{port}" if ":" in host_ip else f"{host_ip}:{port}"
+
+
+def addresses_overlap(host_ip: str, other: str) -> bool:
+    """Return True if ports with these values of `host_ip` can't have the same number."""
+    return not host_ip or not other or host_ip == other
 
 
 def ip_of(address: api.NetworkAddress) -> str:

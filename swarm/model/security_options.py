@@ -46,6 +46,12 @@ def parse_security_options(
     return privileges
 
 
+def seccomp_profile_of(option: str) -> str:
+    """Return the file that an option such as "seccomp=chrome.json" names, or else ""."""
+    match = re.fullmatch("seccomp[=:](.+)", option, re.DOTALL)
+    return match[1] if match and match[1] not in ("unconfined", "builtin") else ""
+
+
 def format_security_options(privileges: api.Privileges) -> list[str]:
     """Return the privileges as the entries of Docker's HostConfig.SecurityOpt."""
     seccomp = {

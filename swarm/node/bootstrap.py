@@ -270,7 +270,7 @@ def describe_node(config: NodeConfig) -> api.NodeDescription:
             or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
             generic=parse_generic_resources(config.node_generic_resource),
         ),
-        engine=api.EngineDescription(labels=config.labels),
+        engine=api.EngineDescription(labels=config.labels, allowed=config.allow),
     )
     if excess := clamp_message(description, FROM_NODE):
         log.warning("Managers don't accept all that this node reports about itself: %s", excess)

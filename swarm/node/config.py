@@ -16,16 +16,17 @@ from typing import Any, cast
 
 from swarm.daemon.sockets.unix_path import docker_socket_of
 from swarm.model.generic_resources import parse_generic_resources
+from swarm.model.host_access import parse_allowed
 from swarm.model.runtimes import RUNTIMES
 from swarm.node.addresses import JOIN_PORT, split_host_port
 from swarm.node.errors import AddressError
 
 _HOSTNAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 # These settings take several values, which are separated by commas in environment variables.
-_LISTS = ("label", "node_generic_resource")
+_LISTS = ("label", "allow", "node_generic_resource")
 # SIGHUP can change only the log level and what the node reports about itself. Other settings need a
 # restart.
-_CHANGEABLE = ("label", "log_level", "cpus", "memory_bytes", "node_generic_resource")
+_CHANGEABLE = ("label", "allow", "log_level", "cpus", "memory_bytes", "node_generic_resource")
 
 
 class ConfigError(Exception):
@@ -59,6 +60,11 @@ class NodeConfig:
     memory_bytes: int = 0
     # Each resource is KIND=COUNT, or KIND=NAME for a named device.
     node_generic_resource: tuple[str, ...] = ()
+    # The kinds of host access that tasks may have, such as "devices".
+    allow: tuple[str, ...] = ()
+    # The nodes of a `swarmctl local` cluster share this file. The node that locks it serves the
+    # published ports on localhost.
+    localhost_lock: str = ""
 
     @property
     def docker_socket_path(self) -> Path:
@@ -162,7 +168,18 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
         cpus=_not_negative(values, "cpus", float),
         memory_bytes=int(_not_negative(values, "memory_bytes", int)),
         node_generic_resource=generic,
+        allow=_read_allowed(values),
+        localhost_lock=str(values.get("localhost_lock") or ""),
     )
+
+
+def _read_allowed(values: Mapping[str, Any]) -> tuple[str, ...]:
+    given = values.get("allow")
+    texts = (given,) if isinstance(given, str) else _read_list(values, "allow", '"KIND"')
+    try:
+        return tuple(parse_allowed(texts))
+    except ValueError as error:
+        raise ConfigError(f"allow: {error}") from None
 
 
 def _read_int(values: Mapping[str, Any], name: str, default: int) -> int:
@@ -183,10 +200,10 @@ def _not_negative(values: Mapping[str, Any], name: str, kind: type[int] | type[f
     raise ConfigError(f"{_flag_name(name)} '{values[name]}' is not a number above 0")
 
 
-def _read_list(values: Mapping[str, Any], name: str) -> tuple[str, ...]:
+def _read_list(values: Mapping[str, Any], name: str, form: str = '"KEY=VALUE"') -> tuple[str, ...]:
     given = values.get(name, ())
     if isinstance(given, str) or not isinstance(given, Sequence):
-        raise ConfigError(f'{_flag_name(name)} must be a list of "KEY=VALUE"')
+        raise ConfigError(f"{_flag_name(name)} must be a list of {form}")
     return tuple(str(text) for text in cast("Sequence[object]", given))
 
 

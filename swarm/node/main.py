@@ -16,6 +16,7 @@ import click
 
 from swarm.daemon.priority import prefer_this_process, prefer_this_session
 from swarm.daemon.sockets.listener import allow_many_connections
+from swarm.model.host_access import ALLOW_HELP
 from swarm.model.runtimes import RUNTIME_HELP
 from swarm.node import config as settings
 from swarm.node.config import ConfigError, NodeConfig, reload_config
@@ -105,13 +106,15 @@ class _Group(_Command, click.Group):
     metavar="KIND=VALUE",
     help="Offer a resource: KIND=COUNT, or KIND=NAME for each one",
 )
+@click.option("--allow", multiple=True, metavar="KINDS", help=ALLOW_HELP)
+@click.option("--localhost-lock", metavar="FILE", hidden=True)
 @click.version_option(VERSION, prog_name="swarmd")
 @click.pass_context
 def command(ctx: click.Context, **flags: Any) -> None:
     """Run this machine as a node of a cluster.
 
-    Containers keep running when swarmd stops. SIGHUP makes it read labels, log level and resources
-    from the settings again.
+    Containers keep running when swarmd stops. SIGHUP makes it read labels, log level, resources
+    and the allowed host access from the settings again.
     """
     given = {name: value for name, value in flags.items() if value not in (None, ())}
     try:

@@ -374,6 +374,7 @@ class Node:
             "managers": self._managers_for_agent(),
             "hostname": config.hostname,
             "runtime": config.runtime,
+            "localhost_lock": config.localhost_lock,
             "docker_socket": str(config.docker_socket_path),
             "listen_host": addresses.listen_host,
             "advertise_host": addresses.advertise_host,
@@ -593,6 +594,7 @@ def _settings_of_agent(config: NodeConfig) -> dict[str, Any]:
         "cpus": config.cpus,
         "memory_bytes": config.memory_bytes,
         "generic_resources": list(config.node_generic_resource),
+        "allowed": list(config.allow),
     }
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from swarm import api
@@ -10,6 +10,7 @@ from swarm.model.networks import ip_of
 from swarm.simulation.containers import Containers
 from swarm.simulation.files import check_row
 from swarm.simulation.invariants.files import check_given, check_held
+from swarm.simulation.invariants.host_access import check_allowed
 from swarm.simulation.loop import Restartable
 from swarm.simulation.violation import Violation
 from swarm.worker.core import effects, events
@@ -132,6 +133,8 @@ class AgentHost(Restartable):
         self._wake_at: float | None = None
         # The version of the most recent task assignments applied by this agent process.
         self._position = (0, 0)
+        # The host access that the agent was last told to allow.
+        self._allowed: Sequence[str] = ()
         self._paused = False
         self._backlog: list[events.Event] = []
         # Maps each stopping task's ID to the monotonic time at which its ports were closed.
@@ -224,6 +227,8 @@ class AgentHost(Restartable):
             return
         loop, clock = self.cluster.loop, self.machine.clock
         self.cluster.note(self.name, "agent >", event)
+        if isinstance(event, events.Loaded | events.Described):
+            self._allowed = event.description.engine.allowed
         try:
             requested = core.handle(event, clock.monotonic(loop.now), clock.unix_ns(loop.now))
         except Violation:
@@ -286,8 +291,11 @@ class AgentHost(Restartable):
                     lambda: self.submit(events.RuntimeListed(containers.list_containers())),
                 )
             case effects.Prepare(run):
+                check_allowed(self.name, run, self._allowed)
                 self._submit_after(*containers.prepare(run))
             case effects.Start(task_id):
+                if (container := containers.by_task.get(task_id)) and container.started is None:
+                    check_allowed(self.name, container.run, self._allowed)
                 now_ns = self.machine.clock.unix_ns(self.cluster.loop.now)
                 self._submit_after(*containers.start(task_id, now_ns))
             case effects.Wait(task_id):

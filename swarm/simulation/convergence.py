@@ -141,7 +141,7 @@ def _service_problem(service: api.Service, spec: api.ServiceSpec, store: Store) 
 
 
 def _nodes_problem(store: Store) -> str | None:
-    """Describe a node whose tasks reserve more resources than it has, or return None.
+    """Describe a node whose tasks need more than it has or allows, or return None.
 
     Services that the reconciler has set aside after an error don't count, because it never evicts
     their tasks.
@@ -163,6 +163,8 @@ def _nodes_problem(store: Store) -> str | None:
             or not names_of(g for t in tasks for g in t.assigned_generic) <= names_of(has.generic)
         ):
             return f"node {node.id} has less than its tasks reserve"
+        if any(demand.access_missing_on(node) for demand in demands):
+            return f"node {node.id} has a task whose host access it doesn't allow"
     return None
 
 

@@ -15,6 +15,7 @@ from swarm import api
 from swarm.manager.core import events as ev
 from swarm.manager.core.store import View
 from swarm.manager.core.validate.node import new_node
+from swarm.model.host_access import KINDS
 from swarm.simulation import control
 from swarm.simulation.agent_host import AgentHost
 from swarm.simulation.containers import Containers
@@ -56,6 +57,8 @@ class Machine:
         )
         # The resources that the agent will detect the next time it starts.
         self.resources = self.whole
+        # The host access in the machine's settings. The agent reads it when it starts or reloads.
+        self.allowed: tuple[str, ...] = KINDS if cluster.scenario.has_host_access else ()
         self.description = api.NodeDescription(
             hostname=name,
             platform=api.Platform(architecture="x86_64", os="linux"),
@@ -103,11 +106,18 @@ class Machine:
         if self.powered and self.agent.core is None:
             description = deepcopy(self.description)
             description.engine.engine_version = f"1.{self.agent.epoch}"
+            description.engine.allowed[:] = self.allowed
             description.resources.CopyFrom(self.resources)
             if self.cluster.scenario.has_networks:
                 description.data_path.CopyFrom(self.router.data_path)
             self.description = description
             self.agent.start(self.full_description())
+
+    def reload_settings(self) -> None:
+        """Tell a running agent what the machine allows now, as SIGHUP does."""
+        self.description = deepcopy(self.description)
+        self.description.engine.allowed[:] = self.allowed
+        self.agent.submit(agent_events.Described(self.description))
 
     def full_description(self) -> api.NodeDescription:
         """Return the machine's node description, including its volumes."""

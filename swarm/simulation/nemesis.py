@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING
 from swarm import api
 from swarm.manager.core import events as ev
 from swarm.manager.core.validate import node
+from swarm.model.host_access import KINDS
 from swarm.simulation import control
 from swarm.simulation.disk_faults import DiskFaults
+from swarm.simulation.host_access import change_allowed
 from swarm.simulation.hostile import Hostile
 from swarm.simulation.loop import Wait, spawn
 from swarm.simulation.machine import Machine
@@ -18,6 +20,7 @@ from swarm.simulation.manager_host import ManagerHost
 from swarm.simulation.network import NetworkFaults
 from swarm.simulation.new_cluster import force_new_cluster
 from swarm.simulation.router_faults import RouterFaults
+from swarm.simulation.scenario import HOST_ACCESS
 from swarm.simulation.specs import leave_zone, quarter_of
 from swarm.simulation.violation import Violation
 from swarm.simulation.workload import Client
@@ -42,6 +45,7 @@ class Nemesis:
         self._operator = Client(cluster, 0)
         self._disks = DiskFaults(cluster, self._rng, self._operator)
         hostile = Hostile(cluster)
+        access_rng = cluster.streams.of("allowed")
         self._over = False
         self._under_way = 0
         self._faults: dict[str, tuple[float, _Fault]] = {
@@ -67,6 +71,7 @@ class Nemesis:
             "force_new_cluster": (9.0, lambda: force_new_cluster(cluster, self._rng)),
             "hostile_worker": (3.0, hostile.act_as_worker),
             "hostile_client": (1.0, hostile.act_as_client),
+            HOST_ACCESS: (1.0, lambda: change_allowed(cluster, access_rng)),
         }
 
     def start_faults(self) -> None:
@@ -113,7 +118,7 @@ class Nemesis:
         """Adjust nodes and services so that the desired state can be reached.
 
         All nodes are reactivated and services are shrunk to fit. In larger clusters, one node may
-        be drained and another loses most of its resources.
+        be drained and another loses most of its resources and all host access.
         """
         while others_ask() or self._under_way:
             yield 0.2
@@ -144,8 +149,9 @@ class Nemesis:
 
     def _set_resources(self, machine: Machine, *, less: bool) -> None:
         resources = quarter_of(machine.whole) if less else machine.whole
-        if machine.resources != resources:
-            machine.resources = resources
+        allowed = KINDS if self._cluster.scenario.has_host_access and not less else ()
+        if (machine.resources, machine.allowed) != (resources, allowed):
+            machine.resources, machine.allowed = resources, allowed
             machine.agent.crash()
             machine.start_agent()
 

@@ -60,7 +60,10 @@ WITHOUT_NETWORKS = (*FAULTS, *HOSTILE)
 # Selecting any of these faults turns on overlay networks. The one named "networks" only turns them
 # on and injects no failures.
 NETWORK_FAULTS = ("networks", "failed_steps", "interrupted_steps", "deleted_facts", "visiting_node")
-EVERY_FAULT = (*WITHOUT_NETWORKS, *NETWORK_FAULTS)
+# With this fault, services ask for host access and for ports on one address, and nodes keep
+# changing what they allow.
+HOST_ACCESS = "host_access"
+EVERY_FAULT = (*WITHOUT_NETWORKS, *NETWORK_FAULTS, HOST_ACCESS)
 
 
 @dataclass(slots=True)
@@ -101,6 +104,10 @@ class Scenario:
     def has_networks(self) -> bool:
         return not self.faults.isdisjoint(NETWORK_FAULTS)
 
+    @property
+    def has_host_access(self) -> bool:
+        return HOST_ACCESS in self.faults
+
 
 def draw_scenario(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
     """Return the scenario for a seed, using only the faults in `allowed`."""
@@ -114,6 +121,9 @@ def draw_scenario(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
     poisoned = Streams(seed).of("poison").random() < 0.25
     if POISON in allowed and (poisoned or allowed == {POISON}):
         faults |= {POISON}
+    has_access = Streams(seed).of("host access").random() < 0.2
+    if HOST_ACCESS in allowed and (has_access or not allowed.issuperset(EVERY_FAULT)):
+        faults |= {HOST_ACCESS}
     hostile = _draw_hostile(Streams(seed).of("hostile"), allowed)
     skewed = "clock_skew" in faults
     fault_period_s, clients = rng.uniform(8.0, 20.0), rng.randint(1, 3)

@@ -9,10 +9,12 @@ from swarm import api
 from swarm.manager.core.orchestrator.update_status import is_paused
 from swarm.manager.core.scheduler.volumes import volumes_in_use
 from swarm.manager.core.store import View
+from swarm.model.host_access import needed_access
 from swarm.model.modes import is_job
 from swarm.model.stacks import STACK_LABEL
 from swarm.model.tasks import is_desired_running
 from swarm.simulation.containers import BROKEN_IMAGE, JOB_IMAGE
+from swarm.simulation.host_access import clear_needs
 
 _SECOND_NS = 1_000_000_000
 
@@ -125,9 +127,10 @@ def leave_zone(spec: api.NodeSpec) -> None:
     spec.annotations.labels.pop(_ZONE, None)
 
 
-def has_reservations(spec: api.ServiceSpec) -> bool:
+def is_demanding(spec: api.ServiceSpec) -> bool:
+    """Return True if the service reserves resources or needs host access."""
     reserved = spec.task.resources.reservations
-    return reserved.nano_cpus > 0 or len(reserved.generic) > 0
+    return reserved.nano_cpus > 0 or bool(reserved.generic or needed_access(spec.task))
 
 
 def relax_max_replicas(spec: api.ServiceSpec) -> None:
@@ -209,4 +212,5 @@ def fit_on_one_node(spec: api.ServiceSpec) -> None:
     """Relax a service's limits so that all of its tasks fit on the node that has its volume."""
     if spec.task.container.mounts:
         spec.task.resources.Clear()
+        clear_needs(spec.task.container)
         spec.task.placement.max_replicas_per_node = 0

@@ -86,13 +86,16 @@ def walk_from_task(routers: Routers, node_id: str, source: str, destination: str
     return [_deliver_packet(routers, router, source, target) for target in targets]
 
 
-def walk_from_outside(routers: Routers, node_id: str, protocol: str, port: int) -> list[Outcome]:
-    """Trace an external client's packet to a published port, and check the return path.
+def walk_from_outside(
+    routers: Routers, node_id: str, protocol: str, port: int, address: str = ""
+) -> list[Outcome]:
+    """Trace an external client's packet to a port at a node's address, and check the return path.
 
-    Return an empty list if the agent's proxy serves the port instead of the kernel.
+    Return an empty list if the port is closed, or if the agent's proxy serves it.
     """
     router = routers[node_id]
-    if router.find_value("published", protocol, port) is None:
+    keys = (("published", protocol, port), ("published_at", protocol, port, address))
+    if all(router.find_value(*key) is None for key in keys):
         return []
     outcomes: list[Outcome] = []
     for target in _list_targets(router, "ports", "port_slots", (protocol, port)) or [""]:

@@ -11,7 +11,7 @@ from swarm import api
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import abandoned_volumes, node, service
 from swarm.model.modes import is_job, is_per_node
-from swarm.simulation import control, overlays, specs
+from swarm.simulation import control, host_access, overlays, specs
 from swarm.simulation.doomed import draw_doomed
 from swarm.simulation.files import ClientFiles
 from swarm.simulation.invariants.history import WRITER, IntendedWrite, writer_of
@@ -49,6 +49,7 @@ class Client:
         self._stops_rng = cluster.streams.of(f"stops/{number}")
         self._extras_rng = cluster.streams.of(f"extras/{number}")
         self._networks_rng = cluster.streams.of(f"overlays/{number}")
+        self._access_rng = cluster.streams.of(f"host access/{number}")
         # The overlay networks that existed when this client last listed them.
         self._networks: list[api.Network] = []
         # The first client acts as the administrator and always gets the longest timeout.
@@ -168,6 +169,8 @@ class Client:
             specs.draw_endpoint(self._extras_rng, spec)
             if self._placement_rng.random() < 0.3:
                 specs.draw_demand(self._placement_rng, spec)
+            if self._cluster.scenario.has_host_access and self._access_rng.random() < 0.4:
+                host_access.draw_needs(self._access_rng, spec)
         elif draw < 0.95:
             pass  # Submitting the same spec again resumes a paused update.
         else:
@@ -292,7 +295,8 @@ class Client:
     def make_it_fit(self, *, on_every_node: bool) -> control.Steps:
         """Shrink, repair or remove services until all of their tasks can run.
 
-        Unless `on_every_node` is set, global services with reservations are removed too.
+        Unless `on_every_node` is set, global services that need resources or host access are
+        removed too.
         """
         while True:
             services = yield from self._list_services()
@@ -301,7 +305,7 @@ class Client:
             reserving = 0
             surplus: list[tuple[str, int, api.ServiceSpec, bool]] = []
             for service_id, version, old in services:
-                reserving += specs.has_reservations(old)
+                reserving += specs.is_demanding(old)
                 spec = deepcopy(old)
                 # Set `replicas` only if needed, because setting it turns a global service into a
                 # replicated one.
@@ -311,7 +315,7 @@ class Client:
                 overlays.leave_small_network(spec)
                 specs.relax_max_replicas(spec)
                 specs.fit_on_one_node(spec)
-                everywhere = specs.has_reservations(old) and is_per_node(old)
+                everywhere = specs.is_demanding(old) and is_per_node(old)
                 if reserving > _RESERVING_MAX or (everywhere and not on_every_node):
                     surplus.append((service_id, version, old, True))
                 elif spec != old:
@@ -388,6 +392,8 @@ class Client:
             specs.draw_updates(rng, spec)
             specs.draw_endpoint(self._extras_rng, spec)
         specs.draw_demand(self._placement_rng, spec)
+        if self._cluster.scenario.has_host_access:
+            host_access.draw_needs(self._access_rng, spec)
         specs.draw_run(self._runs_rng, spec)
         specs.draw_volume(self._volumes_rng, spec)
         if self._networks:

@@ -76,6 +76,7 @@ class AgentDependencies:
     images: NodeImages | None = None
     # The caller is responsible for closing the router, which is None if networking is unsupported.
     router: Router | None = None
+    localhost_lock: str = ""
     docker_socket: TaskDockerSocket | None = None
 
 
@@ -97,7 +98,12 @@ class Agent:
         self._disk = ThreadPoolExecutor(1, "agent-database")
         self._streams = ManagerStreams(dependencies.open_channel, self.deliver)
         ports = NodePorts(
-            self._node_id, dependencies.listen_host, dependencies.advertise_host, self._send_warning
+            self._node_id,
+            dependencies.listen_host,
+            dependencies.advertise_host,
+            self._send_warning,
+            lambda faults: self.deliver(events.PortFaultsChanged(faults)),
+            dependencies.localhost_lock,
         )
         self._network = NodeNetwork(ports, dependencies.router, self.deliver)
         self._inbox: deque[events.Event] = deque()

@@ -91,6 +91,8 @@ class Config:
     cpus: float = 0.0
     memory_bytes: int = 0
     generic_resources: list[str] = field(default_factory=list[str])
+    allowed: list[str] = field(default_factory=list[str])
+    localhost_lock: str = ""
     parallel_starts: int = 4
     log_level: str = "info"
 
@@ -246,6 +248,7 @@ class Process:
                 Path(config.docker_socket),
                 runs_containers=choice.runtime.capabilities.runs_containers,
             ),
+            localhost_lock=config.localhost_lock,
         )
         agent = self._agent = Agent(core, dependencies, self._on_notice)
         description = self._describe_node()
@@ -387,6 +390,7 @@ def describe(config: Config, choice: Choice) -> api.NodeDescription:
         engine=api.EngineDescription(
             engine_version=VERSION,
             labels=config.labels,
+            allowed=config.allowed,
             runtime=choice.runtime.name,
             runtime_reason=_runtime_reason(config.runtime, choice),
         ),

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import dataclasses
 import itertools
+import json
 import os
 import shutil
 import tarfile
@@ -17,10 +18,13 @@ import pytest
 from database_image import DATABASE, write_database_image
 
 from swarm import api
+from swarm.model.devices import parse_device, parse_gpus
+from swarm.model.security_options import parse_security_options
 from swarm.worker.core.run import NodeFacts, task_labels, task_run
 from swarm.worker.logs import send_logs
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE, write_demo_image
 from swarm.worker.runtime.docker.runtime import DockerRuntime
+from swarm.worker.runtime.oci import devices
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import (
     Attachment,
@@ -37,6 +41,7 @@ from swarm.worker.runtime.port import (
     TaskFile,
     TaskRun,
 )
+from tests.local_clusters import until
 from tests.task_runs import make_run
 
 numbers = itertools.count()
@@ -461,6 +466,91 @@ async def test_every_field_of_a_container_spec_reaches_the_container(
     }
     await runtime.remove("t1")
     assert laid_secrets("t1") == []
+
+
+NAMESPACES = [str(Path("/proc/self/ns", kind).readlink()) for kind in ("pid", "ipc")]
+
+
+async def run_script(runtime: Runtime, script: str, **fields: object) -> list[str]:
+    """Run a shell script to its end, and return the words that it printed."""
+    task_id = f"t{next(numbers)}"
+    await runtime.prepare(sh(task_id, script, **fields))
+    await runtime.start(task_id)
+    await runtime.wait(task_id)
+    lines = await output(runtime, task_id)
+    return b"".join(data for stream, data in lines if stream == "stdout").decode().split()
+
+
+# Docker 20.10 can't start a privileged container on a machine that lacks one of the capabilities.
+@pytest.mark.parametrize("node", ["oci"], indirect=True)
+async def test_only_a_privileged_container_controls_the_kernel(runtime: Runtime):
+    script = """
+        mount -t tmpfs none /tmp && echo mounts
+        true </dev/loop-control && echo devices
+        grep -q ' /sys sysfs rw' /proc/mounts && echo sys
+        grep -q '^Seccomp:.0' /proc/self/status && echo unconfined
+    """
+    assert await run_script(runtime, script) == []
+    granted = await run_script(runtime, script, privileged=True)
+    assert granted == ["mounts", "devices", "sys", "unconfined"]
+
+
+async def test_devices_namespaces_and_security_options_apply(runtime: Runtime, tmp_path: Path):
+    script = """
+        true </dev/mine && echo reads
+        (true >/dev/mine) || echo read-only
+        readlink /proc/self/ns/pid; readlink /proc/self/ns/ipc
+        grep NoNewPrivs /proc/self/status
+        mkdir /tmp/denied || echo filtered
+        echo hello >/data/file
+        sleep 1000 & echo $!
+    """
+    rule = {"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO"}
+    profile = json.dumps({"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [rule]})
+    folder = tmp_path / "not" / "yet"
+    *shown, leftover = await run_script(
+        runtime,
+        script,
+        devices=[parse_device("/dev/loop-control:/dev/mine:r")],
+        host_pid=True,
+        host_ipc=True,
+        privileges=parse_security_options(["no-new-privileges", f"seccomp={profile}"]),
+        mounts=[api.Mount(source=str(folder), target="/data", bind_create_source=True)],
+    )
+    assert shown == ["reads", "read-only", *NAMESPACES, "NoNewPrivs:", "1", "filtered"]
+    assert (folder / "file").read_text() == "hello\n"
+    until(
+        lambda: not Path("/proc", leftover, "exe").exists(),
+        saying="the container's last process ends",
+    )
+
+
+@pytest.mark.parametrize("node", ["oci"], indirect=True)
+async def test_cdi_device_brings_its_files_and_hooks(
+    runtime: Runtime, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
+    (tmp_path / "library").write_text("library")
+    edits = {
+        "env": ["GPU=yes"],
+        "deviceNodes": [{"path": "/dev/gpu0", "hostPath": "/dev/loop-control"}],
+        "mounts": [
+            {"hostPath": f"{tmp_path}/library", "containerPath": "/so", "options": ["bind"]}
+        ],
+        "hooks": [
+            {
+                "hookName": "createContainer",
+                "path": "/bin/touch",
+                "args": ["touch", f"{tmp_path}/hooked"],
+            }
+        ],
+    }
+    described = {"kind": "nvidia.com/gpu", "devices": [{"name": "all", "containerEdits": edits}]}
+    (tmp_path / "gpu.json").write_text(json.dumps(described))
+    monkeypatch.setattr(devices, "CDI_FOLDERS", (tmp_path,))
+    script = "true </dev/gpu0 && echo $GPU && cat /so"
+    shown = await run_script(runtime, script, device_requests=[parse_gpus("all")])
+    assert shown == ["yes", "library"]
+    assert (tmp_path / "hooked").exists()
 
 
 async def test_a_command_that_is_not_there(runtime: Runtime):

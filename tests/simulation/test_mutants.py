@@ -10,6 +10,7 @@ import sys
 
 import pytest
 from simulation.cluster_searches import CLUSTER_SEARCHES, IN_USE
+from simulation.host_searches import HOST_SEARCHES
 from simulation.network_searches import CONVERGES, NETWORK_SEARCHES
 from simulation.search import Search
 
@@ -175,6 +176,7 @@ SEARCHES = {
     "secret-kept": Search(FAULTS, 20, ("a node holds what its tasks need",), at=1),
     "secret-in-use-goes": Search(FAULTS, 40, IN_USE),
     **CLUSTER_SEARCHES,
+    **HOST_SEARCHES,
     **NETWORK_SEARCHES,
 }
 
@@ -191,6 +193,7 @@ SLOW = (
     "secrets-of-paused-update",
     "stop-awaited-a-minute",
     *(name for name, search in NETWORK_SEARCHES.items() if CONVERGES[0] in search.invariants),
+    *(name for name, search in HOST_SEARCHES.items() if search.invariants == CONVERGES),
 )
 
 

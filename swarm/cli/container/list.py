@@ -23,11 +23,11 @@ from swarm.cli.output.names import (
     passes_filters,
 )
 from swarm.cli.output.tables import Column, print_list
+from swarm.cli.service.port_flag import format_port
 from swarm.cli.service.update import change_service, scale_to
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.containers import list_containers, read_container
 from swarm.model.containers import ALIVE_STATES, STATES, Container, is_container, object_id_of
-from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.tasks import is_terminal
 from swarm.model.units import NS_PER_SECOND, ellipsis, human_duration, quote, truncate_id
 
@@ -247,10 +247,7 @@ def _container_row(
         "State": container.state,
         "CreatedAt": time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", created),
         **label_fields(container.labels),
-        "Ports": ", ".join(
-            f"*:{port.published_port}->{port.target_port}/{PROTOCOL.name_of(port.protocol)}"
-            for port in container.service.ports
-        ),
+        "Ports": ", ".join(map(format_port, container.service.ports)),
         "Names": container.service.name,
         "Node": nodes.get(container.task.task.node_id, "") if container.task else "",
     }

@@ -103,7 +103,7 @@ def _container_lines(container: Json) -> list[str]:
         lines.append(f" Init:\t\t{str(container['Init']).lower()}")
     if container.get("User"):
         lines.append(f" User: {container['User']}")
-    lines += _capability_lines(container)
+    lines += _capability_lines(container) + _host_access_lines(container)
     if container.get("Sysctls"):
         lines.append("SysCtls:")
         lines += [f" {key}: {value}" for key, value in sorted(container["Sysctls"].items())]
@@ -112,6 +112,17 @@ def _container_lines(container: Json) -> list[str]:
         lines += [f" {u['Name']}: {u['Soft']}:{u['Hard']}" for u in container["Ulimits"]]
     lines += _mount_lines(container.get("Mounts", []))
     return lines + _reference_lines(container, "Config") + _reference_lines(container, "Secret")
+
+
+def _host_access_lines(container: Json) -> list[str]:
+    switches = ("Privileged", "HostPID", "HostIPC")
+    lines = [f" {key}:\ttrue" for key in switches if container.get(key)]
+    lines += [f" Device:\t{device['PathOnHost']}" for device in container.get("Devices", [])]
+    for request in container.get("DeviceRequests", []):
+        count = request.get("Count", 0)
+        which = ", ".join(request.get("DeviceIDs", [])) or ("all" if count < 0 else count)
+        lines.append(f" GPUs:\t\t{which}")
+    return lines
 
 
 def _capability_lines(container: Json) -> list[str]:
@@ -186,6 +197,7 @@ def _port_lines(ports: Iterable[Json]) -> list[str]:
             f"  Protocol = {port['Protocol']}",
             f"  TargetPort = {port['TargetPort']}",
             f"  PublishMode = {port['PublishMode']}",
+            *([f"  HostIP = {port['HostIP']}"] if "HostIP" in port else []),
         ]
     return ["Ports:", *lines] if lines else []
 
@@ -310,6 +322,8 @@ def _engine_lines(engine: Json) -> list[str]:
     if names:
         lines += ["Plugins:", *(f" {kind}:\t\t{', '.join(names[kind])}" for kind in sorted(names))]
     lines.append(f"Engine Version:\t\t{engine.get('EngineVersion', '')}")
+    if allowed := engine.get("Allowed"):
+        lines.append(f"Allows:\t\t\t{', '.join(allowed)}")
     return lines + _label_lines(engine, "Engine Labels:")
 
 

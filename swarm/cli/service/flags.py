@@ -33,6 +33,7 @@ from swarm.cli.service.file_flag import parse_config, parse_secret
 from swarm.cli.service.mount_flag import parse_mount, parse_tmpfs, parse_volume
 from swarm.cli.service.port_flag import parse_publish
 from swarm.model import defaults
+from swarm.model.devices import parse_device
 from swarm.model.docker import enum_names
 from swarm.model.docker.restart import parse_restart
 from swarm.model.generic_resources import parse_reservation
@@ -109,6 +110,7 @@ _COMMAND = Value("command", values.parse_command)
 _COUNT = values.int_between(0, 2**32 - 1)
 _HOST = Value("list", values.parse_host)
 _LABEL = Value("list", values.parse_label)
+_NAMESPACE = Value("string", values.parse_namespace_mode)
 _NETWORK = Value("network", values.parse_network)
 _PORT = Value("port", parse_publish)
 _SPREAD = Value("pref", values.parse_spread)
@@ -189,6 +191,21 @@ FLAGS: tuple[Flag, ...] = (
              item="a Sysctl option", convert=values.to_map, update=merge.key_values),
     Flag("--log-driver", "", STRING, SERVICE, "Logging driver for service"),
     ListFlag("--log-opt", "", LIST, SERVICE, "Logging driver options"),
+
+    # Flags for access to the node. Except for --security-opt, they need `swarmd --allow`.
+    Flag("--privileged", "task.container.privileged", BOOL, ALL,
+         "Give extended privileges to this container"),
+    ListFlag("--device", "task.container.devices", Value("list", parse_device), ALL,
+             "Add a host device to the container",
+             item="a host device", rm_by="path", update=merge.devices),
+    Flag("--gpus", "task.container.device_requests",
+         Value("gpu-request", values.parse_gpu_requests), ALL,
+         "GPU devices to add to the container ('all' to pass all GPUs)"),
+    Flag("--pid", "task.container.host_pid", _NAMESPACE, ALL,
+         'PID namespace to use ("host", "private")'),
+    Flag("--ipc", "task.container.host_ipc", _NAMESPACE, ALL,
+         'IPC mode to use ("host", "private")'),
+    ListFlag("--security-opt", "", LIST, ALL, "Security Options"),
 
     # Flags for the container's filesystem.
     Flag("--read-only", "task.container.read_only", BOOL, ALL,

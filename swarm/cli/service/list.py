@@ -22,6 +22,7 @@ from swarm.client import Client
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.service import readable_spec_to_json, service_to_json
+from swarm.model.networks import format_host_port
 from swarm.model.units import truncate_id
 
 FILTERS = ("id", "label", "mode", "name")
@@ -149,7 +150,7 @@ def display_ports(ports: Iterable[api.PortConfig]) -> str:
     identical.
     """
     ingress = [port for port in ports if port.publish_mode == api.PUBLISH_MODE_INGRESS]
-    ingress.sort(key=lambda port: (port.protocol, port.published_port))
+    ingress.sort(key=lambda port: (port.protocol, port.host_ip, port.published_port))
     runs: list[list[api.PortConfig]] = []
     for port in ingress:
         if runs and _extends_run(runs[-1], port):
@@ -161,7 +162,9 @@ def display_ports(ports: Iterable[api.PortConfig]) -> str:
 
 def _extends_run(run: list[api.PortConfig], port: api.PortConfig) -> bool:
     first, last = run[0], run[-1]
-    if port.protocol != last.protocol or port.published_port != last.published_port + 1:
+    if (port.protocol, port.host_ip) != (last.protocol, last.host_ip):
+        return False
+    if port.published_port != last.published_port + 1:
         return False
     step = port.target_port - last.target_port
     if len(run) == 1:
@@ -172,7 +175,8 @@ def _extends_run(run: list[api.PortConfig], port: api.PortConfig) -> bool:
 def _format_run(run: list[api.PortConfig]) -> str:
     published = _format_range(run[0].published_port, run[-1].published_port)
     target = _format_range(run[0].target_port, run[-1].target_port)
-    return f"*:{published}->{target}/{PROTOCOL.name_of(run[0].protocol)}"
+    source = format_host_port(run[0].host_ip or "*", published)
+    return f"{source}->{target}/{PROTOCOL.name_of(run[0].protocol)}"
 
 
 def _format_range(first: int, last: int) -> str:

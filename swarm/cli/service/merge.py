@@ -53,6 +53,14 @@ def ulimits(
     return [by_name[name] for name in sorted(by_name) if name not in removed]
 
 
+def devices(
+    current: Iterable[api.Device], added: Iterable[api.Device], removed: _Texts
+) -> list[api.Device]:
+    """Add devices, and remove them by their path on the node or in the container."""
+    kept = (d for d in current if d.source not in removed and d.target not in removed)
+    return list({device.target or device.source: device for device in (*kept, *added)}.values())
+
+
 def generic_resources(
     current: Iterable[api.GenericResource], added: Iterable[api.GenericResource], removed: _Texts
 ) -> list[api.GenericResource]:
@@ -116,9 +124,13 @@ def _match_networks(
 
 
 def ports(current: _Ports, added: Iterable[_Ports], removed: Iterable[_Ports]) -> _Ports:
-    """Add and remove published ports. Removals match on protocol, target port and mode."""
-    gone = {_target(port) for port in chain(*removed)}
-    by_text = {_port_text(port): port for port in current if _target(port) not in gone}
+    """Add and remove published ports.
+
+    Removals match on protocol, target port and mode, and on the address if they name one.
+    """
+    gone = {(_target(port), port.host_ip) for port in chain(*removed)}
+    kept = (p for p in current if gone.isdisjoint({(_target(p), ""), (_target(p), p.host_ip)}))
+    by_text = {_port_text(port): port for port in kept}
     for port in chain(*added):
         by_text.setdefault(_port_text(port), port)
     return [by_text[text] for text in sorted(by_text)]
@@ -136,4 +148,4 @@ def _target(port: api.PortConfig) -> tuple[int, int, int]:
 
 def _port_text(port: api.PortConfig) -> str:
     protocol, mode = PROTOCOL.name_of(port.protocol), PUBLISH_MODE.name_of(port.publish_mode)
-    return f"{port.published_port}:{port.target_port}/{protocol}/{mode}"
+    return f"{port.published_port}:{port.target_port}/{protocol}/{mode}/{port.host_ip}"

@@ -23,7 +23,7 @@ _UNSUPPORTED_KEYS = (
     "image-subpath",
     "tmpfs-opt",
 )
-_BOOL_KEYS = ("readonly", "ro", "volume-nocopy")
+_BOOL_KEYS = ("readonly", "ro", "volume-nocopy", "bind-create-src")
 # These tmpfs options are always enabled, so they are accepted and ignored.
 _TMPFS_DEFAULTS = ("rw", "noexec", "nosuid", "nodev")
 # "cached", "consistent" and "delegated" only have an effect on Docker Desktop.
@@ -97,6 +97,7 @@ def parse_volume(text: str) -> api.Mount:
         target=target,
         read_only="ro" in options,
         bind_propagation=next(iter(options & _PROPAGATIONS), ""),
+        bind_create_source=is_bind,
         volume_no_copy="nocopy" in options,
     )
 
@@ -128,6 +129,8 @@ def _set_option(mount: api.Mount, key: str, value: str) -> bool:
             pass  # This option only has an effect on Docker Desktop.
         case "bind-propagation":
             mount.bind_propagation = value.lower()
+        case "bind-create-src":
+            mount.bind_create_source = parse_bool(value)
         case "volume-nocopy":
             mount.volume_no_copy = parse_bool(value)
         case "volume-driver":

@@ -11,6 +11,7 @@ from swarm import api
 from swarm.cli.service.values import comma_separated
 from swarm.model.docker.enum_names import PROTOCOL, PUBLISH_MODE
 from swarm.model.docker.json_values import ApiError
+from swarm.model.networks import format_host_port, parse_host_ip
 
 _PORT_MAX = 65_535
 _LONG_SYNTAX = re.compile(r"\w+=\w+(,\w+=\w+)*")
@@ -19,9 +20,15 @@ _LONG_SYNTAX = re.compile(r"\w+=\w+(,\w+=\w+)*")
 def parse_publish(text: str) -> list[api.PortConfig]:
     """Parse one --publish value into a list of ports, or raise ValueError.
 
-    Examples: "8080:80/tcp", "8000-8002:80-82", "target=80,mode=host".
+    Examples: "8080:80/tcp", "127.0.0.1:8000-8002:80-82", "target=80,mode=host".
     """
     return [_parse_long(text)] if _LONG_SYNTAX.search(text) else _parse_short(text)
+
+
+def format_port(port: api.PortConfig) -> str:
+    """Format a published port for a table, such as "*:8080->80/tcp"."""
+    published = format_host_port(port.host_ip or "*", port.published_port)
+    return f"{published}->{port.target_port}/{PROTOCOL.name_of(port.protocol)}"
 
 
 def _parse_long(text: str) -> api.PortConfig:
@@ -39,6 +46,8 @@ def _parse_long(text: str) -> api.PortConfig:
                 port.target_port = _long_number("target", value)
             case "published":
                 port.published_port = _long_number("published", value)
+            case "host_ip":
+                port.host_ip = parse_host_ip(value)
             case _:
                 raise ValueError(f"invalid field key: {key}")
     if not port.target_port:
@@ -78,10 +87,7 @@ def _parse_short(text: str) -> list[api.PortConfig]:
     protocol = _parse_protocol(
         protocol_word.lower() if slash else "tcp", f"invalid proto: {protocol_word}"
     )
-    if host_ip:
-        if not re.fullmatch(r"[0-9a-fA-F.:\[\]]*[.:][0-9a-fA-F.:\[\]]*", host_ip):
-            raise ValueError(f"invalid IP address: {host_ip}")
-        raise ValueError("hostip is not supported")
+    host_ip = parse_host_ip(host_ip)
     if not target_text:
         raise ValueError(f"no port specified: {text}<empty>")
     targets = _parse_range("containerPort", target_text)
@@ -92,6 +98,7 @@ def _parse_short(text: str) -> list[api.PortConfig]:
             target_port=target,
             published_port=number,
             publish_mode=api.PUBLISH_MODE_INGRESS,
+            host_ip=host_ip,
         )
         for target, number in _pair_ports(targets, published, target_text, published_text)
     ]

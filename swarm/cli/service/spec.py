@@ -18,6 +18,7 @@ from swarm.cli.service.values import effective_capabilities, to_map, updated_cap
 from swarm.model import defaults
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.docker.json_values import ApiError
+from swarm.model.security_options import parse_security_options
 
 Flags = Mapping[str, Any]
 
@@ -81,6 +82,8 @@ def apply_flags(spec: api.ServiceSpec, flags: Flags, command: int) -> None:
             add[:], drop[:] = updated_capabilities(add, drop, flags["cap_add"], flags["cap_drop"])
         else:
             add[:], drop[:] = effective_capabilities(flags["cap_add"], flags["cap_drop"])
+    if flags["security_opt"]:
+        _set_field(spec, "task.container.privileges", _read_privileges(flags["security_opt"]))
     if flags.get("log_driver"):
         options = to_map(flags["log_opt"])
         spec.task.log_driver.CopyFrom(api.LogDriver(name=flags["log_driver"], options=options))
@@ -124,6 +127,22 @@ def _set_field(spec: api.ServiceSpec, path: str, value: Any, *, append: bool = F
     if not append:
         parent.ClearField(name)
     parent.MergeFrom(patch)
+
+
+def _read_privileges(options: Sequence[str]) -> api.Privileges | None:
+    try:
+        privileges = parse_security_options(filter(None, options), _read_profile)
+    except ValueError as error:
+        raise CliError(str(error)) from None
+    return privileges if privileges.ByteSize() else None
+
+
+def _read_profile(path: str) -> bytes:
+    try:
+        with open(path, "rb") as file:  # noqa: PTH123 - pathlib is slow to import
+            return file.read()
+    except OSError as error:
+        raise CliError(f"opening seccomp profile ({path}) failed: {error.strerror}") from None
 
 
 def _any_given(flags: Flags, prefix: str) -> bool:

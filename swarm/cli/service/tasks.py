@@ -10,8 +10,9 @@ from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.output.names import display_image, has_label, hostnames, natural_key
 from swarm.cli.output.tables import Column, print_list
+from swarm.cli.service.port_flag import format_port
 from swarm.client import Client
-from swarm.model.docker.enum_names import PROTOCOL, TASK_STATE
+from swarm.model.docker.enum_names import TASK_STATE
 from swarm.model.docker.task import desired_state, error_of, host_ports
 from swarm.model.units import ellipsis, human_duration, truncate_id
 
@@ -106,10 +107,7 @@ def _task_row(view: api.TaskView, name: str, node: str) -> dict[str, object]:
             f"{human_duration(max(age_ns, 0)).lower()} ago"
         ),
         "Error": f'"{error}"' if error else "",
-        "Ports": ",".join(
-            f"*:{port.published_port}->{port.target_port}/{PROTOCOL.name_of(port.protocol)}"
-            for port in host_ports(view)
-        ),
+        "Ports": ",".join(format_port(port) for port in host_ports(view)),
     }
 
 

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Mapping
 
 from swarm import api
 from swarm.cli.framework.flags import INT, Value
+from swarm.model.devices import parse_gpus
 from swarm.model.units import parse_bytes, parse_duration
 
 _ULIMITS = frozenset(
@@ -76,6 +77,18 @@ def parse_spread(text: str) -> str:
     if fields[0] != "spread":
         raise ValueError(f"unsupported placement preference {fields[0]} (only spread is supported)")
     return fields[1]
+
+
+def parse_namespace_mode(text: str) -> bool:
+    """Parse the value of --pid or --ipc. Return True if the node's namespace is shared."""
+    if text not in ("host", "private", ""):
+        raise ValueError('only "host" and "private" are supported')
+    return text == "host"
+
+
+def parse_gpu_requests(text: str) -> list[api.DeviceRequest]:
+    """Parse the value of --gpus. "none" lets `service update` take the GPUs away again."""
+    return [] if text in ("", "none") else [parse_gpus(text)]
 
 
 def parse_ulimit(text: str) -> api.Ulimit:

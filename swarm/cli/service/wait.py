@@ -48,12 +48,14 @@ class Convergence(NamedTuple):
 
     `failure` is the latest error from a replica that isn't running. `ended` says why the service
     will never converge, for example because its update was paused. Both may be empty.
+    `port_faults` name the nodes that can't listen on one of the service's ports.
     """
 
     view: ServiceView
     converged: bool
     failure: str = ""
     ended: str = ""
+    port_faults: Sequence[str] = ()
 
 
 def check_convergence(
@@ -119,7 +121,7 @@ def check_convergence(
                 f"({status.err or status.message}). See `swarmctl service logs {name}`, or "
                 f"run it again with `swarmctl service update --force {name}`."
             )
-    return Convergence(view, converged, failure, ended)
+    return Convergence(view, converged, failure, ended, tuple(service.port_faults))
 
 
 def progress_of(
@@ -336,6 +338,11 @@ def wait_for_service(
     progress.finish("job complete" if seen.view.job else f"verify: Service {name} converged")
     if quiet and seen.view.message:
         click.echo(f"service {name}: {seen.view.message}", err=True)
+    for fault in seen.port_faults:
+        click.echo(
+            f"WARNING: service {name}: {fault}. Stop that program, or publish another port.",
+            err=True,
+        )
     return True
 
 

@@ -8,7 +8,7 @@ from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests, cooperative_iter, index_of, on_leader
 from swarm.manager.api.views import service_view
 from swarm.manager.core.scheduler.demand import demand_of
-from swarm.manager.core.scheduler.explain import why_no_node
+from swarm.manager.core.scheduler.explain import describe_port_faults, why_no_node
 from swarm.manager.core.store import Ids, redacted
 from swarm.manager.core.validate import resolve, service
 from swarm.manager.core.validate.service_spec import warnings_about
@@ -44,6 +44,9 @@ class ServiceMethods(ControlRequests):
             nodes, demand = list(store.nodes()), demand_of(answer.service.spec)
             # Explaining why a service can't be scheduled may scan every node, so do it in a thread.
             answer.service.no_node = await asyncio.to_thread(why_no_node, nodes, demand)
+        if found.ports:
+            faults = await asyncio.to_thread(describe_port_faults, list(store.nodes()), found.id)
+            answer.service.port_faults.extend(faults)
         return answer
 
     async def ServiceHistory(

@@ -42,6 +42,7 @@ def _unordered_lists(spec: api.ServiceSpec) -> Iterator[tuple[Any, _KeysOf]]:
     yield container.secrets, lambda secret: (secret.file.name,)
     yield container.configs, lambda config: (config.file.name,)
     yield container.ulimits, lambda ulimit: (ulimit.name,)
+    yield container.devices, lambda device: (device.target or device.source,)
     yield container.groups, _text_key
     yield container.capability_add, _text_key
     yield container.capability_drop, _text_key

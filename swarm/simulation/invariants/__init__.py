@@ -14,6 +14,7 @@ from swarm.simulation.invariants.delays import DelayInvariants
 from swarm.simulation.invariants.drains import DrainInvariants
 from swarm.simulation.invariants.files import FileInvariants
 from swarm.simulation.invariants.history import History
+from swarm.simulation.invariants.host_access import PortInvariants
 from swarm.simulation.invariants.jobs import ExpiryInvariants, JobInvariants
 from swarm.simulation.invariants.log import CommittedLog, TookEffect, check_entries
 from swarm.simulation.invariants.mirror import Mirror
@@ -45,6 +46,7 @@ class Invariants:
         self.carried = KeepInPlaceInvariants(mirror)
         self.volumes = VolumeInvariants(mirror)
         self.networks = NetworkInvariants()
+        self.ports = PortInvariants()
         self.files = FileInvariants()
         self.updates = UpdateInvariants(mirror)
         self.jobs = JobInvariants(mirror)
@@ -116,6 +118,7 @@ class Invariants:
         for check in (self.files, self.updates, self.jobs, self.overlap, self.history, self.delays):
             check.check_entry(changes)
         self.networks.check_entry(changes)
+        self.ports.check_entry(changes)
         self.statuses.check_entry(changes)
         self.refusals.on_applied(entry)
 

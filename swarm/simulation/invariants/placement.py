@@ -66,6 +66,11 @@ class PlacementInvariants:
     def _check_placed(self, task: api.Task) -> None:
         rows = self._mirror.nodes.get(task.node_id, [])
         demand = self._demand_of(task)
+        if rows and all(map(demand.access_missing_on, rows)):
+            raise Violation(
+                "a task goes only to a node that allows its host access",
+                f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}",
+            )
         if not any(keeps_tasks(row, demand) for row in rows):
             raise Violation(
                 "constraints hold, and no task goes to a drained node",

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import product
 from typing import TYPE_CHECKING, NamedTuple
 
 from swarm import api
 from swarm.manager.core.store import Store
-from swarm.model.networks import LOCAL_SUBNET, ip_of
+from swarm.model.networks import LOCAL_SUBNET, LOCALHOST, ip_of
 from swarm.model.tasks import is_terminal
+from swarm.simulation.host_access import ADDRESSES
 from swarm.simulation.invariants.networks import ONE_OWNER
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
@@ -154,7 +156,7 @@ def _find_leftovers(routers: Routers, links: list[_Link], store: Store) -> Itera
                     is_needed = destination in subnets or strip_prefix(destination) in addresses
                 case Element("vips" | "selves", key):
                     is_needed = key[0] in addresses
-                case Element("published", key):
+                case Element("published" | "published_at", key):
                     is_needed = key[1] in ports
                 case Element("leaving"):
                     is_needed = False
@@ -204,7 +206,25 @@ def _walk_to_service(
     uses_proxy = any(row is None or row.spec.encrypted for row in rows)
     expected = [] if uses_proxy else sorted(link.arrival for link in primaries)
     for port in service.ports:
-        for name in routers:
-            found = walk_from_outside(routers, name, "tcp", port.published_port)
-            if sorted(found) != expected:
-                yield f"packets to the port of {service.name} on {name} end as {found}"
+        yield from _walk_to_port(routers, service, port, expected, store)
+
+
+def _walk_to_port(
+    routers: Routers, service: api.Service, port: api.PortConfig, tasks: list[Outcome], store: Store
+) -> Iterator[str]:
+    """Check that a port leads to the service's tasks, and only on the address that it names."""
+    # These services publish the same port number on other addresses.
+    others = {
+        other.host_ip
+        for row in store.services()
+        for other in row.ports
+        if row.id != service.id and other.published_port == port.published_port
+    }
+    for name, address in product(routers, ADDRESSES if port.host_ip else ADDRESSES[:1]):
+        found = sorted(walk_from_outside(routers, name, "tcp", port.published_port, address))
+        if port.host_ip not in ("", address):
+            if found and address not in others:
+                yield f"the port of {service.name} is open at {address} on {name}"
+        # The proxy may serve a port that is shared between addresses.
+        elif found != tasks and (found or not others - {LOCALHOST}):
+            yield f"packets to the port of {service.name} on {name} end as {found}"

@@ -142,6 +142,8 @@ class TaskPort:
     preferred: int = 0
     # True if `endpoint` is reachable only from the router's network namespace.
     in_router: bool = False
+    # If set, the node listens only on this address.
+    host_ip: str = ""
 
 
 @dataclass(frozen=True, slots=True)

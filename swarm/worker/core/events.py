@@ -131,6 +131,13 @@ class DataPathChanged:
 
 
 @dataclass(frozen=True, slots=True)
+class PortFaultsChanged:
+    """The list of ingress ports that the node can't listen on has changed."""
+
+    faults: Sequence[api.PortFault]
+
+
+@dataclass(frozen=True, slots=True)
 class StopAll:
     """The node is leaving the cluster, so the agent must remove all tasks and deregister."""
 
@@ -328,6 +335,7 @@ Event = (
     | CertificateRenewed
     | Described
     | DataPathChanged
+    | PortFaultsChanged
     | StopAll
     | Deregister
     | LogsEnded

@@ -9,7 +9,8 @@ from typing import Literal
 from swarm import api
 from swarm.model import container_values, defaults
 from swarm.model.containers import container_id_of_task, swarm_labels
-from swarm.model.networks import predefined_network_of
+from swarm.model.host_access import missing_access, needed_access
+from swarm.model.networks import LOCALHOST, ingress_ports, predefined_network_of
 from swarm.model.placeholders import Values, expand_container, placeholder_values
 from swarm.model.reference import is_demo
 from swarm.worker.core.network.facts import DNS_ADDRESS
@@ -36,7 +37,7 @@ _PROTOCOLS: dict[str, api.Protocol.ValueType] = {
 
 @dataclass(frozen=True, slots=True)
 class NodeFacts:
-    """The node properties that templates and container labels use."""
+    """The node properties that decide whether and how a task can run."""
 
     id: str
     hostname: str = ""
@@ -44,6 +45,8 @@ class NodeFacts:
     os: str = ""
     # True if the node connects its tasks to a router, which gives them networks and DNS.
     has_router: bool = False
+    # The kinds of host access from `swarmd --allow`.
+    allowed: tuple[str, ...] = ()
 
 
 def task_name(task: api.Task) -> str:
@@ -60,14 +63,31 @@ def stop_grace_s(spec: api.ServiceSpec) -> float:
     return defaults.STOP_GRACE_PERIOD_NS / 1e9
 
 
-def published_ports(spec: api.ServiceSpec) -> list[tuple[Port, int | None]]:
-    """Return the distinct (target port, host port) pairs. Ingress ports have no host port."""
-    ports: dict[tuple[Port, int | None], None] = {}
+def published_ports(spec: api.ServiceSpec) -> list[tuple[Port, int | None, str]]:
+    """Return each listener that a task may need, as its target port, host port and address.
+
+    An ingress port has no host port, because its listener serves only the nodes' proxies. That
+    listener stays on loopback unless the port is published on every address.
+    """
+    public = {_target_of(port) for port in ingress_ports(spec.endpoint.ports) if not port.host_ip}
+    ports: dict[tuple[Port, int | None, str], None] = {}
     for config in spec.endpoint.ports:
-        port = Port(config.target_port, _PROTOCOL_NAMES[config.protocol])
-        host = config.published_port if config.publish_mode == api.PUBLISH_MODE_HOST else None
-        ports[port, host] = None
+        port = _target_of(config)
+        if config.publish_mode == api.PUBLISH_MODE_HOST:
+            ports[port, config.published_port, config.host_ip] = None
+        else:
+            ports[port, None, "" if port in public else LOCALHOST] = None
     return list(ports)
+
+
+def _target_of(config: api.PortConfig) -> Port:
+    return Port(config.target_port, _PROTOCOL_NAMES[config.protocol])
+
+
+def why_forbidden(spec: api.ServiceSpec, node: NodeFacts) -> str:
+    """Return an error if the task needs host access that the node doesn't allow, or else ""."""
+    missing = missing_access(needed_access(spec.task), node.allowed)
+    return missing and f"This node doesn't allow {missing}. Start swarmd with `--allow {missing}`."
 
 
 def protocol_number(port: Port) -> api.Protocol.ValueType:
@@ -113,7 +133,7 @@ def task_run(
         resources=spec.task.resources,
         log_driver=spec.task.log_driver,
         files=files,
-        ports=tuple(dict.fromkeys(port for port, _ in published_ports(spec))),
+        ports=tuple(dict.fromkeys(port for port, _, _ in published_ports(spec))),
         registry_auth=dependencies.logins.get(task.service_id, ""),
         slot=None if _is_job(spec) else task.slot,
         networks=networks,

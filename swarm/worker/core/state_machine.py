@@ -10,7 +10,7 @@ assignments, because the database may be out of date.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
 
@@ -66,6 +66,7 @@ class AgentCore:
         self._node_id = node_id
         self._facts = NodeFacts(node_id)
         self._description = api.NodeDescription()
+        self._port_faults: Sequence[api.PortFault] = ()
         self._session = Session(rng, self._config.session, Outbox())
         self._journal = Journal()
         self._volumes = Volumes(self._journal)
@@ -182,8 +183,11 @@ class AgentCore:
             ):
                 self._serve_session(self._session.handle(event, now), now, now_ns)
             case events.Described(description=description):
-                self._facts = _node_facts(self._node_id, description, self._network.has_router)
+                self._set_facts(description)
                 self._set_description(description, now, now_ns)
+            case events.PortFaultsChanged(faults):
+                self._port_faults = faults
+                self._set_description(self._description, now, now_ns)
             case events.DataPathChanged(data_path):
                 description = deepcopy(self._description)
                 description.data_path.CopyFrom(data_path)
@@ -197,12 +201,26 @@ class AgentCore:
                     self._warn_of(event)
                     self._step_task(event.task_id, event, now, now_ns)
 
+    def _set_facts(self, description: api.NodeDescription) -> None:
+        self._facts = NodeFacts(
+            self._node_id,
+            description.hostname,
+            description.platform.architecture,
+            description.platform.os,
+            self._network.has_router,
+            tuple(description.engine.allowed),
+        )
+        for machine in self._tasks.values():
+            machine.node = self._facts
+
     def _set_description(self, description: api.NodeDescription, now: float, now_ns: int) -> None:
-        """Send the node's description and its list of volumes to the manager."""
+        """Send the node's description, with its volumes and port faults, to the manager."""
         self._description = api.NodeDescription()
         self._description.CopyFrom(description)
         del self._description.volumes[:]
         self._description.volumes.extend(self._volumes.known)
+        del self._description.port_faults[:]
+        self._description.port_faults.extend(self._port_faults)
         self._volumes.changed = False
         self._serve_session(
             self._session.handle(events.Described(self._description), now), now, now_ns
@@ -212,7 +230,7 @@ class AgentCore:
         known: list[str] = []
         self._description = loaded.description
         self._network.load_rows(loaded)
-        self._facts = _node_facts(self._node_id, loaded.description, self._network.has_router)
+        self._set_facts(loaded.description)
         tasks: list[api.Task] = []
         for row in loaded.rows:
             match row.kind:
@@ -523,11 +541,6 @@ class AgentCore:
         self._all_stopped = True
         self._out += self._session.deregister()
         self._out.append(effects.AllStopped())
-
-
-def _node_facts(node_id: str, description: api.NodeDescription, has_router: bool) -> NodeFacts:
-    platform = description.platform
-    return NodeFacts(node_id, description.hostname, platform.architecture, platform.os, has_router)
 
 
 def _revision_key(task: api.Task) -> str:

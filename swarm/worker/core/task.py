@@ -1,12 +1,13 @@
 """The state machine of one task, from its assignment to the removal of its container.
 
 The machine is level-triggered. An event updates the known state, then `_advance` returns the next
-step as an effect or as a request to the agent (`AgentRequest`). It guarantees three things:
+step as an effect or as a request to the agent (`AgentRequest`). It guarantees four things:
 
 - PREPARING and STARTING are saved before the action begins, so a restarted agent knows what may
   have happened.
 - A task is started at most once.
 - The observed state never moves backwards.
+- A container is neither created nor started with host access that the node doesn't allow.
 
 A task is drained before it is stopped (rotation.py). Requests in flight get up to half of the grace
 period, and the container gets the rest after the stop signal. A stop therefore takes at most the
@@ -34,6 +35,7 @@ from swarm.worker.core.run import (
     published_ports,
     stop_grace_s,
     task_run,
+    why_forbidden,
 )
 from swarm.worker.core.secrets_configs import Dependencies, needs_files
 from swarm.worker.core.status import exit_error, image_command, next_status
@@ -121,7 +123,7 @@ class TaskStateMachine:
         # True once a manager has sent the task's secrets, which don't survive an agent restart.
         self.served = False
         self._dependencies = dependencies or Dependencies()
-        self._node = node
+        self.node = node
         self._times = times
         self._out: list[effects.Effect | task_messages.AgentRequest] = []
         self._rotation = Rotation(task.id, times.announce_s)
@@ -307,19 +309,24 @@ class TaskStateMachine:
             self._out.append(effects.Remove(self.id))
 
     def _on_saved(self, now_ns: int) -> None:
-        if self.phase is Phase.PREPARE_SAVING and not self._is_ending:
-            assert self.spec is not None
+        if self._is_ending or self.phase not in (Phase.PREPARE_SAVING, Phase.START_SAVING):
+            return
+        assert self.spec is not None
+        if not self._runs_already and (error := why_forbidden(self.spec, self.node)):
+            self._finish_step(Phase.ENDED)
+            self._set_state(api.TASK_STATE_REJECTED, self.status.message, now_ns, error)
+        elif self.phase is Phase.PREPARE_SAVING:
             try:
                 run = task_run(
-                    self.task, self.spec, self._node, self._dependencies, self._networks or ()
+                    self.task, self.spec, self.node, self._dependencies, self._networks or ()
                 )
-            except RuntimeRefused as error:
-                self._prepare_failed(str(error), True, now_ns)
+            except RuntimeRefused as refusal:
+                self._prepare_failed(str(refusal), True, now_ns)
                 return
             self.phase = Phase.PREPARING
             self._touched = True
             self._out.append(effects.Prepare(run))
-        elif self.phase is Phase.START_SAVING and not self._is_ending:
+        else:
             self.phase = Phase.STARTING
             self._was_started = True
             self._out.append(effects.Start(self.id))
@@ -441,7 +448,7 @@ class TaskStateMachine:
     @property
     def _has_routed_clients(self) -> bool:
         """True if the router may have sent connections to the task."""
-        if self.spec is None or predefined_network_of(self.spec.task) or not self._node.has_router:
+        if self.spec is None or predefined_network_of(self.spec.task) or not self.node.has_router:
             return False
         is_reachable = bool(self.task.addresses or self.spec.endpoint.ports)
         return is_reachable and self.status.state == api.TASK_STATE_RUNNING
@@ -517,13 +524,15 @@ class TaskStateMachine:
         before = {(e.target_port, e.protocol): e.port for e in self.status.endpoints}
         routed = {strip_prefix(network.address) for network in self._networks or ()}
         ports: list[effects.TaskPort] = []
-        for port, host_port in published_ports(self.spec):
+        for port, host_port, host_ip in published_ports(self.spec):
             endpoint = self._started.endpoints.get(port)
             # Skip ingress ports if the task has an overlay address, which is directly reachable.
             if endpoint is not None and (host_port is not None or not self.task.addresses):
                 preferred = before.get((port.target, protocol_number(port)), 0)
                 in_router = endpoint.host in routed
-                ports.append(effects.TaskPort(port, endpoint, host_port, preferred, in_router))
+                ports.append(
+                    effects.TaskPort(port, endpoint, host_port, preferred, in_router, host_ip)
+                )
         return ports
 
     def _stop_container(self, now: float) -> None:

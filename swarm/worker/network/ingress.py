@@ -12,7 +12,7 @@ from enum import Enum
 from typing import NamedTuple
 
 from swarm import api
-from swarm.model.networks import primary_ip_of
+from swarm.model.networks import format_host_port, primary_ip_of
 
 SUSPECT_S = 3.0
 
@@ -20,17 +20,24 @@ PROTOCOL_NAMES: dict[int, str] = {api.PROTOCOL_TCP: "tcp", api.PROTOCOL_UDP: "ud
 
 
 class Published(NamedTuple):
-    """A port that is published on every node of the cluster."""
+    """A port that is published on every node, on the address `host` or else on the usual ones."""
 
     protocol: api.Protocol.ValueType
     port: int
+    host: str = ""
+
+    @classmethod
+    def of(cls, port: api.PortConfig) -> Published:
+        return cls(port.protocol, port.published_port, port.host_ip)
 
     @property
     def is_udp(self) -> bool:
         return self.protocol == api.PROTOCOL_UDP
 
     def __str__(self) -> str:
-        return f"{self.port}/{PROTOCOL_NAMES.get(self.protocol, 'sctp')}"
+        return (
+            f"{format_host_port(self.host, self.port)}/{PROTOCOL_NAMES.get(self.protocol, 'sctp')}"
+        )
 
 
 class RouterLocation(NamedTuple):
@@ -99,7 +106,7 @@ class IngressTable:
         touched = set(before)
         for service in services:
             for port in service.ports:
-                published = Published(port.protocol, port.published_port)
+                published = Published.of(port)
                 last = self._routes.get(published) or before.get(published)
                 self._routes[published] = _Route(
                     service.service_id,
@@ -176,4 +183,7 @@ class IngressTable:
         if self.paths.router is not None:
             return Via.ROUTER, address, port.target_port
         host = self.paths.host_by_node_id.get(task.node_id)
-        return (Via.PUBLISHED_PORT, host, port.published_port) if host else None
+        # The task's node doesn't listen at `host` if the port is published on another address.
+        if not host or port.host_ip not in ("", host):
+            return None
+        return Via.PUBLISHED_PORT, host, port.published_port

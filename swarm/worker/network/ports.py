@@ -12,14 +12,19 @@ import socket
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
+from itertools import islice
+from pathlib import Path
 
 from swarm import api
 from swarm.daemon.sockets.datagrams import bind_datagrams
 from swarm.daemon.sockets.listener import bind
-from swarm.model.networks import has_networks
+from swarm.model.limits import PORT_FAULTS_MAX
+from swarm.model.messages import copy_with
+from swarm.model.networks import LOCALHOST, has_networks
 from swarm.worker.core.effects import ClosePorts, TaskPort
 from swarm.worker.core.run import protocol_number
 from swarm.worker.network.ingress import Paths, Published, RouterLocation
+from swarm.worker.network.localhost import LocalhostLock, add_localhost_ports
 from swarm.worker.network.port_holder import holder_of
 from swarm.worker.network.proxy_commands import (
     Command,
@@ -35,6 +40,10 @@ RETRY_BIND_S = 2.0
 REPLY_TIMEOUT_S = 2.0  # Time out so that tasks can stop even if the proxy hangs.
 # After the last port is unpublished, keep the proxy running this long so connections can finish.
 IDLE_EXIT_S = 60.0
+# These errors mean that another node serves the port, because it has the address or the lock.
+_SERVED_ELSEWHERE = (errno.EADDRNOTAVAIL, errno.EWOULDBLOCK)
+
+_Bound = list[tuple[TaskPort, socket.socket]]
 
 
 class PortError(Exception):
@@ -42,21 +51,37 @@ class PortError(Exception):
 
 
 class NodePorts:
-    """Owns the sockets of the node's published ports, and runs the proxy process on demand."""
+    """Owns the sockets of the node's published ports, and runs the proxy process on demand.
+
+    `report_faults` receives the ingress ports that can't be bound, whenever that list changes.
+    `localhost_lock` is set on the nodes of a `swarmctl local` cluster (see localhost.py).
+    """
 
     def __init__(
-        self, node_id: str, listen_host: str, advertise_host: str, warn: Callable[[str], None]
+        self,
+        node_id: str,
+        listen_host: str,
+        advertise_host: str,
+        warn: Callable[[str], None],
+        report_faults: Callable[[list[api.PortFault]], None] = lambda _: None,
+        localhost_lock: str = "",
     ) -> None:
         self._node_id = node_id
         self._listen_host = listen_host
         self._advertise_host = advertise_host
         self._warn = warn
+        self._report_faults = report_faults
+        self._lock = LocalhostLock(Path(localhost_lock)) if localhost_lock else None
+        self._adds_localhost = bool(localhost_lock) and listen_host != LOCALHOST
+        self._reason_by_failed_port: dict[Published, str] = {}
+        # The numbers of the ports that the agent has closed, and that the proxy may still hold.
+        self._closed_ports: set[int] = set()
         self._paths = Paths()
         self._services_by_id: dict[str, api.IngressService] = {}
         self._service_id_by_port: dict[Published, str] = {}
         self._socket_by_port: dict[Published, socket.socket] = {}
         self._retry_by_port: dict[Published, asyncio.Task[None]] = {}
-        self._sockets_by_task: dict[str, list[tuple[TaskPort, socket.socket]]] = {}
+        self._sockets_by_task: dict[str, _Bound] = {}
         self._proxy: ProxyProcess | None = None
         self._idle_timer: asyncio.TimerHandle | None = None
         self._closing_proxies: set[asyncio.Task[None]] = set()
@@ -79,7 +104,7 @@ class NodePorts:
 
     def update_services(self, services: Iterable[api.IngressService], *, complete: bool) -> None:
         """Update the given services' published ports. If `complete`, drop all other services."""
-        changed = self._list_changes(services, complete=complete)
+        changed = self._list_changes(map(self._adapt_service, services), complete=complete)
         if not changed:
             return
         touched = {port for service in changed for port in self._store_service(service)}
@@ -89,11 +114,13 @@ class NodePorts:
                 self._release_port(published)
             elif published not in self._socket_by_port and published not in self._retry_by_port:
                 try:
-                    self._serve_port(published, self._bind_port(published))
+                    self._serve_port(published, self._bind_ingress(published))
                 except OSError:
                     self._retry_by_port[published] = asyncio.create_task(
                         self._retry_port(published)
                     )
+        if not touched.isdisjoint(self._reason_by_failed_port):
+            self._send_faults()  # A port that can't be bound may belong to another service now.
         self._reconcile_proxy()
 
     async def open_task(self, task_id: str, ports: Sequence[TaskPort]) -> list[api.PortEndpoint]:
@@ -104,6 +131,7 @@ class NodePorts:
         with ExitStack() as undo:
             bound = [(port, undo.enter_context(await self._bind_task_port(port))) for port in ports]
             undo.pop_all()
+        bound += self._bind_localhost(bound)
         self._sockets_by_task[task_id] = bound
         for port, sock in bound:
             self._send_command(ServeTask(task_id, port), sock)
@@ -112,7 +140,7 @@ class NodePorts:
             api.PortEndpoint(
                 target_port=port.port.target,
                 protocol=protocol_number(port.port),
-                host=self._advertise_host,
+                host=sock.getsockname()[0] if port.host_ip else self._advertise_host,
                 port=sock.getsockname()[1],
             )
             for port, sock in bound
@@ -127,6 +155,7 @@ class NodePorts:
         if task_id not in self._sockets_by_task:
             return
         for _, sock in self._sockets_by_task[task_id]:
+            self._closed_ports.add(sock.getsockname()[1])
             sock.close()
         self._sockets_by_task[task_id] = []
         if self._proxy is not None:
@@ -147,11 +176,28 @@ class NodePorts:
         for task_id in self._sockets_by_task:
             await self.close_task(task_id, 0, cut=False)
         await asyncio.gather(*retries, *self._closing_proxies, return_exceptions=True)
+        if self._lock is not None:
+            self._lock.close()
 
     def _set_paths(self, paths: Paths) -> None:
         if paths != self._paths:
             self._paths = paths
             self._send_command(SetRoutes(paths, list(self._services_by_id.values())))
+
+    def _adapt_service(self, service: api.IngressService) -> api.IngressService:
+        """Return the service with the ports and backends that this node's proxy should use."""
+        if self._adds_localhost and service.ports:
+            return add_localhost_ports(service)
+        if _is_loopback(self._advertise_host) or not any(port.host_ip for port in service.ports):
+            return service
+        # Tasks listen on loopback for such ports, so only their own machine can reach them there.
+        adapted = copy_with(service)
+        for backend in adapted.backends:
+            if backend.node_id != self._node_id:
+                reachable = [each for each in backend.endpoints if not _is_loopback(each.host)]
+                del backend.endpoints[:]
+                backend.endpoints.extend(reachable)
+        return adapted
 
     def _list_changes(
         self, services: Iterable[api.IngressService], *, complete: bool
@@ -183,24 +229,38 @@ class NodePorts:
         return old_ports + new_ports
 
     def _bind_port(self, published: Published) -> socket.socket:
-        return (bind_datagrams if published.is_udp else bind)(self._listen_host, published.port)
+        host = published.host or self._listen_host
+        return (bind_datagrams if published.is_udp else bind)(host, published.port)
 
-    async def _bind_after_proxy(self, published: Published) -> socket.socket:
-        """Bind a port. On failure, let the proxy finish closing old sockets and retry once."""
-        with suppress(OSError):
-            return self._bind_port(published)
-        if self._proxy is not None:
-            await self._proxy.run_command(Flush(), REPLY_TIMEOUT_S)
+    def _bind_ingress(self, published: Published) -> socket.socket:
+        if self._lock is not None and (published.host or self._listen_host == LOCALHOST):
+            self._lock.acquire()
         return self._bind_port(published)
+
+    def _bind_localhost(self, bound: _Bound) -> _Bound:
+        """Return sockets for a task's host-mode ports on localhost, skipping those in use."""
+        extra: _Bound = []
+        for port, sock in bound if self._adds_localhost else ():
+            if port.host_port is not None and not port.host_ip:
+                wanted = Published(protocol_number(port.port), sock.getsockname()[1], LOCALHOST)
+                with suppress(OSError):
+                    extra.append((port, self._bind_port(wanted)))
+        return extra
+
+    async def _wait_for_proxy(self, published: Published) -> None:
+        """Let the proxy finish closing its copy of the port's previous socket, if there was one."""
+        if self._proxy is not None and published.port in self._closed_ports:
+            await self._proxy.run_command(Flush(), REPLY_TIMEOUT_S)
 
     async def _bind_task_port(self, port: TaskPort) -> socket.socket:
         protocol = protocol_number(port.port)
-        if port.host_port is None:
-            with suppress(OSError):
-                return self._bind_port(Published(protocol, port.preferred))
-        wanted = Published(protocol, port.host_port or 0)
+        wanted = Published(protocol, port.host_port or 0, port.host_ip)
+        with suppress(OSError):
+            is_forwarder = port.host_port is None
+            return self._bind_port(wanted._replace(port=port.preferred) if is_forwarder else wanted)
+        await self._wait_for_proxy(wanted)
         try:
-            return await self._bind_after_proxy(wanted)
+            return self._bind_port(wanted)
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
                 message = f"cannot listen on port {wanted} of this node: {error.strerror}"
@@ -217,33 +277,67 @@ class NodePorts:
     def _release_port(self, published: Published) -> None:
         if retry := self._retry_by_port.pop(published, None):
             retry.cancel()
+        self._set_fault(published, "")
         if sock := self._socket_by_port.pop(published, None):
+            self._closed_ports.add(published.port)
             sock.close()
             self._send_command(ReleasePort(published))
 
     async def _retry_port(self, published: Published) -> None:
-        try:
-            sock = await self._bind_after_proxy(published)
-        except OSError as error:
-            sock = await self._wait_for_port(published, error)
+        """Keep trying to bind an ingress port, and report it if it is in use."""
+        await self._wait_for_proxy(published)
+        while True:
+            try:
+                sock = self._bind_ingress(published)
+                break
+            except OSError as error:
+                if published not in self._reason_by_failed_port:
+                    await self._note_failure(published, error)
+            await asyncio.sleep(RETRY_BIND_S)
+        if published in self._reason_by_failed_port:
+            self._warn(
+                f"Service {self._name_service(published)} can now be reached on port {published}."
+            )
+        self._set_fault(published, "")
         del self._retry_by_port[published]
         self._serve_port(published, sock)
 
-    async def _wait_for_port(self, published: Published, error: OSError) -> socket.socket:
-        """Log one warning that the port is unavailable, then keep trying to bind it."""
-        name = self._services_by_id[self._service_id_by_port[published]].service_name
-        is_taken = error.errno == errno.EADDRINUSE
-        reason = f"{await _find_holder(published)} is using it" if is_taken else error.strerror
+    async def _note_failure(self, published: Published, error: OSError) -> None:
+        # Nobody asked for the extra port on localhost, so another program may well have it.
+        is_extra = published.host and published._replace(host="") in self._service_id_by_port
+        is_expected = error.errno in _SERVED_ELSEWHERE and (published.host or self._lock)
+        if is_extra or is_expected:
+            return
+        reason = error.strerror or str(error)
+        if error.errno == errno.EADDRINUSE:
+            holder = await _find_holder(
+                published._replace(host=published.host or self._listen_host)
+            )
+            reason = f"{holder} is using it"
         self._warn(
-            f"Service {name} can't be reached on port {published} of {self._listen_host}: "
+            f"Service {self._name_service(published)} can't be reached on port {published}: "
             f"{reason}. Trying again every {RETRY_BIND_S:g} s."
         )
-        while True:
-            await asyncio.sleep(RETRY_BIND_S)
-            with suppress(OSError):
-                sock = self._bind_port(published)
-                self._warn(f"Service {name} can now be reached on port {published}.")
-                return sock
+        self._set_fault(published, reason)
+
+    def _name_service(self, published: Published) -> str:
+        return self._services_by_id[self._service_id_by_port[published]].service_name
+
+    def _set_fault(self, published: Published, reason: str) -> None:
+        """Record why a port can't be bound, or clear the record if `reason` is empty."""
+        if reason:
+            self._reason_by_failed_port[published] = reason
+        elif self._reason_by_failed_port.pop(published, None) is None:
+            return
+        self._send_faults()
+
+    def _send_faults(self) -> None:
+        faults = (
+            api.PortFault(service_id=service_id, message=f"can't listen on port {port}: {reason}")
+            for port, reason in self._reason_by_failed_port.items()
+            if (service_id := self._service_id_by_port.get(port))
+        )
+        self._report_faults(list(islice(faults, PORT_FAULTS_MAX)))
 
     def _send_command(self, command: Command, sock: socket.socket | None = None) -> None:
         """Send a command to the proxy if it is running.
@@ -287,8 +381,14 @@ class NodePorts:
 
 
 def _list_ports(service: api.IngressService) -> list[Published]:
-    return [Published(port.protocol, port.published_port) for port in service.ports]
+    return [Published.of(port) for port in service.ports]
+
+
+def _is_loopback(host: str) -> bool:
+    return host.startswith("127.") or host == "::1"
 
 
 async def _find_holder(published: Published) -> str:
-    return await asyncio.to_thread(holder_of, published.port, udp=published.is_udp)
+    return await asyncio.to_thread(
+        holder_of, published.port, host=published.host, udp=published.is_udp
+    )

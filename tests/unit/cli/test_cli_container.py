@@ -34,6 +34,7 @@ FLAGS = {
     "restart": None, "shm_size": 1 << 20, "health_cmd": "true", "health_retries": 2,
     "health_interval": None, "health_timeout": None, "health_start_period": None,
     "health_start_interval": None, "no_healthcheck": None, "network": [], "network_alias": [],
+    "privileged": None, "device": [], "gpus": None, "pid": None, "ipc": None, "security_opt": [],
 }  # fmt: skip
 
 
@@ -259,7 +260,7 @@ def test_a_tmpfs_that_is_wrong_is_refused_in_words() -> None:
 @pytest.mark.parametrize(
     ("words", "flag"),
     [
-        (("run", "--gpus", "all", "demo:1"), "--gpus"),
+        (("run", "--uts", "host", "demo:1"), "--uts"),
         (("run", "--log-driver=none", "demo:1"), "--log-driver"),
         (("rm", "--link", "one"), "--link"),
         (("logs", "--details", "one"), "--details"),

@@ -70,6 +70,19 @@ def test_publish(text: str, expected: list[tuple[int, int]]) -> None:
     assert ports(text) == expected
 
 
+@pytest.mark.parametrize(
+    ("text", "host_ip"),
+    [
+        ("127.0.0.1:80:80", "127.0.0.1"),
+        ("[0::1]::80/udp", "::1"),
+        ("0.0.0.0:80:80", ""),
+        ("host_ip=10.0.0.5,target=80,mode=host", "10.0.0.5"),
+    ],
+)
+def test_publish_keeps_the_address(text: str, host_ip: str) -> None:
+    assert [port.host_ip for port in parse_publish(text)] == [host_ip]
+
+
 def test_publish_in_the_long_form() -> None:
     (port,) = parse_publish("published=9000,Target=90,mode=host,protocol=UDP")
     assert ports_to_json([port]) == [
@@ -83,7 +96,7 @@ def test_publish_in_the_long_form() -> None:
         ("abc", "invalid containerPort: abc"),
         ("99999:80", "invalid hostPort: 99999"),
         ("80:80:80", "invalid IP address: 80"),
-        ("127.0.0.1:80:80", "hostip is not supported"),
+        ("224.0.0.1:80:80", "a port can't be published on the address 224.0.0.1"),
         ("80:80/foo", "invalid proto: foo"),
         (
             "8000-8002:80-81",

@@ -207,7 +207,7 @@ def test_a_conference(files):
     assert web.task.container.mounts[0].source == "/home/me/.conf/web"
     said = [str(note) for note in stack.notes]
     assert any("tmpfs has the option exec, which is ignored" in line for line in said)
-    assert any("ports: the address 127.0.0.1 is ignored" in line for line in said)
+    assert "127.0.0.1" in [port.host_ip for port in web.endpoint.ports]
 
 
 def test_a_file_of_version_2(files):

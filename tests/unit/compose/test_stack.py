@@ -188,7 +188,8 @@ def test_ports_in_their_forms(files):
         """
     )
     ports = [(p.target_port, p.published_port) for p in spec.endpoint.ports]
-    assert ports == [(3000, 0), (9000, 8000), (9001, 8001), (80, 8080), (81, 81)]
+    assert ports == [(3000, 0), (9000, 8000), (9001, 8001), (80, 8080), (81, 81), (81, 81)]
+    assert [port.host_ip for port in spec.endpoint.ports[3:]] == ["", "127.0.0.1", "::1"]
     assert spec.endpoint.ports[3].publish_mode == api.PUBLISH_MODE_HOST
 
 
@@ -320,13 +321,12 @@ def test_what_is_not_used_is_named_with_its_line(files):
           web:
             image: x
             container_name: cc
-            privileged: true
+            userns_mode: host
             x-mine: 1
             ports: ["127.0.0.1:80:80"]
             build: {context: ., cache_from: [a]}
             networks:
               front: {aliases: [www], ipv4_address: 1.2.3.4}
-            deploy: {resources: {reservations: {devices: [{capabilities: [gpu]}]}}}
           db: {image: x, networks: {front: }, ports: ["0.0.0.0:81:81", "[::]:82:82"]}
         networks:
           front: {internal: true, ipam: {driver: x}}
@@ -335,11 +335,9 @@ def test_what_is_not_used_is_named_with_its_line(files):
     assert sorted(map(str, stack.notes)) == sorted(
         [
             "compose.yml:9: services.web.build.cache_from is ignored",
-            ("compose.yml:8: services.web.ports: the address 127.0.0.1 is ignored. The port is open at every address of every node. Close it in your firewall if others must not reach it."),
             "compose.yml:11: services.web.networks.front.ipv4_address is ignored: the cluster chooses addresses. Use the service's name.",
-            ("compose.yml:6: services.web.privileged is ignored: privileged containers are not supported. Use cap_add."),
-            ("compose.yml:12: services.web.deploy.resources.reservations.devices is ignored"),
-            "compose.yml:15: networks.front.ipam.driver is ignored: the cluster chooses addresses",
+            "compose.yml:6: services.web.userns_mode is ignored",
+            "compose.yml:14: networks.front.ipam.driver is ignored: the cluster chooses addresses",
         ]
     )  # fmt: skip
     assert list(stack.services[0].task.networks[0].aliases) == ["web", "cc", "www"]

@@ -114,8 +114,11 @@ def _eviction_reason(ctx: PassContext, task: api.Task) -> str:
     node = ctx.node_of(task)
     if node is None or is_down(node) or node.spec.availability == api.NODE_AVAILABILITY_DRAIN:
         return ""
-    if not ctx.demand(task.service_id, task.revision).allows_node(node):
+    demand = ctx.demand(task.service_id, task.revision)
+    if not demand.meets_constraints(node):
         return "assigned node no longer meets constraints"  # Docker uses the same message.
+    if missing := demand.access_missing_on(node):
+        return f"assigned node no longer allows {missing}"
     return "assigned node no longer has room for it" if ctx.is_in_excess(task) else ""
 
 

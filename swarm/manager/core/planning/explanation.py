@@ -18,6 +18,7 @@ from swarm.manager.core.scheduler.explain import (
     explain_rejection,
     format_reservations,
 )
+from swarm.manager.core.scheduler.filters import rejections_by_node
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_active
 from swarm.manager.core.scheduler.ranking import Ranking
 from swarm.manager.core.scheduler.scheduler import needs_node
@@ -375,13 +376,15 @@ def hostname_of(node: api.Node) -> str:
 def _waiting_group(view: View, tasks: Sequence[api.Task], nodes: NodeSet) -> api.WaitingTasks:
     first = tasks[0]
     slots = sorted(task.slot for task in tasks)[:_SLOTS_MAX]
+    demand = nodes.demand(view, first.service_id, first.revision)
+    reasons = set(rejections_by_node(nodes, first.service_id, demand).values())
     return api.WaitingTasks(
         service_id=first.service_id,
         service_name=first.service_name,
         tasks=len(tasks),
         slots=slots,
         refusals=_pending_rejections(view, first, nodes),
-        advice=address_shortage(view, nodes, first) or advice_for(view, nodes, first),
+        advice=address_shortage(view, nodes, first) or advice_for(view, nodes, first, reasons),
     )
 
 

@@ -28,7 +28,7 @@ _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
 class InvalidConstraint(ValueError):  # noqa: N818  # named like InvalidRequest
-    """A placement constraint or preference can't be parsed."""
+    """A placement constraint can't be parsed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,14 +90,12 @@ def matches(constraints: Iterable[Constraint], node: api.Node) -> bool:
     return all(constraint.matches(node) for constraint in constraints)
 
 
-def check_spread(descriptor: str) -> None:
-    """Raise InvalidConstraint unless a spread preference refers to a node or engine label."""
+def label_key(key: str) -> str:
+    """Return a node or engine label's key with a lowercase prefix, or "" for any other key."""
     for prefix in (_NODE_LABEL, _ENGINE_LABEL):
-        if descriptor.startswith(prefix) and len(descriptor) > len(prefix):
-            return
-    raise InvalidConstraint(
-        f"placement preference 'spread={descriptor}': use node.labels.NAME or engine.labels.NAME"
-    )
+        if key.lower().startswith(prefix) and len(key) > len(prefix):
+            return prefix + key[len(prefix) :]
+    return ""
 
 
 def _find_operator(expression: str) -> tuple[int, bool]:
@@ -115,12 +113,10 @@ def _find_operator(expression: str) -> tuple[int, bool]:
 
 
 def _known_key(key: str, expression: str) -> str:
-    lowered = key.lower()
-    for prefix in (_NODE_LABEL, _ENGINE_LABEL):
-        if lowered.startswith(prefix) and len(key) > len(prefix):
-            return prefix + key[len(prefix) :]
-    if lowered in _PLAIN_KEYS:
-        return lowered
+    if label := label_key(key):
+        return label
+    if key.lower() in _PLAIN_KEYS:
+        return key.lower()
     raise InvalidConstraint(
         f"constraint '{expression}': unknown key '{key}'. Use {', '.join(_PLAIN_KEYS)}, "
         "node.labels.NAME or engine.labels.NAME."

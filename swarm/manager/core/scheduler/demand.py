@@ -7,7 +7,8 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.manager.core.data_paths import why_no_networks
-from swarm.manager.core.scheduler.constraint import Constraint, matches, parse_all
+from swarm.manager.core.scheduler.constraint import Constraint, label_key, matches, parse_all
+from swarm.model.host_access import missing_access, needed_access
 from swarm.model.networks import ingress_ports, overlay_networks_of, predefined_network_of
 
 # Maps Go's architecture names to those of `uname`. Images and nodes may use either.
@@ -16,6 +17,7 @@ _ARCHITECTURES = {"amd64": "x86_64", "arm64": "aarch64"}
 # Volumes on these file systems are remote or temporary, so they don't tie a task to a node.
 _NON_LOCAL_FILESYSTEMS = ("nfs", "cifs", "smb", "ceph", "gluster", "9p", "fuse.", "tmpfs")
 
+# A protocol and a port number.
 HostPort = tuple[int, int]
 
 
@@ -25,11 +27,13 @@ class Demand:
 
     nano_cpus: int = 0
     memory_bytes: int = 0
-    # The (protocol, port) pairs that are published in host mode.
-    host_ports: tuple[HostPort, ...] = ()
+    # The ports that are published in host mode, each with its address or "" for all addresses.
+    host_ports: tuple[tuple[HostPort, str], ...] = ()
     # The reserved generic resources, as (kind, amount) pairs.
     generic: tuple[tuple[str, int], ...] = ()
     constraints: tuple[Constraint, ...] = ()
+    # The kinds of host access that the node must allow, such as "privileged".
+    host_access: tuple[str, ...] = ()
     # The supported (os, architecture) pairs. An empty tuple allows any platform.
     platforms: tuple[tuple[str, str], ...] = ()
     # The maximum number of replicas per node, or 0 for no limit.
@@ -54,8 +58,17 @@ class Demand:
         return ""
 
     def allows_node(self, node: api.Node) -> bool:
-        """Return True if the node meets all placement constraints."""
+        """Return True if the node meets the constraints and allows the task's host access."""
+        return self.meets_constraints(node) and not self.access_missing_on(node)
+
+    def meets_constraints(self, node: api.Node) -> bool:
         return not self.constraints or matches(self.constraints, node)
+
+    def access_missing_on(self, node: api.Node) -> str:
+        """Return the value that the node's `swarmd --allow` lacks for this task, or ""."""
+        if not self.host_access:
+            return ""
+        return missing_access(self.host_access, node.description.engine.allowed)
 
     def runs_on_platform(self, node: api.Node) -> bool:
         """Return True if the image supports the node's platform."""
@@ -82,9 +95,12 @@ def demand_of(spec: api.ServiceSpec | None) -> Demand:
         host_ports=_host_ports(spec),
         generic=tuple(amounts_of(reserved).items()),
         constraints=tuple(parse_all(placement.constraints)),
+        host_access=needed_access(spec.task),
         platforms=tuple(_platform_key(platform) for platform in placement.platforms),
         max_replicas_per_node=placement.max_replicas_per_node,
-        preferences=tuple(p.spread_descriptor for p in placement.preferences),
+        preferences=tuple(
+            key for p in placement.preferences if (key := label_key(p.spread_descriptor))
+        ),
         networks=tuple(overlay_networks_of(spec.task)),
         publishes=bool(ingress_ports(spec.endpoint.ports)) and not predefined_network_of(spec.task),
         volumes=tuple(
@@ -113,14 +129,14 @@ def names_of(generic: Iterable[api.GenericResource]) -> set[tuple[str, str]]:
 def spread_value(node: api.Node, descriptor: str) -> str:
     """Return the node's value for a label such as "node.labels.zone", or "" if it is unset."""
     scope, _, label = descriptor.partition(".labels.")
-    of_engine = scope.lower() == "engine"
+    of_engine = scope == "engine"
     labels = node.description.engine.labels if of_engine else node.spec.annotations.labels
     return labels.get(label, "")
 
 
-def _host_ports(spec: api.ServiceSpec) -> tuple[HostPort, ...]:
+def _host_ports(spec: api.ServiceSpec) -> tuple[tuple[HostPort, str], ...]:
     return tuple(
-        (port.protocol, port.published_port)
+        ((port.protocol, port.published_port), port.host_ip)
         for port in spec.endpoint.ports
         if port.publish_mode == api.PUBLISH_MODE_HOST and port.published_port
     )

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import islice
 
 from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable, pick_task_addresses
@@ -17,7 +18,7 @@ from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_available
 from swarm.manager.core.scheduler.volumes import short_volume_name
-from swarm.manager.core.store import View
+from swarm.manager.core.store import View, is_down
 from swarm.model.tasks import is_desired_running, slot_key
 from swarm.model.units import bytes_size, format_cpus
 
@@ -25,6 +26,7 @@ _SUMMARIES = {
     Reason.NOT_AVAILABLE: "{} not available for new tasks",
     Reason.RESOURCES: "insufficient resources on {}",
     Reason.CONSTRAINTS: "scheduling constraints not satisfied on {}",
+    Reason.HOST_ACCESS: "host access not allowed on {}",
     Reason.PLATFORM: "unsupported platform on {}",
     Reason.NETWORK: "network not available on {}",
     Reason.HOST_PORT: "host-mode port already in use on {}",
@@ -36,6 +38,7 @@ _STOP_FIRST = (
     "stop-first."
 )
 _STILL_STOPPING = "is still stopping the previous task, which uses the same volume"
+_PORT_FAULTS_SHOWN = 5
 _NUMBERS = re.compile(r"\b\d+ nodes?\b")
 
 
@@ -68,8 +71,10 @@ def _reason_kinds(message: str) -> tuple[list[str], str]:
     return sorted(_NUMBERS.sub("N", part) for part in inside.split("; ")), advice
 
 
-def advice_for(view: View, nodes: NodeSet, task: api.Task) -> str:
+def advice_for(view: View, nodes: NodeSet, task: api.Task, reasons: Collection[Reason]) -> str:
     """Return a hint on how to get a pending task scheduled, or "" if there is none."""
+    if Reason.HOST_ACCESS in reasons:
+        return _access_advice(nodes.demand(view, task.service_id, task.revision))
     affinity = volume_affinity.affinity_of(view, nodes, task)
     if affinity is not None and not volume_affinity.may_go_elsewhere(nodes, task, affinity):
         return _volume_advice(view, affinity)
@@ -84,6 +89,10 @@ def address_shortage(view: View, nodes: NodeSet, task: api.Task) -> str:
     except AddressUnavailable as error:
         return str(error)
     return ""
+
+
+def _access_advice(demand: Demand) -> str:
+    return f"start swarmd with `--allow {','.join(demand.host_access)}` on a node"
 
 
 def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
@@ -164,12 +173,14 @@ def explain_rejection(info: NodeInfo, service_id: str, demand: Demand) -> str | 
         case Reason.CONSTRAINTS:
             failed = next(c for c in demand.constraints if not c.matches(info.node))
             return _explain_constraint(failed, info.node)
+        case Reason.HOST_ACCESS:
+            return f"runs swarmd without `--allow {demand.access_missing_on(info.node)}`"
         case Reason.PLATFORM:
             return _explain_platform(info.node, demand)
         case Reason.NETWORK:
             return demand.network_obstacle(info.node)
         case Reason.HOST_PORT:
-            taken = next(port for port in demand.host_ports if port in info.ports)
+            taken = next(port for port, ip in demand.host_ports if info.uses_port(port, ip))
             return f"already uses port {taken[1]}/{_protocol_name(taken[0])}"
         case Reason.MAX_REPLICAS:
             has = info.tasks_of.get(service_id, 0)
@@ -242,6 +253,17 @@ def why_unfit(node: api.Node, demand: Demand) -> Reason | None:
     return first_rejection(empty, "", demand)
 
 
+def describe_port_faults(nodes: Iterable[api.Node], service_id: str) -> list[str]:
+    """Return a few sentences that say which nodes can't listen on the service's ports."""
+    faults = (
+        f"Node {node.description.hostname} {fault.message}"
+        for node in nodes
+        for fault in node.description.port_faults
+        if fault.service_id == service_id and not is_down(node)
+    )
+    return list(islice(faults, _PORT_FAULTS_SHOWN))
+
+
 def why_no_node(nodes: Sequence[api.Node], demand: Demand) -> str:
     """Explain why the task fits on none of the nodes, ignoring their current load.
 
@@ -261,12 +283,14 @@ def why_no_node(nodes: Sequence[api.Node], demand: Demand) -> str:
 
 def _what_is_missing(nodes: Sequence[api.Node], demand: Demand, counts: dict[Reason, int]) -> str:
     parts: list[str] = []
-    if not any(map(demand.allows_node, nodes)):
+    if not any(map(demand.meets_constraints, nodes)):
         held_nowhere = [c for c in demand.constraints if not any(map(c.matches, nodes))]
         names = " and ".join(map(str, held_nowhere or demand.constraints))
         parts.append(f"no node meets {names}")
     if Reason.RESOURCES in counts:
         parts.append(f"a task needs {format_reservations(demand)}")
+    if Reason.HOST_ACCESS in counts:
+        parts.append(_access_advice(demand))
     if Reason.NETWORK in counts:
         node = next(node for node in nodes if why_unfit(node, demand) is Reason.NETWORK)
         parts.append(f"{node.description.hostname} {demand.network_obstacle(node)}")

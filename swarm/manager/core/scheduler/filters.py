@@ -19,12 +19,13 @@ class Reason(IntEnum):
     NOT_AVAILABLE = 0
     RESOURCES = 1
     CONSTRAINTS = 2
-    PLATFORM = 3
-    NETWORK = 4
-    HOST_PORT = 5
-    MAX_REPLICAS = 6
+    HOST_ACCESS = 3
+    PLATFORM = 4
+    NETWORK = 5
+    HOST_PORT = 6
+    MAX_REPLICAS = 7
     # An earlier task that uses the same volume is still shutting down on the node.
-    STILL_STOPPING = 7
+    STILL_STOPPING = 8
 
 
 # These reasons for rejecting a node may go away when one of its tasks ends.
@@ -39,8 +40,10 @@ def first_rejection(info: NodeInfo, service_id: str, demand: Demand) -> Reason |
         return Reason.NOT_AVAILABLE
     if _lacks_resources(info, demand):
         return Reason.RESOURCES
-    if not demand.allows_node(info.node):
+    if not demand.meets_constraints(info.node):
         return Reason.CONSTRAINTS
+    if demand.access_missing_on(info.node):
+        return Reason.HOST_ACCESS
     if not demand.runs_on_platform(info.node):
         return Reason.PLATFORM
     if demand.networks and demand.network_obstacle(info.node):
@@ -88,7 +91,7 @@ def _lacks_resources(info: NodeInfo, demand: Demand) -> bool:
 
 
 def _lacks_port(info: NodeInfo, demand: Demand) -> bool:
-    return bool(demand.host_ports) and any(port in info.ports for port in demand.host_ports)
+    return bool(demand.host_ports) and any(info.uses_port(*port) for port in demand.host_ports)
 
 
 def _at_max_replicas(info: NodeInfo, service_id: str, demand: Demand) -> bool:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from swarm import api
 from swarm.manager.core.quarantine import Quarantine
@@ -20,6 +19,7 @@ from swarm.manager.core.scheduler.demand import (
 )
 from swarm.manager.core.scheduler.volumes import VolumeIndex
 from swarm.manager.core.store import View
+from swarm.model.networks import addresses_overlap
 from swarm.model.units import NS_PER_SECOND
 
 # Avoid a node once a service revision has recently failed on it this many times. Otherwise one
@@ -31,8 +31,6 @@ FAILURE_WINDOW_NS = 5 * 60 * NS_PER_SECOND
 _JOURNAL_MIN = 1_024
 
 RevisionKey = tuple[str, int]
-
-_K = TypeVar("_K", str, HostPort)
 
 
 def is_available(node: api.Node) -> bool:
@@ -72,7 +70,8 @@ class NodeInfo:
     free_nano_cpus: int = 0
     free_memory_bytes: int = 0
     free_generic: dict[str, int] = field(default_factory=dict[str, int])
-    ports: dict[HostPort, int] = field(default_factory=dict[HostPort, int])
+    # For each host-mode port, the number of tasks that publish it on each address.
+    ports: dict[HostPort, dict[str, int]] = field(default_factory=dict[HostPort, "dict[str, int]"])
     tasks_of: dict[str, int] = field(default_factory=dict[str, int])
     total: int = 0
     claims: dict[str, Claim] = field(default_factory=dict[str, Claim])
@@ -109,6 +108,10 @@ class NodeInfo:
             return False
         there = names_of(self.node.description.resources.generic)
         return any(not names <= there for names in self.names_of.values())
+
+    def uses_port(self, port: HostPort, host_ip: str) -> bool:
+        """Return True if a task on the node already publishes the port on this address."""
+        return any(addresses_overlap(host_ip, used) for used in self.ports.get(port, ()))
 
     def add_claim(self, task_id: str, claim: Claim) -> None:
         """Reserve resources on this node for a task."""
@@ -175,8 +178,10 @@ class NodeInfo:
         self.free_memory_bytes -= sign * demand.memory_bytes
         for kind, amount in demand.generic:
             _add_count(self.free_generic, kind, -sign * amount)
-        for port in demand.host_ports:
-            _add_count(self.ports, port, sign)
+        for port, host_ip in demand.host_ports:
+            _add_count(self.ports.setdefault(port, {}), host_ip, sign)
+            if not self.ports[port]:
+                del self.ports[port]
         if demand.volumes:
             self.volumes.count_mounts(self.node.id, claim.service_id, demand.volumes, sign)
         if claim.active:
@@ -184,7 +189,7 @@ class NodeInfo:
             _add_count(self.tasks_of, claim.service_id, sign)
 
 
-def _add_count(counts: dict[_K, int], key: _K, by: int) -> None:
+def _add_count(counts: dict[str, int], key: str, by: int) -> None:
     count = counts.get(key, 0) + by
     if count:
         counts[key] = count

@@ -127,6 +127,7 @@ class Ranking:
             info
             for info in self._nodes.find_matching(demand)
             if info.available
+            and not demand.access_missing_on(info.node)
             and demand.runs_on_platform(info.node)
             and not (demand.networks and demand.network_obstacle(info.node))
         ]

@@ -378,14 +378,17 @@ class Scheduler:
         for key in self._blocked_of[service_id]:
             if key.revision == revision and key in self._shortages:
                 return api.PendingReason(revision=revision, message=self._shortages[key])
-        parts = [explain.explain_counts(counts), self._pending_advice(draft, service_id, revision)]
+        advice = self._pending_advice(draft, service_id, revision, counts)
+        parts = [explain.explain_counts(counts), advice]
         return api.PendingReason(revision=revision, message=": ".join(filter(None, parts)))
 
-    def _pending_advice(self, draft: Draft, service_id: str, revision: int) -> str:
+    def _pending_advice(
+        self, draft: Draft, service_id: str, revision: int, reasons: Collection[Reason]
+    ) -> str:
         """Return a hint on how to get the revision's first pending task scheduled."""
         keys = (key for key in self._blocked_of[service_id] if key.revision == revision)
         first = draft.task(next(iter(self._blocked[next(keys)].tasks)))
-        return explain.advice_for(draft, self.nodes, first) if first is not None else ""
+        return explain.advice_for(draft, self.nodes, first, reasons) if first is not None else ""
 
 
 def _scheduling_order(view: View, queue: Collection[GroupKey]) -> list[GroupKey]:

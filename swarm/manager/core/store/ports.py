@@ -1,12 +1,14 @@
 """Detect conflicts between the ports that services publish.
 
 An ingress port belongs to one service, because every node listens on it. Several services can
-publish the same host-mode port on different nodes, unless it is also an ingress port.
+publish the same host-mode port on different nodes, unless it is also an ingress port. Ports on two
+different addresses never conflict.
 """
 
 from swarm import api
 from swarm.manager.core.store.kinds import by_port
 from swarm.manager.core.store.view import View
+from swarm.model.networks import addresses_overlap
 
 PortKey = tuple[api.Protocol.ValueType, int]
 
@@ -31,7 +33,19 @@ def conflicting_service(view: View, port: api.PortConfig, own_id: str) -> str | 
     """Return the id of another service whose published ports conflict with `port`, or None."""
     if not port.published_port:
         return None
-    rivals = [*view.port_holders(api.PUBLISH_MODE_INGRESS, *port_key(port))]
+    modes = [api.PUBLISH_MODE_INGRESS]
     if port.publish_mode == api.PUBLISH_MODE_INGRESS:
-        rivals += view.port_holders(api.PUBLISH_MODE_HOST, *port_key(port))
-    return next((rival for rival in rivals if rival != own_id), None)
+        modes.append(api.PUBLISH_MODE_HOST)
+    for mode in modes:
+        for rival in view.port_holders(mode, *port_key(port)):
+            if rival != own_id and _holds_address(view.service(rival), mode, port):
+                return rival
+    return None
+
+
+def _holds_address(service: api.Service | None, mode: int, port: api.PortConfig) -> bool:
+    return service is not None and any(
+        (held.publish_mode, port_key(held)) == (mode, port_key(port))
+        and addresses_overlap(held.host_ip, port.host_ip)
+        for held in service.ports
+    )

@@ -3,13 +3,17 @@
 import re
 from collections.abc import Callable, Iterable
 from ipaddress import ip_address
+from typing import TypeVar
 
 from swarm import api
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import InvalidRequest
 from swarm.model import container_values
+from swarm.model.devices import ALL_DEVICES, check_device
 from swarm.model.reference import InvalidReference, parse
 from swarm.model.signals import signal_number
+
+_Value = TypeVar("_Value")
 
 _CAPABILITY = re.compile(r"[A-Z0-9_]+", re.IGNORECASE)
 _PROPAGATIONS = ("", "rprivate", "private", "rshared", "shared", "rslave", "slave")
@@ -33,6 +37,8 @@ def check(container: api.ContainerSpec) -> None:
     _check_health(container.health_check)
     _check_names(container.hosts, container.dns)
     _check_limits(container)
+    _check_devices(container)
+    _check_privileges(container.privileges)
 
 
 def _check_image(image: str) -> None:
@@ -49,7 +55,7 @@ def _check_env(env: Iterable[str]) -> None:
         _apply_rule(container_values.check_variable, entry)
 
 
-def _apply_rule(rule: Callable[[str], None], value: str) -> None:
+def _apply_rule(rule: Callable[[_Value], None], value: _Value) -> None:
     try:
         rule(value)
     except ValueError as error:
@@ -161,6 +167,25 @@ def _check_ulimit(ulimit: api.Ulimit) -> None:
             f"ulimit {ulimit.name}: soft limit must be less than or equal to hard limit: "
             f"{ulimit.soft} > {ulimit.hard}"
         )
+
+
+def _check_devices(container: api.ContainerSpec) -> None:
+    for device in container.devices:
+        _apply_rule(check_device, device)
+    for request in container.device_requests:
+        if request.count < ALL_DEVICES or (request.count and request.device_ids):
+            raise InvalidRequest("Request devices either by a count or by their ids.")
+        if not (request.driver or request.capabilities):
+            raise InvalidRequest("A device request needs a driver or a capability such as gpu.")
+
+
+def _check_privileges(privileges: api.Privileges) -> None:
+    if privileges.seccomp_mode not in ("", "default", "unconfined", "custom"):
+        raise InvalidRequest("The seccomp mode must be default, unconfined or custom.")
+    if (privileges.seccomp_mode == "custom") != bool(privileges.seccomp_profile):
+        raise InvalidRequest("A seccomp profile and the seccomp mode custom need each other.")
+    if privileges.apparmor_mode not in ("", "default", "disabled"):
+        raise InvalidRequest("The AppArmor mode must be default or disabled.")
 
 
 def _is_address(text: str) -> bool:

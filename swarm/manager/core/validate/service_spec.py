@@ -4,14 +4,15 @@ Sources: swarmkit api/defaults/service.go and manager/controlapi/service.go.
 """
 
 from swarm import api
-from swarm.manager.core.scheduler.constraint import InvalidConstraint, check_spread, parse_all
+from swarm.manager.core.scheduler.constraint import InvalidConstraint, label_key, parse_all
 from swarm.manager.core.validate import container_spec, secret_config_references
 from swarm.manager.core.validate.annotations import check_labels, check_name
 from swarm.manager.core.validate.errors import InvalidRequest
 from swarm.model import restart
 from swarm.model.containers import is_container
-from swarm.model.limits import TASKS_MAX
+from swarm.model.limits import ADDRESSES_PER_PORT_MAX, TASKS_MAX
 from swarm.model.modes import is_job, is_per_node
+from swarm.model.networks import addresses_overlap, parse_host_ip
 from swarm.model.units import format_duration
 
 # A replica count above this limit is most likely a typo.
@@ -47,7 +48,17 @@ def check(spec: api.ServiceSpec) -> None:
 
 def warnings_about(spec: api.ServiceSpec) -> list[str]:
     """Return warnings about settings that are valid but probably unintended."""
-    policy = spec.task.restart
+    # Docker accepts and ignores these preferences too (swarmkit, manager/scheduler/nodeset.go).
+    ignored = [
+        f"The placement preference spread={preference.spread_descriptor} is ignored, because it "
+        "names no label. Tasks are spread over the nodes anyway."
+        for preference in spec.task.placement.preferences
+        if not label_key(preference.spread_descriptor)
+    ]
+    return ignored + _restart_warnings(spec.task.restart)
+
+
+def _restart_warnings(policy: api.RestartPolicy) -> list[str]:
     if policy.condition == api.RESTART_CONDITION_NONE or not restart.is_window_too_short(policy):
         return []
     window, delay = format_duration(policy.window_ns), format_duration(restart.delay_ns(policy))
@@ -124,8 +135,6 @@ def _check_placement(spec: api.ServiceSpec) -> None:
     placement: api.Placement = spec.task.placement
     try:
         parse_all(placement.constraints)
-        for preference in placement.preferences:
-            check_spread(preference.spread_descriptor)
     except InvalidConstraint as error:
         raise InvalidRequest(str(error)) from None
     if placement.max_replicas_per_node and is_per_node(spec):
@@ -148,10 +157,11 @@ def _check_endpoint(endpoint: api.EndpointSpec) -> None:
 
     Conflicts with other services are checked in `allocator.ports`.
     """
-    published: dict[tuple[int, int], None] = {}
+    addresses_by_port: dict[tuple[int, int], set[str]] = {}
     for port in endpoint.ports:
         _check_numbers(port)
         _check_protocol(port)
+        _check_address(port)
         ingress = port.publish_mode == api.PUBLISH_MODE_INGRESS
         if ingress and endpoint.mode == api.ENDPOINT_MODE_DNSRR:
             raise InvalidRequest(
@@ -160,12 +170,17 @@ def _check_endpoint(endpoint: api.EndpointSpec) -> None:
             )
         if not port.published_port:
             continue
-        key = (port.protocol, port.published_port)
-        if key in published:
+        addresses = addresses_by_port.setdefault((port.protocol, port.published_port), set())
+        if any(addresses_overlap(port.host_ip, other) for other in addresses):
             raise InvalidRequest(
                 f"duplicate published ports provided: {port.published_port}/{_protocol_name(port)}"
             )
-        published[key] = None
+        addresses.add(port.host_ip)
+        if len(addresses) > ADDRESSES_PER_PORT_MAX:
+            raise InvalidRequest(
+                f"port {port.published_port} has too many addresses. At most "
+                f"{ADDRESSES_PER_PORT_MAX} are possible."
+            )
 
 
 def _check_numbers(port: api.PortConfig) -> None:
@@ -178,6 +193,16 @@ def _check_numbers(port: api.PortConfig) -> None:
             f"invalid published port {port.published_port}: it must be between 1 and {_PORT_MAX}, "
             "or left out"
         )
+
+
+def _check_address(port: api.PortConfig) -> None:
+    try:
+        canonical = parse_host_ip(port.host_ip)
+    except ValueError as error:
+        raise InvalidRequest(str(error)) from None
+    # Addresses are compared as text, and agents write them into their firewall rules.
+    if canonical != port.host_ip:
+        raise InvalidRequest(f"Write the address '{port.host_ip}' of a port as '{canonical}'.")
 
 
 def _check_protocol(port: api.PortConfig) -> None:

@@ -9,7 +9,7 @@ from typing import NamedTuple, TypeVar
 from swarm import api
 from swarm.model.networks import ip_of
 from swarm.worker.core.network.facts import LOCAL_NETWORK, Fact, identify_fact, strip_prefix
-from swarm.worker.core.network.topology import LocalTask, Topology
+from swarm.worker.core.network.topology import LocalTask, Topology, is_routable, name_port
 
 _Row = TypeVar("_Row")
 _Planner = Callable[[str], Iterator[Fact]]
@@ -123,6 +123,7 @@ class Plan:
         """Store or delete a node, network, service or task, and mark its dependents as dirty."""
         if rows.get(row_id) == row:
             return
+        self._index_ports(row_id, rows.get(row_id), row)
         if row is None:
             del rows[row_id]
         else:
@@ -132,8 +133,9 @@ class Plan:
         self._mark_dependents(row_id)
 
     def _list_inputs(self, row: object) -> Iterator[str]:
-        """Yield the IDs and addresses that affect the routes for a node, task or service."""
+        """Yield the IDs, addresses and ports that affect the routes for a node, task or service."""
         own_id = self.topology.node_id
+        yield from (name_port(port) for port in _list_routable_ports(row) if port.host_ip)
         if isinstance(row, api.PeerNode):
             yield own_id
         elif isinstance(row, LocalTask):
@@ -146,6 +148,19 @@ class Plan:
                 if backend.node_id == own_id:
                     yield backend.task_id
                     yield from (ip_of(link) for link in backend.addresses)
+
+    def _index_ports(self, row_id: str, old: object, new: object) -> None:
+        """Record which published ports a service or task uses."""
+        users = self.topology.users_by_port
+        before, after = (
+            {(name_port(port), port.target_port) for port in _list_routable_ports(row)}
+            for row in (old, new)
+        )
+        for name, target in before ^ after:
+            users[name] = users.get(name, set()) ^ {(row_id, target)}
+            if not users[name]:
+                del users[name]
+            self._mark_dependents(name)
 
     def _index_inputs(self, part: _Part, inputs: set[str]) -> None:
         old = self._inputs_by_part.pop(part, set())
@@ -172,6 +187,12 @@ class Plan:
                 self._wanted.count_fact(fact, +1)
             if new:
                 self._facts_by_part[part] = new
+
+
+def _list_routable_ports(row: object) -> Iterable[api.PortConfig]:
+    if isinstance(row, LocalTask):
+        return filter(is_routable, row.host_ports)
+    return filter(is_routable, row.ports) if isinstance(row, api.IngressService) else ()
 
 
 def _list_ready_node_ids(service: api.IngressService | None) -> list[str]:

@@ -154,7 +154,9 @@ def _forget_outdated_connections(changes: Changes) -> list[effects.Effect]:
     udp_ports = {
         int(fact.key[1])
         for fact in removed | added
-        if isinstance(fact, Element) and fact.map == "published" and fact.key[0] == "udp"
+        if isinstance(fact, Element)
+        and fact.map in ("published", "published_at")
+        and fact.key[0] == "udp"
     }
     if not (addresses or udp_ports):
         return []

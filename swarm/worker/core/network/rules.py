@@ -158,16 +158,19 @@ def format_host_rules(
     """Return the host's nftables rules, which connect the router to external networks.
 
     `device` is the host's interface to the router. Ports are published on `listen_address`, or on
-    all IPv4 addresses if `listen_address` is empty.
+    all IPv4 addresses if `listen_address` is empty, unless a port has its own address.
     `vxlan_port` is 0 if the router has no tunnel to other machines.
     """
     is_for_node = f"ip daddr {listen_address}" if listen_address else "fib daddr type local"
     is_published = "meta nfproto ipv4 meta l4proto . th dport @published"
+    is_published_at = "meta l4proto . th dport . ip daddr @published_at"
     tunnel_ports = f"{{ {wireguard_port(vxlan_port)}, {vxlan_port} }}" if vxlan_port else "0"
     return f"""
 table {host_table(mark)} {{
   # The router has tasks for these ports. The agent's proxy serves all other published ports.
   set published {{ type inet_proto . inet_service; }}
+  # These ports are published on one address only: tcp . 5432 . 10.0.0.5
+  set published_at {{ type inet_proto . inet_service . ipv4_addr; }}
   # The cluster's other machines send VXLAN packets from these addresses.
   set machines {{ type ipv4_addr; }}
   set machines6 {{ type ipv6_addr; }}
@@ -180,6 +183,7 @@ table {host_table(mark)} {{
     # A service that publishes a tunnel's port must not receive the other nodes' packets.
     udp dport {tunnel_ports} return
     {is_published} {is_for_node} dnat ip to {router_address}
+    {is_published_at} fib daddr type local dnat ip to {router_address}
   }}
   chain out {{
     type nat hook postrouting priority srcnat;

@@ -41,6 +41,10 @@ class Topology:
     tasks: dict[str, LocalTask] = field(default_factory=dict[str, LocalTask])
     leaving_addresses: frozenset[str] = frozenset()
     silent_node_ids: frozenset[str] = frozenset()
+    # For each published port, the ids of the services and tasks that use it, with the target ports.
+    users_by_port: dict[str, set[tuple[str, int]]] = field(
+        default_factory=dict[str, "set[tuple[str, int]]"]
+    )
 
     def choose_device(self, node_id: str, *, encrypted: bool = False) -> str | None:
         """Return the network device used to reach another node, or None if it is unreachable."""
@@ -101,7 +105,7 @@ class Topology:
             yield Element("selves", (address, address))
             if link.primary and address not in self.leaving_addresses:
                 for port in task.host_ports:
-                    yield from _plan_port(port, [address])
+                    yield from self._plan_port(port, [address])
 
     def plan_leaving(self, address: str) -> Iterator[Fact]:
         """Yield an nftables entry that blocks new connections if the address is being drained."""
@@ -126,7 +130,23 @@ class Topology:
         # Let the kernel balance the load if it can reach every task. Otherwise use the proxy.
         if targets and len(targets) == len(backends):
             for port in service.ports:
-                yield from _plan_port(port, targets)
+                yield from self._plan_port(port, targets)
+
+    def _plan_port(self, port: api.PortConfig, targets: list[str]) -> Iterator[Fact]:
+        # The router doesn't see which address a client called. If the address decides between
+        # several targets, the proxy serves the port.
+        is_shared = len(self.users_by_port.get(name_port(port), ())) > 1
+        if not is_routable(port) or (port.host_ip and is_shared):
+            return
+        key = ("udp" if port.protocol == api.PROTOCOL_UDP else "tcp", port.published_port)
+        yield Chain(f"port_of_{len(targets)}")
+        if port.host_ip:
+            yield Element("published_at", (*key, port.host_ip))
+        else:
+            yield Element("published", key)
+        yield Element("ports", key, (f"goto port_of_{len(targets)}",))
+        for slot, target in enumerate(sorted(targets)):
+            yield Element("port_slots", (*key, slot), (target, port.target_port))
 
     def _plan_routes(self, backend: api.IngressBackend) -> Iterator[Fact]:
         for link in backend.addresses:
@@ -177,6 +197,16 @@ class Topology:
         return Route(destination, facts.inner_address(node.number), device, table, mtu)
 
 
+def name_port(port: api.PortConfig) -> str:
+    """Return the key of a published port in `Topology.users_by_port`."""
+    return f"{port.published_port}/{port.protocol}"
+
+
+def is_routable(port: api.PortConfig) -> bool:
+    """Return False for a port on loopback or on an IPv6 address. Only the proxy can serve those."""
+    return not port.host_ip.startswith("127.") and ":" not in port.host_ip
+
+
 def _has_router(node: api.PeerNode) -> bool:
     return bool(node.number) and has_networks(node.data_path)
 
@@ -201,12 +231,3 @@ def _plan_virtual_address(address: str, targets: list[str]) -> Iterator[Fact]:
     # Sort the backends so that their indexes are stable across agent restarts and leader changes.
     for slot, target in enumerate(sorted(targets)):
         yield Element("slots", (address, slot), (target,))
-
-
-def _plan_port(port: api.PortConfig, targets: list[str]) -> Iterator[Fact]:
-    key = ("udp" if port.protocol == api.PROTOCOL_UDP else "tcp", port.published_port)
-    yield Chain(f"port_of_{len(targets)}")
-    yield Element("published", key)
-    yield Element("ports", key, (f"goto port_of_{len(targets)}",))
-    for slot, target in enumerate(sorted(targets)):
-        yield Element("port_slots", (*key, slot), (target, port.target_port))

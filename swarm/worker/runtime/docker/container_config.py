@@ -8,9 +8,11 @@ from typing import Any
 
 from swarm import api
 from swarm.model import defaults
+from swarm.model.devices import is_cdi_name
 from swarm.model.docker.codec import to_json
 from swarm.model.docker.container import CONFIG_KEYS, HOST_CONFIG_KEYS, rename_keys
 from swarm.model.networks import HOST
+from swarm.model.security_options import format_security_options
 from swarm.worker.runtime.port import CLUSTER_LABEL, NODE_LABEL, TASK_LABEL, Identity, TaskRun
 from swarm.worker.runtime.task_files import MountedFile
 
@@ -26,6 +28,8 @@ def container_config(
 ) -> dict[str, Any]:
     """Return Docker's container configuration for a task, including its ownership labels."""
     spec = deepcopy(run.container)
+    del spec.mounts[:]
+    spec.mounts.extend(mount for mount in run.container.mounts if not _is_short_bind(mount))
     for mount in spec.mounts:
         _complete_mount(mount, identity)
     for path, target in files:
@@ -65,6 +69,13 @@ def _host_config(run: TaskRun) -> dict[str, Any]:
         "PidsLimit": resources.pids_limit,
         "ExtraHosts": [f"{name}:{address}" for name, address in run.host_entries],
         "NetworkMode": run.predefined_network,
+        "Privileged": run.container.privileged,
+        "PidMode": "host" if run.container.host_pid else "",
+        "IpcMode": "host" if run.container.host_ipc else "",
+        "SecurityOpt": format_security_options(run.container.privileges),
+        "Devices": [_device_to_json(d) for d in run.container.devices if not is_cdi_name(d.source)],
+        "DeviceRequests": _device_requests(run.container),
+        "Binds": [_format_bind(mount) for mount in run.container.mounts if _is_short_bind(mount)],
         "Dns": list(dns.nameservers),
         "DnsSearch": list(dns.search),
         # For tasks on our networks, drop the `ndots` DNS option. It would stop Docker's resolver
@@ -78,6 +89,36 @@ def _host_config(run: TaskRun) -> dict[str, Any]:
     if log.name or log.options:
         config["LogConfig"] = {"Type": log.name, "Config": dict(log.options)}
     return config
+
+
+def _device_to_json(device: api.Device) -> dict[str, Any]:
+    unset = {"PathInContainer": device.source, "CgroupPermissions": "rwm"}
+    return unset | to_json(device)
+
+
+def _device_requests(container: api.ContainerSpec) -> list[dict[str, Any]]:
+    # Docker takes a list of alternatives, each of which is a list of capabilities.
+    requests = [
+        to_json(request) | {"Capabilities": [list(request.capabilities)]}
+        for request in container.device_requests
+    ]
+    if names := [device.source for device in container.devices if is_cdi_name(device.source)]:
+        requests.append({"Driver": "cdi", "DeviceIDs": names})
+    return requests
+
+
+def _is_short_bind(mount: api.Mount) -> bool:
+    """Return True if the mount goes into `Binds`, where every Docker creates a missing source.
+
+    The option CreateMountpoint does the same in `Mounts`, but only since Docker 23.
+    """
+    is_created = mount.type == api.MOUNT_TYPE_BIND and mount.bind_create_source
+    return is_created and ":" not in mount.source + mount.target
+
+
+def _format_bind(mount: api.Mount) -> str:
+    options = filter(None, ("ro" if mount.read_only else "rw", mount.bind_propagation))
+    return f"{mount.source}:{mount.target}:{','.join(options)}"
 
 
 def _complete_mount(mount: api.Mount, identity: Identity) -> None:

@@ -87,7 +87,9 @@ def _supervise_task(directory: Directory, speaker: int) -> None:
     clients = AttachedClients(listener, stdio.stdin, launch["tty"], launch["attach_first"])
     code = Relay(task, stdio.streams, log, clients).run()
     log.close()
-    _write_exit(directory, code, _was_oom(launch["oom_files"]))
+    was_oom = _was_oom(launch["oom_files"])
+    start.end_leftovers(launch)
+    _write_exit(directory, code, was_oom)
     clients.close()
 
 

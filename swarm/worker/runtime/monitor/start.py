@@ -43,6 +43,15 @@ def start_task(directory: Directory, launch: dict[str, Any]) -> tuple[int, Stdio
     return _start_process(directory, launch)
 
 
+def end_leftovers(launch: dict[str, Any]) -> None:
+    """Kill the processes that a container left behind, if the kernel doesn't do it."""
+    if argv := launch.get("cleanup_argv"):
+        try:
+            subprocess.run(argv, env=_parse_env(launch), check=False)
+        except OSError:
+            return  # The agent runs the same command when it removes the task.
+
+
 def describe_error(error: Exception) -> str:
     if isinstance(error, FileNotFoundError | PermissionError | NotADirectoryError):
         return f'cannot run "{error.filename}": {error.strerror}'
@@ -124,6 +133,8 @@ def _start_container(directory: Directory, launch: dict[str, Any]) -> tuple[int,
         stdin=child[0],
         stdout=child[1],
         stderr=child[2],
+        # Without CAP_SYS_RESOURCE, runc can set a container's ulimits only from root's own group.
+        group=0,
         preexec_fn=lambda: die_with_parent(monitor),
     )
     for end in set(child):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 import threading
@@ -21,6 +22,7 @@ from swarm.worker.runtime.oci.container import (
     command_line,
     runtime_config,
 )
+from swarm.worker.runtime.oci.devices import find_devices
 from swarm.worker.runtime.oci.network import ContainerNetwork
 from swarm.worker.runtime.oci.root import (
     copy_up,
@@ -57,12 +59,16 @@ def check_supported(run: TaskRun, image: Mapping[str, Any]) -> None:
     """Raise RuntimeRefused if the task needs something that this runtime can't provide."""
     command_line(run, image)
     for mount in run.container.mounts:
-        if mount.type == api.MOUNT_TYPE_BIND and not Path(mount.source).exists():
+        must_exist = mount.type == api.MOUNT_TYPE_BIND and not mount.bind_create_source
+        if must_exist and not Path(mount.source).exists():
             raise RuntimeRefused(f"bind source path does not exist: {mount.source}", "mounts")
         if mount.type == api.MOUNT_TYPE_VOLUME:
             _check_volume(mount)
     if run.container.init:
         _init_program()
+    asked = run.container.privileges
+    if asked.selinux_user or asked.selinux_role or asked.selinux_type or asked.selinux_level:
+        raise RuntimeRefused("SELinux labels need the docker runtime.", "security_opt")
 
 
 def _check_volume(mount: api.Mount) -> None:
@@ -103,9 +109,10 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
     ]
     if run.container.init:
         binds.append(BindMount(_init_program(), "/sbin/docker-init", True))
+    devices = find_devices(run.container)
     account = user.resolve_user(
         run.container.user or str(inputs.image.get("User") or ""),
-        tuple(run.container.groups),
+        (*run.container.groups, *map(str, devices.groups)),
         read_inside(root, "etc/passwd"),
         read_inside(root, "etc/group"),
     )
@@ -119,6 +126,7 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
         limits_swap=cgroup.can_limit_swap(),
         unified=cgroup.is_unified(),
         all_groups=Path("/proc/self/gid_map").read_text().split() == ["0", "0", str(2**32 - 1)],
+        devices=devices,
     )
     config = runtime_config(run, inputs.image, account, place)
     (directory / "config.json").write_text(json.dumps(config))
@@ -144,6 +152,8 @@ def _bind_mounts(run: TaskRun, inputs: BundleInputs, root: Path) -> list[BindMou
     binds: list[BindMount] = []
     for number, mount in enumerate(run.container.mounts):
         if mount.type == api.MOUNT_TYPE_BIND:
+            if mount.bind_create_source:
+                _create_host_folder(Path(mount.source))
             propagation = mount.bind_propagation or "rprivate"
             binds.append(BindMount(mount.source, mount.target, mount.read_only, propagation))
         elif mount.type == api.MOUNT_TYPE_VOLUME:
@@ -155,6 +165,15 @@ def _bind_mounts(run: TaskRun, inputs: BundleInputs, root: Path) -> list[BindMou
                 )
             binds.append(BindMount(str(path), mount.target, mount.read_only))
     return binds
+
+
+def _create_host_folder(path: Path) -> None:
+    """Create a missing folder and its parents as Docker does, owned by root and readable by all."""
+    for folder in reversed((path, *path.parents)):
+        if not folder.exists():
+            folder.mkdir(exist_ok=True)
+            folder.chmod(0o755)
+            os.chown(folder, 0, 0)
 
 
 def make_volume(path: Path, content: Path | None) -> None:

@@ -5,14 +5,14 @@ The default capabilities, masked paths, mounts and devices match Docker's.
 
 from __future__ import annotations
 
-import platform
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
-from itertools import chain
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
 from swarm import api
 from swarm.model import defaults
+from swarm.worker.runtime.oci import seccomp
+from swarm.worker.runtime.oci.devices import DeviceEdits
 from swarm.worker.runtime.oci.user import ContainerUser
 from swarm.worker.runtime.port import RuntimeRefused, TaskRun, merge_env
 
@@ -39,36 +39,6 @@ MASKED_PATHS = (
     "/proc/timer_list", "/proc/timer_stats", "/proc/sched_debug", "/proc/scsi", "/sys/firmware",
 )  # fmt: skip
 READ_ONLY_PATHS = ("/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger")
-
-# Docker's default seccomp profile blocks these system calls. Those in CALLS_ALLOWED_BY are allowed
-# with the matching capability (docs.docker.com, "Seccomp security profiles").
-DENIED_CALLS = (
-    "_sysctl", "add_key", "create_module", "get_kernel_syms", "kexec_file_load", "kexec_load",
-    "keyctl", "move_pages", "nfsservctl", "query_module", "request_key", "swapoff", "swapon",
-    "sysfs", "uselib", "userfaultfd", "ustat", "vm86", "vm86old",
-)  # fmt: skip
-CALLS_ALLOWED_BY: Mapping[str, Sequence[str]] = {
-    "CAP_BPF": ("bpf",),
-    "CAP_DAC_READ_SEARCH": ("open_by_handle_at",),
-    "CAP_PERFMON": ("perf_event_open",),
-    "CAP_SYS_ADMIN": (
-        "bpf", "lookup_dcookie", "mount", "perf_event_open", "pivot_root", "quotactl", "setns",
-        "umount", "umount2", "unshare",
-    ),
-    "CAP_SYS_BOOT": ("reboot",),
-    "CAP_SYS_MODULE": ("delete_module", "finit_module", "init_module"),
-    "CAP_SYS_PACCT": ("acct",),
-    "CAP_SYS_PTRACE": ("kcmp",),
-    "CAP_SYS_RAWIO": ("ioperm", "iopl"),
-    "CAP_SYS_TIME": ("clock_adjtime", "clock_settime", "settimeofday", "stime"),
-}  # fmt: skip
-# List the 32-bit architectures too, or seccomp would kill 32-bit programs.
-ARCHITECTURES: Mapping[str, Sequence[str]] = {
-    "x86_64": ("SCMP_ARCH_X86_64", "SCMP_ARCH_X86", "SCMP_ARCH_X32"),
-    "aarch64": ("SCMP_ARCH_AARCH64", "SCMP_ARCH_ARM"),
-}
-CLONE_NEWUSER = 0x10000000
-ENOSYS = 38
 
 # Every container gets these mounts, given as in fstab(5): source, target, type and options.
 STANDARD_MOUNTS = (
@@ -110,6 +80,7 @@ class HostSetup:
     unified: bool = False
     # True if every group ID is usable. A user namespace maps only some of them.
     all_groups: bool = False
+    devices: DeviceEdits = field(default_factory=DeviceEdits)
 
 
 def runtime_config(
@@ -119,18 +90,21 @@ def runtime_config(
 
     `image` is the "config" object of the image's configuration.
     """
+    container, devices = run.container, host.devices
     capabilities = _resolve_capabilities(run, host.capabilities)
+    image = {**image, "Env": [*(image.get("Env") or ()), *devices.env]}
     return {
         "ociVersion": "1.0.2",
         "process": _process_config(run, image, user, capabilities),
         "root": {"path": host.root, "readonly": run.container.read_only},
         "hostname": host.hostname,
-        "mounts": _mounts_config(run, host),
+        "mounts": _mounts_config(run, host) + devices.mounts,
+        "hooks": devices.hooks,
         "linux": {
             "cgroupsPath": host.cgroup,
             "namespaces": [
-                {"type": "pid"},
-                {"type": "ipc"},
+                *([] if container.host_pid else [{"type": "pid"}]),
+                *([] if container.host_ipc else [{"type": "ipc"}]),
                 {"type": "uts"},
                 {"type": "mount"},
                 *([{"type": "network", "path": host.netns}] if host.netns else []),
@@ -138,15 +112,16 @@ def runtime_config(
                 # own limits.
                 *([{"type": "cgroup"}] if host.unified else []),
             ],
-            "resources": _resources_config(run, host.limits_swap),
+            "devices": list(devices.node_by_path.values()),
+            "resources": _resources_config(run, host),
             "sysctl": {
                 **(DEFAULT_SYSCTLS if host.netns else {}),
                 **(PINGS if host.netns and host.all_groups else {}),
                 **run.container.sysctls,
             },
-            "maskedPaths": list(MASKED_PATHS),
-            "readonlyPaths": list(READ_ONLY_PATHS),
-            "seccomp": _seccomp_config(capabilities),
+            "maskedPaths": [] if container.privileged else list(MASKED_PATHS),
+            "readonlyPaths": [] if container.privileged else list(READ_ONLY_PATHS),
+            "seccomp": _seccomp_config(container, capabilities),
         },
     }
 
@@ -196,7 +171,8 @@ def _process_config(
             for limit in run.container.ulimits
         ],
         "oomScoreAdj": run.container.oom_score_adj,
-        "noNewPrivileges": False,
+        "noNewPrivileges": run.container.privileges.no_new_privileges,
+        "apparmorProfile": run.container.privileges.apparmor_profile,
     }
 
 
@@ -231,6 +207,8 @@ def _resolve_capabilities(run: TaskRun, ours: Collection[str]) -> list[str]:
                 raise RuntimeRefused(f'Unknown capability "{name}".', field)
         return bare
 
+    if run.container.privileged:
+        return sorted(f"CAP_{name}" for name in ours)
     added, dropped = (
         parse_names(run.container.capability_add, "cap_add"),
         parse_names(run.container.capability_drop, "cap_drop"),
@@ -248,14 +226,16 @@ def _resolve_capabilities(run: TaskRun, ours: Collection[str]) -> list[str]:
     return sorted(f"CAP_{name}" for name in held)
 
 
-def _resources_config(run: TaskRun, limits_swap: bool) -> dict[str, Any]:
+def _resources_config(run: TaskRun, host: HostSetup) -> dict[str, Any]:
     limits = run.resources.limits
-    resources: dict[str, Any] = {"devices": [{"allow": False, "access": "rwm"}]}
+    resources: dict[str, Any] = {
+        "devices": [{"allow": False, "access": "rwm"}, *host.devices.cgroup_rules]
+    }
     memory = {"limit": limits.memory_bytes, "reservation": run.resources.reservations.memory_bytes}
     memory = {key: value for key, value in memory.items() if value}
     if run.memory_and_swap_bytes is not None:
         memory["swap"] = run.memory_and_swap_bytes
-    elif limits.memory_bytes and limits_swap:
+    elif limits.memory_bytes and host.limits_swap:
         # Like Docker, allow as much swap as memory. With unlimited swap, a container over its
         # memory limit would never be killed.
         memory["swap"] = 2 * limits.memory_bytes
@@ -286,32 +266,25 @@ def _mounts_config(run: TaskRun, host: HostSetup) -> list[dict[str, Any]]:
     mounts.sort(key=lambda mount: mount[1].rstrip("/").count("/"))
     return [
         {"destination": target, "type": kind, "source": source, "options": options.split(",")}
-        for source, target, kind, options in (*STANDARD_MOUNTS, *mounts)
+        for source, target, kind, options in (*_standard_mounts(run.container), *mounts)
     ]
 
 
-def _seccomp_config(capabilities: Collection[str]) -> dict[str, Any]:
-    denied = {*DENIED_CALLS, *chain(*CALLS_ALLOWED_BY.values())}
-    for held in capabilities:
-        denied.difference_update(CALLS_ALLOWED_BY.get(held, ()))
-    rules: list[dict[str, Any]] = [
-        {"names": sorted(denied), "action": "SCMP_ACT_ERRNO", "errnoRet": 1}
-    ]
-    if "CAP_SYS_ADMIN" not in capabilities:
-        flag = {
-            "index": 0,
-            "value": CLONE_NEWUSER,
-            "valueTwo": CLONE_NEWUSER,
-            "op": "SCMP_CMP_MASKED_EQ",
-        }
-        rules += [
-            {"names": ["clone"], "action": "SCMP_ACT_ERRNO", "errnoRet": 1, "args": [flag]},
-            # Seccomp can't inspect clone3's flags, so return ENOSYS to make programs use clone
-            # instead.
-            {"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS},
-        ]
-    return {
-        "defaultAction": "SCMP_ACT_ALLOW",
-        "architectures": list(ARCHITECTURES.get(platform.machine(), ())),
-        "syscalls": rules,
-    }
+def _standard_mounts(container: api.ContainerSpec) -> Iterator[tuple[str, str, str, str]]:
+    for source, target, kind, options in STANDARD_MOUNTS:
+        if container.host_ipc and source == "shm":
+            yield target, target, "bind", "rbind,rprivate,rw"
+        elif container.privileged and kind in ("sysfs", "cgroup"):
+            yield source, target, kind, "nosuid,noexec,nodev,rw"
+        else:
+            yield source, target, kind, options
+
+
+def _seccomp_config(
+    container: api.ContainerSpec, capabilities: Collection[str]
+) -> dict[str, Any] | None:
+    if container.privileges.seccomp_mode == "custom":
+        return seccomp.convert_profile(container.privileges.seccomp_profile, capabilities)
+    if container.privileged or container.privileges.seccomp_mode == "unconfined":
+        return None
+    return seccomp.default_profile(capabilities)

@@ -110,6 +110,7 @@ async def start_detached(container: Container, options: ExecOptions) -> None:
             stdin=DEVNULL,
             stdout=DEVNULL,
             stderr=DEVNULL,
+            group=0,
         )
         if await process.wait():
             raise notes.read_error()
@@ -125,6 +126,8 @@ async def _spawn(
         tty=options.tty,
         open_stdin=options.open_stdin,
         size=options.size,
+        # Without CAP_SYS_RESOURCE, runc can set a command's ulimits only from root's own group.
+        user=(0, 0, ()) if os.getgid() else None,
         reaper=reaper,
     )
 

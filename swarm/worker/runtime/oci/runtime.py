@@ -233,8 +233,11 @@ class OciRuntime(MonitoredRuntime):
         console = ["--console-socket", "console"] if run["tty"] else []
         pid_file = str(task.path / "pid")
         options = ["--detach", "--bundle", str(task.path), "--pid-file", pid_file, *console]
+        delete = [*self._runc_argv(), "delete", "--force", task.task_id]
         return {
             "kind": "oci",
+            # Without its own PID namespace, a container's processes would outlive the main one.
+            "cleanup_argv": delete if run.get("host_pid") else [],
             "argv": [*self._runc_argv(), "run", *options, task.task_id],
             "env": [f"PATH={os.environ.get('PATH', os.defpath)}"],
             **launch_options(run),
@@ -339,6 +342,7 @@ def _run_record(run: TaskRun, image: dict[str, Any]) -> dict[str, Any]:
         "shell": image.get("Shell") or healthcheck.SHELL,
         "groups": list(run.container.groups),
         "command": main_command(run, image),
+        "host_pid": run.container.host_pid,
         "volumes": volume_names(run.container.mounts),
     }
 

@@ -27,6 +27,7 @@ from swarm import api
 from swarm.model.file_target import CONFIGS_FOLDER, SECRETS_FOLDER
 from swarm.model.networks import NONE
 from swarm.model.reference import is_demo
+from swarm.model.security_options import format_security_options
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, run_probe
 from swarm.worker.runtime.monitored.contents import LocalContents
 from swarm.worker.runtime.monitored.options import launch_options, run_options
@@ -263,6 +264,10 @@ def _refuse_isolation(run: TaskRun) -> None:
         "groups": run.container.groups,
         "cap_add": run.container.capability_add,
         "cap_drop": run.container.capability_drop,
+        "privileged": run.container.privileged,
+        "devices": run.container.devices,
+        "gpus": run.container.device_requests,
+        "security_opt": any(map(_restricts, format_security_options(run.container.privileges))),
     }
     for field, value in asked.items():
         if value:
@@ -271,6 +276,10 @@ def _refuse_isolation(run: TaskRun) -> None:
                 "node with Docker or runc.",
                 field,
             )
+
+
+def _restricts(security_option: str) -> bool:
+    return not security_option.endswith(("=unconfined", "=disable"))
 
 
 def _file_name(file: TaskFile) -> str:

@@ -178,14 +178,14 @@ def test_ports_are_listened_on_once_per_way_of_publishing():
                 api.PortConfig(
                     target_port=80, published_port=90, publish_mode=api.PUBLISH_MODE_HOST
                 ),
-                api.PortConfig(target_port=53, protocol=api.PROTOCOL_UDP),
+                api.PortConfig(target_port=53, protocol=api.PROTOCOL_UDP, host_ip="10.0.0.5"),
             ]
         )
     )
     assert published_ports(spec) == [
-        (Port(80), None),
-        (Port(80), 90),
-        (Port(53, "udp"), None),
+        (Port(80), None, ""),
+        (Port(80), 90, ""),
+        (Port(53, "udp"), None, "127.0.0.1"),
     ]
     assert task_run(a_task(), spec, NODE).ports == (Port(80), Port(53, "udp"))
 

@@ -80,6 +80,16 @@ def test_what_can_never_run_is_rejected(world):
     assert status.err == "No such image: nothing:latest"
 
 
+def test_task_with_forbidden_host_access_is_rejected(world):
+    spec = api.ServiceSpec()
+    spec.task.networks.add(network_id="host")
+    world.assign("t1", spec)
+    world.pass_time(1)
+    assert world.status("t1").state == api.TASK_STATE_REJECTED
+    assert "Start swarmd with `--allow host-network`" in world.status("t1").err
+    assert not world.of(effects.Prepare)
+
+
 def test_a_placeholder_that_means_nothing_is_rejected(world):
     spec = api.ServiceSpec()
     spec.task.container.env.append("A={{.Node.Colour}}")

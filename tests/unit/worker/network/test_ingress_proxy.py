@@ -478,3 +478,13 @@ async def test_frozen_proxy_delays_no_task_and_loses_no_client(real_node, monkey
         assert await ask(port) == "a"
     (warning,) = real_node.warnings
     assert "exited with status -9" in warning
+
+
+async def test_loopback_endpoint_of_another_machine_is_not_used(inline_proxy):
+    node_ports = NodePorts("n1", LOOPBACK, "192.0.2.1", lambda _: None)
+    endpoints = [api.PortEndpoint(target_port=80, host=LOOPBACK, port=9)]
+    service = api.IngressService(
+        ports=[api.PortConfig(target_port=80, host_ip=LOOPBACK)],
+        backends=[api.IngressBackend(node_id=name, endpoints=endpoints) for name in ("n1", "n2")],
+    )
+    assert [len(task.endpoints) for task in node_ports._adapt_service(service).backends] == [1, 0]

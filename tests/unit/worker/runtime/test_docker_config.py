@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from swarm import api
+from swarm.model.devices import parse_device, parse_gpus
 from swarm.worker.runtime.docker.container_config import container_config
 from swarm.worker.runtime.docker.errors import pull_error
 from swarm.worker.runtime.docker.logs import LogParser, unix_ns
@@ -201,3 +202,20 @@ def test_times():
     # Podman's logs are in the node's time zone.
     assert unix_ns("1970-01-01T02:00:01.500000000+02:00") == 1_500_000_000
     assert unix_ns("1969-12-31T23:30:01-00:30") == 1_000_000_000
+
+
+def test_gpus_and_cdi_names_become_device_requests() -> None:
+    run = make_run(
+        "t1", "web", "a", devices=[parse_device("v.com/gpu=0")], device_requests=[parse_gpus("all")]
+    )
+    host = container_config(run, Identity("c", "n"), [], "a")["HostConfig"]
+    assert "Devices" not in host
+    assert host["DeviceRequests"] == [
+        {"Count": -1, "Capabilities": [["gpu"]]},
+        {"Driver": "cdi", "DeviceIDs": ["v.com/gpu=0"]},
+    ]
+
+
+def test_privileged_reaches_dockers_host_config() -> None:
+    run = make_run("t1", "web", "a", privileged=True)
+    assert container_config(run, Identity("c", "n"), [], "a")["HostConfig"]["Privileged"] is True

@@ -106,3 +106,11 @@ def test_a_range_that_is_used_up() -> None:
     held = [api.PortConfig(published_port=number) for number in range(FIRST, LAST + 1)]
     with pytest.raises(PortUnavailable, match="Choose a published port yourself"):
         allocate_ports(view_with(service("a", *held)), [api.PortConfig(target_port=80)], 3)
+
+
+def test_a_port_is_free_only_on_another_address() -> None:
+    view = view_with(service("a", api.PortConfig(published_port=80, host_ip="10.0.0.1")))
+    assert allocate_ports(view, [api.PortConfig(published_port=80, host_ip="10.0.0.2")], 0)
+    for host_ip in ("", "10.0.0.1"):
+        with pytest.raises(PortUnavailable, match="already in use by service 'name-a'"):
+            allocate_ports(view, [api.PortConfig(published_port=80, host_ip=host_ip)], 0)

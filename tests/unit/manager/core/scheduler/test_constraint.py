@@ -5,7 +5,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.scheduler.constraint import (
     InvalidConstraint,
-    check_spread,
+    label_key,
     matches,
     parse,
     parse_all,
@@ -75,9 +75,7 @@ def test_what_can_not_be_read(expression: str, why: str) -> None:
         parse(expression)
 
 
-def test_a_spread_is_over_labels() -> None:
-    check_spread("node.labels.zone")
-    check_spread("engine.labels.disk")
-    for descriptor in ("node.id", "node.labels.", "zone"):
-        with pytest.raises(InvalidConstraint, match=r"use node\.labels\.NAME"):
-            check_spread(descriptor)
+def test_only_labels_count_in_a_spread_preference() -> None:
+    assert label_key("Node.Labels.Zone") == "node.labels.Zone"
+    assert label_key("engine.labels.disk") == "engine.labels.disk"
+    assert not any(map(label_key, ("node.id", "node.labels.", "zone", "task.labels.zone")))

@@ -206,7 +206,7 @@ def test_filters_hold_and_reservations_are_never_exceeded(nodes, web, count):
         assert demand.allows_node(info.node)
         assert info.free_nano_cpus >= 0
         assert all(free >= 0 for free in info.free_generic.values())
-        assert all(held == 1 for held in info.ports.values())
+        assert all(held == {"": 1} for held in info.ports.values())
         limit = demand.max_replicas_per_node
         assert not limit or info.tasks_of["web"] <= limit
 
@@ -338,7 +338,7 @@ def test_what_a_task_holds_is_counted_once_and_given_back():
     task = task_on("a", 1, state=api.TASK_STATE_ASSIGNED)
     for _ in range(2):
         node_set.put_task(task, view)
-    assert (info.free_nano_cpus, info.total, info.ports) == (CPU, 1, {(0, 80): 1})
+    assert (info.free_nano_cpus, info.total, info.ports) == (CPU, 1, {(0, 80): {"": 1}})
     task.status.state = api.TASK_STATE_FAILED
     assert node_set.put_task(task, view), "room is given back"
     assert not node_set.put_task(task, view)

@@ -106,7 +106,18 @@ def test_good(text: str) -> None:
         ("task { restart { delay_ns: -1 } }", "restart-delay cannot be negative"),
         ("task { restart { window_ns: -1 } }", "restart-window cannot be negative"),
         ('task { placement { constraints: "x" } }', "expected KEY==VALUE"),
-        ('task { placement { preferences { spread_descriptor: "x" } } }', "placement preference"),
+        ('task { container { devices { source: "fuse" } } }', "must be an absolute path"),
+        ("task { container { device_requests { count: 1 } } }", "needs a driver or a capability"),
+        ('task { container { privileges { seccomp_mode: "custom" } } }', "need each other"),
+        ('endpoint { ports { target_port: 1 host_ip: "1.1.1.1 }" } }', "invalid IP address"),
+        ('endpoint { ports { target_port: 1 host_ip: "0::1" } }', "as '::1'"),
+        (
+            (
+                "endpoint { ports { target_port: 1 published_port: 80 }"
+                ' ports { target_port: 1 published_port: 80 host_ip: "127.0.0.1" } }'
+            ),
+            "duplicate published ports provided: 80/tcp",
+        ),
         (
             "global_service {} task { placement { max_replicas_per_node: 1 } }",
             "only be used with replicated or replicated-job mode",

@@ -1,0 +1,43 @@
+"""The kinds of access to its machine that a task gets only if the node allows them.
+
+A node lists them in `swarmd --allow`. The scheduler and the agent both compare that list with what
+a task needs, so a manager can't grant more than the node's owner did.
+"""
+
+from collections.abc import Collection, Iterable
+
+from swarm import api
+from swarm.model.networks import HOST, predefined_network_of
+
+KINDS = ("privileged", "devices", "host-network", "host-pid", "host-ipc")
+ALLOW_HELP = f"Allow host access: {', '.join(KINDS)} or all"
+# "privileged" also allows the namespaces, because a privileged container can enter them anyway.
+_GROUPS = {"all": KINDS, "privileged": ("privileged", "host-pid", "host-ipc")}
+
+
+def parse_allowed(texts: Iterable[str]) -> list[str]:
+    """Parse the comma-separated values of `--allow`. Raise ValueError for an unknown kind."""
+    allowed: set[str] = set()
+    for word in filter(None, map(str.strip, ",".join(texts).split(","))):
+        if word not in (*KINDS, *_GROUPS):
+            raise ValueError(f"unknown host access '{word}'. Use {', '.join(KINDS)} or all.")
+        allowed.update(_GROUPS.get(word, (word,)))
+    return [kind for kind in KINDS if kind in allowed]
+
+
+def needed_access(task: api.TaskSpec) -> tuple[str, ...]:
+    """Return the kinds of host access that the task asks for."""
+    container = task.container
+    is_needed = {
+        "privileged": container.privileged,
+        "devices": bool(container.devices or container.device_requests),
+        "host-network": predefined_network_of(task) == HOST,
+        "host-pid": container.host_pid,
+        "host-ipc": container.host_ipc,
+    }
+    return tuple(kind for kind in KINDS if is_needed[kind])
+
+
+def missing_access(needed: Iterable[str], allowed: Collection[str]) -> str:
+    """Return the needed kinds that a node doesn't allow, as a value for `--allow`, or ""."""
+    return ",".join(kind for kind in needed if kind not in allowed)

@@ -1,0 +1,44 @@
+"""Checks that containers get only the host access that is allowed, and ports only one owner."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from itertools import combinations
+
+from swarm import api
+from swarm.manager.core.store import StoreChange
+from swarm.model.host_access import missing_access, needed_access
+from swarm.simulation.trace import short_id
+from swarm.simulation.violation import Violation
+from swarm.worker.runtime.port import TaskRun
+
+
+def check_allowed(name: str, run: TaskRun, allowed: Collection[str]) -> None:
+    """Check a container that the agent on machine `name` creates or starts."""
+    if missing := missing_access(needed_access(api.TaskSpec(container=run.container)), allowed):
+        raise Violation(
+            "an agent gives only the host access that it allows",
+            f"task {short_id(run.task_id)} gets {missing} on {name}",
+        )
+
+
+class PortInvariants:
+    """Checks that no two services publish a port on the same address."""
+
+    def __init__(self) -> None:
+        self._services: dict[str, api.Service] = {}
+
+    def check_entry(self, changes: Sequence[StoreChange]) -> None:
+        for change in changes:
+            if isinstance(change.new, api.Service):
+                self._services[change.new.id] = change.new
+            elif isinstance(change.old, api.Service):
+                self._services.pop(change.old.id, None)
+        ports = [(row.name, port) for row in self._services.values() for port in row.ports]
+        for (name, port), (other_name, other) in combinations(ports, 2):
+            is_apart = port.host_ip and other.host_ip and port.host_ip != other.host_ip
+            if port.published_port == other.published_port and not is_apart:
+                raise Violation(
+                    "a port has one owner on each address",
+                    f"{name} and {other_name} publish {port.published_port}",
+                )

@@ -1,0 +1,41 @@
+"""Lets the nodes of a `swarmctl local` cluster share the addresses of their one machine.
+
+Each node has a loopback address of its own, but only one of them can listen on localhost. They
+choose that node with a file lock, which the kernel releases when the node dies.
+"""
+
+from __future__ import annotations
+
+import fcntl
+from pathlib import Path
+from typing import IO
+
+from swarm import api
+from swarm.model.messages import copy_with
+from swarm.model.networks import LOCALHOST
+
+
+class LocalhostLock:
+    """The right to listen on the machine's shared addresses."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._file: IO[str] | None = None
+
+    def acquire(self) -> None:
+        """Take the lock and keep it. Raise BlockingIOError if another node has it."""
+        self._file = self._file or self._path.open("a")
+        fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+    def close(self) -> None:
+        if self._file is not None:
+            self._file.close()
+
+
+def add_localhost_ports(service: api.IngressService) -> api.IngressService:
+    """Return a copy of the service whose ports without an address are on localhost too."""
+    extended = copy_with(service)
+    extended.ports.extend(
+        copy_with(port, host_ip=LOCALHOST) for port in service.ports if not port.host_ip
+    )
+    return extended
