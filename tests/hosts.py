@@ -21,6 +21,7 @@ _NEEDED = shlex.join(
 )
 # The host's init dies with the test process, and takes all the host's processes with it.
 _UNSHARE = ("setpriv", "--pdeathsig", "KILL", "--", "unshare", "--mount", "--net", "--uts", "--pid")
+_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _INIT = """
 set -e
 mount -t tmpfs none {upper}
@@ -93,6 +94,14 @@ class Host:
         )
         assert done.returncode == 0, f"{self.name}# {words}: {done.stdout}{done.stderr}"
         return done.stdout
+
+    def shell(self, script: str) -> str:
+        """Run a script in a clean environment, and return its output. No command may fail."""
+        return self.run("env", "-i", "HOME=/root", f"PATH={_PATH}", "bash", "-ec", script)
+
+    def path(self, path: str) -> Path:
+        """Return the path at which this process sees a file of the host."""
+        return Path(f"/proc/{self.init}/root{path}")
 
     def cut_power(self) -> None:
         os.kill(self.init, signal.SIGKILL)

@@ -17,7 +17,7 @@ from swarm.cli.framework.flags import LIST, STRING
 from swarm.cli.framework.session import Session
 from swarm.cli.framework.verbs import inspect_command, list_command, remove_command
 from swarm.cli.output.moment import time_ago
-from swarm.cli.output.names import label_fields, matches_prefixes, natural_key
+from swarm.cli.output.names import label_fields, natural_key, passes_filters
 from swarm.cli.output.pretty import config_text, secret_text
 from swarm.cli.output.tables import Column
 from swarm.cli.service.values import to_map
@@ -26,7 +26,7 @@ from swarm.client.client import SpecCollection
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.secrets_configs import config_to_json, secret_to_json
 
-FILTERS = ("id", "label", "name")
+FILTERS = ("id", "label", "name", "names")
 # Read past the size limit for secrets and configs, so oversized files are rejected, not truncated.
 _READ_BYTES_MAX = 1 << 20
 
@@ -47,7 +47,12 @@ class Kind:
     def find(self, client: Client, filters: Mapping[str, Sequence[str]]) -> Iterator[Any]:
         for item in self.collection(client).list():
             annotations = item.spec.annotations
-            if matches_prefixes(filters, item.id, annotations.name, annotations.labels):
+            tests = {
+                "id": item.id.startswith,
+                "name": annotations.name.startswith,
+                "names": annotations.name.__eq__,
+            }
+            if passes_filters(filters, tests, annotations.labels):
                 yield item
 
     def list_rows(self, client: Client, filters: Mapping[str, Sequence[str]]) -> list[Json]:

@@ -19,15 +19,18 @@ from swarm.model.docker.preserve_fields import preserve_cluster_fields
 def _init_swarm(request: Request) -> str:
     client, init = request.client, init_request_from_json(request.body)
     spec = codec.from_json(api.ClusterSpec, get_object(request.body, "Spec") or {})
+    if client.daemon.info().state == api.LOCAL_NODE_STATE_INACTIVE:
+        init.force_new_cluster = False  # Docker ignores it if there is no cluster to recover.
     node_id = client.daemon.init(init).node_id
 
-    def add_labels() -> None:
+    def add_other_settings() -> None:
         cluster = client.cluster.get().cluster
         cluster.spec.annotations.labels.update(spec.annotations.labels)
+        cluster.spec.slow_follower_entries = spec.slow_follower_entries
         client.cluster.update(cluster.meta.version, cluster.spec)
 
-    if spec.annotations.labels:
-        retry_on_conflict(add_labels)
+    if spec.annotations.labels or spec.slow_follower_entries:
+        retry_on_conflict(add_other_settings)
     return node_id
 
 

@@ -9,22 +9,31 @@ from swarm.cli.node.group import FILTERS, matches_filters
 from swarm.engine_api.protocol import Request, Route
 from swarm.model.docker import codec
 from swarm.model.docker.cluster import tls_info_to_json
+from swarm.model.docker.json_values import Json
 from swarm.model.docker.node import node_to_json
 from swarm.model.docker.preserve_fields import preserve_node_fields
+from swarm.model.docker.versions import engine_version
 
 
 def _list_nodes(request: Request) -> list[Any]:
     filters = request.get_filters(FILTERS)
     nodes = request.client.nodes.list()
     tls_info = tls_info_to_json(request.client.cluster.get().cluster.root_certificate_pem)
-    return [node_to_json(view, tls_info) for view in nodes if matches_filters(view, filters)]
+    return [_node_for_clients(view, tls_info) for view in nodes if matches_filters(view, filters)]
 
 
 def _inspect_node(request: Request) -> Any:
     view = request.client.nodes.get(request.path["id"])
-    return node_to_json(
+    return _node_for_clients(
         view, tls_info_to_json(request.client.cluster.get().cluster.root_certificate_pem)
     )
+
+
+def _node_for_clients(view: api.NodeView, tls_info: Json) -> Json:
+    shown = node_to_json(view, tls_info)
+    if version := view.node.description.engine.engine_version:
+        shown["Description"]["Engine"]["EngineVersion"] = engine_version(version)
+    return shown
 
 
 def _update_node(request: Request) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-import re
 import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -14,8 +13,7 @@ from typing import Any, cast
 
 from aiohttp import web
 
-from swarm.client import Client, NotFoundError, SwarmError
-from swarm.client.channels import CallError, StatusCode
+from swarm.client import Client, SwarmError
 from swarm.engine_api import (
     build,
     cluster,
@@ -32,15 +30,8 @@ from swarm.engine_api import (
     tasks,
     volumes,
 )
-from swarm.engine_api.protocol import (
-    ConflictError,
-    Hijack,
-    Request,
-    Response,
-    Route,
-    Stream,
-    UnsupportedError,
-)
+from swarm.engine_api.errors import describe_error
+from swarm.engine_api.protocol import Hijack, Request, Response, Route, Stream
 from swarm.engine_api.upload import open_upload
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.versions import API_VERSION, MIN_API_VERSION
@@ -57,27 +48,6 @@ _STATUS_WITHIN_S = 0.5
 # The maximum HTTP body size. It is large enough for any request that the managers accept.
 _BODY_BYTES_MAX = 4 << 20
 _FOREVER_S = 1e9
-_SWARMCTL_COMMAND = re.compile(r"`swarmctl (?:swarm )?(init|join|leave|unlock)`")
-# Maps gRPC error codes to HTTP status codes.
-_STATUSES = {
-    StatusCode.NOT_FOUND: 404,
-    StatusCode.INVALID_ARGUMENT: 400,
-    StatusCode.FAILED_PRECONDITION: 400,
-    StatusCode.ALREADY_EXISTS: 409,
-    StatusCode.ABORTED: 409,
-    StatusCode.PERMISSION_DENIED: 403,
-}
-# Maps the start of an error about the node's own state to Docker's status for it. Scripts test for
-# these statuses before they create or join a cluster.
-_STATUS_BY_NODE_ERROR = {
-    "This node is already part of a swarm": 503,
-    "This node is not part of a swarm": 503,
-    "This node is not a swarm manager": 503,
-    "You are attempting to leave the swarm": 503,
-    "Swarm is encrypted": 503,
-    "swarm is not locked": 409,
-    "swarm could not be unlocked": 401,
-}
 
 
 class Server:
@@ -257,26 +227,5 @@ def _json_response(content: Any, status: int) -> web.Response:
 
 
 def _error_response(error: SwarmError | ApiError) -> web.Response:
-    """Convert an error to an HTTP response. Strip the "Error" prefix, as Docker adds its own."""
-    cause = error.__cause__
-    message, status = str(error), 400
-    if isinstance(error, UnsupportedError):
-        status = 501
-    elif isinstance(error, ConflictError):
-        status = 409
-    elif isinstance(error, SwarmError):
-        message = error.message.removeprefix("Error response from daemon: ")
-        message = message.removeprefix("Error: ")
-        if isinstance(error, NotFoundError):
-            status = 404
-        if isinstance(cause, CallError):
-            status = _STATUSES.get(cause.code, 500)
-            if cause.code in _STATUSES:
-                message = cause.details or message
-        for start, dockers_status in _STATUS_BY_NODE_ERROR.items():
-            if message.startswith(start):
-                message, status = (
-                    _SWARMCTL_COMMAND.sub(r'"docker swarm \1"', message),
-                    dockers_status,
-                )
-    return _json_response({"message": " ".join(message.split())}, status)
+    status, message = describe_error(error)
+    return _json_response({"message": message}, status)

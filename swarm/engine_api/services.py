@@ -13,21 +13,31 @@ from swarm.model.containers import is_container
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.preserve_fields import preserve_service_fields
 from swarm.model.docker.service import service_spec_from_json, service_to_json
+from swarm.model.docker.service_defaults import find_explicit_defaults, hide_defaults
 from swarm.model.stacks import DEFAULT_NETWORK, stack_of
 
 
 def _list_services(request: Request) -> list[Json]:
-    filters, with_status = request.get_filters(FILTERS), request.get_bool("status")
+    filters = request.get_filters(FILTERS)
     services = request.client.services.list()
     return [
-        service_to_json(view, with_status=with_status)
+        _service_for_clients(request, view)
         for view in services
         if not is_container(view.spec) and matches_filters(view, filters)
     ]
 
 
 def _inspect_service(request: Request) -> Json:
-    return service_to_json(request.client.services.get(request.path["id"]))
+    return _service_for_clients(request, request.client.services.get(request.path["id"]))
+
+
+def _service_for_clients(request: Request, view: api.ServiceView) -> Json:
+    shown = service_to_json(view, with_status=request.get_bool("status"))
+    if not request.get_bool("insertDefaults"):
+        hide_defaults(shown["Spec"], view.spec)
+    if "PreviousSpec" in shown:
+        hide_defaults(shown["PreviousSpec"], view.previous_spec)
+    return shown
 
 
 def _create_service(request: Request) -> Response:
@@ -91,6 +101,7 @@ def updated_spec(body: Json, current: api.ServiceSpec) -> api.ServiceSpec:
 
 def _parse_spec(body: Json) -> api.ServiceSpec:
     spec = service_spec_from_json(body)
+    spec.explicit_defaults.extend(find_explicit_defaults(body, spec))
     # `docker stack deploy` adds a default network even if the Compose file declares none. Mark it
     # as implicit, so that the stack can still run on nodes without overlay network support.
     stack = stack_of(spec.annotations.labels)

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import platform
+import time
 from contextlib import suppress
 from typing import Any
 
 from swarm.cli.cluster.system import system_info
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.engine_api.protocol import Request, Route
+from swarm.model.architectures import go_architecture
 from swarm.model.docker.cluster import info_to_json
-from swarm.model.docker.json_values import Json
-from swarm.model.docker.versions import API_VERSION, MIN_API_VERSION, PLATFORM_NAME, SERVER_VERSION
+from swarm.model.docker.json_values import Json, rfc3339_nano
+from swarm.model.docker.versions import API_VERSION, MIN_API_VERSION, PLATFORM_NAME, engine_version
 
 _PING_TIMEOUT_S = 1.0  # a ping must answer even if no daemon does
 
@@ -35,16 +37,19 @@ def _get_info(request: Request) -> Json:
     return {
         **shown,
         **dict.fromkeys(_SUPPORTED, True),
-        "ServerVersion": SERVER_VERSION,
-        "Containers": 0,
-        "ContainersRunning": 0,
-        "ContainersPaused": 0,
-        "ContainersStopped": 0,
-        "Images": 0,
+        **_count_objects(request.client, shown),
+        "ServerVersion": engine_version(shown["ServerVersion"]),
+        "Debug": False,
+        "ExperimentalBuild": False,
+        "SystemTime": rfc3339_nano(time.time_ns()),
         "Driver": "",
-        "OperatingSystem": "Swarm",
-        "KernelVersion": "",
+        "LoggingDriver": "json-file",
+        "CgroupDriver": "cgroupfs",
+        "Runtimes": {shown["DefaultRuntime"]: {}},
+        "OperatingSystem": PLATFORM_NAME,
+        "KernelVersion": platform.release(),
         "DockerRootDir": shown["StateDir"],
+        "IndexServerAddress": "https://index.docker.io/v1/",
         "Plugins": {"Volume": ["local"], "Network": ["overlay"], "Log": []},
         "SecurityOptions": [],
         "Labels": [],
@@ -52,16 +57,31 @@ def _get_info(request: Request) -> Json:
     }
 
 
+def _count_objects(client: Client, info: Json) -> Json:
+    """Count the cluster's running containers and its images. Only a working manager knows them."""
+    running = images = 0
+    if "Cluster" in info["Swarm"]:
+        running = sum(view.running_tasks for view in client.services.list())
+        images = len(client.images.list())
+    return {
+        "Containers": running,
+        "ContainersRunning": running,
+        "ContainersPaused": 0,
+        "ContainersStopped": 0,
+        "Images": images,
+    }
+
+
 def _get_version(request: Request) -> Json:
     del request
     own: dict[str, Any] = {
-        "Version": SERVER_VERSION,
+        "Version": engine_version(),
         "ApiVersion": API_VERSION,
         "MinAPIVersion": MIN_API_VERSION,
         "GitCommit": "",
         "GoVersion": "",
         "Os": platform.system().lower(),
-        "Arch": platform.machine(),
+        "Arch": go_architecture(platform.machine()),
         "KernelVersion": platform.release(),
         "BuildTime": "",
     }

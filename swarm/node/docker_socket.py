@@ -12,6 +12,7 @@ import sys
 from contextlib import suppress
 
 from swarm.daemon.background import Background
+from swarm.daemon.sockets.listener import BACKLOG
 from swarm.daemon.sockets.unix_path import check_path, is_listening, listen_at
 from swarm.node.config import NodeConfig
 
@@ -59,8 +60,11 @@ class DockerSocket:
             try:
                 code = await self._run_server(listening)
                 log.warning("The server of Docker's API ended with exit code %d.", code)
+                if code > 0:
+                    _turn_clients_away(listening)
             except OSError as error:
                 log.warning("The server of Docker's API can't start: %s", error)
+                _turn_clients_away(listening)
             await asyncio.sleep(_RESTART_PAUSE_S)
 
     async def _run_server(self, listening: socket.socket) -> int:
@@ -81,6 +85,13 @@ class DockerSocket:
             except TimeoutError:
                 server.kill()
                 await server.wait()
+
+
+def _turn_clients_away(listening: socket.socket) -> None:
+    """Close the waiting connections, which would otherwise hang on a server that can't start."""
+    with suppress(OSError):
+        for _ in range(BACKLOG):
+            listening.accept()[0].close()
 
 
 async def _wait_for_client(listening: socket.socket) -> None:

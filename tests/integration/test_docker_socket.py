@@ -86,6 +86,17 @@ def test_server_starts_on_demand_and_after_a_crash(daemons: Daemons) -> None:
     assert not docker.path.exists()
 
 
+def test_client_gets_an_error_if_the_server_cannot_start(
+    daemons: Daemons, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "aiohttp.py").write_text("raise SystemExit('aiohttp is damaged')")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    daemon = daemons.new().start()
+    with pytest.raises(ConnectionError):
+        DockerCli(daemon.docker_socket).get("/_ping")
+    assert "aiohttp is damaged" in daemon.log()
+
+
 @pytest.mark.long
 def test_docker_unlocks_a_restarted_manager(daemons: Daemons) -> None:
     daemon = daemons.new("m1").start()

@@ -31,6 +31,7 @@ class ClusterSpec(_message.Message):
     SNAPSHOT_INTERVAL_FIELD_NUMBER: _builtins.int
     MAX_SNAPSHOTS_FIELD_NUMBER: _builtins.int
     AUTO_LOCK_FIELD_NUMBER: _builtins.int
+    SLOW_FOLLOWER_ENTRIES_FIELD_NUMBER: _builtins.int
     task_history_limit: _builtins.int
     """The number of tasks kept per slot, including the current task. Negative keeps all. Default: 5."""
     heartbeat_period_ns: _builtins.int
@@ -43,6 +44,8 @@ class ClusterSpec(_message.Message):
     """The number of old snapshots that a manager keeps in addition to the newest."""
     auto_lock: _builtins.bool
     """If set, managers encrypt their keys on disk and need the unlock key to start."""
+    slow_follower_entries: _builtins.int
+    """The log entries that a manager keeps behind a snapshot for slow followers, 500 unless set."""
     @_builtins.property
     def annotations(self) -> _types_pb2.Annotations: ...
     def __init__(
@@ -55,10 +58,11 @@ class ClusterSpec(_message.Message):
         snapshot_interval: _builtins.int = ...,
         max_snapshots: _builtins.int = ...,
         auto_lock: _builtins.bool = ...,
+        slow_follower_entries: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations", "auto_lock", b"auto_lock", "certificate_expiry_ns", b"certificate_expiry_ns", "heartbeat_period_ns", b"heartbeat_period_ns", "max_snapshots", b"max_snapshots", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations", "auto_lock", b"auto_lock", "certificate_expiry_ns", b"certificate_expiry_ns", "heartbeat_period_ns", b"heartbeat_period_ns", "max_snapshots", b"max_snapshots", "slow_follower_entries", b"slow_follower_entries", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

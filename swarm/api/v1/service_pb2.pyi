@@ -1171,6 +1171,7 @@ class ServiceSpec(_message.Message):
     ALIASES_FIELD_NUMBER: _builtins.int
     REMOVE_AFTER_NS_FIELD_NUMBER: _builtins.int
     UNSTARTED_FIELD_NUMBER: _builtins.int
+    EXPLICIT_DEFAULTS_FIELD_NUMBER: _builtins.int
     remove_after_ns: _builtins.int
     """If set, the service is removed this long after its last task ends. It allows at most one
     replica.
@@ -1205,6 +1206,12 @@ class ServiceSpec(_message.Message):
     def aliases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Additional DNS names of the service within its stack."""
 
+    @_builtins.property
+    def explicit_defaults(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The keys of Docker's JSON that a client has set to their default value. The Engine API hides
+        other defaults, because Docker returns a spec as it was sent. This has no effect on tasks.
+        """
+
     def __init__(
         self,
         *,
@@ -1221,10 +1228,11 @@ class ServiceSpec(_message.Message):
         aliases: _abc.Iterable[_builtins.str] | None = ...,
         remove_after_ns: _builtins.int | None = ...,
         unstarted: _builtins.bool = ...,
+        explicit_defaults: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "annotations", b"annotations", "endpoint", b"endpoint", "global_job", b"global_job", "global_service", b"global_service", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "aliases", b"aliases", "annotations", b"annotations", "depends_on", b"depends_on", "endpoint", b"endpoint", "global_job", b"global_job", "global_service", b"global_service", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "unstarted", b"unstarted", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "aliases", b"aliases", "annotations", b"annotations", "depends_on", b"depends_on", "endpoint", b"endpoint", "explicit_defaults", b"explicit_defaults", "global_job", b"global_job", "global_service", b"global_service", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "unstarted", b"unstarted", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__remove_after_ns: _TypeAlias = _typing.Literal["remove_after_ns"]  # noqa: Y015
     _WhichOneofArgType__remove_after_ns: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns"]  # noqa: Y015

@@ -176,7 +176,7 @@ class Consensus:
             return  # A newer snapshot has arrived from the leader in the meantime.
         self.storage.create_snapshot(index, self._saved_conf_state)
         near = self.storage.tail_start(self.timing.kept_bytes, index)
-        near = max(near, index - self.timing.kept_entries)
+        near = max(near, index - self._kept_entries())
         kept_from = min(near, self._slowest_peer_index(index))
         compact_to = max(kept_from, self.storage.first_index() - 1)
         if compact_to >= self.storage.first_index():
@@ -372,6 +372,11 @@ class Consensus:
     def store_image(self) -> StoreImage:
         """Return a snapshot of the store at the last applied index."""
         return self.store.snapshot(self.applied_index, self.applied_term, self.conf_state)
+
+    def _kept_entries(self) -> int:
+        cluster = self.store.cluster()
+        configured = cluster.spec.slow_follower_entries if cluster is not None else 0
+        return configured or self.timing.kept_entries
 
     def _snapshot_interval(self) -> int:
         cluster = self.store.cluster()

@@ -62,13 +62,13 @@ def from_json(message_type: type[M], source: Json) -> M:
     As in Go, keys are case-insensitive and unknown keys are ignored.
     """
     for path in schema.UNSUPPORTED_KEYS.get(message_type, ()):
-        parent, key = _find_parent(source, path)
+        parent, key = find_parent(source, path)
         values.reject_keys(parent, (key,))
     fields: dict[str, Any] = {}
     if "annotations" in message_type.DESCRIPTOR.fields_by_name:
         fields["annotations"] = from_json(api.Annotations, source)
     for field in _resolve_layout(message_type.DESCRIPTOR.name):
-        parent, key = _find_parent(source, field.key)
+        parent, key = find_parent(source, field.key)
         if isinstance(field, schema.Constant):
             if (text := values.get_text(parent, key)) not in ("", field.value):
                 raise ApiError(f"{key} {text} is not supported yet")
@@ -103,7 +103,7 @@ def _set_nested(target: Json, path: str, value: object) -> None:
     target[key] = value
 
 
-def _find_parent(source: Json, path: str) -> tuple[Json, str]:
+def find_parent(source: Json, path: str) -> tuple[Json, str]:
     """Follow a dotted path, and return the innermost object and the last key."""
     *parents, key = path.split(".")
     for parent in parents:

@@ -7,6 +7,7 @@ the key is missing or null.
 from __future__ import annotations
 
 import base64
+import string
 import struct
 from collections.abc import Mapping
 from datetime import UTC, datetime
@@ -16,6 +17,7 @@ from swarm import api
 from swarm.model.units import NS_PER_SECOND
 
 Json = dict[str, Any]
+_BASE64_DIGITS = f"{string.ascii_letters}{string.digits}+/"
 
 
 class ApiError(ValueError):
@@ -89,10 +91,12 @@ def get_text(source: Mapping[str, Any], key: str) -> str:
 
 
 def get_bytes(source: Mapping[str, Any], key: str) -> bytes:
+    text = get_text(source, key)
     try:
-        return base64.b64decode(get_text(source, key), validate=True)
+        return base64.b64decode(text, validate=True)
     except ValueError:
-        raise ApiError(f"{key} must be base64") from None
+        position = len(text) - len(text.lstrip(_BASE64_DIGITS))
+        raise ApiError(f"{key} has illegal base64 data at input byte {position}") from None
 
 
 def get_int(source: Mapping[str, Any], key: str, low: int = 0, bits: int = 63) -> int:

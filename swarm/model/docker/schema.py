@@ -145,6 +145,7 @@ LAYOUTS: Mapping[type[Message], tuple[str | Field | Constant, ...]] = {
         ),
         Field("snapshot_interval", "Raft.SnapshotInterval", always=True),
         Field("max_snapshots", "Raft.KeepOldSnapshots", always=True),
+        Field("slow_follower_entries", "Raft.LogEntriesForSlowFollowers"),
         Field("heartbeat_period_ns", "Dispatcher.HeartbeatPeriod", always=True),
         Field("certificate_expiry_ns", "CAConfig.NodeCertExpiry", always=True),
         Field("auto_lock", "EncryptionConfig.AutoLockManagers", always=True),
@@ -156,7 +157,7 @@ LAYOUTS: Mapping[type[Message], tuple[str | Field | Constant, ...]] = {
 
 # Docker has no equivalent of these fields, so the codec neither writes nor reads them.
 HIDDEN_FIELDS: Mapping[type[Message], tuple[str, ...]] = {
-    api.ServiceSpec: ("depends_on", "aliases", "remove_after_ns", "unstarted"),
+    api.ServiceSpec: ("depends_on", "aliases", "remove_after_ns", "unstarted", "explicit_defaults"),
     api.ContainerSpec: ("attach_first", "health_is_advisory"),
     api.NetworkReference: ("network_name", "implicit", "encrypted"),
     api.NodeSpec: ("drain",),

@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import Any, BinaryIO, TypeVar
 
 from swarm.model import reference as references
+from swarm.model.architectures import go_architecture
 from swarm.worker.images.pieces import piece_list
 from swarm.worker.images.room import BLOCK_BYTES, check_more
-from swarm.worker.runtime.builtin_images.archive import ARCHITECTURES
 from swarm.worker.uninterrupted import uninterrupted
 
 LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar"
@@ -270,7 +270,7 @@ class Layout:
         content = self.read_json(descriptor["digest"], MANIFEST_BYTES_MAX)
         if "manifests" not in content:
             return content, descriptor["digest"]
-        machine = ARCHITECTURES.get(platform.machine(), platform.machine())
+        machine = go_architecture(platform.machine())
         for inner in content["manifests"]:
             wanted = inner.get("platform", {})
             if (wanted.get("os"), wanted.get("architecture")) == ("linux", machine):

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm"}
+from swarm.model.architectures import go_architecture
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +33,7 @@ def write_archive(
     layer_digest = hashlib.sha256(layer).hexdigest()
     content = json.dumps(
         {
-            "architecture": ARCHITECTURES.get(platform.machine(), platform.machine()),
+            "architecture": go_architecture(platform.machine()),
             "os": "linux",
             "created": "1970-01-01T00:00:00Z",
             "config": config,

@@ -1,0 +1,63 @@
+"""Turns our errors into the HTTP statuses and the messages that Docker's clients expect."""
+
+from __future__ import annotations
+
+import re
+
+from swarm.client import NotFoundError, SwarmError
+from swarm.client.channels import CallError, StatusCode
+from swarm.engine_api.protocol import ConflictError, UnsupportedError
+from swarm.model.docker.json_values import ApiError
+
+# Maps gRPC error codes to HTTP status codes.
+_STATUSES = {
+    StatusCode.NOT_FOUND: 404,
+    StatusCode.INVALID_ARGUMENT: 400,
+    StatusCode.FAILED_PRECONDITION: 400,
+    StatusCode.ALREADY_EXISTS: 409,
+    StatusCode.ABORTED: 409,
+    StatusCode.PERMISSION_DENIED: 403,
+}
+# Clients and scripts test for these errors. Each row has a pattern for the start of our message,
+# Docker's status, and Docker's message. Our message is kept if the row has none.
+_DOCKERS_ERRORS = (
+    ("This node is (already part of a swarm|not part of a swarm|not a swarm manager)", 503, ""),
+    ("You are attempting to leave the swarm", 503, ""),
+    ("Swarm is encrypted", 503, ""),
+    ("swarm is not locked", 409, ""),
+    ("swarm could not be unlocked", 401, ""),
+    (
+        r"(secret|config) \S+ already exists(?=\.)",
+        409,
+        r"rpc error: code = AlreadyExists desc = \g<0>",
+    ),
+    (
+        "only updates to Labels are allowed",
+        400,
+        r"rpc error: code = InvalidArgument desc = \g<0>",
+    ),
+)
+_SWARMCTL_COMMAND = re.compile(r"`swarmctl (?:swarm )?(init|join|leave|unlock)`")
+
+
+def describe_error(error: SwarmError | ApiError) -> tuple[int, str]:
+    """Return the HTTP status and a one-line message."""
+    status, message = _describe_as_ours(error)
+    message = _SWARMCTL_COMMAND.sub(r'"docker swarm \1"', " ".join(message.split()))
+    for pattern, dockers_status, dockers_message in _DOCKERS_ERRORS:
+        if found := re.match(pattern, message):
+            return dockers_status, found.expand(dockers_message) or message
+    return status, message
+
+
+def _describe_as_ours(error: SwarmError | ApiError) -> tuple[int, str]:
+    if isinstance(error, ApiError):
+        return {UnsupportedError: 501, ConflictError: 409}.get(type(error), 400), str(error)
+    # Docker's client adds its own prefix.
+    message = error.message.removeprefix("Error response from daemon: ").removeprefix("Error: ")
+    cause = error.__cause__
+    if not isinstance(cause, CallError):
+        return 404 if isinstance(error, NotFoundError) else 400, message
+    if cause.code not in _STATUSES:
+        return 500, message
+    return _STATUSES[cause.code], cause.details or message

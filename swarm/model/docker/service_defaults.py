@@ -1,0 +1,62 @@
+"""Hides a service's default values from Docker's clients, unless a client has sent them.
+
+Managers store every spec with its defaults filled in, but Docker returns a spec as it was sent.
+Tools such as Terraform compare the two, and would report a change at every run.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Any
+
+from swarm import api
+from swarm.model.defaults import with_defaults
+from swarm.model.docker.codec import find_parent, to_json
+from swarm.model.docker.json_values import Json, get_value
+
+# The keys that managers fill in. An object comes before its own keys.
+_DEFAULTED_KEYS = (
+    "TaskTemplate.ContainerSpec.StopGracePeriod",
+    "TaskTemplate.RestartPolicy",
+    "TaskTemplate.RestartPolicy.Delay",
+    "UpdateConfig",
+    "UpdateConfig.Monitor",
+    "RollbackConfig",
+    "RollbackConfig.Monitor",
+)
+# Our JSON omits a window of 0, but Docker returns it if it was sent.
+_WINDOW = "TaskTemplate.RestartPolicy.Window"
+
+
+def find_explicit_defaults(sent: Json, spec: api.ServiceSpec) -> list[str]:
+    """Return the keys that have their default value in `sent`, which was parsed into `spec`."""
+    stored = to_json(with_defaults(spec))
+    return [
+        key
+        for key in (*_DEFAULTED_KEYS, _WINDOW)
+        if _value_at(sent, key) is not None and _is_default(stored, key)
+    ]
+
+
+def hide_defaults(shown: Json, spec: api.ServiceSpec) -> None:
+    """Remove the defaults that no client has sent from `shown`, which is the JSON of `spec`."""
+    for key in _DEFAULTED_KEYS:
+        if key not in spec.explicit_defaults and _is_default(shown, key):
+            parent, name = find_parent(shown, key)
+            del parent[name]
+    if _WINDOW in spec.explicit_defaults:
+        parent, name = find_parent(shown, _WINDOW)
+        parent.setdefault(name, 0)
+
+
+def _is_default(spec: Json, key: str) -> bool:
+    return _value_at(spec, key) == _value_at(_default_spec(), key)
+
+
+@cache
+def _default_spec() -> Json:
+    return to_json(with_defaults(api.ServiceSpec()))
+
+
+def _value_at(source: Json, key: str) -> Any:
+    return get_value(*find_parent(source, key))

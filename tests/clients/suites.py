@@ -1,0 +1,129 @@
+"""Runs the test suites of other projects, unmodified, against a node on a test machine."""
+
+from __future__ import annotations
+
+import shlex
+import shutil
+import subprocess
+import sys
+import tarfile
+import tempfile
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from xml.etree import ElementTree
+
+from tests.clients.docker_hub import TRUST, start_docker_hub
+from tests.hosts import Host
+
+ROOT = Path(__file__).resolve().parents[2]
+DOCKER_HOST = "DOCKER_HOST=unix:///var/run/swarm/docker.sock"
+# Many of their tests sleep or poll for a fixed time, which a busy machine can exceed.
+_ATTEMPTS = 3
+_RUN_TIMEOUT_S = 900
+_NEW_CLUSTER = """
+swarmctl swarm leave --force || true
+swarmctl swarm init --advertise-addr eth0
+swarmctl image pull alpine:3.10
+"""
+
+
+@dataclass(frozen=True)
+class Package:
+    """A file on the package index. `sha256` pins its content."""
+
+    name: str
+    version: str
+    sha256: str
+
+    def download(self, folder: Path, *, as_source: bool = False) -> Path:
+        """Download the wheel or the source package into `folder`, and return its path."""
+        with tempfile.TemporaryDirectory() as scratch:
+            pin = Path(scratch) / "pin.txt"
+            pin.write_text(f"{self.name}=={self.version} --hash=sha256:{self.sha256}\n")
+            form = f"--no-binary={self.name}" if as_source else "--only-binary=:all:"
+            pip = (sys.executable, "-m", "pip", "download", "--quiet", "--no-deps")
+            subprocess.run([*pip, form, "--requirement", pin, "--dest", scratch], check=True)
+            [file] = set(Path(scratch).iterdir()) - {pin}
+            return Path(shutil.copy(file, folder))
+
+
+@dataclass(frozen=True)
+class Suite:
+    """Some test files of a source package, and the tests in them that can't pass by design.
+
+    `wheels` are put on the module path of `python`. `known_failures` maps a test's id, as pytest
+    prints it but without its folder, to the reason. At least `passes_min` tests must pass.
+    """
+
+    source: Package
+    folder: str
+    files: Sequence[str]
+    passes_min: int
+    known_failures: Mapping[str, str] = field(default_factory=dict[str, str])
+    python: str = sys.executable
+    wheels: Sequence[Package] = ()
+    options: Sequence[str] = ()
+
+
+@dataclass(frozen=True)
+class Results:
+    """The ids of the tests that passed, and the output of those that failed, by id."""
+
+    passed: set[str]
+    failures: dict[str, str]
+
+
+def start_node(host: Host) -> None:
+    """Start a stand-in for Docker Hub and a swarmd that runs containers with runc."""
+    start_docker_hub(host)
+    host.shell(f"{TRUST} SWARMD_RUNTIME=oci {ROOT}/deploy/install.sh --venv {sys.prefix}")
+
+
+def run_suite(suite: Suite, host: Host) -> Results:
+    """Run the suite on `host`, and repeat the tests that fail unexpectedly."""
+    folder = host.path("/root")
+    with tarfile.open(suite.source.download(folder, as_source=True)) as archive:
+        tests = [member for member in archive if member.name.split("/")[1:2] == ["tests"]]
+        archive.extractall(folder, tests, filter="data")
+    wheels = [f"/root/{wheel.download(folder).name}" for wheel in suite.wheels]
+    results, selected = Results(set(), {}), suite.files
+    for _ in range(_ATTEMPTS):
+        host.shell(_NEW_CLUSTER)
+        latest = _run_pytest(suite, host, wheels, selected)
+        results = Results(results.passed | latest.passed, results.failures | latest.failures)
+        selected = sorted(latest.failures.keys() - suite.known_failures.keys())
+        if not selected:
+            break
+    failures = {test: text for test, text in results.failures.items() if test not in results.passed}
+    return Results(results.passed, failures)
+
+
+def _run_pytest(suite: Suite, host: Host, wheels: Sequence[str], tests: Sequence[str]) -> Results:
+    module_path = ":".join([*wheels, str(Path(__file__).parent / "plugins")])
+    words = [
+        *("timeout", str(_RUN_TIMEOUT_S), "env", DOCKER_HOST, TRUST),
+        *(f"PYTHONPATH={module_path}", suite.python, "-m", "pytest", "--tb=short"),
+        *("--junitxml=/root/report.xml", "-o", "junit_family=xunit1", "--rootdir=."),
+        *suite.options,
+        *(f"{suite.folder}/{test}" for test in tests),
+    ]
+    # Exit code 1 means that tests have failed. Higher codes mean that they didn't run.
+    host.shell(
+        f"cd /root/{suite.source.name}-{suite.source.version}; {shlex.join(words)} || [ $? = 1 ]"
+    )
+    return _read_report(host.path("/root/report.xml"))
+
+
+def _read_report(report: Path) -> Results:
+    results = Results(set(), {})
+    for case in ElementTree.parse(report).iter("testcase"):
+        file = Path(case.attrib["file"])
+        classes = case.attrib["classname"].partition(file.stem)[2].split(".")[1:]
+        test = "::".join([file.name, *classes, case.attrib["name"]])
+        problems = [part.text or "" for part in case if part.tag in ("failure", "error")]
+        if problems:
+            results.failures[test] = "\n".join(problems)
+        elif case.find("skipped") is None:
+            results.passed.add(test)
+    return Results(results.passed - results.failures.keys(), results.failures)

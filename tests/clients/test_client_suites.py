@@ -1,0 +1,99 @@
+"""Run the tests of Docker's clients, taken from their source packages, against our socket."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.clients.suites import Package, Suite, run_suite, start_node
+from tests.hosts import Host, Hosts
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
+
+SERVICE_TEST = "api_service_test.py::ServiceTest::test"
+OLD_NETWORKS = "The test expects Spec.Networks, which Docker dropped in API 1.44."
+
+DOCKER_PY_SWARM = Suite(
+    # Later source packages have no tests, so these tests run against a newer library.
+    source=Package(
+        "docker", "7.0.0", "323736fb92cd9418fc5e7133bc953e11a9da04f4483f828b527db553f1e7e5a3"
+    ),
+    wheels=[
+        Package(
+            "docker", "7.2.0", "a3f45fdeb9165e2d25d9a1d02ddf3bc70fb572cf5ebbf9b58558c22caf29b71f"
+        )
+    ],
+    # The system's Python has the other packages that these tests import.
+    python="/usr/bin/python3",
+    folder="tests/integration",
+    files=[
+        "api_config_test.py",
+        "api_secret_test.py",
+        "api_service_test.py",
+        "api_swarm_test.py",
+        "models_nodes_test.py",
+        "models_services_test.py",
+        "models_swarm_test.py",
+    ],
+    # Some tests leave a connection open, which their conftest.py turns into an error.
+    options=["-p", "no:unraisableexception"],
+    passes_min=108,
+    known_failures={
+        f"{SERVICE_TEST}_create_service_with_custom_networks": OLD_NETWORKS,
+        f"{SERVICE_TEST}_update_service_with_defaults_networks": OLD_NETWORKS,
+        f"{SERVICE_TEST}_update_service_with_network_change": OLD_NETWORKS,
+        f"{SERVICE_TEST}_create_service_with_generic_resources": (
+            "A service asks for a number of resources, and can't ask for one by name."
+        ),
+        f"{SERVICE_TEST}_create_service_with_network_attachment_config": (
+            "Networks have no drivers, so options for a driver are refused."
+        ),
+        f"{SERVICE_TEST}_create_service_with_placement_preferences": "spread",
+        f"{SERVICE_TEST}_create_service_with_placement_preferences_tuple": "spread",
+        "api_swarm_test.py::SwarmTest::test_init_swarm_with_ca_config": (
+            "The root certificate can't be rotated, so ForceRotate is refused."
+        ),
+    },
+)
+AIODOCKER = Suite(
+    source=Package(
+        "aiodocker", "0.27.0", "74586f4929aee4563ee7db50996a1a39ac35e06c80701daad31f94aadb6551c7"
+    ),
+    wheels=[
+        Package(
+            "async-timeout",
+            "5.0.1",
+            "39e3809566ff85354557ec2398b55e096c8364bacac9405a7a1fa429e77fe76c",
+        )
+    ],
+    options=["--noconftest", "-p", "aiodocker_fixtures", "--asyncio-mode=auto"],
+    folder="tests",
+    files=[
+        "test_configs.py",
+        "test_nodes.py",
+        "test_secrets.py",
+        "test_services.py",
+        "test_swarm.py",
+    ],
+    passes_min=32,
+)
+SUITES = {"docker-py-swarm": DOCKER_PY_SWARM, "aiodocker": AIODOCKER}
+
+
+@pytest.fixture
+def host() -> Iterator[Host]:
+    hosts = Hosts(["n1"])
+    try:
+        start_node(hosts.all["n1"])
+        yield hosts.all["n1"]
+    finally:
+        hosts.close()
+
+
+@pytest.mark.parametrize("suite", SUITES.values(), ids=SUITES)
+def test_only_known_tests_of_a_client_fail(suite: Suite, host: Host) -> None:
+    results = run_suite(suite, host)
+    unexpected = sorted(results.failures.keys() - suite.known_failures.keys())
+    assert not unexpected, "\n\n".join(f"{test}\n{results.failures[test]}" for test in unexpected)
+    assert len(results.passed) >= suite.passes_min

@@ -1,0 +1,51 @@
+"""Tests that Docker's clients get a service's spec back as they sent it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from swarm import api
+from swarm.model.defaults import with_defaults
+from swarm.model.docker.service import service_spec_from_json, service_spec_to_json
+from swarm.model.docker.service_defaults import find_explicit_defaults, hide_defaults
+
+FIVE_SECONDS = 5_000_000_000
+UPDATE = {"Parallelism": 1, "FailureAction": "pause", "MaxFailureRatio": 0, "Order": "stop-first"}
+RESTART = {"Condition": "any", "MaxAttempts": 0}
+
+
+def store(sent: dict[str, Any]) -> api.ServiceSpec:
+    spec = service_spec_from_json(sent)
+    spec.explicit_defaults.extend(find_explicit_defaults(sent, spec))
+    return with_defaults(spec)
+
+
+def show(spec: api.ServiceSpec) -> dict[str, Any]:
+    shown = service_spec_to_json(spec)
+    hide_defaults(shown, spec)
+    return shown
+
+
+@pytest.mark.parametrize(
+    ("update", "restart"),
+    [
+        (None, None),
+        (UPDATE, RESTART),
+        (UPDATE | {"Monitor": FIVE_SECONDS}, RESTART | {"Delay": FIVE_SECONDS, "Window": 0}),
+        (UPDATE | {"Parallelism": 0}, RESTART | {"MaxAttempts": 3, "Delay": 0}),
+    ],
+)
+def test_spec_is_shown_as_it_was_sent(update: object, restart: object) -> None:
+    stored = store({"UpdateConfig": update, "TaskTemplate": {"RestartPolicy": restart}})
+    shown = show(stored)
+    assert shown.get("UpdateConfig") == update
+    assert shown["TaskTemplate"].get("RestartPolicy") == restart
+    assert "RollbackConfig" not in shown
+    assert "StopGracePeriod" not in shown["TaskTemplate"]["ContainerSpec"]
+    assert store(shown) == stored
+
+
+def test_job_without_update_config_is_shown() -> None:
+    assert "UpdateConfig" not in show(store({"Mode": {"ReplicatedJob": {}}}))
