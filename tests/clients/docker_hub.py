@@ -4,43 +4,61 @@ from __future__ import annotations
 
 import asyncio
 import re
+import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from tests.hosts import Host
 
+_NAMES = ("docker.io", "registry-1.docker.io")
+_CERTIFICATE = "/root/hub/cert.pem"
 # Go and Python both read their trusted certificates from this variable.
-TRUST = "SSL_CERT_FILE=/root/hub/cert.pem"
-_BUSYBOX_IMAGES = ("alpine:3.10", "alpine:latest", "busybox:latest")
-_PYTHON_IMAGES = ("python:3.13-alpine",)
+TRUST = f"SSL_CERT_FILE={_CERTIFICATE}"
+# Maps each archive that we build to the names under which it is pushed.
+_IMAGES = {
+    "busybox": ("alpine", "alpine:3.10", "busybox", "redis:7.4.0", "redis:7.4.1"),
+    "nginx": ("nginx",),
+    "python": ("python:3.13-alpine",),
+}
 _START = f"""
 cd /root/hub
-echo 127.0.0.1 docker.io registry-1.docker.io >>/etc/hosts
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout key.pem -out cert.pem \
-  -subj /CN=hub -addext subjectAltName=DNS:docker.io,DNS:registry-1.docker.io
+  -subj /CN=hub -addext subjectAltName=DNS:{",DNS:".join(_NAMES)}
 echo '{{version: 0.1, storage: {{filesystem: {{rootdirectory: /root/hub/data}}}},
-  http: {{addr: "127.0.0.1:443", tls: {{certificate: cert.pem, key: key.pem}}}}}}' >config.yml
+  http: {{addr: ":443", tls: {{certificate: cert.pem, key: key.pem}}}}}}' >config.yml
 docker-registry serve config.yml >log 2>&1 &
 export {TRUST}
 curl -fsS --retry 20 --retry-delay 1 --retry-all-errors https://docker.io/v2/
 """
 
 
-def start_docker_hub(host: Host) -> None:
-    """Make `host` its own Docker Hub. Programs on it need TRUST in their environment."""
-    folder = host.path("/root/hub")
-    folder.mkdir()
+def start_docker_hub(hosts: Sequence[Host]) -> None:
+    """Make the first host the Docker Hub of all. Programs need TRUST in their environment."""
+    hub, *others = hosts
+    for host in hosts:
+        host.shell(f"mkdir /root/hub; echo {hub.address} {' '.join(_NAMES)} >>/etc/hosts")
+    _write_archives(hub.path("/root/hub"))
+    pushes = [
+        f"skopeo copy --quiet docker-archive:{archive}.tar docker://docker.io/library/{name}"
+        for archive, names in _IMAGES.items()
+        for name in names
+    ]
+    hub.shell("\n".join([_START, *pushes]))
+    for host in others:
+        shutil.copy(hub.path(_CERTIFICATE), host.path(_CERTIFICATE))
+
+
+def _write_archives(folder: Path) -> None:
     asyncio.run(write_demo_image(folder / "busybox.tar"))
     write_archive(folder / "python.tar", "python:latest", list(_python_files()), {})
-    pushes = [
-        f"skopeo copy --quiet docker-archive:{archive}.tar docker://docker.io/library/{image}"
-        for archive, images in (("busybox", _BUSYBOX_IMAGES), ("python", _PYTHON_IMAGES))
-        for image in images
+    web_server = [
+        Entry("httpd", Path("/bin/busybox").read_bytes()),
+        Entry("index.html", b"Welcome to nginx!"),
     ]
-    host.shell("\n".join([_START, *pushes]))
+    write_archive(folder / "nginx.tar", "nginx:latest", web_server, {"Cmd": ["/httpd", "-f"]})
 
 
 def _python_files() -> Iterator[Entry]:

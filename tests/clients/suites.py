@@ -13,11 +13,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from xml.etree import ElementTree
 
-from tests.clients.docker_hub import TRUST, start_docker_hub
+from tests.clients.docker_hub import TRUST
+from tests.clients.nodes import DOCKER_HOST
 from tests.hosts import Host
 
-ROOT = Path(__file__).resolve().parents[2]
-DOCKER_HOST = "DOCKER_HOST=unix:///var/run/swarm/docker.sock"
 # Many of their tests sleep or poll for a fixed time, which a busy machine can exceed.
 _ATTEMPTS = 3
 _RUN_TIMEOUT_S = 900
@@ -72,12 +71,6 @@ class Results:
 
     passed: set[str]
     failures: dict[str, str]
-
-
-def start_node(host: Host) -> None:
-    """Start a stand-in for Docker Hub and a swarmd that runs containers with runc."""
-    start_docker_hub(host)
-    host.shell(f"{TRUST} SWARMD_RUNTIME=oci {ROOT}/deploy/install.sh --venv {sys.prefix}")
 
 
 def run_suite(suite: Suite, host: Host) -> Results:

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
-from tests.clients.suites import Package, Suite, run_suite, start_node
-from tests.hosts import Host, Hosts
+from tests.clients.nodes import installed_nodes
+from tests.clients.suites import Package, Suite, run_suite
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
@@ -76,24 +74,20 @@ AIODOCKER = Suite(
         "test_services.py",
         "test_swarm.py",
     ],
-    passes_min=32,
+    passes_min=31,
+    known_failures={
+        "test_services.py::test_logs_services_stream": (
+            "Following a service's logs ends with its last task. In Docker it never ends."
+        ),
+    },
 )
 SUITES = {"docker-py-swarm": DOCKER_PY_SWARM, "aiodocker": AIODOCKER}
 
 
-@pytest.fixture
-def host() -> Iterator[Host]:
-    hosts = Hosts(["n1"])
-    try:
-        start_node(hosts.all["n1"])
-        yield hosts.all["n1"]
-    finally:
-        hosts.close()
-
-
 @pytest.mark.parametrize("suite", SUITES.values(), ids=SUITES)
-def test_only_known_tests_of_a_client_fail(suite: Suite, host: Host) -> None:
-    results = run_suite(suite, host)
+def test_only_known_tests_of_a_client_fail(suite: Suite) -> None:
+    with installed_nodes("n1") as [node]:
+        results = run_suite(suite, node)
     unexpected = sorted(results.failures.keys() - suite.known_failures.keys())
     assert not unexpected, "\n\n".join(f"{test}\n{results.failures[test]}" for test in unexpected)
     assert len(results.passed) >= suite.passes_min

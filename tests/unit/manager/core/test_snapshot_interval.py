@@ -61,7 +61,7 @@ class Lone:
         assert self.consensus.propose(payload.SerializeToString())
         self.settle()
 
-    def change_interval(self, interval: int, max_snapshots: int = 0) -> None:
+    def change_interval(self, interval: int, max_snapshots: int = 0, kept: int = 0) -> None:
         store = self.consensus.store
         row = store.cluster()
         assert row is not None
@@ -69,6 +69,7 @@ class Lone:
         spec.CopyFrom(row.spec)
         spec.snapshot_interval = interval
         spec.max_snapshots = max_snapshots
+        spec.slow_follower_entries = kept
         self.write(cluster.update(store, row.meta.version, spec, 1, "who"))
 
 
@@ -99,3 +100,12 @@ def test_another_interval_holds_from_when_it_is_set() -> None:
         lone.write()
     first = lone.consensus.applied_index - 7
     assert lone.saved == [first, first + 4]
+
+
+def test_configured_entries_are_kept_for_slow_followers() -> None:
+    lone = Lone(snapshot_interval=10)
+    lone.change_interval(10, kept=3)
+    for _ in range(10):
+        lone.write()
+    assert lone.saved == [11]
+    assert lone.consensus.storage.first_index() == 9

@@ -45,6 +45,7 @@ def _fill(message: Message) -> None:
 def _full() -> api.ServiceSpec:
     spec = api.ServiceSpec()
     _fill(spec)
+    spec.ClearField("explicit_defaults")  # Each request replaces this field.
     for resources in (spec.task.resources.limits, spec.task.resources.reservations):
         resources.generic[0].count = 0  # Named resources have no count.
     return spec

@@ -1,0 +1,114 @@
+"""Type Docker's "Getting started with Swarm mode" with the real `docker`, on three machines.
+
+The commands are those of https://docs.docker.com/engine/swarm/swarm-tutorial/, page by page.
+"""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from tests.clients.nodes import DOCKER_HOST, installed_nodes
+from tests.hosts import Host
+from tests.local_clusters import until
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+
+WAIT_S = 90.0
+# The tutorial pings docker.com. This DNS server answers every query for an IPv4 address with the
+# address of manager1.
+DNS_SERVER = r"""
+import socket
+server = socket.socket(type=socket.SOCK_DGRAM)
+server.bind(("10.77.0.1", 53))
+while True:
+    query, client = server.recvfrom(512)
+    question = query[12 : query.index(0, 12) + 5]
+    record = bytes.fromhex("c00c 0001 0001 0000003c 0004 0a4d0001") * (question[-3] == 1)
+    counts = bytes([0, 1, 0, bool(record), 0, 0, 0, 0])
+    server.sendto(query[:2] + b"\x81\x80" + counts + question + record, client)
+"""
+
+
+def type_on(host: Host, command: str) -> str:
+    return host.shell(f"export {DOCKER_HOST}; {command}")
+
+
+def running_tasks(manager: Host, service: str) -> list[tuple[str, str]]:
+    """Return the image and the node of each task that `docker service ps` shows as running."""
+    table = type_on(manager, f"docker service ps {service}")
+    return re.findall(r"(\S+) +(\S+) +Running +Running ", table)
+
+
+def create_a_swarm(manager: Host, workers: list[Host]) -> None:
+    created = type_on(manager, f"docker swarm init --advertise-addr {manager.address}")
+    assert "is now a manager" in created
+    assert "Swarm: active" in type_on(manager, "docker info")
+    for worker in workers:
+        instructions = type_on(manager, "docker swarm join-token worker")
+        [join] = re.findall("docker swarm join --token .*", instructions)
+        assert type_on(worker, join) == "This node joined a swarm as a worker.\n"
+    until(lambda: type_on(manager, "docker node ls").count(" Ready ") == 3, WAIT_S, "three nodes")
+    assert re.search(r"\* +manager1 +Ready +Active +Leader", type_on(manager, "docker node ls"))
+
+
+def deploy_scale_and_delete_a_service(manager: Host) -> None:
+    type_on(manager, "docker service create --replicas 1 --name helloworld alpine ping docker.com")
+    assert re.search("helloworld +replicated +1/1 +alpine", type_on(manager, "docker service ls"))
+    pretty = type_on(manager, "docker service inspect --pretty helloworld")
+    assert re.search(r"Args:\s+ping docker.com", pretty)
+    assert '"Name": "helloworld"' in type_on(manager, "docker service inspect helloworld")
+    assert "helloworld.1." in type_on(manager, "docker ps")
+
+    assert "helloworld scaled to 5" in type_on(manager, "docker service scale helloworld=5")
+    tasks = running_tasks(manager, "helloworld")
+    assert len(tasks) == 5
+    assert {node for _, node in tasks} == {"manager1", "worker1", "worker2"}
+
+    assert type_on(manager, "docker service rm helloworld") == "helloworld\n"
+    assert "no such service" in type_on(manager, "! docker service inspect helloworld 2>&1")
+
+
+def apply_a_rolling_update(manager: Host) -> None:
+    type_on(
+        manager, "docker service create --replicas 3 --name redis --update-delay 10s redis:7.4.0"
+    )
+    assert re.search(r"Delay:\s+10s", type_on(manager, "docker service inspect --pretty redis"))
+    type_on(manager, "docker service update --image redis:7.4.1 redis")
+    assert [image for image, _ in running_tasks(manager, "redis")] == ["redis:7.4.1"] * 3
+
+
+def drain_a_node(manager: Host) -> None:
+    def has_moved() -> bool:
+        nodes = [node for _, node in running_tasks(manager, "redis")]
+        return len(nodes) == 3 and "worker1" not in nodes
+
+    inspect = "docker node inspect --pretty worker1"
+    type_on(manager, "docker node update --availability drain worker1")
+    assert re.search(r"Availability:\s+Drain", type_on(manager, inspect))
+    until(has_moved, WAIT_S, "three tasks on the other nodes")
+    type_on(manager, "docker node update --availability active worker1")
+    assert re.search(r"Availability:\s+Active", type_on(manager, inspect))
+
+
+def use_the_routing_mesh(manager: Host, nodes: list[Host]) -> None:
+    publish = "--publish published=8080,target=80"
+    type_on(manager, f"docker service create --name my-web {publish} --replicas 2 nginx")
+    for node in nodes:
+        get = f"curl -s --max-time 5 --retry 10 --retry-all-errors {node.address}:8080"
+        assert manager.shell(get) == "Welcome to nginx!"
+
+
+def test_dockers_tutorial_works_as_it_stands() -> None:
+    with installed_nodes("manager1", "worker1", "worker2") as nodes:
+        manager, *workers = nodes
+        manager.path("/root/dns.py").write_text(DNS_SERVER)
+        manager.shell("python3 /root/dns.py >/dev/null 2>&1 &")
+        for node in nodes:
+            node.shell(f"echo nameserver {manager.address} >/etc/resolv.conf")
+        create_a_swarm(manager, workers)
+        deploy_scale_and_delete_a_service(manager)
+        apply_a_rolling_update(manager)
+        drain_a_node(manager)
+        use_the_routing_mesh(manager, nodes)
