@@ -11,6 +11,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
 SERVICE_TEST = "api_service_test.py::ServiceTest::test"
 OLD_NETWORKS = "The test expects Spec.Networks, which Docker dropped in API 1.44."
+SPREAD = "A placement preference must name a label."
 
 DOCKER_PY_SWARM = Suite(
     # Later source packages have no tests, so these tests run against a newer library.
@@ -47,8 +48,8 @@ DOCKER_PY_SWARM = Suite(
         f"{SERVICE_TEST}_create_service_with_network_attachment_config": (
             "Networks have no drivers, so options for a driver are refused."
         ),
-        f"{SERVICE_TEST}_create_service_with_placement_preferences": "spread",
-        f"{SERVICE_TEST}_create_service_with_placement_preferences_tuple": "spread",
+        f"{SERVICE_TEST}_create_service_with_placement_preferences": SPREAD,
+        f"{SERVICE_TEST}_create_service_with_placement_preferences_tuple": SPREAD,
         "api_swarm_test.py::SwarmTest::test_init_swarm_with_ca_config": (
             "The root certificate can't be rotated, so ForceRotate is refused."
         ),
