@@ -7,8 +7,11 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
+
+from swarm.model import reference
 
 INSTRUCTIONS = frozenset(
     [
@@ -138,6 +141,15 @@ def base_images(instructions: list[Instruction], build_args: Mapping[str, str]) 
             for source in filter(None, map(_FROM_FLAG.match, one.split_flags()[0])):
                 if source[1].lower() not in stages and not source[1].isdecimal():
                     found[source[1]] = None
+    return list(found)
+
+
+def registries_of(images: Iterable[str]) -> list[str]:
+    """Return the distinct registries of base images. The builder reports invalid names."""
+    found: dict[str, None] = {}
+    for image in images:
+        with suppress(reference.InvalidReference):
+            found[reference.parse(image).domain] = None
     return list(found)
 
 

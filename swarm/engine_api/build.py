@@ -6,6 +6,7 @@ builder. The node still builds with BuildKit or buildah.
 
 from __future__ import annotations
 
+import base64
 import json
 import tempfile
 from collections.abc import Iterator
@@ -19,7 +20,8 @@ from swarm.client import Client, SwarmError
 from swarm.engine_api.protocol import Request, Route, Stream, UnsupportedError, json_line
 from swarm.model.docker.json_values import ApiError, Json, get_object
 from swarm.model.limits import BUILD_CONTEXT_BYTES_MAX, DOCKERFILE_BYTES_MAX
-from swarm.model.reference import parse
+from swarm.model.login import Login
+from swarm.model.reference import parse, server_of
 
 _UNUSED_OPTIONS = (
     "cgroupparent", "cpuperiod", "cpuquota", "cpusetcpus", "cpusetmems", "cpushares", "extrahosts",
@@ -38,11 +40,15 @@ def _build(request: Request) -> Stream:
     if request.query.get("remote"):
         raise UnsupportedError("Building from a URL is not supported. Download the context first.")
     settings = _parse_settings(request)
+    logins = _parse_logins(request)
     client = request.client.clone()
 
     def lines() -> Iterator[bytes]:
         with tempfile.TemporaryFile() as archive:
             _receive_context(request.upload, archive, settings)
+            for registry in dockerfile.registries_of(settings.bases):
+                if login := logins.get(server_of(registry)):
+                    settings.registry_auths[registry] = login.to_header(registry)
             for message in _run_build(client, request, settings, archive):
                 yield json_line(message)
 
@@ -68,6 +74,16 @@ def _parse_map(request: Request, name: str) -> dict[str, str]:
     if not all(isinstance(value, str | None) for value in found.values()):
         raise ApiError(f"invalid {name}: its values must be strings")
     return {key: value for key, value in found.items() if value is not None}
+
+
+def _parse_logins(request: Request) -> dict[str, Login | None]:
+    """Return the logins in the X-Registry-Config header by server. Raise ApiError."""
+    header = request.headers.get("X-Registry-Config", "")
+    try:
+        found: Json = json.loads(base64.urlsafe_b64decode(f"{header}==") or "{}") or {}
+        return {server_of(server): Login.from_json(fields) for server, fields in found.items()}
+    except (ValueError, AttributeError, RecursionError):
+        raise ApiError("The registry logins can't be read. Run `docker login` again.") from None
 
 
 def _receive_context(upload: IO[bytes], archive: IO[bytes], settings: api.BuildSettings) -> None:

@@ -8,15 +8,18 @@ import hashlib
 import os
 import shutil
 import tarfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
+from registry import serve_registry
 
 from swarm import api
-from swarm.worker.images.builders import BuildahBuilder, Builder
+from swarm.model.login import Login
+from swarm.worker.images.buildah import BuildahBuilder
+from swarm.worker.images.builders import Builder
 from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.layout import Layout
 from swarm.worker.images.serving import load_bases
@@ -268,6 +271,27 @@ async def test_platform_is_that_of_the_image(builder: Builder, base: Path, tmp_p
     dockerfile = "FROM scratch\nCOPY deep/file /\n"
     _, image, _ = await built(builder, tmp_path / "1", dockerfile, base, platform="linux/s390x")
     assert image.architecture == "s390x"
+
+
+@pytest.fixture
+def registry(tmp_path: Path) -> Iterator[str]:
+    with serve_registry(tmp_path / "served") as address:
+        yield address
+
+
+@pytest.mark.timeout(300)
+async def test_private_base_is_pulled_with_the_login(
+    builder: Builder, registry: str, base: Path, tmp_path: Path
+) -> None:
+    name = f"{registry}/private/app:1"
+    dockerfile, settings = f"FROM {name}\nLABEL a=b\n", {"bases": [f"{name}="], "pull": True}
+    with pytest.raises(RuntimeRefused, match=r"(?i)unauthorized|authorization failed"):
+        await built(builder, tmp_path / "1", dockerfile, base, **settings)
+    logins = {registry: Login("me", "secret").to_header(registry)}
+    store, image, _ = await built(
+        builder, tmp_path / "2", dockerfile, base, registry_auths=logins, **settings
+    )
+    assert "bin/demo" in files(store, image)
 
 
 async def test_build_from_demo_image_needs_no_registry(tmp_path: Path) -> None:

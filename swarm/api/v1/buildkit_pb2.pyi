@@ -3,7 +3,7 @@
 isort:skip_file
 The BuildKit messages that a node exchanges with its Docker engine during a build. Only the
 fields that we use are listed, and their numbers must match BuildKit's.
-Source: moby/buildkit, api/services/control/control.proto and session/secrets/secrets.proto.
+Source: moby/buildkit, api/services/control/control.proto and the protos in session/.
 """
 
 from collections import abc as _abc
@@ -150,3 +150,45 @@ class BuildkitSecretResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___BuildkitSecretResponse: _TypeAlias = BuildkitSecretResponse  # noqa: Y015
+
+@_typing.final
+class BuildkitLoginRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HOST_FIELD_NUMBER: _builtins.int
+    host: _builtins.str
+    def __init__(
+        self,
+        *,
+        host: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["host", b"host"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BuildkitLoginRequest: _TypeAlias = BuildkitLoginRequest  # noqa: Y015
+
+@_typing.final
+class BuildkitLoginResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    USERNAME_FIELD_NUMBER: _builtins.int
+    SECRET_FIELD_NUMBER: _builtins.int
+    username: _builtins.str
+    """The username is empty if the secret is an identity token."""
+    secret: _builtins.str
+    def __init__(
+        self,
+        *,
+        username: _builtins.str = ...,
+        secret: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["secret", b"secret", "username", b"username"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BuildkitLoginResponse: _TypeAlias = BuildkitLoginResponse  # noqa: Y015

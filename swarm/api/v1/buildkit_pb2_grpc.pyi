@@ -3,7 +3,7 @@
 isort:skip_file
 The BuildKit messages that a node exchanges with its Docker engine during a build. Only the
 fields that we use are listed, and their numbers must match BuildKit's.
-Source: moby/buildkit, api/services/control/control.proto and session/secrets/secrets.proto.
+Source: moby/buildkit, api/services/control/control.proto and the protos in session/.
 """
 
 from collections import abc as _abc

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from swarm.api.v1 import types_pb2 as swarm_dot_api_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18swarm/api/v1/image.proto\x12\x0cswarm.api.v1\x1a\x18swarm/api/v1/types.proto\"F\n\tImageBlob\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x04\x12\x15\n\rpieces_digest\x18\x03 \x01(\t\"\x9c\x03\n\x05Image\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\r\n\x05names\x18\x03 \x03(\t\x12\x15\n\rconfig_digest\x18\x04 \x01(\t\x12&\n\x05\x62lobs\x18\x05 \x03(\x0b\x32\x17.swarm.api.v1.ImageBlob\x12\x15\n\rcreated_at_ns\x18\x06 \x01(\x03\x12\x14\n\x0c\x61rchitecture\x18\x07 \x01(\t\x12\n\n\x02os\x18\x08 \x01(\t\x12/\n\x06labels\x18\t \x03(\x0b\x32\x1f.swarm.api.v1.Image.LabelsEntry\x12\x0b\n\x03who\x18\n \x01(\t\x12\x17\n\x0fkeeper_node_ids\x18\x0b \x03(\t\x12)\n\tplatforms\x18\x0c \x03(\x0b\x32\x16.swarm.api.v1.Platform\x12-\n\nquarantine\x18\x96\x01 \x01(\x0b\x32\x18.swarm.api.v1.Quarantine\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\".\n\nNodeImages\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x0f\n\x07\x64igests\x18\x02 \x03(\t\"+\n\x0bImageDuties\x12\x0c\n\x04keep\x18\x01 \x03(\t\x12\x0e\n\x06\x66orget\x18\x02 \x03(\t\"5\n\x10\x46indImageRequest\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x11\n\treference\x18\x02 \x01(\t\"4\n\x10ImagePeerAddress\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\"v\n\x11\x46indImageResponse\x12\"\n\x05image\x18\x01 \x01(\x0b\x32\x13.swarm.api.v1.Image\x12-\n\x05peers\x18\x02 \x03(\x0b\x32\x1e.swarm.api.v1.ImagePeerAddress\x12\x0e\n\x06ticket\x18\x03 \x01(\x0c\"C\n\x06Ticket\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12\x14\n\x0c\x65xpires_at_s\x18\x03 \x01(\x03\"J\n\x0cSignedTicket\x12\x0e\n\x06ticket\x18\x01 \x01(\x0c\x12\x11\n\tsignature\x18\x02 \x01(\x0c\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x03 \x01(\x0c\"4\n\x10LoadImageRequest\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x12\n\nsize_bytes\x18\x02 \x01(\x04\"8\n\x11LoadImageResponse\x12#\n\x06images\x18\x01 \x03(\x0b\x32\x13.swarm.api.v1.Image\"&\n\x10SaveImageRequest\x12\x12\n\nreferences\x18\x01 \x03(\t\"!\n\x11SaveImageResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"<\n\x10PullImageRequest\x12\x11\n\treference\x18\x01 \x01(\t\x12\x15\n\rregistry_auth\x18\x02 \x01(\t\"L\n\x10PushImageRequest\x12\x11\n\treference\x18\x01 \x01(\t\x12\x15\n\rregistry_auth\x18\x02 \x01(\t\x12\x0e\n\x06\x64igest\x18\x03 \x01(\t\"L\n\nImageQuery\x12\x11\n\treference\x18\x01 \x01(\t\x12\x15\n\rregistry_auth\x18\x02 \x01(\t\x12\x14\n\x0cservice_name\x18\x03 \x01(\t\"\xc4\x01\n\rResolvedImage\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x12\n\nmedia_type\x18\x02 \x01(\t\x12\x12\n\nsize_bytes\x18\x03 \x01(\x04\x12)\n\tplatforms\x18\x04 \x03(\x0b\x32\x16.swarm.api.v1.Platform\x12\x12\n\nin_cluster\x18\x05 \x01(\x08\x12-\n\x07\x66\x61ilure\x18\x06 \x01(\x0e\x32\x1c.swarm.api.v1.ResolveFailure\x12\r\n\x05\x65rror\x18\x07 \x01(\t\"A\n\x14ResolveImagesRequest\x12)\n\x07queries\x18\x01 \x03(\x0b\x32\x18.swarm.api.v1.ImageQuery\"D\n\x15ResolveImagesResponse\x12+\n\x06images\x18\x01 \x03(\x0b\x32\x1b.swarm.api.v1.ResolvedImage\"\xc8\x03\n\rBuildSettings\x12\r\n\x05names\x18\x01 \x03(\t\x12\x12\n\ndockerfile\x18\x02 \x01(\t\x12>\n\nbuild_args\x18\x03 \x03(\x0b\x32*.swarm.api.v1.BuildSettings.BuildArgsEntry\x12\x0e\n\x06target\x18\x04 \x01(\t\x12\x10\n\x08no_cache\x18\x05 \x01(\x08\x12\x37\n\x06labels\x18\x06 \x03(\x0b\x32\'.swarm.api.v1.BuildSettings.LabelsEntry\x12\r\n\x05\x62\x61ses\x18\x07 \x03(\t\x12\x0c\n\x04pull\x18\x08 \x01(\x08\x12\x10\n\x08platform\x18\t \x01(\t\x12\x39\n\x07secrets\x18\n \x03(\x0b\x32(.swarm.api.v1.BuildSettings.SecretsEntry\x1a\x30\n\x0e\x42uildArgsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a.\n\x0cSecretsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\"g\n\x11\x42uildImageRequest\x12-\n\x08settings\x18\x01 \x01(\x0b\x32\x1b.swarm.api.v1.BuildSettings\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x15\n\rcontext_bytes\x18\x03 \x01(\x04\"B\n\rImageProgress\x12\x0c\n\x04text\x18\x01 \x01(\t\x12#\n\x06images\x18\x02 \x03(\x0b\x32\x13.swarm.api.v1.Image\"$\n\x12ImageConfigRequest\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\":\n\x13ImageConfigResponse\x12\x0e\n\x06\x63onfig\x18\x01 \x01(\x0c\x12\x13\n\x0blayer_bytes\x18\x02 \x03(\x04\"\x1f\n\x10PruneNodeRequest\x12\x0b\n\x03\x61ll\x18\x01 \x01(\x08\",\n\x11PruneNodeResponse\x12\x17\n\x0freclaimed_bytes\x18\x01 \x01(\x04\"#\n\x12WatchPiecesRequest\x12\r\n\x05\x62lobs\x18\x01 \x03(\t\"9\n\nPiecesHere\x12\x0c\n\x04\x62lob\x18\x01 \x01(\t\x12\x0e\n\x06pieces\x18\x02 \x03(\r\x12\r\n\x05whole\x18\x03 \x01(\x08\"=\n\x13WatchPiecesResponse\x12&\n\x04here\x18\x01 \x03(\x0b\x32\x18.swarm.api.v1.PiecesHere\" \n\x10PieceListRequest\x12\x0c\n\x04\x62lob\x18\x01 \x01(\t\"$\n\x11PieceListResponse\x12\x0f\n\x07\x64igests\x18\x01 \x01(\x0c\"/\n\x10ReadPieceRequest\x12\x0c\n\x04\x62lob\x18\x01 \x01(\t\x12\r\n\x05piece\x18\x02 \x01(\r\"!\n\x11ReadPieceResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c*\x9f\x01\n\x0eResolveFailure\x12\x18\n\x14RESOLVE_FAILURE_NONE\x10\x00\x12\x1f\n\x1bRESOLVE_FAILURE_UNREACHABLE\x10\x01\x12\x1a\n\x16RESOLVE_FAILURE_DENIED\x10\x02\x12\x1b\n\x17RESOLVE_FAILURE_MISSING\x10\x03\x12\x19\n\x15RESOLVE_FAILURE_OTHER\x10\x04\x32\xe7\x04\n\tImageNode\x12H\n\x05Prune\x12\x1e.swarm.api.v1.PruneNodeRequest\x1a\x1f.swarm.api.v1.PruneNodeResponse\x12I\n\x04Load\x12\x1e.swarm.api.v1.LoadImageRequest\x1a\x1f.swarm.api.v1.LoadImageResponse(\x01\x12I\n\x04Save\x12\x1e.swarm.api.v1.SaveImageRequest\x1a\x1f.swarm.api.v1.SaveImageResponse0\x01\x12\x45\n\x04Pull\x12\x1e.swarm.api.v1.PullImageRequest\x1a\x1b.swarm.api.v1.ImageProgress0\x01\x12\x45\n\x04Push\x12\x1e.swarm.api.v1.PushImageRequest\x1a\x1b.swarm.api.v1.ImageProgress0\x01\x12R\n\x07Resolve\x12\".swarm.api.v1.ResolveImagesRequest\x1a#.swarm.api.v1.ResolveImagesResponse\x12I\n\x05\x42uild\x12\x1f.swarm.api.v1.BuildImageRequest\x1a\x1b.swarm.api.v1.ImageProgress(\x01\x30\x01\x12M\n\x06\x43onfig\x12 .swarm.api.v1.ImageConfigRequest\x1a!.swarm.api.v1.ImageConfigResponse2\xfd\x01\n\tImagePeer\x12T\n\x0bWatchPieces\x12 .swarm.api.v1.WatchPiecesRequest\x1a!.swarm.api.v1.WatchPiecesResponse0\x01\x12L\n\tPieceList\x12\x1e.swarm.api.v1.PieceListRequest\x1a\x1f.swarm.api.v1.PieceListResponse\x12L\n\tReadPiece\x12\x1e.swarm.api.v1.ReadPieceRequest\x1a\x1f.swarm.api.v1.ReadPieceResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18swarm/api/v1/image.proto\x12\x0cswarm.api.v1\x1a\x18swarm/api/v1/types.proto\"F\n\tImageBlob\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x12\n\nsize_bytes\x18\x02 \x01(\x04\x12\x15\n\rpieces_digest\x18\x03 \x01(\t\"\x9c\x03\n\x05Image\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\r\n\x05names\x18\x03 \x03(\t\x12\x15\n\rconfig_digest\x18\x04 \x01(\t\x12&\n\x05\x62lobs\x18\x05 \x03(\x0b\x32\x17.swarm.api.v1.ImageBlob\x12\x15\n\rcreated_at_ns\x18\x06 \x01(\x03\x12\x14\n\x0c\x61rchitecture\x18\x07 \x01(\t\x12\n\n\x02os\x18\x08 \x01(\t\x12/\n\x06labels\x18\t \x03(\x0b\x32\x1f.swarm.api.v1.Image.LabelsEntry\x12\x0b\n\x03who\x18\n \x01(\t\x12\x17\n\x0fkeeper_node_ids\x18\x0b \x03(\t\x12)\n\tplatforms\x18\x0c \x03(\x0b\x32\x16.swarm.api.v1.Platform\x12-\n\nquarantine\x18\x96\x01 \x01(\x0b\x32\x18.swarm.api.v1.Quarantine\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\".\n\nNodeImages\x12\x0f\n\x07\x61\x64\x64ress\x18\x01 \x01(\t\x12\x0f\n\x07\x64igests\x18\x02 \x03(\t\"+\n\x0bImageDuties\x12\x0c\n\x04keep\x18\x01 \x03(\t\x12\x0e\n\x06\x66orget\x18\x02 \x03(\t\"5\n\x10\x46indImageRequest\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x11\n\treference\x18\x02 \x01(\t\"4\n\x10ImagePeerAddress\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\"v\n\x11\x46indImageResponse\x12\"\n\x05image\x18\x01 \x01(\x0b\x32\x13.swarm.api.v1.Image\x12-\n\x05peers\x18\x02 \x03(\x0b\x32\x1e.swarm.api.v1.ImagePeerAddress\x12\x0e\n\x06ticket\x18\x03 \x01(\x0c\"C\n\x06Ticket\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x12\n\ncluster_id\x18\x02 \x01(\t\x12\x14\n\x0c\x65xpires_at_s\x18\x03 \x01(\x03\"J\n\x0cSignedTicket\x12\x0e\n\x06ticket\x18\x01 \x01(\x0c\x12\x11\n\tsignature\x18\x02 \x01(\x0c\x12\x17\n\x0f\x63\x65rtificate_pem\x18\x03 \x01(\x0c\"4\n\x10LoadImageRequest\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x12\n\nsize_bytes\x18\x02 \x01(\x04\"8\n\x11LoadImageResponse\x12#\n\x06images\x18\x01 \x03(\x0b\x32\x13.swarm.api.v1.Image\"&\n\x10SaveImageRequest\x12\x12\n\nreferences\x18\x01 \x03(\t\"!\n\x11SaveImageResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\"<\n\x10PullImageRequest\x12\x11\n\treference\x18\x01 \x01(\t\x12\x15\n\rregistry_auth\x18\x02 \x01(\t\"L\n\x10PushImageRequest\x12\x11\n\treference\x18\x01 \x01(\t\x12\x15\n\rregistry_auth\x18\x02 \x01(\t\x12\x0e\n\x06\x64igest\x18\x03 \x01(\t\"L\n\nImageQuery\x12\x11\n\treference\x18\x01 \x01(\t\x12\x15\n\rregistry_auth\x18\x02 \x01(\t\x12\x14\n\x0cservice_name\x18\x03 \x01(\t\"\xc4\x01\n\rResolvedImage\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\x12\x12\n\nmedia_type\x18\x02 \x01(\t\x12\x12\n\nsize_bytes\x18\x03 \x01(\x04\x12)\n\tplatforms\x18\x04 \x03(\x0b\x32\x16.swarm.api.v1.Platform\x12\x12\n\nin_cluster\x18\x05 \x01(\x08\x12-\n\x07\x66\x61ilure\x18\x06 \x01(\x0e\x32\x1c.swarm.api.v1.ResolveFailure\x12\r\n\x05\x65rror\x18\x07 \x01(\t\"A\n\x14ResolveImagesRequest\x12)\n\x07queries\x18\x01 \x03(\x0b\x32\x18.swarm.api.v1.ImageQuery\"D\n\x15ResolveImagesResponse\x12+\n\x06images\x18\x01 \x03(\x0b\x32\x1b.swarm.api.v1.ResolvedImage\"\xc6\x04\n\rBuildSettings\x12\r\n\x05names\x18\x01 \x03(\t\x12\x12\n\ndockerfile\x18\x02 \x01(\t\x12>\n\nbuild_args\x18\x03 \x03(\x0b\x32*.swarm.api.v1.BuildSettings.BuildArgsEntry\x12\x0e\n\x06target\x18\x04 \x01(\t\x12\x10\n\x08no_cache\x18\x05 \x01(\x08\x12\x37\n\x06labels\x18\x06 \x03(\x0b\x32\'.swarm.api.v1.BuildSettings.LabelsEntry\x12\r\n\x05\x62\x61ses\x18\x07 \x03(\t\x12\x0c\n\x04pull\x18\x08 \x01(\x08\x12\x10\n\x08platform\x18\t \x01(\t\x12\x39\n\x07secrets\x18\n \x03(\x0b\x32(.swarm.api.v1.BuildSettings.SecretsEntry\x12\x46\n\x0eregistry_auths\x18\x0b \x03(\x0b\x32..swarm.api.v1.BuildSettings.RegistryAuthsEntry\x1a\x30\n\x0e\x42uildArgsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a.\n\x0cSecretsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x1a\x34\n\x12RegistryAuthsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"g\n\x11\x42uildImageRequest\x12-\n\x08settings\x18\x01 \x01(\x0b\x32\x1b.swarm.api.v1.BuildSettings\x12\x0c\n\x04\x64\x61ta\x18\x02 \x01(\x0c\x12\x15\n\rcontext_bytes\x18\x03 \x01(\x04\"B\n\rImageProgress\x12\x0c\n\x04text\x18\x01 \x01(\t\x12#\n\x06images\x18\x02 \x03(\x0b\x32\x13.swarm.api.v1.Image\"$\n\x12ImageConfigRequest\x12\x0e\n\x06\x64igest\x18\x01 \x01(\t\":\n\x13ImageConfigResponse\x12\x0e\n\x06\x63onfig\x18\x01 \x01(\x0c\x12\x13\n\x0blayer_bytes\x18\x02 \x03(\x04\"\x1f\n\x10PruneNodeRequest\x12\x0b\n\x03\x61ll\x18\x01 \x01(\x08\",\n\x11PruneNodeResponse\x12\x17\n\x0freclaimed_bytes\x18\x01 \x01(\x04\"#\n\x12WatchPiecesRequest\x12\r\n\x05\x62lobs\x18\x01 \x03(\t\"9\n\nPiecesHere\x12\x0c\n\x04\x62lob\x18\x01 \x01(\t\x12\x0e\n\x06pieces\x18\x02 \x03(\r\x12\r\n\x05whole\x18\x03 \x01(\x08\"=\n\x13WatchPiecesResponse\x12&\n\x04here\x18\x01 \x03(\x0b\x32\x18.swarm.api.v1.PiecesHere\" \n\x10PieceListRequest\x12\x0c\n\x04\x62lob\x18\x01 \x01(\t\"$\n\x11PieceListResponse\x12\x0f\n\x07\x64igests\x18\x01 \x01(\x0c\"/\n\x10ReadPieceRequest\x12\x0c\n\x04\x62lob\x18\x01 \x01(\t\x12\r\n\x05piece\x18\x02 \x01(\r\"!\n\x11ReadPieceResponse\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c*\x9f\x01\n\x0eResolveFailure\x12\x18\n\x14RESOLVE_FAILURE_NONE\x10\x00\x12\x1f\n\x1bRESOLVE_FAILURE_UNREACHABLE\x10\x01\x12\x1a\n\x16RESOLVE_FAILURE_DENIED\x10\x02\x12\x1b\n\x17RESOLVE_FAILURE_MISSING\x10\x03\x12\x19\n\x15RESOLVE_FAILURE_OTHER\x10\x04\x32\xe7\x04\n\tImageNode\x12H\n\x05Prune\x12\x1e.swarm.api.v1.PruneNodeRequest\x1a\x1f.swarm.api.v1.PruneNodeResponse\x12I\n\x04Load\x12\x1e.swarm.api.v1.LoadImageRequest\x1a\x1f.swarm.api.v1.LoadImageResponse(\x01\x12I\n\x04Save\x12\x1e.swarm.api.v1.SaveImageRequest\x1a\x1f.swarm.api.v1.SaveImageResponse0\x01\x12\x45\n\x04Pull\x12\x1e.swarm.api.v1.PullImageRequest\x1a\x1b.swarm.api.v1.ImageProgress0\x01\x12\x45\n\x04Push\x12\x1e.swarm.api.v1.PushImageRequest\x1a\x1b.swarm.api.v1.ImageProgress0\x01\x12R\n\x07Resolve\x12\".swarm.api.v1.ResolveImagesRequest\x1a#.swarm.api.v1.ResolveImagesResponse\x12I\n\x05\x42uild\x12\x1f.swarm.api.v1.BuildImageRequest\x1a\x1b.swarm.api.v1.ImageProgress(\x01\x30\x01\x12M\n\x06\x43onfig\x12 .swarm.api.v1.ImageConfigRequest\x1a!.swarm.api.v1.ImageConfigResponse2\xfd\x01\n\tImagePeer\x12T\n\x0bWatchPieces\x12 .swarm.api.v1.WatchPiecesRequest\x1a!.swarm.api.v1.WatchPiecesResponse0\x01\x12L\n\tPieceList\x12\x1e.swarm.api.v1.PieceListRequest\x1a\x1f.swarm.api.v1.PieceListResponse\x12L\n\tReadPiece\x12\x1e.swarm.api.v1.ReadPieceRequest\x1a\x1f.swarm.api.v1.ReadPieceResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -40,8 +40,10 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_BUILDSETTINGS_LABELSENTRY']._serialized_options = b'8\001'
   _globals['_BUILDSETTINGS_SECRETSENTRY']._loaded_options = None
   _globals['_BUILDSETTINGS_SECRETSENTRY']._serialized_options = b'8\001'
-  _globals['_RESOLVEFAILURE']._serialized_start=2888
-  _globals['_RESOLVEFAILURE']._serialized_end=3047
+  _globals['_BUILDSETTINGS_REGISTRYAUTHSENTRY']._loaded_options = None
+  _globals['_BUILDSETTINGS_REGISTRYAUTHSENTRY']._serialized_options = b'8\001'
+  _globals['_RESOLVEFAILURE']._serialized_start=3014
+  _globals['_RESOLVEFAILURE']._serialized_end=3173
   _globals['_IMAGEBLOB']._serialized_start=68
   _globals['_IMAGEBLOB']._serialized_end=138
   _globals['_IMAGE']._serialized_start=141
@@ -83,41 +85,43 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_RESOLVEIMAGESRESPONSE']._serialized_start=1693
   _globals['_RESOLVEIMAGESRESPONSE']._serialized_end=1761
   _globals['_BUILDSETTINGS']._serialized_start=1764
-  _globals['_BUILDSETTINGS']._serialized_end=2220
-  _globals['_BUILDSETTINGS_BUILDARGSENTRY']._serialized_start=2077
-  _globals['_BUILDSETTINGS_BUILDARGSENTRY']._serialized_end=2125
+  _globals['_BUILDSETTINGS']._serialized_end=2346
+  _globals['_BUILDSETTINGS_BUILDARGSENTRY']._serialized_start=2149
+  _globals['_BUILDSETTINGS_BUILDARGSENTRY']._serialized_end=2197
   _globals['_BUILDSETTINGS_LABELSENTRY']._serialized_start=508
   _globals['_BUILDSETTINGS_LABELSENTRY']._serialized_end=553
-  _globals['_BUILDSETTINGS_SECRETSENTRY']._serialized_start=2174
-  _globals['_BUILDSETTINGS_SECRETSENTRY']._serialized_end=2220
-  _globals['_BUILDIMAGEREQUEST']._serialized_start=2222
-  _globals['_BUILDIMAGEREQUEST']._serialized_end=2325
-  _globals['_IMAGEPROGRESS']._serialized_start=2327
-  _globals['_IMAGEPROGRESS']._serialized_end=2393
-  _globals['_IMAGECONFIGREQUEST']._serialized_start=2395
-  _globals['_IMAGECONFIGREQUEST']._serialized_end=2431
-  _globals['_IMAGECONFIGRESPONSE']._serialized_start=2433
-  _globals['_IMAGECONFIGRESPONSE']._serialized_end=2491
-  _globals['_PRUNENODEREQUEST']._serialized_start=2493
-  _globals['_PRUNENODEREQUEST']._serialized_end=2524
-  _globals['_PRUNENODERESPONSE']._serialized_start=2526
-  _globals['_PRUNENODERESPONSE']._serialized_end=2570
-  _globals['_WATCHPIECESREQUEST']._serialized_start=2572
-  _globals['_WATCHPIECESREQUEST']._serialized_end=2607
-  _globals['_PIECESHERE']._serialized_start=2609
-  _globals['_PIECESHERE']._serialized_end=2666
-  _globals['_WATCHPIECESRESPONSE']._serialized_start=2668
-  _globals['_WATCHPIECESRESPONSE']._serialized_end=2729
-  _globals['_PIECELISTREQUEST']._serialized_start=2731
-  _globals['_PIECELISTREQUEST']._serialized_end=2763
-  _globals['_PIECELISTRESPONSE']._serialized_start=2765
-  _globals['_PIECELISTRESPONSE']._serialized_end=2801
-  _globals['_READPIECEREQUEST']._serialized_start=2803
-  _globals['_READPIECEREQUEST']._serialized_end=2850
-  _globals['_READPIECERESPONSE']._serialized_start=2852
-  _globals['_READPIECERESPONSE']._serialized_end=2885
-  _globals['_IMAGENODE']._serialized_start=3050
-  _globals['_IMAGENODE']._serialized_end=3665
-  _globals['_IMAGEPEER']._serialized_start=3668
-  _globals['_IMAGEPEER']._serialized_end=3921
+  _globals['_BUILDSETTINGS_SECRETSENTRY']._serialized_start=2246
+  _globals['_BUILDSETTINGS_SECRETSENTRY']._serialized_end=2292
+  _globals['_BUILDSETTINGS_REGISTRYAUTHSENTRY']._serialized_start=2294
+  _globals['_BUILDSETTINGS_REGISTRYAUTHSENTRY']._serialized_end=2346
+  _globals['_BUILDIMAGEREQUEST']._serialized_start=2348
+  _globals['_BUILDIMAGEREQUEST']._serialized_end=2451
+  _globals['_IMAGEPROGRESS']._serialized_start=2453
+  _globals['_IMAGEPROGRESS']._serialized_end=2519
+  _globals['_IMAGECONFIGREQUEST']._serialized_start=2521
+  _globals['_IMAGECONFIGREQUEST']._serialized_end=2557
+  _globals['_IMAGECONFIGRESPONSE']._serialized_start=2559
+  _globals['_IMAGECONFIGRESPONSE']._serialized_end=2617
+  _globals['_PRUNENODEREQUEST']._serialized_start=2619
+  _globals['_PRUNENODEREQUEST']._serialized_end=2650
+  _globals['_PRUNENODERESPONSE']._serialized_start=2652
+  _globals['_PRUNENODERESPONSE']._serialized_end=2696
+  _globals['_WATCHPIECESREQUEST']._serialized_start=2698
+  _globals['_WATCHPIECESREQUEST']._serialized_end=2733
+  _globals['_PIECESHERE']._serialized_start=2735
+  _globals['_PIECESHERE']._serialized_end=2792
+  _globals['_WATCHPIECESRESPONSE']._serialized_start=2794
+  _globals['_WATCHPIECESRESPONSE']._serialized_end=2855
+  _globals['_PIECELISTREQUEST']._serialized_start=2857
+  _globals['_PIECELISTREQUEST']._serialized_end=2889
+  _globals['_PIECELISTRESPONSE']._serialized_start=2891
+  _globals['_PIECELISTRESPONSE']._serialized_end=2927
+  _globals['_READPIECEREQUEST']._serialized_start=2929
+  _globals['_READPIECEREQUEST']._serialized_end=2976
+  _globals['_READPIECERESPONSE']._serialized_start=2978
+  _globals['_READPIECERESPONSE']._serialized_end=3011
+  _globals['_IMAGENODE']._serialized_start=3176
+  _globals['_IMAGENODE']._serialized_end=3791
+  _globals['_IMAGEPEER']._serialized_start=3794
+  _globals['_IMAGEPEER']._serialized_end=4047
 # @@protoc_insertion_point(module_scope)

@@ -662,6 +662,26 @@ class BuildSettings(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class RegistryAuthsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NAMES_FIELD_NUMBER: _builtins.int
     DOCKERFILE_FIELD_NUMBER: _builtins.int
     BUILD_ARGS_FIELD_NUMBER: _builtins.int
@@ -672,6 +692,7 @@ class BuildSettings(_message.Message):
     PULL_FIELD_NUMBER: _builtins.int
     PLATFORM_FIELD_NUMBER: _builtins.int
     SECRETS_FIELD_NUMBER: _builtins.int
+    REGISTRY_AUTHS_FIELD_NUMBER: _builtins.int
     dockerfile: _builtins.str
     """The Dockerfile's path within the build context. Default: "Dockerfile"."""
     target: _builtins.str
@@ -694,6 +715,10 @@ class BuildSettings(_message.Message):
     def secrets(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
         """The content of each secret for `RUN --mount=type=secret`, by id. It is never written to disk."""
 
+    @_builtins.property
+    def registry_auths(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Secret credentials for pulling base images, by registry, as in Docker's X-Registry-Auth header."""
+
     def __init__(
         self,
         *,
@@ -707,10 +732,11 @@ class BuildSettings(_message.Message):
         pull: _builtins.bool = ...,
         platform: _builtins.str = ...,
         secrets: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
+        registry_auths: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bases", b"bases", "build_args", b"build_args", "dockerfile", b"dockerfile", "labels", b"labels", "names", b"names", "no_cache", b"no_cache", "platform", b"platform", "pull", b"pull", "secrets", b"secrets", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bases", b"bases", "build_args", b"build_args", "dockerfile", b"dockerfile", "labels", b"labels", "names", b"names", "no_cache", b"no_cache", "platform", b"platform", "pull", b"pull", "registry_auths", b"registry_auths", "secrets", b"secrets", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

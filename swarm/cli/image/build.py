@@ -28,6 +28,8 @@ from swarm.cli.framework.session import Session
 from swarm.cli.image.group import read_chunks
 from swarm.cli.service.values import to_map
 from swarm.client import Client, SwarmError
+from swarm.client.registry_logins import RegistryLogins
+from swarm.model.reference import InvalidReference, parse, server_of
 
 # The line with which buildah, Docker's classic builder or BuildKit announces a step.
 _STEP = re.compile(
@@ -150,12 +152,26 @@ def build_image(
     ignore = _load_ignore(context, source)
     settings.names[:] = [_normalize_tag(name) for name in settings.names]
     settings.bases[:] = dockerfile.base_images(instructions, dict(settings.build_args))
+    _add_logins(settings)
     within = "" if inline or file == _STDIN else _path_in_context(source, context)
     settings.dockerfile = within or _FROM_OUTSIDE
     with tempfile.TemporaryFile() as archive:
         _pack_context(archive, context, ignore, {settings.dockerfile: text})
         archive.seek(0)
         return _run_build(client, settings, archive, source, text, quiet=quiet)
+
+
+def _add_logins(settings: api.BuildSettings) -> None:
+    """Add the user's logins for the registries of the base images."""
+    for registry in dockerfile.registries_of(settings.bases):
+        try:
+            login = RegistryLogins(os.environ).get(server_of(registry))
+        except SwarmError as error:
+            # Most base images need no login, so the build may still succeed.
+            click.echo(f"warning: {error.message}", err=True)
+        else:
+            if login is not None:
+                settings.registry_auths[registry] = login.to_header(registry)
 
 
 def _run_build(
@@ -322,8 +338,6 @@ def _read_secret(text: str, environment: Mapping[str, str]) -> tuple[str, bytes]
 
 
 def _normalize_tag(text: str) -> str:
-    from swarm.model.reference import InvalidReference, parse
-
     try:
         reference = parse(text)
     except InvalidReference as error:

@@ -7,7 +7,7 @@ import json
 import os
 import shutil
 from asyncio.subprocess import PIPE
-from collections.abc import Generator
+from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -53,14 +53,14 @@ async def _skopeo_copy(reference: str, registry_auth: str, archive: Path) -> Non
     image = parse(reference).with_default_tag()
     source = f"{image.name}@{image.digest}" if image.digest else f"{image.name}:{image.tag}"
     registry = image.domain
-    with _in_memory(json.dumps({"auths": _skopeo_auths(reference, registry_auth)})) as logins:
+    with auth_file(decode_logins({registry: registry_auth})) as logins:
         process = await asyncio.create_subprocess_exec(
             # Put temporary files beside the archive, so they are removed even if skopeo is killed.
             "skopeo", "--tmpdir", str(archive.parent),
-            "copy", "--quiet", "--retry-times=0", f"--authfile=/proc/self/fd/{logins}",
+            "copy", "--quiet", "--retry-times=0", f"--authfile={logins}",
             f"--src-tls-verify={str(not is_loopback(registry)).lower()}",
             f"docker://{source}", f"docker-archive:{archive}",
-            stdout=PIPE, stderr=PIPE, pass_fds=(logins,),
+            stdout=PIPE, stderr=PIPE,
         )  # fmt: skip
         talking = asyncio.create_task(process.communicate())
         try:
@@ -78,13 +78,20 @@ async def _skopeo_copy(reference: str, registry_auth: str, archive: Path) -> Non
 
 
 @contextmanager
-def _in_memory(text: str) -> Generator[int]:
-    """Yield the descriptor of a private in-memory file that contains `text`."""
+def auth_file(logins: Mapping[str, Login]) -> Generator[str]:
+    """Yield the path of a credentials file for skopeo or buildah, which exists only in memory."""
+    auths = {
+        registry: {"identitytoken": login.identity_token}
+        if login.identity_token
+        else {"auth": login.to_basic()}
+        for registry, login in logins.items()
+    }
     descriptor = os.memfd_create("registry-logins")
     try:
         os.fchmod(descriptor, 0o600)
-        os.write(descriptor, text.encode())
-        yield descriptor
+        os.write(descriptor, json.dumps({"auths": auths}).encode())
+        # The descriptor isn't inherited, so the steps of a build don't get it.
+        yield f"/proc/{os.getpid()}/fd/{descriptor}"
     finally:
         os.close(descriptor)
 
@@ -123,20 +130,21 @@ def _no_room(reference: str) -> RuntimeFailed:
     return RuntimeFailed(f"Image \"{reference}\" doesn't fit on this node's disk. {DISK_FULL_HINT}")
 
 
-def _skopeo_auths(reference: str, registry_auth: str) -> dict[str, dict[str, str]]:
-    """Convert a registry login to the "auths" object of skopeo's credentials file."""
-    login = decode_login(reference, registry_auth)
-    if not login:
-        return {}
-    registry = parse(reference).domain
-    if login.identity_token:
-        return {registry: {"identitytoken": login.identity_token}}
-    return {registry: {"auth": login.to_basic()}}
+def decode_logins(auth_by_registry: Mapping[str, str]) -> dict[str, Login]:
+    """Decode X-Registry-Auth values, skipping empty ones. Raise RuntimeRefused for a bad one."""
+    try:
+        found = {name: Login.from_header(auth, name) for name, auth in auth_by_registry.items()}
+    except ValueError as error:
+        raise RuntimeRefused(str(error), "registry_auth") from None
+    return {name: login for name, login in found.items() if login}
 
 
 def decode_login(reference: str, registry_auth: str) -> Login | None:
     """Return the login for the image's registry, if any. Raise RuntimeRefused if it's malformed."""
+    if not registry_auth:
+        return None
     try:
-        return Login.from_header(registry_auth, parse(reference).domain) if registry_auth else None
+        registry = parse(reference).domain
     except ValueError as error:
-        raise RuntimeRefused(str(error), "registry_auth") from None
+        raise RuntimeRefused(str(error), "image") from None
+    return decode_logins({registry: registry_auth}).get(registry)

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
+import shutil
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -31,7 +33,8 @@ from swarm.security.tickets import TicketCheck
 from swarm.security.tls import node_server_credentials
 from swarm.worker.contents import ContainerNode
 from swarm.worker.images.archive import read_chunks
-from swarm.worker.images.builders import Builder, builder_of
+from swarm.worker.images.buildah import BuildahBuilder
+from swarm.worker.images.builders import Builder, image_engine
 from swarm.worker.images.fetcher import TICKET, ImageFetcher, UnknownImage
 from swarm.worker.images.layout import ImageDamaged
 from swarm.worker.images.pieces import is_piece, read_piece
@@ -369,6 +372,18 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
             config = await asyncio.to_thread(self._store.read_config, request.digest)
             sizes = await asyncio.to_thread(self._store.layer_sizes, request.digest)
             return api.ImageConfigResponse(config=config, layer_bytes=sizes)
+
+
+def builder_of(runtime: Runtime, folder: Path) -> Builder:
+    """Return this node's image builder, or raise RuntimeFailed if it has none."""
+    if engine := image_engine(runtime):
+        return engine
+    if shutil.which("buildah") is not None and os.geteuid() == 0:
+        folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        return BuildahBuilder(folder)
+    raise RuntimeFailed(
+        "This node can't build images. Install buildah on it, or use another manager with -H."
+    )
 
 
 async def load_bases(

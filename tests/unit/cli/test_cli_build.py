@@ -1,6 +1,7 @@
 """Tests for the build context that `swarmctl build` uploads."""
 
 import io
+import os
 import tarfile
 from types import SimpleNamespace
 
@@ -10,6 +11,8 @@ from swarm import api
 from swarm.cli.framework.errors import CliError
 from swarm.cli.image.build import build_image
 from swarm.client import SwarmError
+from swarm.client.registry_logins import RegistryLogins
+from swarm.model.login import Login
 
 
 def test_a_dockerfile_from_stdin(tmp_path, manager, swarmctl, monkeypatch):
@@ -115,3 +118,13 @@ def test_failed_step_is_named_as_it_was_written(announced, tmp_path):
     client = SimpleNamespace(images=SimpleNamespace(build=build))
     with pytest.raises(CliError, match="Dockerfile:3: RUN <<END: exit code: 3"):
         build_image(client, api.BuildSettings(), tmp_path, None)
+
+
+def test_only_the_logins_of_base_images_are_sent(tmp_path, monkeypatch):
+    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
+    monkeypatch.setattr("swarm.cli.image.build._run_build", lambda *_, **__: None)
+    for server in ("a.example", "b.example"):
+        RegistryLogins(os.environ).store(server, Login("me", server))
+    settings = api.BuildSettings()
+    build_image(None, settings, tmp_path, None, inline="FROM a.example/x\nFROM alpine\nFROM $X\n")
+    assert settings.registry_auths == {"a.example": Login("me", "a.example").to_header("a.example")}

@@ -98,7 +98,7 @@ class DockerBuild:
         connector = self._docker.connector
         if not isinstance(connector, aiohttp.UnixConnector):
             return nullcontext("")
-        return open_session(connector.path, self._settings.secrets, self._context.parent)
+        return open_session(connector.path, self._settings, self._context.parent)
 
     async def _post(self, session: str) -> AsyncGenerator[dict[str, Any]]:
         """Start the build and yield the engine's messages. BuildKit needs a `session`."""

@@ -9,7 +9,7 @@ import asyncio
 import base64
 import os
 import uuid
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -17,9 +17,14 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from swarm.api.v1.buildkit_pb2 import BuildkitSecretRequest, BuildkitSecretResponse, BuildkitStatus
+from swarm import api
+from swarm.api.v1 import buildkit_pb2 as messages
+from swarm.model.login import Login
+from swarm.model.reference import server_of
+from swarm.worker.images.registry import decode_logins
 
 _SECRETS = "moby.buildkit.secrets.v1.Secrets"
+_AUTH = "moby.filesync.v1.Auth"
 _HEALTH = "grpc.health.v1.Health"
 # A serialized HealthCheckResponse with the status SERVING.
 _SERVING = b"\x08\x01"
@@ -28,13 +33,13 @@ _COPY_BYTES = 64 * 1024
 
 @asynccontextmanager
 async def open_session(
-    engine_socket: str, secrets: Mapping[str, bytes], folder: Path
+    engine_socket: str, settings: api.BuildSettings, folder: Path
 ) -> AsyncGenerator[str]:
     """Open a session and yield its id, or "" if the engine has no BuildKit, such as Podman.
 
-    A session is a connection on which the engine is the gRPC client. It asks for `secrets` there,
-    and mounts them from a tmpfs. Our server listens in `folder`, which must be private. Raise
-    OSError if the engine can't be reached.
+    A session is a connection on which the engine is the gRPC client. It asks there for registry
+    logins and for secrets, which it mounts from a tmpfs. Our server listens in `folder`, which must
+    be private. Raise OSError if the engine can't be reached.
     """
     session_id = uuid.uuid4().hex
     async with AsyncExitStack() as stack:
@@ -44,7 +49,7 @@ async def open_session(
             yield ""
             return
         # gRPC can't serve on an existing connection, so we relay the engine's bytes to a socket.
-        path = await stack.enter_async_context(_serve(secrets, folder))
+        path = await stack.enter_async_context(_serve(settings, folder))
         from_server, to_server = await asyncio.open_unix_connection(path)
         stack.callback(to_server.close)
         for reader, writer in ((from_engine, to_server), (from_server, to_engine)):
@@ -59,7 +64,8 @@ async def _upgrade(
     writer.write(
         "POST /session HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n"
         f"Content-Length: 0\r\nX-Docker-Expose-Session-Uuid: {session_id}\r\n"
-        f"X-Docker-Expose-Session-Grpc-Method: /{_SECRETS}/GetSecret\r\n\r\n".encode()
+        f"X-Docker-Expose-Session-Grpc-Method: /{_SECRETS}/GetSecret\r\n"
+        f"X-Docker-Expose-Session-Grpc-Method: /{_AUTH}/Credentials\r\n\r\n".encode()
     )
     try:
         head = await reader.readuntil(b"\r\n\r\n")
@@ -69,19 +75,33 @@ async def _upgrade(
 
 
 @asynccontextmanager
-async def _serve(secrets: Mapping[str, bytes], folder: Path) -> AsyncGenerator[str]:
-    """Answer the engine's health checks and requests for secrets. Yield the socket's path."""
+async def _serve(settings: api.BuildSettings, folder: Path) -> AsyncGenerator[str]:
+    """Answer the engine's requests, and yield the path of the server's socket."""
+    secrets = settings.secrets
+    logins = {server_of(k): login for k, login in decode_logins(settings.registry_auths).items()}
 
     async def check_health(_request: bytes, _context: object) -> bytes:
         return _SERVING
 
     async def get_secret(request: bytes, context: grpc.aio.ServicerContext[Any, Any]) -> bytes:
-        name = BuildkitSecretRequest.FromString(request).id
+        name = messages.BuildkitSecretRequest.FromString(request).id
         if name not in secrets:
             await context.abort(grpc.StatusCode.NOT_FOUND, f"secret {name} not found")
-        return BuildkitSecretResponse(data=secrets[name]).SerializeToString()
+        return messages.BuildkitSecretResponse(data=secrets[name]).SerializeToString()
 
-    methods = ((_HEALTH, "Check", check_health), (_SECRETS, "GetSecret", get_secret))
+    async def get_login(request: bytes, _context: object) -> bytes:
+        host = messages.BuildkitLoginRequest.FromString(request).host
+        login = logins.get(server_of(host), Login())
+        return messages.BuildkitLoginResponse(
+            username="" if login.identity_token else login.username,
+            secret=login.identity_token or login.password,
+        ).SerializeToString()
+
+    methods = (
+        (_HEALTH, "Check", check_health),
+        (_SECRETS, "GetSecret", get_secret),
+        (_AUTH, "Credentials", get_login),
+    )
     server = grpc.aio.server(
         handlers=[
             grpc.method_handlers_generic_handler(
@@ -121,7 +141,7 @@ class Progress:
 
     def render(self, trace: str) -> str:
         """Return the text for one base64-encoded `moby.buildkit.trace` message."""
-        status = BuildkitStatus.FromString(base64.b64decode(trace))
+        status = messages.BuildkitStatus.FromString(base64.b64decode(trace))
         text = ""
         for step in status.steps:
             if step.HasField("started") and step.digest not in self._header_by_digest:

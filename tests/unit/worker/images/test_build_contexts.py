@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.worker.images.builders import BuildahBuilder, _clean_error, unpack_context
+from swarm.worker.images.buildah import BuildahBuilder, _clean_error, unpack_context
 from swarm.worker.runtime.port import RuntimeRefused
 
 

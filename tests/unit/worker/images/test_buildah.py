@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from swarm import api
-from swarm.worker.images.builders import BuildahBuilder
+from swarm.worker.images.buildah import BuildahBuilder
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.port import RuntimeRefused
 from swarm.worker.runtime.processes import ProcessId, wait_gone
