@@ -130,7 +130,8 @@ def _without_placement(spec: api.ServiceSpec) -> api.ServiceSpec:
 def _run_the_same(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
     """Return True if two specs produce the same tasks.
 
-    Published ingress port numbers are ignored, because they can change without a restart.
+    Published ingress port numbers are ignored, because they can change without a restart. A new
+    address needs new tasks, because each task's own listeners depend on it.
     """
     ordered = copy_with(other)
     keep_entry_order(ordered, one)
@@ -141,13 +142,14 @@ def _run_the_same(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
     )
 
 
-def _task_ports(spec: api.ServiceSpec) -> list[tuple[int, ...]]:
+def _task_ports(spec: api.ServiceSpec) -> list[tuple[int, int, int, int, str]]:
     return sorted(
         (
             port.protocol,
             port.target_port,
             port.publish_mode,
             0 if port.publish_mode == api.PUBLISH_MODE_INGRESS else port.published_port,
+            port.host_ip,
         )
         for port in spec.endpoint.ports
     )

@@ -13,6 +13,7 @@ from swarm.manager.core.entry_order import keep_entry_order
 from swarm.manager.core.store import Ids, View, precondition, revision_id
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, objects_used_by
 from swarm.manager.core.store.retention import prunable_revisions
+from swarm.manager.core.upgrade import is_upgrading
 from swarm.manager.core.validate import (
     images,
     networks,
@@ -168,6 +169,12 @@ def normalize_spec(
     networks.resolve_references(view, spec)
     volumes.apply_definitions(view, spec.task.container)
     service_spec.check(spec)
+    # Older agents would open such a port on every address, and older managers would see conflicts.
+    if any(port.host_ip for port in spec.endpoint.ports) and is_upgrading(view):
+        raise InvalidRequest(
+            "A port can't be published on one address until the cluster's upgrade is finished.",
+            ErrorCode.FAILED_PRECONDITION,
+        )
     images.pin_digest(view, spec.task.container)
     if old_spec is not None:
         keep_entry_order(spec, old_spec)

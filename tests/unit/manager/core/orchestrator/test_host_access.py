@@ -51,3 +51,16 @@ def test_spread_over_node_id_is_ignored(cluster):
     spec.task.placement.preferences.add(spread_descriptor="node.id")
     cluster.create_service("web", spec)
     assert cluster.spread("web") == {"a": 1, "b": 1, "c": 1}
+
+
+def test_giving_a_port_an_address_replaces_the_task(cluster):
+    spec = cluster.spec(1)
+    spec.endpoint.ports.add(target_port=80, published_port=80, publish_mode=api.PUBLISH_MODE_HOST)
+    cluster.create_service("db", spec)
+    cluster.obey()
+    (old,) = cluster.running("db")
+    closed = copy_with(spec)
+    closed.endpoint.ports[0].host_ip = "127.0.0.1"
+    cluster.update_service("db", closed)
+    cluster.obey()
+    assert old.id not in [task.id for task in cluster.live("db")]

@@ -468,3 +468,11 @@ def test_check_index_refuses_what_was_changed_after_it(swarm: Swarm) -> None:
             "Look at the new plan with --plan."
         )
         assert refused.value.code is ErrorCode.INVALID
+
+
+def test_port_address_is_refused_during_an_upgrade(swarm: Swarm) -> None:
+    draft = Draft(swarm.store)
+    draft.create(api.Cluster(id="cluster", feature_level=1))
+    spec = web()
+    spec.endpoint.ports.add(target_port=80, host_ip="127.0.0.1")
+    assert "upgrade is finished" in refused(service.create, draft, spec, swarm.ids, 0, "x").message
