@@ -9,6 +9,7 @@ from swarm.client.channels import CallError, StatusCode
 from swarm.engine_api.protocol import ConflictError, UnsupportedError
 from swarm.model.docker.json_values import ApiError
 
+_OWN_STATUSES: dict[type[ApiError], int] = {UnsupportedError: 501, ConflictError: 409}
 # Maps gRPC error codes to HTTP status codes.
 _STATUSES = {
     StatusCode.NOT_FOUND: 404,
@@ -52,7 +53,7 @@ def describe_error(error: SwarmError | ApiError) -> tuple[int, str]:
 
 def _describe_as_ours(error: SwarmError | ApiError) -> tuple[int, str]:
     if isinstance(error, ApiError):
-        return {UnsupportedError: 501, ConflictError: 409}.get(type(error), 400), str(error)
+        return _OWN_STATUSES.get(type(error), 400), str(error)
     # Docker's client adds its own prefix.
     message = error.message.removeprefix("Error response from daemon: ").removeprefix("Error: ")
     cause = error.__cause__
