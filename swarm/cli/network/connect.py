@@ -1,6 +1,6 @@
 """`swarmctl network connect` and `disconnect`, for containers that `swarmctl run` started.
 
-A task's networks never change while it runs, so both commands replace the container.
+A task's networks never change while it runs, so both commands restart the container.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from swarm.cli.service.wait import wait_for_service
 from swarm.client import Client
 from swarm.client.containers import watch_container
 
-_EPILOG = "A running container is replaced, and loses the files that aren't in a volume."
+_EPILOG = "A running container is restarted."
 
 
 @click.command(

@@ -8,7 +8,7 @@ from typing import Literal
 
 from swarm import api
 from swarm.model import container_values, defaults
-from swarm.model.containers import container_id_of_task, swarm_labels
+from swarm.model.containers import container_id_of_task, is_container, swarm_labels
 from swarm.model.host_access import missing_access, needed_access
 from swarm.model.networks import LOCALHOST, ingress_ports, predefined_network_of
 from swarm.model.placeholders import Values, expand_container, placeholder_values
@@ -130,6 +130,7 @@ def task_run(
         name=task_name(task),
         container=container,
         container_id=container_id_of_task(task, spec),
+        keeps_files=is_container(spec),
         resources=spec.task.resources,
         log_driver=spec.task.log_driver,
         files=files,

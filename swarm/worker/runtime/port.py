@@ -135,6 +135,8 @@ class TaskRun:
     container: api.ContainerSpec
     # The id by which clients of the cluster's Docker API know the container.
     container_id: str = ""
+    # If the driver can, the task gets the files of earlier tasks with the same `container_id`.
+    keeps_files: bool = False
     resources: api.ResourceRequirements = field(default_factory=api.ResourceRequirements)
     log_driver: api.LogDriver = field(default_factory=api.LogDriver)
     files: tuple[TaskFile, ...] = ()

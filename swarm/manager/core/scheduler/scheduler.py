@@ -29,6 +29,7 @@ from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.scheduler.ranking import Rankings
 from swarm.manager.core.store import Draft, StoreChange, View
 from swarm.manager.core.store.address_index import addresses_held_by
+from swarm.model.containers import has_started, is_container, was_cancelled
 from swarm.model.messages import copy_with
 from swarm.model.tasks import SlotKey, is_desired_running, slot_key
 
@@ -275,6 +276,9 @@ class Scheduler:
                 return [node_id]
             if not volume_affinity.may_go_elsewhere(self.nodes, tasks[0], affinity):
                 return []
+        home = _home_of_container(draft, tasks[0]) if len(tasks) == 1 else ""
+        if home and self._reason_on(home, key.service_id, demand) is None:
+            return [home]
         claim = self.nodes.claim_for(draft, key.service_id, key.revision, active=True)
         ranking = self._rankings.ranking_for((key.service_id, key.revision), demand, now_ns)
         return ranking.place_tasks([task.id for task in tasks], claim)
@@ -409,6 +413,15 @@ def _scheduling_order(view: View, queue: Collection[GroupKey]) -> list[GroupKey]
             wanted_now = service.task_revision
             together.sort(key=lambda key: key.revision != wanted_now)
     return list(chain.from_iterable(of_service.values()))
+
+
+def _home_of_container(view: View, task: api.Task) -> str:
+    """Return the node that has the files of a container's last run, or "" for any other task."""
+    spec = view.spec(task.service_id, task.revision)
+    if spec is None or not is_container(spec):
+        return ""
+    runs = reversed(list(view.tasks_of_slot(*slot_key(task))))
+    return next((run.node_id for run in runs if has_started(run) or was_cancelled(run)), "")
 
 
 def _slots_making_room(draft: Draft, placed: api.Task) -> list[SlotKey]:

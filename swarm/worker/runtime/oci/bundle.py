@@ -23,6 +23,7 @@ from swarm.worker.runtime.oci.container import (
     runtime_config,
 )
 from swarm.worker.runtime.oci.devices import find_devices
+from swarm.worker.runtime.oci.kept_roots import KeptRoots
 from swarm.worker.runtime.oci.network import ContainerNetwork
 from swarm.worker.runtime.oci.root import (
     copy_up,
@@ -48,6 +49,7 @@ class BundleInputs:
 
     directory: Path
     volumes: Path
+    kept_roots: KeptRoots
     layers: list[Path]
     image: Mapping[str, Any]
     files: list[MountedFile]
@@ -100,7 +102,10 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
     root = directory / "rootfs"
     for name in ("rootfs", "upper", "work"):
         (directory / name).mkdir(parents=True, exist_ok=True)
-    mount_overlay(root, inputs.layers, directory / "upper", directory / "work")
+    if run.keeps_files:
+        inputs.kept_roots.mount(run.container_id, run.task_id, inputs.layers, root)
+    else:
+        mount_overlay(root, inputs.layers, directory / "upper", directory / "work")
     hostname = run.hostname
     binds = [
         *_write_etc_files(run, inputs, hostname),

@@ -13,6 +13,7 @@ from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
 OPTIONS_BYTES_MAX = 4095  # The options of mount(2) must fit into one memory page.
 MNT_DETACH = 2
+MS_BIND = 0x1000
 LINKS_MAX = 40
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -28,6 +29,12 @@ def mount_overlay(target: Path, layers: list[Path], upper: Path, work: Path) -> 
     if found != 0:
         why = os.strerror(ctypes.get_errno())
         raise RuntimeFailed(f"cannot mount an overlay at {target}: {why}")
+
+
+def bind_folder(source: Path, target: Path) -> None:
+    """Make the folder `source` appear at `target`, or raise RuntimeFailed."""
+    if _libc.mount(os.fsencode(source), os.fsencode(target), None, MS_BIND, None) != 0:
+        raise RuntimeFailed(f"cannot mount {source}: {os.strerror(ctypes.get_errno())}")
 
 
 def unmount(target: Path) -> None:

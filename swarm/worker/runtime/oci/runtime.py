@@ -29,6 +29,7 @@ from swarm.worker.runtime.oci import bundle, cgroup, execution
 from swarm.worker.runtime.oci.container import main_command
 from swarm.worker.runtime.oci.execution import start_failure
 from swarm.worker.runtime.oci.images import OciImages
+from swarm.worker.runtime.oci.kept_roots import KeptRoots
 from swarm.worker.runtime.oci.network import OciNetworks
 from swarm.worker.runtime.oci.root import unmount
 from swarm.worker.runtime.oci.volumes import OciVolumes
@@ -83,6 +84,7 @@ class OciRuntime(MonitoredRuntime):
         self._volumes = OciVolumes(
             state_dir / "volumes", identity.cluster_id, self._users_of_volumes
         )
+        self._kept_roots = KeptRoots(state_dir / "roots")
         self._network = OciNetworks(identity, nat=nat)
         self._files = TaskFiles(identity.cluster_id, identity.node_id)
         self._preparing: dict[str, asyncio.Lock] = {}
@@ -183,6 +185,7 @@ class OciRuntime(MonitoredRuntime):
             inputs = bundle.BundleInputs(
                 directory=task.path,
                 volumes=self._volumes.directory,
+                kept_roots=self._kept_roots,
                 layers=layers,
                 image=image,
                 files=self._files.write(run.task_id, run.files),
@@ -262,6 +265,7 @@ class OciRuntime(MonitoredRuntime):
             await asyncio.gather(self._end_leftovers(task), self._network.detach(task_id))
             await asyncio.to_thread(cgroup.remove_group, self._cgroup_path(task_id))
         await asyncio.to_thread(unmount, task.path / "rootfs")
+        await asyncio.to_thread(self._kept_roots.release, task_id)
         await asyncio.to_thread(self._files.remove, task_id)
         await self.remove_dir(task_id)
         self._preparing.pop(task_id, None)

@@ -73,3 +73,19 @@ def test_changing_a_stopped_container_does_not_start_it(cluster, state):
     assert [kept.id for kept in cluster.tasks("c")] == [task.id]
     cluster.remove_service("c")
     assert not cluster.tasks("c")
+
+
+def test_container_returns_to_its_node_while_it_can(cluster):
+    cluster.create_service("c", container(api.RESTART_CONDITION_ANY))
+    cluster.obey()
+    [first] = cluster.running("c")
+    crowd = cluster.spec(5, placement=api.Placement(constraints=[f"node.id=={first.node_id}"]))
+    cluster.create_service("crowd", crowd)
+    cluster.report(first, api.TASK_STATE_FAILED)
+    cluster.pass_time(10)
+    cluster.obey()
+    assert [task.node_id for task in cluster.running("c")] == [first.node_id]
+    cluster.set_availability(first.node_id, api.NODE_AVAILABILITY_DRAIN)
+    cluster.obey()
+    [moved] = cluster.running("c")
+    assert moved.node_id != first.node_id

@@ -1,0 +1,145 @@
+"""Tests that run containers on a real cluster with the real Docker CLI."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from docker_cli import DockerCli
+from local_clusters import Local, Locals, until
+
+pytestmark = [
+    pytest.mark.timeout(300),
+    pytest.mark.skipif(
+        os.geteuid() != 0 or shutil.which("runc") is None,
+        reason="the oci runtime needs root and runc",
+    ),
+]
+
+COMPOSE = """
+services:
+  db:
+    image: swarm/demo
+    volumes: ["data:/data"]
+    restart: unless-stopped
+    healthcheck: {test: "wget -qO- localhost:8000", interval: 1s, retries: 100}
+  migrate:
+    image: swarm/demo
+    command: wget -qO- db:8000
+    depends_on: {db: {condition: service_healthy}}
+  web:
+    image: swarm/demo
+    ports: ["8000"]
+    env_file: web.env
+    configs: [note]
+    depends_on: {migrate: {condition: service_completed_successfully}}
+volumes: {data: {}}
+configs: {note: {content: a note}}
+"""
+
+
+@pytest.fixture(scope="module")
+def local() -> Iterator[Local]:
+    made = Locals()
+    yield made.up(1, 1, "oci")
+    made.close()
+
+
+@pytest.fixture(scope="module")
+def docker(local: Local) -> DockerCli:
+    [line] = [line for line in local.do("local", "env").splitlines() if "DOCKER_HOST" in line]
+    return DockerCli(Path(line.partition("unix://")[2]))
+
+
+def test_run_passes_streams_and_exit_code_and_removes(docker: DockerCli) -> None:
+    script = "cat; echo $A >&2; exit 3"
+    ran = docker.run("run", "--rm", "-i", "-eA={{a}}", "swarm/demo", "sh", "-c", script, stdin="in")
+    assert (ran.stdout, ran.stderr, ran.returncode) == ("in", "{{a}}\n", 3)
+    missing = docker.run("run", "--rm", "swarm/demo", "no-such-program")
+    assert (missing.returncode, "no-such-program" in missing.stderr) == (127, True)
+    assert not docker.lines("ps", "--all", "--quiet")
+
+
+def test_container_keeps_its_files_from_create_to_rm(docker: DockerCli, tmp_path: Path) -> None:
+    script = "echo ran >> /log; cat /log; hostname >&2"
+    container_id = docker.do("create", "--name=once", "swarm/demo", "sh", "-c", script)
+    assert docker.lines("ps", "-a", "--format={{.Names}} {{.State}}") == ["once created"]
+    (tmp_path / "log").write_text("copied\n")
+    docker.do("cp", str(tmp_path / "log"), "once:/")
+    first = docker.run("start", "--attach", "once")
+    assert (first.stdout, first.stderr) == ("copied\nran\n", f"{container_id[:12]}\n")
+    assert docker.do("wait", "once") == "0"
+    assert "already in use" in docker.run("create", "--name=once", "swarm/demo").stderr
+    docker.do("rename", "once", "twice")
+    assert docker.do("start", "--attach", container_id[:12]) == "copied\nran\nran"
+    assert docker.do("wait", "twice") == "0"
+    docker.do("cp", "twice:/log", str(tmp_path / "back"))
+    assert (tmp_path / "back").read_text() == "copied\nran\nran\n"
+    assert container_id in docker.do("container", "prune", "--force")
+    past = ("--since=1", f"--until={time.time():.9f}", f"--filter=container={container_id}")
+    actions = docker.lines("events", *past, "--format={{.Action}}")
+    assert actions == ["create", "start", "die", "rename", "start", "die", "destroy"]
+
+
+def test_server_with_port_volume_network_and_health(docker: DockerCli, local: Local) -> None:
+    docker.do("network", "create", "front")
+    docker.do("volume", "create", "--label=team=shop", "data")
+    flags = ("--network=front", "-p8000", "-vdata:/data", "--restart=always", "--name=web")
+    check = ("--health-cmd=test -e /data/ok", "--health-interval=100ms", "--health-retries=1")
+    docker.do("run", "--detach", *flags, *check, "swarm/demo")
+    assert [row["Command"] for row in local.rows("ps")] == ['"/bin/demo"']
+    until(lambda: docker.lines("ps", "-q", "--filter=health=unhealthy"), saying="a failed check")
+    docker.do("exec", "web", "touch", "/data/ok")
+    until(lambda: "(healthy)" in docker.do("ps", "--format={{.Status}}"), saying="a passed check")
+    port = docker.do("port", "web", "8000").removeprefix("0.0.0.0:")
+    assert local.answer("worker-1", int(port))["service"] == "web"
+    for text in (f"publish={port}", "expose=8000", "volume=data", "network=front"):
+        assert docker.lines("ps", "--format={{.Names}}", f"--filter={text}") == ["web"]
+        assert not docker.lines("ps", "-q", f"--filter={text}", "--filter=is-task=true")
+    assert "httpd" in docker.do("top", "web")
+    assert not docker.lines("service", "ls", "--quiet")
+    assert "volume is in use" in docker.run("volume", "rm", "data").stderr
+    assert "stop the container before" in docker.run("rm", "web").stderr
+
+    docker.do("stop", "web")
+    assert docker.lines("ps", "-a", "--filter=exited=0", "--format={{.Names}}") == ["web"]
+    assert docker.do("logs", "web") == "demo listens on port 8000"
+    docker.do("rm", "web")
+    [volume] = json.loads(docker.do("volume", "inspect", "data"))
+    assert (volume["Labels"], bool(volume["Mountpoint"])) == ({"team": "shop"}, True)
+    docker.do("volume", "rm", "data")
+    docker.do("network", "rm", "front")
+    assert not docker.lines("volume", "ls", "--quiet")
+
+
+@pytest.mark.long
+def test_docker_compose_runs_a_project(docker: DockerCli, tmp_path: Path) -> None:
+    program = shutil.which("docker-compose")
+    if program is None:
+        pytest.skip("docker-compose is not installed")
+    (docker.folder / "cli-plugins").mkdir()
+    (docker.folder / "cli-plugins/docker-compose").symlink_to(program)
+    (tmp_path / "compose.yaml").write_text(COMPOSE)
+    (tmp_path / "web.env").write_text("VERSION=1")
+    compose = ("compose", "--project-name=shop", f"--project-directory={tmp_path}")
+    states = (*compose, "ps", "--all", "--format={{.Service}} {{.State}}")
+
+    docker.do(*compose, "up", "--detach")
+    assert docker.lines(*states) == ["db running", "migrate exited", "web running"]
+    assert "service: shop-db-1" in docker.do(*compose, "logs", "migrate")
+    assert docker.run(*compose, "run", "--rm", "--no-deps", "web", "false").returncode == 1
+    (tmp_path / "web.env").write_text("VERSION=2")
+    docker.do(*compose, "up", "--detach", "--no-deps", "web")
+    docker.do(*compose, "restart", "web")
+    assert docker.do(*compose, "exec", "web", "sh", "-c", "cat /note; echo $VERSION") == "a note2"
+    docker.do(*compose, "stop")
+    assert docker.lines(*states) == ["db exited", "migrate exited", "web exited"]
+    attached = docker.do(*compose, "up", "--exit-code-from=migrate", "migrate")
+    assert "service: shop-db-1" in attached
+    docker.do(*compose, "down", "--volumes")
+    assert not docker.lines("ps", "--all", "--quiet") + docker.lines("volume", "ls", "--quiet")

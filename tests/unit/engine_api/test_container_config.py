@@ -1,0 +1,63 @@
+"""The body of `POST /containers/create` becomes the spec of a container."""
+
+import pytest
+
+from swarm import api
+from swarm.engine_api.containers.config import container_spec_from_json
+
+
+def spec_of(**host: object) -> api.ServiceSpec:
+    return container_spec_from_json({"Image": "app", "HostConfig": host}, {})[0]
+
+
+def test_access_to_the_host_is_passed_on() -> None:
+    spec = spec_of(
+        Privileged=True,
+        PidMode="host",
+        NetworkMode="host",
+        Devices=[{"PathOnHost": "/dev/fuse"}],
+        DeviceRequests=[{"Count": -1, "Capabilities": [["gpu"]]}],
+        Binds=["/new:/data:ro"],
+    )
+    container = spec.task.container
+    assert (container.privileged, container.host_pid) == (True, True)
+    assert [network.network_id for network in spec.task.networks] == ["host"]
+    assert list(container.devices) == [api.Device(source="/dev/fuse")]
+    assert list(container.device_requests) == [api.DeviceRequest(count=-1, capabilities=["gpu"])]
+    assert [(m.source, m.read_only, m.bind_create_source) for m in container.mounts] == [
+        ("/new", True, True)
+    ]
+
+
+def test_port_keeps_its_address_and_protocol() -> None:
+    [port] = spec_of(
+        PortBindings={"53/udp": [{"HostIp": "127.0.0.1", "HostPort": "5353"}]}
+    ).endpoint.ports
+    assert (port.host_ip, port.published_port, port.target_port) == ("127.0.0.1", 5353, 53)
+    assert port.protocol == api.PROTOCOL_UDP
+
+
+def test_empty_entrypoint_replaces_that_of_the_image() -> None:
+    spec, _ = container_spec_from_json({"Entrypoint": [""], "Cmd": ["ls", "/"]}, {})
+    assert (list(spec.task.container.command), list(spec.task.container.args)) == (["ls"], ["/"])
+
+
+@pytest.mark.parametrize(
+    ("host", "said"),
+    [
+        ({"VolumesFrom": ["db"]}, "VolumesFrom is not supported"),
+        ({"NetworkMode": "container:vpn"}, "share another's network"),
+        ({"PidMode": "container:db"}, "PidMode container:db is not supported"),
+        ({"AutoRemove": True, "RestartPolicy": {"Name": "always"}}, "with restart policy"),
+        ({"PortBindings": {"80/tcp": [{"HostPort": "1-9"}]}}, "invalid port"),
+        ({"Memory": "much"}, "whole number"),
+    ],
+)
+def test_setting_that_cannot_work_is_refused(host: dict[str, object], said: str) -> None:
+    with pytest.raises(ValueError, match=said):
+        spec_of(**host)
+
+
+def test_setting_that_only_tunes_is_ignored_with_a_warning() -> None:
+    _, warnings = container_spec_from_json({"HostConfig": {"CpuShares": 512}}, {})
+    assert warnings == ["CpuShares is not supported, and was ignored."]
