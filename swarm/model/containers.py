@@ -6,7 +6,6 @@ new task. The tasks of all other services count as containers too, one for each 
 
 from __future__ import annotations
 
-import hashlib
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -56,6 +55,8 @@ def is_stopped(spec: api.ServiceSpec) -> bool:
 def container_id_of(object_id: str) -> str:
     """Return the 64 hex digits that Docker's clients know a service's or a task's container by."""
     number = int(object_id, 36) if _OBJECT_ID.fullmatch(object_id) else 0
+    import hashlib  # This loads OpenSSL, which most commands don't need.
+
     return f"{hashlib.sha256(object_id.encode()).hexdigest()[:_HASH_DIGITS]}{number:033x}"
 
 

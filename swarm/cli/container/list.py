@@ -24,7 +24,6 @@ from swarm.cli.output.names import (
 )
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.port_flag import format_port
-from swarm.cli.service.update import change_service, scale_to
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.containers import list_containers, read_container
 from swarm.model.containers import ALIVE_STATES, STATES, Container, is_container, object_id_of
@@ -222,6 +221,8 @@ def newest_task(client: Client, service_id: str) -> api.TaskView | None:
 
 
 def scale_to_zero(client: Client, service_id: str) -> None:
+    from swarm.cli.service.update import change_service, scale_to
+
     change_service(client, service_id, scale_to(0))
 
 

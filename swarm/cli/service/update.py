@@ -16,7 +16,6 @@ from swarm.cli.framework.session import Session
 from swarm.cli.framework.verbs import remove_command
 from swarm.cli.service import change_flags
 from swarm.cli.service.flags import UNSUPPORTED_IN_BOTH, UPDATE, spec_flags
-from swarm.cli.service.plan import show_plan
 from swarm.cli.service.resolve import pin_images
 from swarm.cli.service.spec import removals_without_effect, update_spec, with_replicas
 from swarm.cli.service.values import resolve_env
@@ -125,11 +124,18 @@ def update(session: Session, service: str, **flags: Any) -> int | None:
     if flags["plan"]:
         planned = _plan_change(session.client, service, change, check_index)
         _print_warnings(warnings)
-        return show_plan(session.client, [planned], flags["format"])
+        return _show_plan(session.client, [planned], flags["format"])
     answer = change_service(session.client, service, change, check_index=check_index, login=login)
     _print_warnings(warnings)
     _report_update(session.client, service, answer, flags)
     return None
+
+
+def _show_plan(client: Client, changes: Sequence[api.PlannedChange], format: str | None) -> int:
+    # Only --plan needs this module, and its imports are slow.
+    from swarm.cli.service.plan import show_plan
+
+    return show_plan(client, changes, format)
 
 
 def _print_warnings(warnings: Sequence[str]) -> None:
@@ -175,7 +181,7 @@ def _roll_back(
     client, check_index = session.client, flags["check_index"]
     if flags["plan"]:
         planned = _plan_change(client, service, None, check_index, rollback_to)
-        return show_plan(client, [planned], flags["format"])
+        return _show_plan(client, [planned], flags["format"])
     answer = change_service(client, service, None, rollback_to=rollback_to, check_index=check_index)
     _report_update(client, service, answer, flags, rollback_requested=True)
     return None
@@ -228,7 +234,7 @@ def scale(
         changes = [
             _plan_change(client, name, scale_to(count), check_index) for name, count in wanted
         ]
-        return show_plan(client, changes, format)
+        return _show_plan(client, changes, format)
     errors: list[str] = []
     done: list[tuple[str, str]] = []
     for name, replicas in wanted:
