@@ -22,7 +22,7 @@ services:
     image: swarm/demo
     entrypoint: sh -c "echo row >> /data/rows; trap exit TERM; sleep 1000 & wait"
     volumes: ["rows:/data"]
-    deploy: {restart_policy: {delay: 0s}}
+    deploy: {restart_policy: {delay: 0s}, update_config: {monitor: 1s}}
 volumes:
   rows:
 """

@@ -207,7 +207,8 @@ def test_the_running_tasks_of_all_nodes_are_its_containers(docker: Docker) -> No
 
 
 def test_commands_run_in_containers_with_what_is_typed(docker: Docker) -> None:
-    docker.do("service", "create", "--detach", "--no-resolve-image", "--name=box", "swarm/demo")
+    options = ("--detach", "--no-resolve-image", "--name=box", "--restart-delay=0s")
+    docker.do("service", "create", *options, "swarm/demo")
     find = ("ps", "--filter=name=^box", "--format={{.Names}}")
     [name] = until(lambda: docker.lines(*find), saying="its container")
     typed = "".join(f"line {number}\n" for number in range(20_000))

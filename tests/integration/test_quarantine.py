@@ -77,6 +77,7 @@ def test_others_are_updated_while_a_service_is_in_quarantine(local: Local, tmp_p
 def deploy_others(local: Local, folder: Path, round_: int) -> None:
     """Create or update all the healthy services in one request."""
     service = {"image": "swarm/demo", "environment": {"ROUND": str(round_)}}
+    service["deploy"] = {"update_config": {"monitor": "1s"}}  # The default waits 5 s each round.
     file = folder / "compose.json"
     file.write_text(json.dumps({"services": dict.fromkeys(OTHERS, service)}))
     local.do("stack", "deploy", "-d", "-c", str(file), "others")

@@ -49,6 +49,7 @@ def test_a_secret_is_in_memory_for_its_tasks_and_nowhere_else(
     local.do(
         "service", "create", "--name", "web", "--secret", "key", "--config", "motd",
         "--env", "MODE=test", "--constraint", "node.role==worker",
+        "--update-monitor", "1s", "--stop-grace-period", "1s",
         "--entrypoint", "sh", "swarm/demo", "-c", SHOW,
     )  # fmt: skip
     digest = hashlib.sha256(key.encode()).hexdigest()

@@ -21,7 +21,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backup, "_SCRYPT", (4, 1, 1))
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def store() -> Store:
     secrets = api.ClusterSecrets(root_key_pem=b"-----BEGIN PRIVATE KEY", worker_token="SWMTKN-1-x")
     store = Store()
