@@ -159,9 +159,9 @@ SEARCHES = {
     "abandoned-volume-binds": Search(FAULTS, 60, ("the cluster converges",), at=45),
     "node-says-anything": Search(
         ("hostile_worker", "hostile_client"),
-        5,
+        30,  # Each new field of a spec or a node changes what the seeds draw.
         ("an entry is small enough for every manager",),
-        at=2,
+        at=6,
     ),
     "times-overflow": Search(
         ("hostile_client", "task_failures"),
