@@ -47,6 +47,7 @@ class Client(Connection):
         self.networks = Networks(self, "Network")
         self.stacks = Stacks(self)
         self.images = Images(self)
+        self.registry = Registry(self)
         self.volumes = Volumes(self)
         self.cluster = Cluster(self)
         self.daemon = Daemon(self)
@@ -215,6 +216,13 @@ class Images(_Calls):
         request = api.GetImageRequest(reference=reference)
         return self._connection.call(lambda s: s.control.GetImage, request)
 
+    def fetch(self, reference: str) -> api.Image:
+        """Return an image once the node of the connected manager has a complete copy."""
+        request = api.GetImageRequest(reference=reference, fetch=True)
+        return self._connection.call_once(
+            lambda s: s.control.GetImage(request, _LOAD_TIMEOUT_S), current=True
+        ).image
+
     def list(self) -> Sequence[api.Image]:
         return self._connection.call(lambda s: s.control.ListImages, api.ListImagesRequest()).images
 
@@ -254,6 +262,22 @@ class Images(_Calls):
 
     def build(self, chunks: Iterator[api.BuildImageRequest]) -> Iterator[api.ImageProgress]:
         return self._connection.exchange(lambda s: s.control.BuildImage, chunks)
+
+
+class Registry(_Calls):
+    """The settings of the cluster's own registry."""
+
+    def get(self) -> api.GetRegistryResponse:
+        return self._connection.call(lambda s: s.control.GetRegistry, api.GetRegistryRequest())
+
+    def update(self, request: api.UpdateRegistryRequest) -> None:
+        self._connection.call(lambda s: s.control.UpdateRegistry, request)
+
+    def create_certificate(self, csr_pem: bytes) -> bytes:
+        """Return a server certificate for the registry. This works only on a manager's socket."""
+        request = api.CreateRegistryCertificateRequest(csr_pem=csr_pem)
+        answer = self._connection.call(lambda s: s.control.CreateRegistryCertificate, request)
+        return answer.certificate_pem
 
 
 class Volumes(_Calls):

@@ -8,18 +8,17 @@ client of that one swarmd, so it has no more rights than its node. It exits when
 from __future__ import annotations
 
 import asyncio
-import faulthandler
 import logging
-import os
 import signal
 import socket
-import sys
+from collections.abc import Sequence
 
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from swarm.client import Client
 from swarm.client.endpoints import Endpoint
+from swarm.daemon.sockets.activation import run_activated
 from swarm.engine_api.server import Server
 
 # Match Docker's generous limits on URL and header length. `docker service ps` puts every service in
@@ -52,24 +51,13 @@ def _is_safe_to_log(record: logging.LogRecord) -> bool:
     return not (record.exc_info and isinstance(record.exc_info[1], HttpProcessingError))
 
 
-async def _serve_for_swarmd(listening: socket.socket, swarmd_socket: str) -> None:
-    stop = asyncio.Event()
-    # swarmd never writes to this pipe, so it becomes readable only when it closes.
-    asyncio.get_running_loop().add_reader(sys.stdin, stop.set)
+async def _serve_for_swarmd(
+    listening: socket.socket, arguments: Sequence[str], stop: asyncio.Event
+) -> None:
+    (swarmd_socket,) = arguments
     swarmd = Endpoint(f"unix://{swarmd_socket}", f"unix:{swarmd_socket}", is_unix=True)
     await serve(Client([swarmd]), listening, stop)
 
 
-def main() -> None:
-    descriptor, swarmd_socket = sys.argv[1:]
-    faulthandler.enable()
-    logging.basicConfig(format="%(asctime)s %(levelname)s Docker's API: %(message)s")
-    listening = socket.socket(fileno=int(descriptor))
-    listening.set_inheritable(False)
-    asyncio.run(_serve_for_swarmd(listening, swarmd_socket))
-    # A normal exit would wait for handler threads, which may be retrying calls to a dead swarmd.
-    os._exit(0)
-
-
 if __name__ == "__main__":
-    main()
+    run_activated("Docker's API", _serve_for_swarmd)

@@ -73,6 +73,13 @@ BUILD_CONTEXT_BYTES_MAX = 16 << 30
 BUILD_SECRET_BYTES_MAX = 100 << 10
 # The limit for one uploaded image archive or layer. Large machine learning images have 30 GiB.
 IMAGE_BYTES_MAX = 128 << 30
+# The limit on a pushed image's blobs leaves room for Docker's 127 layers on 16 platforms.
+IMAGE_BLOBS_MAX = 2_100
+# Unfinished uploads to one manager's registry. Docker uploads five layers at a time.
+REGISTRY_UPLOADS_MAX = 1_000
+# The registry's tokens and added hosts are capped because they are part of the cluster's row.
+REGISTRY_TOKENS_MAX = 200
+REGISTRY_HOSTS_MAX = 16
 
 # Volume definitions are capped because `volume ls` returns them all in one message.
 VOLUME_DEFINITIONS_MAX = 10_000

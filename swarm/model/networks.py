@@ -94,3 +94,8 @@ def ip_of(address: api.NetworkAddress) -> str:
 def primary_ip_of(addresses: Iterable[api.NetworkAddress]) -> str:
     """Return the task IP that published ports are forwarded to, or "" if there is none."""
     return next((ip_of(address) for address in addresses if address.primary), "")
+
+
+def registry_port(join_port: int) -> int:
+    """Return the TCP port of a manager's registry. By default it is 2381, just above etcd's."""
+    return join_port + 4

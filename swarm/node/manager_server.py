@@ -7,11 +7,13 @@ import random
 import secrets
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 
 import grpc.aio
 
 from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
+from swarm.daemon.background import Background
 from swarm.manager.agents import Agents, NodeVolumes, Usages
 from swarm.manager.api.authorization import RAFT_METHODS, check_certificates, check_nothing
 from swarm.manager.api.control import ControlApi
@@ -32,6 +34,7 @@ from swarm.manager.raft_disk import RaftDisk
 from swarm.node.addresses import LOOPBACK, Addresses, is_local_address
 from swarm.node.config import NodeConfig
 from swarm.node.listeners import CHANNEL_OPTIONS, check_ports_free, serve_join_port, serve_node_port
+from swarm.node.registry_port import serve_registry
 from swarm.node.state import StateFolder
 from swarm.security.certificates import create_request
 from swarm.security.node_keys import NodeBundle
@@ -101,9 +104,10 @@ class ManagerServer:
             usages=Usages(agents),
             node_volumes=NodeVolumes(agents),
         )
+        self._serve_registry = partial(serve_registry, addresses, config.socket, folder.worker)
+        self._background = Background()
         self._servers: list[grpc.aio.Server] = []
         self.has_ended = asyncio.Event()
-        self._catching_up: asyncio.Task[None] | None = None
         self._is_current = False
 
     async def start(self, known_members: Sequence[api.Member] = ()) -> None:
@@ -119,11 +123,12 @@ class ManagerServer:
             await self.close()
             raise
         await self.manager.start(known_members)
-        self._catching_up = asyncio.create_task(self._catch_up())
+        self._background.spawn(self._catch_up())
+        self._background.spawn(self._serve_registry())
 
     async def _catch_up(self) -> None:
         """Wait until the store has caught up with the leader after a restart."""
-        while not self._is_current:
+        while not self._is_current and not self.has_ended.is_set():
             with suppress(Unavailable):
                 await self.manager.read(_CATCH_UP_S)
                 self._is_current = True
@@ -165,9 +170,8 @@ class ManagerServer:
         if resign:
             await self.manager.resign()
         self.has_ended.set()
-        if self._catching_up is not None:
-            self._catching_up.cancel()
         await self.manager.stop()
+        await self._background.cancel()
         await self._stop_servers()
         await self.forwarding.close()
 

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import StrEnum
+from ipaddress import ip_address
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
@@ -26,6 +27,7 @@ from swarm.security.errors import SecurityError
 ROOT_LIFETIME = timedelta(days=20 * 365)
 NODE_LIFETIME = timedelta(days=90)
 ADMIN_LIFETIME = timedelta(days=365)
+REGISTRY_LIFETIME = timedelta(days=7)
 MINIMUM_LIFETIME = timedelta(hours=1)
 # Certificates are backdated so that a node whose clock is up to an hour behind accepts them.
 BACKDATE = timedelta(hours=1)
@@ -156,6 +158,28 @@ def issue_admin_certificate(
         now=now,
         lifetime=lifetime,
     )
+
+
+def issue_registry_certificate(
+    root: KeyPair, csr_pem: bytes, *, hosts: Sequence[str], cluster_id: str, now: datetime
+) -> bytes:
+    """Issue a server-only certificate without a role. `hosts` are DNS names and IP addresses."""
+    return _issue_certificate(
+        root,
+        csr_pem,
+        subject=_make_subject(common_name="swarm-registry", unit="", cluster_id=cluster_id),
+        names=list(map(_host_name, hosts)),
+        usages=[_SERVER],
+        now=now,
+        lifetime=REGISTRY_LIFETIME,
+    )
+
+
+def _host_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ip_address(host))
+    except ValueError:
+        return x509.DNSName(host)
 
 
 def _issue_certificate(

@@ -8,6 +8,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from swarm.api.v1 import network_pb2 as _network_pb2
+from swarm.api.v1 import registry_pb2 as _registry_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
 import sys
@@ -147,6 +148,7 @@ class Cluster(_message.Message):
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     ADMIN_CERTIFICATES_FIELD_NUMBER: _builtins.int
     NETWORK_FIELD_NUMBER: _builtins.int
+    REGISTRY_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     root_certificate_pem: _builtins.bytes
     incarnation: _builtins.int
@@ -165,6 +167,8 @@ class Cluster(_message.Message):
 
     @_builtins.property
     def network(self) -> _network_pb2.NetworkSettings: ...
+    @_builtins.property
+    def registry(self) -> _registry_pb2.RegistrySettings: ...
     def __init__(
         self,
         *,
@@ -177,10 +181,11 @@ class Cluster(_message.Message):
         feature_level: _builtins.int = ...,
         admin_certificates: _abc.Iterable[Global___AdminCertificate] | None = ...,
         network: _network_pb2.NetworkSettings | None = ...,
+        registry: _registry_pb2.RegistrySettings | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "network", b"network", "secrets", b"secrets", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "network", b"network", "registry", b"registry", "secrets", b"secrets", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["admin_certificates", b"admin_certificates", "feature_level", b"feature_level", "id", b"id", "incarnation", b"incarnation", "meta", b"meta", "network", b"network", "root_certificate_pem", b"root_certificate_pem", "secrets", b"secrets", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["admin_certificates", b"admin_certificates", "feature_level", b"feature_level", "id", b"id", "incarnation", b"incarnation", "meta", b"meta", "network", b"network", "registry", b"registry", "root_certificate_pem", b"root_certificate_pem", "secrets", b"secrets", "spec", b"spec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

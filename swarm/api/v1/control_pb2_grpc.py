@@ -8,6 +8,7 @@ from swarm.api.v1 import calls_pb2 as swarm_dot_api_dot_v1_dot_calls__pb2
 from swarm.api.v1 import container_pb2 as swarm_dot_api_dot_v1_dot_container__pb2
 from swarm.api.v1 import control_pb2 as swarm_dot_api_dot_v1_dot_control__pb2
 from swarm.api.v1 import image_pb2 as swarm_dot_api_dot_v1_dot_image__pb2
+from swarm.api.v1 import registry_pb2 as swarm_dot_api_dot_v1_dot_registry__pb2
 
 GRPC_GENERATED_VERSION = '1.85.1'
 GRPC_VERSION = grpc.__version__
@@ -207,6 +208,21 @@ class ControlStub:
                 '/swarm.api.v1.Control/RemoveStack',
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveStackRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveStackResponse.FromString,
+                _registered_method=True)
+        self.GetRegistry = channel.unary_unary(
+                '/swarm.api.v1.Control/GetRegistry',
+                request_serializer=swarm_dot_api_dot_v1_dot_registry__pb2.GetRegistryRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_registry__pb2.GetRegistryResponse.FromString,
+                _registered_method=True)
+        self.UpdateRegistry = channel.unary_unary(
+                '/swarm.api.v1.Control/UpdateRegistry',
+                request_serializer=swarm_dot_api_dot_v1_dot_registry__pb2.UpdateRegistryRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_registry__pb2.UpdateRegistryResponse.FromString,
+                _registered_method=True)
+        self.CreateRegistryCertificate = channel.unary_unary(
+                '/swarm.api.v1.Control/CreateRegistryCertificate',
+                request_serializer=swarm_dot_api_dot_v1_dot_registry__pb2.CreateRegistryCertificateRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_registry__pb2.CreateRegistryCertificateResponse.FromString,
                 _registered_method=True)
         self.ListImages = channel.unary_unary(
                 '/swarm.api.v1.Control/ListImages',
@@ -557,6 +573,24 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def RemoveStack(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetRegistry(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def UpdateRegistry(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CreateRegistryCertificate(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -916,6 +950,21 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.RemoveStack,
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveStackRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveStackResponse.SerializeToString,
+            ),
+            'GetRegistry': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetRegistry,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_registry__pb2.GetRegistryRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_registry__pb2.GetRegistryResponse.SerializeToString,
+            ),
+            'UpdateRegistry': grpc.unary_unary_rpc_method_handler(
+                    servicer.UpdateRegistry,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_registry__pb2.UpdateRegistryRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_registry__pb2.UpdateRegistryResponse.SerializeToString,
+            ),
+            'CreateRegistryCertificate': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateRegistryCertificate,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_registry__pb2.CreateRegistryCertificateRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_registry__pb2.CreateRegistryCertificateResponse.SerializeToString,
             ),
             'ListImages': grpc.unary_unary_rpc_method_handler(
                     servicer.ListImages,
@@ -1981,6 +2030,87 @@ class Control:
             '/swarm.api.v1.Control/RemoveStack',
             swarm_dot_api_dot_v1_dot_control__pb2.RemoveStackRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_control__pb2.RemoveStackResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetRegistry(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/GetRegistry',
+            swarm_dot_api_dot_v1_dot_registry__pb2.GetRegistryRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_registry__pb2.GetRegistryResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def UpdateRegistry(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/UpdateRegistry',
+            swarm_dot_api_dot_v1_dot_registry__pb2.UpdateRegistryRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_registry__pb2.UpdateRegistryResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CreateRegistryCertificate(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/CreateRegistryCertificate',
+            swarm_dot_api_dot_v1_dot_registry__pb2.CreateRegistryCertificateRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_registry__pb2.CreateRegistryCertificateResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -12,6 +12,7 @@ from swarm.api.v1 import calls_pb2 as _calls_pb2
 from swarm.api.v1 import container_pb2 as _container_pb2
 from swarm.api.v1 import control_pb2 as _control_pb2
 from swarm.api.v1 import image_pb2 as _image_pb2
+from swarm.api.v1 import registry_pb2 as _registry_pb2
 import abc as _abc_1
 import grpc as _grpc
 import sys
@@ -71,6 +72,9 @@ class ControlStub:
     DiagnoseNetworks: _grpc.UnaryUnaryMultiCallable[_control_pb2.DiagnoseNetworksRequest, _control_pb2.DiagnoseNetworksResponse]
     DeployStack: _grpc.UnaryUnaryMultiCallable[_control_pb2.DeployStackRequest, _control_pb2.DeployStackResponse]
     RemoveStack: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveStackRequest, _control_pb2.RemoveStackResponse]
+    GetRegistry: _grpc.UnaryUnaryMultiCallable[_registry_pb2.GetRegistryRequest, _registry_pb2.GetRegistryResponse]
+    UpdateRegistry: _grpc.UnaryUnaryMultiCallable[_registry_pb2.UpdateRegistryRequest, _registry_pb2.UpdateRegistryResponse]
+    CreateRegistryCertificate: _grpc.UnaryUnaryMultiCallable[_registry_pb2.CreateRegistryCertificateRequest, _registry_pb2.CreateRegistryCertificateResponse]
     ListImages: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListImagesRequest, _control_pb2.ListImagesResponse]
     GetImage: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetImageRequest, _control_pb2.GetImageResponse]
     TagImage: _grpc.UnaryUnaryMultiCallable[_control_pb2.TagImageRequest, _control_pb2.TagImageResponse]
@@ -147,6 +151,9 @@ class ControlAsyncStub(ControlStub):
     DiagnoseNetworks: _aio.UnaryUnaryMultiCallable[_control_pb2.DiagnoseNetworksRequest, _control_pb2.DiagnoseNetworksResponse]  # type: ignore[assignment]
     DeployStack: _aio.UnaryUnaryMultiCallable[_control_pb2.DeployStackRequest, _control_pb2.DeployStackResponse]  # type: ignore[assignment]
     RemoveStack: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveStackRequest, _control_pb2.RemoveStackResponse]  # type: ignore[assignment]
+    GetRegistry: _aio.UnaryUnaryMultiCallable[_registry_pb2.GetRegistryRequest, _registry_pb2.GetRegistryResponse]  # type: ignore[assignment]
+    UpdateRegistry: _aio.UnaryUnaryMultiCallable[_registry_pb2.UpdateRegistryRequest, _registry_pb2.UpdateRegistryResponse]  # type: ignore[assignment]
+    CreateRegistryCertificate: _aio.UnaryUnaryMultiCallable[_registry_pb2.CreateRegistryCertificateRequest, _registry_pb2.CreateRegistryCertificateResponse]  # type: ignore[assignment]
     ListImages: _aio.UnaryUnaryMultiCallable[_control_pb2.ListImagesRequest, _control_pb2.ListImagesResponse]  # type: ignore[assignment]
     GetImage: _aio.UnaryUnaryMultiCallable[_control_pb2.GetImageRequest, _control_pb2.GetImageResponse]  # type: ignore[assignment]
     TagImage: _aio.UnaryUnaryMultiCallable[_control_pb2.TagImageRequest, _control_pb2.TagImageResponse]  # type: ignore[assignment]
@@ -424,6 +431,27 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.RemoveStackRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.RemoveStackResponse, _abc.Awaitable[_control_pb2.RemoveStackResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def GetRegistry(
+        self,
+        request: _registry_pb2.GetRegistryRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_registry_pb2.GetRegistryResponse, _abc.Awaitable[_registry_pb2.GetRegistryResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def UpdateRegistry(
+        self,
+        request: _registry_pb2.UpdateRegistryRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_registry_pb2.UpdateRegistryResponse, _abc.Awaitable[_registry_pb2.UpdateRegistryResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def CreateRegistryCertificate(
+        self,
+        request: _registry_pb2.CreateRegistryCertificateRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_registry_pb2.CreateRegistryCertificateResponse, _abc.Awaitable[_registry_pb2.CreateRegistryCertificateResponse]]: ...
 
     @_abc_1.abstractmethod
     def ListImages(

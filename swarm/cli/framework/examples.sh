@@ -216,6 +216,17 @@ swarmctl image push --quiet registry.example.com/shop:1
 # Forget the password for a registry
 swarmctl logout registry.example.com
 
+# Let CI reach the cluster's registry under a DNS name that leads to a manager
+swarmctl registry address --add swarm.example.com
+# Let Docker on this machine trust the registry
+swarmctl registry trust | sh
+# Create a password for `docker login -u ci`
+swarmctl registry create-token ci >ci.token
+# List the tokens, and who created them
+swarmctl registry list-tokens
+# Make a token invalid
+swarmctl registry revoke-token ci
+
 # Create a secret from a file. Services can read it with --secret db_password
 swarmctl secret create db_password password
 # List the secrets

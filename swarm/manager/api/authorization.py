@@ -53,6 +53,8 @@ ALLOWED: Final[Mapping[str, Collection[Role]]] = {
     },
     # Only managers may register an image. They do so once the image is stored on their own node.
     _CONTROL + "RegisterImages": _MANAGERS,
+    # The registry's process asks its own manager for a certificate.
+    _CONTROL + "CreateRegistryCertificate": _ON_THE_NODE,
     # Image transfers run on the node that receives the request and are never forwarded.
     **{_CONTROL + name: _USERS for name in ("LoadImage", "SaveImage", "PullImage", "BuildImage")},
     **{_CONTROL + name: _USERS for name in ("PushImage", "ResolveImages")},

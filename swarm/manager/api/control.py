@@ -11,6 +11,7 @@ from swarm.manager.api.images import ImageMethods
 from swarm.manager.api.networks import NetworkMethods
 from swarm.manager.api.nodes import NodeMethods
 from swarm.manager.api.plans import PlanMethods
+from swarm.manager.api.registry import RegistryMethods
 from swarm.manager.api.secrets_configs import SecretConfigMethods
 from swarm.manager.api.services import ServiceMethods
 from swarm.manager.api.stacks import StackMethods
@@ -30,6 +31,7 @@ class ControlApi(
     NetworkMethods,
     NodeMethods,
     PlanMethods,
+    RegistryMethods,
     SecretConfigMethods,
     ServiceMethods,
     StackMethods,

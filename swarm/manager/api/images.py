@@ -11,7 +11,7 @@ from swarm import api
 from swarm.manager.api.authorization import who_of
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests, on_leader
-from swarm.manager.core.validate import images
+from swarm.manager.core.validate import images, registry
 from swarm.manager.core.validate.images import Removal
 from swarm.manager.image_nodes import ImageNodes, Upload
 from swarm.manager.manager import Unavailable
@@ -38,8 +38,10 @@ class ImageMethods(ControlRequests):
         try:
             async with self.image_nodes.local_agent() as node:
                 wanted = api.ImageConfigRequest(digest=image.id)
-                found = await node.Config(wanted, timeout=_CONFIG_S)
+                found = await node.Config(wanted, timeout=None if request.fetch else _CONFIG_S)
         except (Unavailable, grpc.aio.AioRpcError):
+            if request.fetch:
+                raise
             return api.GetImageResponse(image=image)
         return api.GetImageResponse(image=image, config=found.config, layer_bytes=found.layer_bytes)
 
@@ -131,6 +133,10 @@ class ImageMethods(ControlRequests):
         self, request: api.PullImageRequest, context: Context
     ) -> AsyncIterator[api.ImageProgress]:
         images.check_reference(request.reference)
+        if registry.is_own(self.store, request.reference):
+            await self.read(context)
+            yield api.ImageProgress(images=[images.resolve(self.store, request.reference)])
+            return
         async with self.image_nodes.local_agent() as node:
             async for progress in node.Pull(request):
                 await self._register_local(progress.images, context)
@@ -142,6 +148,9 @@ class ImageMethods(ControlRequests):
         await self.read(context)
         request.reference = images.normal_name(request.reference)
         request.digest = images.resolve(self.store, request.reference).id
+        if registry.is_own(self.store, request.reference):
+            yield api.ImageProgress(text=f"The cluster has this image already: {request.digest}\n")
+            return
         async with self.image_nodes.local_agent() as node:
             async for progress in node.Push(request):
                 yield progress

@@ -264,6 +264,8 @@ class Layout:
         layers = tuple(layer["digest"] for layer in manifest["layers"])
         if len(layers) != len(config["rootfs"]["diff_ids"]):
             raise ImageDamaged(f"image {digest} has layers that don't match its configuration")
+        for diff_id in config["rootfs"]["diff_ids"]:
+            self.blob_path(diff_id)  # Check its form, because it names the unpacked layer's folder.
         return StoredImage(digest, manifest["config"]["digest"], config, layers)
 
     def _read_manifest(self, descriptor: Descriptor) -> tuple[dict[str, Any], str]:

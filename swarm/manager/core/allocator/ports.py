@@ -12,6 +12,7 @@ from swarm.manager.core.data_paths import data_path_port
 from swarm.manager.core.store import View
 from swarm.manager.core.store.ports import PortKey, conflicting_service, port_key, port_taken
 from swarm.model.messages import copy_with
+from swarm.model.networks import registry_port
 
 FIRST = 30_000
 LAST = 32_767
@@ -76,6 +77,8 @@ def _find_cluster_ports(view: View) -> set[PortKey]:
         for address in (member.address, member.join_address):
             if not member.removed and (number := re.search(r":([0-9]{1,5})$", address)):
                 ports.add((api.PROTOCOL_TCP, int(number[1])))
+                if address == member.join_address:
+                    ports.add((api.PROTOCOL_TCP, registry_port(int(number[1]))))
     return ports
 
 

@@ -8,6 +8,7 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import KIND_BY_TYPE
 from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
+from swarm.manager.core.validate.registry import is_own, without_address
 from swarm.model.docker.image import size_of
 from swarm.model.manifests import INDEX_TYPES, MANIFEST_TYPE
 from swarm.model.messages import copy_with
@@ -45,7 +46,7 @@ def find(view: View, text: str) -> api.Image | None:
     if by_id is not None:
         return by_id
     try:
-        reference = parse(text)
+        reference = parse(without_address(view, text))
     except InvalidReference:
         return None
     if reference.digest:
@@ -80,6 +81,9 @@ def resolve_locally(view: View, text: str, node_id: str) -> api.ResolvedImage | 
             or [api.Platform(os=image.os, architecture=image.architecture)],
             in_cluster=True,
         )
+    if is_own(view, text):
+        error = "It has not been pushed to the cluster."
+        return api.ResolvedImage(failure=api.RESOLVE_FAILURE_MISSING, error=error)
     node = view.node(node_id)
     runs_processes = node is not None and node.description.engine.runtime == "process"
     return api.ResolvedImage() if is_demo(text) or runs_processes else None
@@ -124,7 +128,7 @@ def check_exists(view: View, service: api.Service, revision: int) -> None:
 def find_by_name(view: View, text: str) -> api.Image | None:
     """Find an image by name. Return None if the reference is invalid or has a digest."""
     try:
-        reference = parse(text)
+        reference = parse(without_address(view, text))
     except InvalidReference:
         return None
     if reference.digest:
@@ -140,7 +144,7 @@ def register(view: View, images: Iterable[api.Image], who: str) -> api.Transacti
     """
     rows = _Rows(view)
     for image in images:
-        names = [normal_name(name) for name in image.names]
+        names = [normal_name(without_address(view, name)) for name in image.names]
         for name in names:
             rows.release_name(name, image.id)
         row = rows.get_copy(image.id)
@@ -158,7 +162,7 @@ def register(view: View, images: Iterable[api.Image], who: str) -> api.Transacti
 
 def tag(view: View, source: str, target: str, who: str) -> api.Transaction:
     """Build a transaction that gives image `source` the additional name `target`."""
-    name = normal_name(target)
+    name = normal_name(without_address(view, target))
     rows = _Rows(view)
     image_id = resolve(view, source).id
     rows.release_name(name, image_id)
@@ -175,7 +179,7 @@ def remove(view: View, text: str, force: bool, who: str) -> Removal:
     Raise InvalidRequest if a service uses the image, or if deleting it requires `force`.
     """
     image = resolve(view, text)
-    name = "" if _by_id(view, text) is not None else _name_in(image, text)
+    name = "" if _by_id(view, text) is not None else _name_in(view, image, text)
     removal, rows = Removal(), _Rows(view)
     if name and len(image.names) > 1:
         row = rows.get_copy(image.id)
@@ -216,7 +220,7 @@ def prune(view: View, every: bool, who: str, among: Collection[str] = ()) -> Rem
 
 def saved_name(view: View, text: str) -> str:
     """Return the tag to record in an `image save` archive, or "" if `text` is an image id."""
-    return "" if _by_id(view, text) is not None else _name_in(resolve(view, text), text)
+    return "" if _by_id(view, text) is not None else _name_in(view, resolve(view, text), text)
 
 
 def short_id(digest: str) -> str:
@@ -230,8 +234,8 @@ def _delete_image(rows: "_Rows", image: api.Image, removal: Removal) -> None:
     removal.reclaimed_bytes += size_of(image)
 
 
-def _name_in(image: api.Image, text: str) -> str:
-    reference = _parse_reference(text)
+def _name_in(view: View, image: api.Image, text: str) -> str:
+    reference = _parse_reference(without_address(view, text))
     name = Reference(reference.domain, reference.path, reference.tag, "")
     familiar = name.familiar if reference.digest else name.with_default_tag().familiar
     return familiar if familiar in image.names else ""

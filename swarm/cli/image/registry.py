@@ -1,0 +1,86 @@
+"""`swarmctl registry`: the addresses, certificate and tokens of the cluster's own registry."""
+
+from __future__ import annotations
+
+import shlex
+
+import click
+
+from swarm import api
+from swarm.cli.framework import flags
+from swarm.cli.framework.command import DockerGroup
+from swarm.cli.framework.session import Session
+from swarm.cli.output.moment import time_ago
+from swarm.cli.output.tables import Column, print_list
+from swarm.security.tokens import generate_registry_token, registry_token_digest
+
+_COLUMNS = (Column("Name", "NAME"), Column("CreatedSince", "CREATED"), Column("Who", "CREATED BY"))
+# Podman, buildah and skopeo read Docker's folder too.
+_TRUST_SCRIPT = """\
+# Run this as root to let Docker, Podman, buildah and skopeo trust the cluster's registry.
+set -e
+for address in {addresses}; do
+  mkdir -p "/etc/docker/certs.d/$address"
+  printf %s {certificate} >"/etc/docker/certs.d/$address/swarm-ca.crt"
+done"""
+
+
+registry = DockerGroup("registry", help="Manage the registry that CI pushes images to")
+
+
+@registry.command("address", help="Show the addresses of the registry, or change them")
+@click.option(
+    "--add",
+    type=flags.metavar("list"),
+    multiple=True,
+    help="Add a DNS name or public IP address that leads to a manager",
+)
+@click.option("--rm", type=flags.metavar("list"), multiple=True, help="Remove an added host")
+@click.pass_obj
+def address(session: Session, add: tuple[str, ...], rm: tuple[str, ...]) -> None:
+    if add or rm:
+        session.client.registry.update(api.UpdateRegistryRequest(add_hosts=add, remove_hosts=rm))
+    click.echo("\n".join(session.client.registry.get().addresses))
+
+
+@registry.command("trust", help="Print a script that makes Docker trust the registry")
+@flags.docker_bool_option("--certificate", help="Print only the certificate to trust")
+@click.pass_obj
+def trust(session: Session, certificate: bool) -> None:
+    found = session.client.registry.get()
+    pem = found.root_certificate_pem.decode()
+    script = _TRUST_SCRIPT.format(
+        addresses=shlex.join(found.addresses), certificate=shlex.quote(pem)
+    )
+    click.echo(pem.rstrip() if certificate else script)
+
+
+@registry.command("create-token", help="Create a password that can only push and pull images")
+@flags.docker_bool_option("--rotate", help="Replace the token that has this name")
+@click.argument("name")
+@click.pass_obj
+def create_token(session: Session, name: str, rotate: bool) -> None:
+    secret = generate_registry_token()
+    token = api.RegistryToken(name=name, digest=registry_token_digest(secret))
+    request = api.UpdateRegistryRequest(add_token=token, remove_tokens=[name] if rotate else [])
+    session.client.registry.update(request)
+    click.echo(secret)
+
+
+@registry.command("list-tokens", help="List the registry's tokens")
+@flags.format_option()
+@click.pass_obj
+def list_tokens(session: Session, format: str | None) -> None:
+    rows = [
+        {"Name": token.name, "CreatedSince": time_ago(token.created_at_ns), "Who": token.who}
+        for token in session.client.registry.get().tokens
+    ]
+    print_list(rows, _COLUMNS, format=format, quiet=False)
+
+
+@registry.command("revoke-token", help="Make one or more tokens invalid")
+@click.argument("names", metavar="NAME", nargs=-1, required=True)
+@click.pass_obj
+def revoke_token(session: Session, names: tuple[str, ...]) -> None:
+    session.client.registry.update(api.UpdateRegistryRequest(remove_tokens=names))
+    click.echo("\n".join(names))

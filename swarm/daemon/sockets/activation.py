@@ -1,0 +1,99 @@
+"""Socket activation: swarmd binds a socket, and starts its server when the first client connects.
+
+A node that nobody asks pays nothing. Clients wait in the socket's backlog while the server starts
+or restarts. The server is a child process that exits when its stdin closes.
+"""
+
+import asyncio
+import faulthandler
+import logging
+import os
+import socket
+import sys
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import NoReturn
+
+from swarm.daemon.sockets.listener import BACKLOG
+
+log = logging.getLogger(__name__)
+
+_RESTART_PAUSE_S = 0.5  # a server that can't start must not keep a CPU busy
+_STOP_TIMEOUT_S = 3.0  # servers give running requests one second
+
+
+async def serve_on_demand(
+    listening: socket.socket, name: str, module: str, arguments: Sequence[str]
+) -> NoReturn:
+    """Run `python -m module` whenever a client waits and no server runs. Stop it if cancelled.
+
+    The module must call `run_activated`. `name` describes the server in the log.
+    """
+    while True:
+        await _wait_for_client(listening)
+        try:
+            code = await _run_server(listening, module, arguments)
+            log.warning("The server of %s ended with exit code %d.", name, code)
+            if code > 0:
+                _turn_clients_away(listening)
+        except OSError as error:
+            log.warning("The server of %s can't start: %s", name, error)
+            _turn_clients_away(listening)
+        await asyncio.sleep(_RESTART_PAUSE_S)
+
+
+def run_activated(
+    name: str, serve: Callable[[socket.socket, Sequence[str], asyncio.Event], Awaitable[None]]
+) -> NoReturn:
+    """Run the child's side, and exit. `serve` gets the socket, the arguments and a stop event."""
+    descriptor, *arguments = sys.argv[1:]
+    faulthandler.enable()
+    logging.basicConfig(format=f"%(asctime)s %(levelname)s {name}: %(message)s")
+    listening = socket.socket(fileno=int(descriptor))
+    listening.set_inheritable(False)
+
+    async def run() -> None:
+        stop = asyncio.Event()
+        # swarmd never writes to this pipe, so it becomes readable only when it closes.
+        asyncio.get_running_loop().add_reader(sys.stdin, stop.set)
+        await serve(listening, arguments, stop)
+
+    asyncio.new_event_loop().run_until_complete(run())
+    # A normal exit would wait for handler threads, which may be retrying calls to a dead swarmd.
+    os._exit(0)
+
+
+async def _run_server(listening: socket.socket, module: str, arguments: Sequence[str]) -> int:
+    """Run the server until it exits, and return its exit code. Stop it if cancelled."""
+    server = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-P", "-m", module, str(listening.fileno()), *arguments),
+        stdin=asyncio.subprocess.PIPE,
+        pass_fds=[listening.fileno()],
+    )
+    assert server.stdin is not None
+    try:
+        return await server.wait()
+    finally:
+        server.stdin.close()
+        try:
+            await asyncio.wait_for(server.wait(), _STOP_TIMEOUT_S)
+        except TimeoutError:
+            server.kill()
+            await server.wait()
+
+
+def _turn_clients_away(listening: socket.socket) -> None:
+    """Close the waiting connections, which would otherwise hang on a server that can't start."""
+    with suppress(OSError):
+        for _ in range(BACKLOG):
+            listening.accept()[0].close()
+
+
+async def _wait_for_client(listening: socket.socket) -> None:
+    """Wait until a connection is in the socket's backlog, without accepting it."""
+    loop, has_client = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(listening, has_client.set)
+    try:
+        await has_client.wait()
+    finally:
+        loop.remove_reader(listening)

@@ -1,0 +1,50 @@
+"""Control API methods for the cluster's registry. Its server is `swarm.registry`."""
+
+import time
+from datetime import UTC, datetime
+
+from swarm import api
+from swarm.manager.api.interceptor import Context
+from swarm.manager.api.requests import ControlRequests, on_leader
+from swarm.manager.core.validate import InvalidRequest, registry
+from swarm.security.certificates import KeyPair, issue_registry_certificate
+from swarm.security.errors import SecurityError
+
+
+class RegistryMethods(ControlRequests):
+    async def GetRegistry(
+        self, request: api.GetRegistryRequest, context: Context
+    ) -> api.GetRegistryResponse:
+        await self.read(context)
+        cluster = self.require_cluster()
+        return api.GetRegistryResponse(
+            addresses=registry.addresses(self.store),
+            tokens=cluster.registry.tokens,
+            root_certificate_pem=cluster.root_certificate_pem,
+        )
+
+    @on_leader
+    async def UpdateRegistry(
+        self, request: api.UpdateRegistryRequest, who: str
+    ) -> api.UpdateRegistryResponse:
+        await self.commit(
+            request.request_id, lambda: registry.update(self.store, request, time.time_ns(), who)
+        )
+        return api.UpdateRegistryResponse()
+
+    async def CreateRegistryCertificate(
+        self, request: api.CreateRegistryCertificateRequest, context: Context
+    ) -> api.CreateRegistryCertificateResponse:
+        cluster = self.require_cluster()
+        hosts = [one.rpartition(":")[0].strip("[]") for one in registry.addresses(self.store)]
+        try:
+            certificate_pem = issue_registry_certificate(
+                KeyPair(cluster.root_certificate_pem, cluster.secrets.root_key_pem),
+                request.csr_pem,
+                hosts=list(dict.fromkeys((*hosts, *registry.LOOPBACK_HOSTS))),
+                cluster_id=cluster.id,
+                now=datetime.now(UTC),
+            )
+        except SecurityError as error:
+            raise InvalidRequest(str(error)) from None
+        return api.CreateRegistryCertificateResponse(certificate_pem=certificate_pem)

@@ -1,0 +1,142 @@
+"""The blobs that the registry can see: uploaded ones, and the ones in the node's image store.
+
+Only the agent writes to the node's store. Uploads wait in a folder of their own until a manifest
+refers to them. Then `swarm.registry.images` loads them into the store.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import io
+import os
+import re
+import secrets
+import time
+from collections.abc import AsyncIterator, Generator, Iterable
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from swarm.daemon.disk import fsync_folder, make_folder
+from swarm.model.limits import IMAGE_BYTES_MAX, REGISTRY_UPLOADS_MAX
+from swarm.registry.errors import RequestError
+from swarm.worker.images.layout import Layout
+from swarm.worker.images.room import check_more
+
+DIGEST = re.compile(r"sha256:[0-9a-f]{64}")
+# An upload is deleted if nothing was added to it for this long.
+_UPLOAD_KEPT_S = 3600.0
+# A complete blob is deleted if no manifest has referred to it after this long.
+_BLOB_KEPT_S = 24 * 3600.0
+
+
+class Blobs:
+    """Methods raise RequestError for a bad request, and OSError for a full or failing disk."""
+
+    def __init__(self, worker_folder: Path) -> None:
+        self._stored = Layout(worker_folder / "images")
+        self._uploaded = Layout(worker_folder / "pushed")
+        self._uploads = self._uploaded.directory / "partial"
+        self._busy_uploads: set[str] = set()
+
+    def find(self, digest: str) -> Path | None:
+        """Return the file of a blob, or None if this node doesn't have it."""
+        if not DIGEST.fullmatch(digest):
+            raise RequestError("DIGEST_INVALID", "A digest must be sha256 with 64 hex digits.")
+        with suppress(FileNotFoundError):
+            # A client that is told about this blob won't upload it, so keep it for another day.
+            os.utime(self._uploaded.blob_path(digest))
+            if not self.is_stored(digest):
+                return self._uploaded.blob_path(digest)
+        return self._stored.blob_path(digest) if self.is_stored(digest) else None
+
+    def is_stored(self, digest: str) -> bool:
+        return self._stored.has_blob(digest)
+
+    def start_upload(self) -> str:
+        """Create an empty upload, and return its id."""
+        make_folder(self._uploads)
+        if sum(1 for _ in self._uploads.iterdir()) >= REGISTRY_UPLOADS_MAX:
+            raise RequestError("TOOMANYREQUESTS", "Too many uploads are unfinished. Try later.")
+        upload_id = secrets.token_hex(16)
+        (self._uploads / upload_id).touch()
+        return upload_id
+
+    def upload_bytes(self, upload_id: str) -> int:
+        try:
+            return (self._uploads / upload_id).stat().st_size
+        except FileNotFoundError:
+            raise RequestError(
+                "BLOB_UPLOAD_UNKNOWN", "This manager has no such upload. Push again."
+            ) from None
+
+    async def append(self, upload_id: str, offset: int | None, data: AsyncIterator[bytes]) -> None:
+        """Add data to an upload. If `offset` is given, it must be the upload's current size."""
+        with self._exclusive(upload_id) as path:
+            size = self.upload_bytes(upload_id)
+            if offset not in (None, size):
+                raise RequestError("RANGE_INVALID", f"The upload continues at byte {size}.")
+            try:
+                with path.open("ab") as file:
+                    async for piece in data:
+                        size += len(piece)
+                        if size > IMAGE_BYTES_MAX:
+                            raise RequestError("SIZE_INVALID", "The layer is too large.")
+                        check_more(self._uploads, len(piece), "the image")
+                        await asyncio.to_thread(file.write, piece)
+            except OSError:
+                path.unlink(missing_ok=True)  # Clients start over, and the space may be needed.
+                raise
+
+    async def finish_upload(self, upload_id: str, digest: str) -> None:
+        """Verify an upload against `digest`, and keep it durably as a blob."""
+        with self._exclusive(upload_id) as path:
+            try:
+                await asyncio.to_thread(self._keep_verified, path, digest)
+            finally:
+                path.unlink(missing_ok=True)
+
+    def cancel_upload(self, upload_id: str) -> None:
+        with self._exclusive(upload_id) as path:
+            path.unlink()
+
+    def write(self, content: bytes) -> str:
+        """Keep a small blob durably, and return its digest. This blocks."""
+        make_folder(self._uploaded.directory / "blobs" / "sha256")
+        digest, _ = self._uploaded.write_blob(io.BytesIO(content))
+        fsync_folder(self._uploaded.blob_path(digest).parent)
+        return digest
+
+    def release(self, digests: Iterable[str]) -> None:
+        """Delete the uploaded copies of blobs that the node's store has now. This blocks."""
+        for digest in filter(self.is_stored, digests):
+            self._uploaded.blob_path(digest).unlink(missing_ok=True)
+
+    async def remove_abandoned(self) -> None:
+        with suppress(FileNotFoundError):  # A push may finish at the same time.
+            now = time.time()
+            await asyncio.to_thread(self._uploaded.remove_partial, now - _UPLOAD_KEPT_S)
+            await asyncio.to_thread(self._uploaded.remove_unreachable, now - _BLOB_KEPT_S)
+
+    def _keep_verified(self, upload: Path, digest: str) -> None:
+        with upload.open("rb") as file:
+            found = f"sha256:{hashlib.file_digest(file, 'sha256').hexdigest()}"
+            if found != digest:
+                raise RequestError("DIGEST_INVALID", f"The uploaded data has the digest {found}.")
+            os.fsync(file.fileno())
+        target = self._uploaded.blob_path(digest)
+        make_folder(target.parent)
+        upload.rename(target)
+        fsync_folder(target.parent)
+
+    @contextmanager
+    def _exclusive(self, upload_id: str) -> Generator[Path]:
+        """Yield an upload's file. No other request can change it, for example after its check."""
+        self.upload_bytes(upload_id)
+        if upload_id in self._busy_uploads:
+            raise RequestError("BLOB_UPLOAD_INVALID", "Another request is using this upload.")
+        self._busy_uploads.add(upload_id)
+        try:
+            yield self._uploads / upload_id
+        finally:
+            self._busy_uploads.remove(upload_id)

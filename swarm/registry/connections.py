@@ -1,0 +1,63 @@
+"""Accepts TLS connections, and limits the ones whose client hasn't logged in yet."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from contextlib import suppress
+
+from swarm.client import SwarmError
+from swarm.daemon.background import Background
+from swarm.registry.access import Access
+
+# A connection is closed unless it brings valid credentials within this time.
+ANONYMOUS_S = 30.0
+# A new connection beyond this limit closes the oldest, so idle ones can't lock anybody out.
+ANONYMOUS_MAX = 256
+
+
+class Connections:
+    def __init__(self, access: Access) -> None:
+        self._access = access
+        self._background = Background()
+        # Maps each anonymous connection, oldest first, to a future that says whether it may stay.
+        self._may_stay: dict[asyncio.Protocol, asyncio.Future[bool]] = {}
+
+    def accept(self, accepted: socket.socket, http: asyncio.Protocol) -> None:
+        """Start TLS on the socket, and let `http` serve it."""
+        if len(self._may_stay) >= ANONYMOUS_MAX:
+            self._may_stay.pop(next(iter(self._may_stay))).set_result(False)
+        may_stay = self._may_stay[http] = asyncio.get_running_loop().create_future()
+        self._background.spawn(self._watch(accepted, http, may_stay))
+
+    def admit(self, http: asyncio.Protocol) -> None:
+        """Lift the limits from a connection whose client has logged in."""
+        if http in self._may_stay:
+            self._may_stay.pop(http).set_result(True)
+
+    async def _watch(
+        self, accepted: socket.socket, http: asyncio.Protocol, may_stay: asyncio.Future[bool]
+    ) -> None:
+        handshake = asyncio.create_task(self._start_tls(accepted, http))
+        await asyncio.wait([may_stay], timeout=ANONYMOUS_S)
+        self._may_stay.pop(http, None)
+        if may_stay.done() and may_stay.result():
+            return
+        handshake.cancel()
+        with suppress(asyncio.CancelledError):
+            if transport := await handshake:
+                transport.abort()
+                return
+        accepted.close()
+
+    async def _start_tls(
+        self, accepted: socket.socket, http: asyncio.Protocol
+    ) -> asyncio.Transport | None:
+        try:
+            context = await self._access.tls_context()
+            loop = asyncio.get_running_loop()
+            transport, _ = await loop.connect_accepted_socket(lambda: http, accepted, ssl=context)
+        except (OSError, SwarmError):
+            accepted.close()
+            return None
+        return transport
