@@ -30,13 +30,12 @@ _AMOUNTS: dict[str, Callable[[str], int]] = {
 _MODES = {m: m for m in ("replicated", "global", "replicated-job", "global-job")}
 
 
-def apply_restart(task: api.TaskSpec, fields: Fields, *, completes: bool) -> None:
-    """Set a task's restart policy from the Compose file's `restart` key.
+def apply_restart(task: api.TaskSpec, fields: Fields, default: str) -> None:
+    """Set a task's restart policy from the `restart` key, or raise ComposeError.
 
-    If `completes` is True, the task is expected to exit, so the default policy is on-failure. Raise
-    ComposeError for an invalid policy.
+    If the key is missing and `default` is empty, the cluster's default applies.
     """
-    written = fields.text("restart") or ("on-failure" if completes else "")
+    written = fields.text("restart") or default
     if not written:
         return
     try:

@@ -217,6 +217,19 @@ def _build_form(paths: _Paths) -> _Form:
     return form
 
 
+def _develop_form(paths: _Paths) -> _Form:
+    def nested(forms: dict[str, _Form]) -> _Form:
+        return lambda node: _apply_forms(node, forms) if isinstance(node, Mapping) else node
+
+    rule: dict[str, _Form] = {
+        "path": paths.make_absolute,
+        "include": _as_list,
+        "ignore": _as_list,
+        "exec": nested({"environment": _as_pairs}),
+    }
+    return nested({"watch": _map_items(nested(rule))})
+
+
 def _extends_form(paths: _Paths) -> _Form:
     def form(node: Node) -> Node:
         if isinstance(node, Scalar):
@@ -232,6 +245,7 @@ def _expand_service(service: Mapping, paths: _Paths) -> Mapping:
         {
             "annotations": _as_pairs,
             "build": _build_form(paths),
+            "develop": _develop_form(paths),
             "configs": _expand_sources,
             "depends_on": _names_form(_started_condition),
             "deploy": lambda node: (

@@ -1,7 +1,8 @@
 """Variable interpolation in the values of a Compose file.
 
 The supported forms are $X, ${X}, ${X:-default}, ${X-default}, ${X:?error}, ${X?error}, ${X:+other},
-${X+other} and $$. Defaults may contain variables themselves. Keys are not interpolated.
+${X+other} and $$. Keys are not interpolated. Defaults may contain variables themselves, except in
+stack files.
 """
 
 from __future__ import annotations
@@ -11,11 +12,14 @@ from collections.abc import Callable
 from collections.abc import Mapping as Variables
 from dataclasses import dataclass, field, replace
 
+from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.tree import Listing, Mapping, Node, Scalar
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _OPERATORS = (":-", ":?", ":+", "-", "?", "+")
+# In a stack file, a default or an error message is plain text that ends at the first brace.
+_PLAIN_OPERAND = re.compile(rf"\{{({_NAME.pattern}:?[-?])([^}}]*)\}}")
 _DEPTH_MAX = 30
 # Cap the size of interpolated text, since nested variables could otherwise exhaust memory.
 CHARACTERS_MAX = 4 << 20
@@ -39,7 +43,11 @@ class TooLongError(ValueError):
 
 
 def substitute(
-    text: str, variables: Variables[str, str], unset: Callable[[str], object], depth: int = 0
+    text: str,
+    variables: Variables[str, str],
+    unset: Callable[[str], object],
+    depth: int = 0,
+    dialect: Dialect = Dialect.COMPOSE,
 ) -> str:
     """Interpolate `text`, calling `unset` for each variable without a value or default.
 
@@ -57,6 +65,10 @@ def substitute(
         if text.startswith("$", after):
             parts.append("$")
             start = after + 1
+        elif dialect is Dialect.STACK and (match := _PLAIN_OPERAND.match(text, after)):
+            escaped = match[1] + match[2].replace("$", "$$")
+            parts.append(_expand_braced(escaped, variables, unset, depth))
+            start = match.end()
         elif text.startswith("{", after):
             end = _closing_brace(text, after)
             parts.append(_expand_braced(text[after + 1 : end], variables, unset, depth))
@@ -137,6 +149,7 @@ class Interpolator:
 
     variables: Variables[str, str]
     unset: dict[str, Place] = field(default_factory=dict[str, Place])
+    dialect: Dialect = Dialect.COMPOSE
     _characters: int = 0
 
     def expand_tree(self, node: Node, path: str = "") -> Node:
@@ -159,7 +172,10 @@ class Interpolator:
             return node
         try:
             value = substitute(
-                node.value, self.variables, lambda name: self.unset.setdefault(name, node.place)
+                node.value,
+                self.variables,
+                lambda name: self.unset.setdefault(name, node.place),
+                dialect=self.dialect,
             )
             self._characters += len(value)
             if self._characters > CHARACTERS_MAX:

@@ -8,6 +8,7 @@ from collections.abc import Mapping as Variables
 from dataclasses import replace
 
 from swarm.compose import dotenv, schema
+from swarm.compose.dialect import Dialect
 from swarm.compose.environment import Environment, Values
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.forms import to_canonical
@@ -16,7 +17,7 @@ from swarm.compose.merging import merge, merge_services, strip_tags, without_rep
 from swarm.compose.names import project_name_of
 from swarm.compose.project import Note, Project
 from swarm.compose.reading import Files
-from swarm.compose.references import check_references
+from swarm.compose.references import check_references, without_start_order
 from swarm.compose.selection import Selection, select_services
 from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text, to_plain
 
@@ -43,12 +44,18 @@ class Loader:
     """
 
     def __init__(
-        self, read: Callable[[str], bytes], environment: Variables[str, str], folder: str, home: str
+        self,
+        read: Callable[[str], bytes],
+        environment: Variables[str, str],
+        folder: str,
+        home: str,
+        dialect: Dialect = Dialect.COMPOSE,
     ) -> None:
         self._files = Files(read, folder)
         self._environment = environment
         self._folder = folder
         self._home = home
+        self._dialect = dialect
         # Maps each undefined variable to the place of its first use.
         self._unset: dict[str, Place] = {}
         self._values: Values = {}
@@ -160,7 +167,7 @@ class Loader:
         merged: Mapping | None = None
         for document in self._files.read_documents(path, asked):
             _reject_version_1(document)
-            known = Interpolator(variables, self._unset).expand_tree(
+            known = Interpolator(variables, self._unset, self._dialect).expand_tree(
                 _with_version_as_text(document)
             )
             checked = strip_tags(known)
@@ -282,10 +289,14 @@ class Loader:
             tree=_with_sections(tree, {"services": services, **sections}),
             services=services,
             environment=variables,
+            dialect=self._dialect,
             contents=contents,
             notes=(*unset, *unused, *chosen.notes, *left_out),
-            **sections,
+            # `compose run -v` may name a volume that none of the chosen services uses.
+            **sections | {"volumes": _section_entries(tree, "volumes")},
         )
+        if self._dialect is Dialect.STACK:
+            project = without_start_order(project, every)
         return check_references(project, every)
 
 

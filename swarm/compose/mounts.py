@@ -62,11 +62,12 @@ def _parse_mount(volume: Fields, project: Project, names: Names, notes: list[Not
         mount.tmpfs_size_bytes = tmpfs.size_bytes("size") or 0
         mount.tmpfs_mode = tmpfs.file_mode("mode") or 0
     if mount.type == api.MOUNT_TYPE_VOLUME and mount.source:
-        _apply_volume(mount, project, names, notes)
+        apply_volume(mount, project, names, notes)
     return mount
 
 
-def _apply_volume(mount: api.Mount, project: Project, names: Names, notes: list[Note]) -> None:
+def apply_volume(mount: api.Mount, project: Project, names: Names, notes: list[Note]) -> None:
+    """Replace the name of a declared volume with its name in the cluster and its settings."""
     name = mount.source
     fields = Fields(project.volumes[name], f"volumes.{name}")
     mount.source, is_external = names.of_resource(name, fields)

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarm import api
+from swarm.compose.dialect import Dialect
 from swarm.compose.fields import Fields
 from swarm.compose.names import Names
 from swarm.compose.project import Note, Project
-from swarm.compose.tree import Mapping, as_mapping
+from swarm.compose.tree import Mapping, Scalar, as_mapping
 from swarm.model.docker.network import ENCRYPTED_OPTION, OVERLAY
-from swarm.model.networks import PREDEFINED
+from swarm.model.networks import ALIAS, PREDEFINED
 from swarm.model.stacks import DEFAULT_NETWORK, STACK_LABEL
 
 # Single-host Compose files often use the "bridge" driver, which we treat as "overlay".
@@ -27,9 +28,12 @@ def parse_references(
     """Return a service's network attachments.
 
     Raise ComposeError if its settings conflict. The Compose service name and `container_name`
-    become DNS aliases on each overlay network.
+    become DNS aliases on each overlay network. In Docker Compose, `hostname` does too.
     """
     own_names = [name for name in (service, fields.text("container_name")) if name]
+    hostname = fields.node.get("hostname")
+    if project.dialect is Dialect.COMPOSE and isinstance(hostname, Scalar):
+        own_names += filter(ALIAS.fullmatch, [hostname.text])
     joined = as_mapping(fields.pop_node("networks"), fields.path_of("networks")).entries
     mode = fields.text("network_mode")
     if mode in PREDEFINED:

@@ -6,6 +6,7 @@ from collections.abc import Mapping as Variables
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
+from swarm.compose.dialect import Dialect
 from swarm.compose.errors import Place
 from swarm.compose.tree import Mapping
 
@@ -39,5 +40,6 @@ class Project:
     secrets: dict[str, Mapping]
     configs: dict[str, Mapping]
     environment: Variables[str, str]
+    dialect: Dialect
     contents: Contents = field(default_factory=dict[tuple[str, str], bytes])
     notes: tuple[Note, ...] = ()

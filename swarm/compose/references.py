@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from swarm.compose.errors import ComposeError, Place
-from swarm.compose.project import Project
-from swarm.compose.tree import Mapping, Scalar, as_listing, as_mapping
+from swarm.compose.project import Note, Project
+from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping
 
 
 def check_references(project: Project, all_services: dict[str, Mapping]) -> Project:
@@ -23,6 +23,32 @@ def check_references(project: Project, all_services: dict[str, Mapping]) -> Proj
     for name, service in services.items():
         _check_named(name, service, project)
     return replace(project, services=services)
+
+
+def without_start_order(project: Project, every: dict[str, Mapping]) -> Project:
+    """Drop the dependencies that only ask for a service to have started.
+
+    `docker stack deploy` ignores them, and stack files count on that. It refuses the other
+    conditions, so a file that has one means it. `every` holds the services as they were written.
+    """
+    services: dict[str, Mapping] = {}
+    notes = list(project.notes)
+    for name, service in project.services.items():
+        needs = as_mapping(service.get("depends_on"), "depends_on")
+        ignored = [other for other, how in needs.entries.items() if _is_start_order(how)]
+        services[name] = service.with_key("depends_on", needs.without(*ignored))
+        if written := [other for other in ignored if other in dependencies_of(every[name])]:
+            text = (
+                f"services.{name}.depends_on is ignored for {', '.join(written)}, as in Docker "
+                "Swarm. To wait, add condition: service_healthy."
+            )
+            notes.append(Note(service.place_of("depends_on"), text))
+    return replace(project, services=services, notes=tuple(notes))
+
+
+def _is_start_order(dependency: Node) -> bool:
+    condition = as_mapping(dependency, "depends_on").get("condition")
+    return not isinstance(condition, Scalar) or condition.text == "service_started"
 
 
 def dependencies_of(service: Mapping) -> dict[str, Place]:

@@ -6,11 +6,12 @@ Unsupported keys produce a warning with their line number. Where possible, the c
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Sequence
 
 from swarm import api
+from swarm.compose.command_words import split_command
 from swarm.compose.deploy import apply_deploy, apply_restart
+from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError
 from swarm.compose.fields import Fields
 from swarm.compose.host_access import apply_host_access
@@ -20,14 +21,14 @@ from swarm.compose.networks import parse_references
 from swarm.compose.ports import apply_ports
 from swarm.compose.project import Note, Project
 from swarm.compose.secrets_configs import apply_files
-from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text
+from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text, at_path
 from swarm.model.stacks import IMAGE_LABEL, STACK_LABEL
 
 # Maps ignored Compose keys to the explanation shown in their warning.
 _IGNORED_REASONS = {
-    "pull_policy": "images are pulled only if the node doesn't have them",
-    "attach": "see the output with logs",
-    "develop": "files are not watched",
+    "pull_policy": "only `compose` uses it",
+    "attach": "only `compose up` uses it",
+    "develop": "only `compose watch` uses it",
     "volumes_from": "use the same named volume in both services instead",
     "domainname": "put the domain in hostname",
     "annotations": "use labels instead",
@@ -46,20 +47,20 @@ def service_spec(
 ) -> tuple[api.ServiceSpec, list[Note]]:
     """Convert a Compose service to a spec and a list of warnings, or raise ComposeError.
 
-    `completes` means that other services wait for this one to finish, so by default it restarts
-    only on failure.
+    `completes` means that other services wait for this one to finish.
     """
     fields = Fields(node, f"services.{name}")
     notes: list[Note] = []
     fields.pop_node("build")  # The client builds the image before it deploys the stack.
     container = _parse_container(name, fields, names)
+    _apply_command(container, fields, project.dialect, notes)
     task = api.TaskSpec(container=container)
     spec = api.ServiceSpec(
         annotations=api.Annotations(name=names.scoped(name), labels={STACK_LABEL: names.stack}),
         task=task,
     )
     spec.annotations.labels[IMAGE_LABEL] = container.image
-    apply_restart(spec.task, fields, completes=completes)
+    apply_restart(spec.task, fields, _default_restart(node, container, project.dialect, completes))
     apply_deploy(spec, fields)
     apply_ports(spec, fields, notes)
     apply_mounts(spec.task.container, fields, project, names, notes)
@@ -68,7 +69,7 @@ def service_spec(
     _apply_log_driver(spec.task, fields)
     _apply_dependencies(spec, fields, names, notes)
     spec.task.networks.extend(parse_references(name, fields, project, names, notes))
-    notes += [*_renamed_links(fields), *_empty_command_notes(fields)]
+    notes += _renamed_links(fields)
     _apply_platform(spec.task, fields)
     return spec, [*notes, *fields.unread_notes(_IGNORED_REASONS)]
 
@@ -87,14 +88,27 @@ def image_of(name: str, node: Mapping, stack: str) -> str:
     return f"{stack}-{name}"
 
 
+def _default_restart(
+    node: Mapping, container: api.ContainerSpec, dialect: Dialect, completes: bool
+) -> str:
+    """Return the policy of a service without `restart`, or "" for Swarm's default.
+
+    With every policy, a task is replaced if its node goes down.
+    """
+    mode = at_path(node, ("deploy", "mode"))
+    if dialect is Dialect.STACK or (isinstance(mode, Scalar) and mode.text != "replicated"):
+        return "on-failure" if completes else ""
+    # Docker Compose lets an unhealthy container recover. We stop it, so it needs another try.
+    is_checked = container.HasField("health_check") and "NONE" not in container.health_check.test
+    return "on-failure" if is_checked else "no"
+
+
 def _parse_container(name: str, fields: Fields, names: Names) -> api.ContainerSpec:
     image = image_of(name, fields.node, names.stack)
     fields.pop_node("image")
     container = api.ContainerSpec(
         image=image,
         labels=fields.text_map("labels") | {STACK_LABEL: names.stack},
-        command=_parse_command(fields, "entrypoint"),
-        args=_parse_command(fields, "command"),
         hostname=fields.text("hostname"),
         env=_parse_env(fields),
         dir=fields.text("working_dir"),
@@ -125,19 +139,47 @@ def _parse_env(fields: Fields) -> list[str]:
     return [f"{k}={as_text(v, fields.path_of('environment'))}" for k, v in node.entries.items()]
 
 
-def _parse_command(fields: Fields, key: str) -> list[str]:
-    """Return a command's arguments, splitting a plain string as a shell would."""
+def _apply_command(
+    container: api.ContainerSpec, fields: Fields, dialect: Dialect, notes: list[Note]
+) -> None:
+    entrypoint = _parse_command(fields, "entrypoint", dialect, notes)
+    command = _parse_command(fields, "command", dialect, notes)
+    if _is_empty(fields, "entrypoint") and command:
+        # A spec can't clear the image's entrypoint, but replacing it has the same effect.
+        container.command.extend(command)
+        return
+    container.command.extend(entrypoint)
+    container.args.extend(command)
+    notes += [
+        fields.note(key, "is empty, which is ignored: the image's own is used")
+        for key in ("command", "entrypoint")
+        if _is_empty(fields, key)
+    ]
+
+
+def _is_empty(fields: Fields, key: str) -> bool:
+    node = fields.node.get(key)
+    return (
+        not node.items
+        if isinstance(node, Listing)
+        else isinstance(node, Scalar) and node.value == ""
+    )
+
+
+def _parse_command(fields: Fields, key: str, dialect: Dialect, notes: list[Note]) -> list[str]:
     node = fields.pop_node(key)
     if node is None:
         return []
     if isinstance(node, Listing):
         return [as_text(item, fields.path_of(key)) for item in node]
     try:
-        return shlex.split(as_text(node, fields.path_of(key)))
-    except ValueError:
-        raise ComposeError(
-            node.place, f"{fields.path_of(key)}: the closing quote is missing"
-        ) from None
+        words, rest = split_command(as_text(node, fields.path_of(key)), dialect)
+    except ValueError as error:
+        raise ComposeError(node.place, f"{fields.path_of(key)}: {error}") from None
+    if rest:
+        operator = rest.lstrip("0123456789")[0]
+        notes.append(fields.note(key, f"ends at {operator}, because no shell runs it. Use sh -c."))
+    return words
 
 
 def _parse_hosts(fields: Fields) -> list[str]:
@@ -217,16 +259,6 @@ def _apply_dependencies(
                 condition=condition or api.DEPENDENCY_CONDITION_STARTED,
             )
         )
-
-
-def _empty_command_notes(fields: Fields) -> list[Note]:
-    """Warn that an empty `command` or `entrypoint` doesn't override the image's default."""
-    return [
-        fields.note(key, "is empty, which is ignored: the image's own is used")
-        for key in ("command", "entrypoint")
-        if (isinstance(node := fields.node.get(key), Listing) and not node.items)
-        or (isinstance(node, Scalar) and node.value == "")
-    ]
 
 
 def _renamed_links(fields: Fields) -> list[Note]:

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass, field
+from collections.abc import Collection
+from dataclasses import dataclass, field, replace
 
 from swarm import api
+from swarm.compose import workflow
+from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.fields import Fields
 from swarm.compose.names import Names
@@ -15,6 +18,8 @@ from swarm.compose.references import dependency_order
 from swarm.compose.secrets_configs import build_secrets, owned_specs
 from swarm.compose.service_spec import image_of, service_spec
 from swarm.compose.tree import Mapping, Scalar, as_mapping
+from swarm.compose.workflow import Workflow
+from swarm.model.messages import copy_with
 
 _COMPLETED = "service_completed_successfully"
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
@@ -57,6 +62,23 @@ class Stack:
     notes: list[Note]
     # The source location of each object, keyed by kind and name, as in "service shop_web".
     places: dict[str, Place]
+    # The settings for `compose` commands, keyed by the service's name in the cluster.
+    workflows: dict[str, Workflow]
+
+    @property
+    def names(self) -> list[str]:
+        """The services' names in the cluster."""
+        return [spec.annotations.name for spec in self.services]
+
+    def only(self, names: Collection[str]) -> Stack:
+        """Return the stack with just these services, which no longer wait for the others."""
+        services = [copy_with(spec) for spec in self.services if spec.annotations.name in names]
+        for spec in services:
+            kept = [needed for needed in spec.depends_on if needed.service_name in names]
+            spec.ClearField("depends_on")
+            spec.depends_on.extend(kept)
+        builds = [build for build in self.builds if f"{self.name}_{build.service}" in names]
+        return replace(self, services=services, builds=builds)
 
 
 def check_stack_name(name: str) -> None:
@@ -73,11 +95,15 @@ def stack_of(project: Project, name: str) -> Stack:
     notes = list(project.notes)
     services: list[api.ServiceSpec] = []
     builds: list[Build] = []
+    workflows: dict[str, Workflow] = {}
     completing = _awaited_services(project.services)
     for key in dependency_order(project.services):
         node = project.services[key]
         if (build := _parse_build(key, node, project, name, notes)) is not None:
             builds.append(build)
+        if project.dialect is Dialect.COMPOSE:
+            workflows[names.scoped(key)] = workflow.parse_workflow(key, node, notes)
+            node = node.without(*workflow.KEYS)
         spec, found = service_spec(key, node, project, names, completes=key in completing)
         services.append(spec)
         notes += found
@@ -90,7 +116,7 @@ def stack_of(project: Project, name: str) -> Stack:
         for key, node in nodes.items():
             own, _ = names.of_resource(key, Fields(node, key))
             places[f"{noun} {own}"] = node.place
-    return Stack(name, services, networks, secrets, configs, builds, notes, places)
+    return Stack(name, services, networks, secrets, configs, builds, notes, places, workflows)
 
 
 def _awaited_services(services: dict[str, Mapping]) -> set[str]:

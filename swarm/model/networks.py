@@ -1,5 +1,6 @@
 """Names, defaults and address ranges of networks, shared by managers, agents and clients."""
 
+import re
 from collections.abc import Iterable
 from ipaddress import IPv6Address, ip_address
 
@@ -8,6 +9,7 @@ from swarm import api
 # The built-in "host" and "none" networks aren't in the store. Their names double as their IDs.
 HOST = "host"
 NONE = "none"
+ALIAS = re.compile(r"(?=.{1,253}\Z)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
 PREDEFINED = (HOST, NONE)
 
 LOCALHOST = "127.0.0.1"

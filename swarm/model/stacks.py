@@ -13,6 +13,8 @@ VERSION_OF_LABEL = "swarm.version-of"
 ANONYMOUS_LABEL = "com.docker.volume.anonymous"
 # This label marks the services that `swarmctl run` created.
 RUN_LABEL = "swarm.run"
+# On a container of `compose run`, this label holds the name of the service that it was made of.
+ONE_OFF_OF_LABEL = "swarm.one-off-of"
 # The network that a stack's services join if they don't list any networks.
 DEFAULT_NETWORK = "default"
 

@@ -39,3 +39,9 @@ def is_desired_running(task: api.Task) -> bool:
 def container_name_of(task: api.Task) -> str:
     """Return Docker's name for the task's container: SERVICE.SLOT.ID, or SERVICE.NODE.ID."""
     return f"{task.service_name}.{task.slot or task.node_id}.{task.id}"
+
+
+def has_exited(task: api.Task) -> bool:
+    """Return True if the task's program was started and has ended with an exit code."""
+    # A program that can't be started gets an exit code too, such as 127 if it doesn't exist.
+    return task.status.container.HasField("exit_code") and task.status.message != "starting"

@@ -109,18 +109,18 @@ class _DependencyCondition:
 class _DependencyConditionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_DependencyCondition.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     DEPENDENCY_CONDITION_STARTED: _DependencyCondition.ValueType  # 0
-    """All desired tasks of the dependency are running."""
+    """All desired tasks of the dependency are running, or have run and exited."""
     DEPENDENCY_CONDITION_HEALTHY: _DependencyCondition.ValueType  # 1
-    """Equivalent to STARTED, because a task with a health check is running only once it is healthy."""
+    """All desired tasks are running. A task with a health check is running only once it is healthy."""
     DEPENDENCY_CONDITION_COMPLETED: _DependencyCondition.ValueType  # 2
     """All desired tasks have completed. This applies to jobs and to services that don't restart."""
 
 class DependencyCondition(_DependencyCondition, metaclass=_DependencyConditionEnumTypeWrapper): ...
 
 DEPENDENCY_CONDITION_STARTED: DependencyCondition.ValueType  # 0
-"""All desired tasks of the dependency are running."""
+"""All desired tasks of the dependency are running, or have run and exited."""
 DEPENDENCY_CONDITION_HEALTHY: DependencyCondition.ValueType  # 1
-"""Equivalent to STARTED, because a task with a health check is running only once it is healthy."""
+"""All desired tasks are running. A task with a health check is running only once it is healthy."""
 DEPENDENCY_CONDITION_COMPLETED: DependencyCondition.ValueType  # 2
 """All desired tasks have completed. This applies to jobs and to services that don't restart."""
 Global___DependencyCondition: _TypeAlias = DependencyCondition  # noqa: Y015
@@ -1132,7 +1132,7 @@ Global___EndpointSpec: _TypeAlias = EndpointSpec  # noqa: Y015
 
 @_typing.final
 class ServiceDependency(_message.Message):
-    """A condition that another service must meet before this service's first task is created."""
+    """A condition that another service must meet before this service's tasks are created."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1200,7 +1200,7 @@ class ServiceSpec(_message.Message):
     def endpoint(self) -> Global___EndpointSpec: ...
     @_builtins.property
     def depends_on(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceDependency]:
-        """Dependencies are awaited only once, when the service is created."""
+        """Dependencies are awaited when the service is created, and when it starts again after a stop."""
 
     @_builtins.property
     def aliases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1384,8 +1384,8 @@ class Service(_message.Message):
     update that changed nothing.
     """
     held: _builtins.bool
-    """True while the service waits for its dependencies and has no tasks. It never becomes true
-    again.
+    """True while the service waits for its dependencies and has no tasks. An update of a stopped
+    or finished service sets it again.
     """
     registry_auth: _builtins.str
     """Registry credentials (Docker's X-Registry-Auth), kept until they are replaced. They are hidden

@@ -114,12 +114,11 @@ def deploy(
     check_index: int | None = None,
     login: Callable[[str], str] | None = None,
 ) -> list[str]:
-    """Build the stack's images, then deploy the stack in one atomic change.
+    """Deploy the stack in one atomic change. Its images must have been built.
 
     Return the names of the services to wait for, in dependency order. `login` returns the registry
     credentials for an image.
     """
-    build_images(client, stack.builds)
     # Don't wait for services that must complete before their dependents start. Waiting for the
     # dependents is enough.
     completing = {

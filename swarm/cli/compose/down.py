@@ -1,24 +1,31 @@
-"""`swarmctl compose down`: removes a project and, optionally, its volumes."""
+"""`swarmctl compose down`: removes a project and, optionally, its volumes and images."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from typing import TYPE_CHECKING
 
 import click
 
 from swarm import api
-from swarm.cli.compose.deploy import services_of
 from swarm.cli.compose.files import ComposeOptions
 from swarm.cli.compose.stack import remove_stack
+from swarm.cli.compose.state import read_states
+from swarm.cli.compose.stop import end_tasks, stop_services, timeout_option
+from swarm.cli.container.list import remove_if_exists
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import try_each
 from swarm.cli.framework.flags import docker_bool_option, ignored_option
 from swarm.cli.volume import all_volumes, remove_volumes
-from swarm.client import Client, SwarmError
+from swarm.client import Client, NotFoundError, SwarmError
 from swarm.model import defaults
+from swarm.model.modes import is_per_node
 from swarm.model.stacks import stack_of
 from swarm.model.units import NS_PER_SECOND
+
+if TYPE_CHECKING:
+    from swarm.compose.stack import Stack
 
 # Seconds to wait for tasks to disappear, on top of their stop grace period.
 _TASKS_GONE_S = 30.0
@@ -29,11 +36,14 @@ _POLL_S = 0.2
 
 
 @click.command(
-    "down",
-    cls=DockerCommand,
-    help="Stop and remove services, networks, secrets and configs",
-    unsupported=("--rmi", "--timeout", "-t"),
+    "down", cls=DockerCommand, help="Stop and remove services, networks, secrets and configs"
 )
+@click.option(
+    "--rmi",
+    type=click.Choice(["local", "all"]),
+    help='Remove images used by services. "local" removes only those without a custom tag',
+)
+@timeout_option
 @ignored_option(
     "--remove-orphans",
     help="Remove containers for services not defined in the Compose file (always on)",
@@ -44,18 +54,58 @@ _POLL_S = 0.2
     help='Remove named volumes declared in the "volumes" section of the Compose file and '
     "anonymous volumes attached to containers",
 )
+@click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
-def down(options: ComposeOptions, volumes: bool) -> None:
-    client, name = options.session.client, options.name
-    services = services_of(client, name) if volumes else []
-    remove_stack(options.session, name)
+def down(
+    options: ComposeOptions,
+    services: tuple[str, ...],
+    rmi: str | None,
+    timeout: int | None,
+    volumes: bool,
+) -> None:
+    client = options.session.client
+    stack = options.load_stack(services) if rmi else None
+    name = stack.name if stack else options.name
+    found = options.find_services(services, name, one_offs=True)
+    if timeout is not None:
+        states = read_states(client, found)
+        stop_services(client, states, timeout)
+        end_tasks(client, [state for state in states if is_per_node(state.view.spec)], timeout)
+    if services:
+        _remove_services(client, found)
+    else:
+        remove_stack(options.session, name)
+    _wait_for_tasks(client, found)
     if volumes:
-        _wait_for_tasks(client, services)
-        _remove_volumes_of(client, name)
+        mounted = {mount.source for view in found for mount in view.spec.task.container.mounts}
+        _remove_volumes_of(client, name, mounted if services else None)
+    if stack is not None:
+        chosen = stack.only([view.service.name for view in found]) if services else stack
+        _remove_images(client, chosen, only_local=rmi == "local")
+
+
+def _remove_services(client: Client, services: Sequence[api.ServiceView]) -> None:
+    for view in services:
+        click.echo(f"Removing service {view.service.name}")
+        remove_if_exists(client, view.service.id)
+
+
+def _remove_images(client: Client, stack: Stack, *, only_local: bool) -> None:
+    """Remove the images that the cluster stores. As in Docker, one that is in use stays."""
+    local = [one.image for one in stack.builds if one.image == f"{stack.name}-{one.service}"]
+    images = local if only_local else [spec.task.container.image for spec in stack.services]
+    for image in dict.fromkeys(images):
+        try:
+            client.images.remove(image)
+            click.echo(f"Removing image {image}")
+        except NotFoundError:
+            continue
+        except SwarmError as error:
+            click.echo(f"warning: {error.message}", err=True)
 
 
 def _wait_for_tasks(client: Client, services: Sequence[api.ServiceView]) -> None:
-    """Wait for the services' tasks to be removed, with a timeout in case a node is down."""
+    """Wait for the services' tasks to be removed, except on nodes that are down."""
     if not services:  # an empty filter would match all tasks
         return
     containers = [view.spec.task.container for view in services]
@@ -66,17 +116,18 @@ def _wait_for_tasks(client: Client, services: Sequence[api.ServiceView]) -> None
         for one in containers
     )
     deadline = time.monotonic() + grace_ns / NS_PER_SECOND + _TASKS_GONE_S
-    while client.tasks.list(service_ids=[view.service.id for view in services]):
+    service_ids = [view.service.id for view in services]
+    while not all(view.node_down for view in client.tasks.list(service_ids=service_ids)):
         if time.monotonic() > deadline:
             return
         time.sleep(_POLL_S)
 
 
-def _remove_volumes_of(client: Client, stack: str) -> None:
-    """Remove the stack's volumes. Raise CliError if a volume is still in use."""
+def _remove_volumes_of(client: Client, stack: str, names: Collection[str] | None) -> None:
+    """Remove the stack's volumes, or those in `names`. Raise CliError if one is still in use."""
     copies: dict[str, list[api.Volume]] = {}
     for found in all_volumes(client):
-        if stack_of(found.labels) == stack:
+        if stack_of(found.labels) == stack and (names is None or found.name in names):
             copies.setdefault(found.name, []).append(found)
     try_each(copies, lambda name: _remove_once_free(client, copies[name]))
 

@@ -16,9 +16,12 @@ import click
 from swarm import api
 from swarm.cli import regular_file
 from swarm.cli.compose.deploy import services_of
+from swarm.cli.compose.state import ServiceState, read_states
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import LIST, STRING, option_group
 from swarm.cli.framework.session import Session
+from swarm.compose.dialect import Dialect
+from swarm.model.stacks import ONE_OFF_OF_LABEL
 
 if TYPE_CHECKING:
     from swarm.compose.loader import Loader
@@ -49,10 +52,15 @@ def file_flags(*names: str) -> Callable[[Command], Command]:
     )
 
 
-def read_project(files: Sequence[str], environment: Mapping[str, str], **options: Any) -> Project:
+def read_project(
+    files: Sequence[str],
+    environment: Mapping[str, str],
+    dialect: Dialect = Dialect.COMPOSE,
+    **options: Any,
+) -> Project:
     """Load a Compose project from this machine's files. `options` are passed to `Loader.load`."""
     with _as_cli_error():
-        return _new_loader(environment).load(files, **options)
+        return _new_loader(environment, dialect).load(files, **options)
 
 
 def read_stack(project: Project, name: str) -> Stack:
@@ -90,10 +98,10 @@ def find_files(environment: Mapping[str, str], env_files: Sequence[str]) -> list
     raise CliError("No Compose file in this folder. Choose one with -f.")
 
 
-def _new_loader(environment: Mapping[str, str]) -> Loader:
+def _new_loader(environment: Mapping[str, str], dialect: Dialect = Dialect.COMPOSE) -> Loader:
     from swarm.compose.loader import Loader
 
-    return Loader(_read_file, environment, str(Path.cwd()), str(Path.home()))
+    return Loader(_read_file, environment, str(Path.cwd()), str(Path.home()), dialect)
 
 
 @contextmanager
@@ -155,18 +163,34 @@ class ComposeOptions:
             named = loader.project_name(files, env_files=self.env_files, project_folder=folder)
         return _check_named(named)
 
-    def find_services(self, names: Sequence[str], project: str = "") -> list[api.ServiceView]:
+    def find_services(
+        self, names: Sequence[str], project: str = "", *, one_offs: bool = False
+    ) -> list[api.ServiceView]:
         """Return the project's deployed services, optionally filtered by `names`.
 
         If the project name is already known, pass it as `project` to avoid rereading the files.
+        With `one_offs`, include the containers that `compose run` made of these services.
         """
         project = project or self.name
-        found = services_of(self.session.client, project)
+        found = [
+            (view.spec.annotations.labels.get(ONE_OFF_OF_LABEL, view.service.name), view)
+            for view in services_of(self.session.client, project)
+            if one_offs or ONE_OFF_OF_LABEL not in view.spec.annotations.labels
+        ]
         wanted = {f"{project}_{name}" for name in names}
-        missing = wanted - {view.service.name for view in found}
-        if missing:
+        if missing := wanted - {name for name, _ in found}:
             raise CliError(f"no such service: {min(missing).removeprefix(project + '_')}")
-        return [view for view in found if not wanted or view.service.name in wanted]
+        return [view for name, view in found if not wanted or name in wanted]
+
+    def require_services(self, names: Sequence[str], project: str = "") -> list[api.ServiceView]:
+        """Like `find_services`, but raise CliError if the project has no services."""
+        found = self.find_services(names, project)
+        if not found:
+            raise CliError(f"nothing found in stack: {project or self.name}")
+        return found
+
+    def require_states(self, names: Sequence[str], project: str = "") -> list[ServiceState]:
+        return read_states(self.session.client, self.require_services(names, project))
 
     def _file_paths(self) -> Sequence[str]:
         return self.files or find_files(self.session.environment, self.env_files)

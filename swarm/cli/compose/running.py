@@ -1,28 +1,33 @@
-"""The `restart`, `stop`, `start`, `scale` and `exec` subcommands of `swarmctl compose`."""
+"""The subcommands of `swarmctl compose` that start, await or enter deployed services."""
 
 from __future__ import annotations
 
 import re
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import closing
+from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from swarm import api
-from swarm.cli.compose.deploy import wait_for_services
 from swarm.cli.compose.files import ComposeOptions
-from swarm.cli.container.exec import exec_in_task, running_tasks
+from swarm.cli.compose.startup import Startup
+from swarm.cli.compose.state import ServiceState, follow_states, in_start_order
+from swarm.cli.compose.stop import end_tasks, timeout_option
+from swarm.cli.container.attach import attach_to_running, detach_keys_option
+from swarm.cli.container.exec import exec_in_task
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError, act_on_each
-from swarm.cli.framework.flags import INT, STRING, docker_bool_option
+from swarm.cli.framework.flags import INT, STRING, docker_bool_option, ignored_option
+from swarm.cli.output.terminal import DetachKeys
+from swarm.cli.service.change_flags import wait_timeout_flag
 from swarm.cli.service.create import read_env_flags
 from swarm.cli.service.flags import ENV
 from swarm.cli.service.update import Change, change_service, scale_to
-from swarm.cli.service.wait import known_tasks
 from swarm.client import Client, SwarmError
-from swarm.model.restart import has_run
-from swarm.model.stacks import short_name
+from swarm.model.containers import Container
 
 if TYPE_CHECKING:
     from swarm.compose.stack import Stack
@@ -30,101 +35,86 @@ if TYPE_CHECKING:
 _COUNT = re.compile("[0-9]{1,9}")
 
 
-@click.command(
-    "restart",
-    cls=DockerCommand,
-    usage="[OPTIONS] [SERVICE...]",
-    help="Restart service containers",
-    unsupported=("--no-deps", "--timeout", "-t"),
+index_option = click.option(
+    "--index", type=INT, default=0, help="Index of the container if service has multiple replicas"
 )
+
+
+@click.command("restart", cls=DockerCommand, help="Restart service containers")
+@ignored_option("--no-deps", help="Don't restart dependent services (always on)")
+@timeout_option
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
-def restart(options: ComposeOptions, services: tuple[str, ...]) -> None:
-    changes = dict.fromkeys(_short_names(options, services), _force_update)
-    if _stopped_names(options, services, options.name):
+def restart(options: ComposeOptions, services: tuple[str, ...], timeout: int | None) -> None:
+    states = options.require_states(services)
+    changes: dict[str, Change] = {state.name: _force_update for state in states}
+    if any(state.is_scaled_to_zero for state in states):
         try:
-            changes |= _start_changes(options, options.load_stack(services), services)
+            changes |= _start_changes(options.load_stack(services), states)
         except SwarmError as error:
             click.echo(f"Stopped services were not started: {error.message}", err=True)
-    _change_each(options, options.name, changes)
+    if timeout is not None:
+        states = end_tasks(options.session.client, states, timeout)
+    _change_each(options.session.client, states, changes)
 
 
-@click.command(
-    "stop",
-    cls=DockerCommand,
-    usage="[OPTIONS] [SERVICE...]",
-    help="Stop services",
-    unsupported=("--timeout", "-t"),
-)
+@click.command("start", cls=DockerCommand, help="Start services")
+@docker_bool_option("--wait", help="Wait for services to be running|healthy")
+@wait_timeout_flag
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
-def stop(options: ComposeOptions, services: tuple[str, ...]) -> None:
-    _change_each(
-        options, options.name, dict.fromkeys(_short_names(options, services), _scale_to(0))
-    )
-
-
-@click.command(
-    "start",
-    cls=DockerCommand,
-    usage="[OPTIONS] [SERVICE...]",
-    help="Start services",
-    unsupported=("--wait", "--wait-timeout"),
-)
-@click.argument("services", metavar="SERVICE", nargs=-1)
-@click.pass_obj
-def start(options: ComposeOptions, services: tuple[str, ...]) -> None:
+def start(
+    options: ComposeOptions, services: tuple[str, ...], wait: bool, wait_timeout: int | None
+) -> None:
     stack = options.load_stack(services)
-    _change_each(options, stack.name, _start_changes(options, stack, services))
+    options.require_services(services, stack.name)
+    states = [
+        state for state in options.require_states((), stack.name) if state.name in stack.names
+    ]
+    changes = _start_changes(stack, states)
+    _change_each(options.session.client, states, changes, must_run=wait, timeout_ns=wait_timeout)
 
 
 @click.command(
-    "scale",
-    cls=DockerCommand,
-    usage="[OPTIONS] SERVICE=REPLICAS...",
-    help="Scale services",
-    unsupported=("--no-deps",),
+    "scale", cls=DockerCommand, usage="[OPTIONS] SERVICE=REPLICAS...", help="Scale services"
 )
+@ignored_option("--no-deps", help="Don't start linked services (always on)")
 @click.argument("scales", metavar="SERVICE=REPLICAS", nargs=-1, required=True)
 @click.pass_obj
 def scale(options: ComposeOptions, scales: tuple[str, ...]) -> None:
     wanted = dict(map(parse_scale, scales))
-    _short_names(options, tuple(wanted))
-    changes = {name: _scale_to(replicas) for name, replicas in wanted.items()}
-    _change_each(options, options.name, changes)
+    states = options.require_states(tuple(wanted))
+    changes = {state.name: _scale_to(wanted[state.short_name]) for state in states}
+    _change_each(options.session.client, states, changes)
 
 
-def finished_services(client: Client, services: Sequence[api.ServiceView]) -> list[api.ServiceView]:
-    """Return the services whose tasks have all exited and won't be restarted."""
-    if not services:
-        return []
-    tasks: dict[str, list[api.Task]] = {}
-    for task in known_tasks(client.tasks.list(service_ids=[view.service.id for view in services])):
-        tasks.setdefault(task.service_id, []).append(task)
-    return [
-        view
-        for view in services
-        if view.service.id in tasks and has_run(view.service, view.spec, tasks[view.service.id])
-    ]
+@click.command(
+    "wait",
+    cls=DockerCommand,
+    help="Block until containers of all (or specified) services stop",
+    unsupported=("--down-project",),
+)
+@click.argument("services", metavar="SERVICE", nargs=-1)
+@click.pass_obj
+def wait(options: ComposeOptions, services: tuple[str, ...]) -> int:
+    service_ids = [view.service.id for view in options.require_services(services)]
+    with closing(follow_states(options.session.client, service_ids)) as changes:
+        states = next(now for now in changes if all(state.is_stopped for state in now))
+    last = [task for state in states for task in state.last_tasks]
+    code = 0
+    for task in sorted(last, key=lambda task: task.meta.version):
+        code = Container.of_task(api.TaskView(task=task)).exit_code
+        click.echo(f'container "{task.id}" exited with status code {code}')
+    return code
 
 
-def _start_changes(
-    options: ComposeOptions, stack: Stack, services: tuple[str, ...]
-) -> dict[str, Change]:
-    """Return the changes that restore each stopped service's configured replica count."""
-    stopped = _stopped_names(options, services, stack.name)
+def _start_changes(stack: Stack, states: Sequence[ServiceState]) -> dict[str, Change]:
+    """Return the changes that start the stopped services, with the replicas of the file."""
+    replicas = {spec.annotations.name: spec.replicated.replicas for spec in stack.services}
     return {
-        short_name(stack.name, spec.annotations.name): _scale_to(spec.replicated.replicas)
-        for spec in stack.services
-        if spec.annotations.name in stopped
-    }
-
-
-def _stopped_names(options: ComposeOptions, services: tuple[str, ...], project: str) -> set[str]:
-    return {
-        view.service.name
-        for view in options.find_services(services, project)
-        if view.spec.HasField("replicated") and not view.spec.replicated.replicas
+        state.name: _force_update if state.is_finished else _scale_to(replicas[state.name])
+        for state in states
+        if state.name in replicas and (state.is_finished or state.is_scaled_to_zero)
     }
 
 
@@ -136,19 +126,19 @@ def parse_scale(text: str) -> tuple[str, int]:
     return name, int(count)
 
 
-def _short_names(options: ComposeOptions, services: tuple[str, ...]) -> list[str]:
-    """Return the names of the deployed services, without the project prefix."""
-    found = options.find_services(services)
-    if not found:
-        raise CliError(f"nothing found in stack: {options.name}")
-    return [short_name(options.name, view.service.name) for view in found]
-
-
-def _change_each(options: ComposeOptions, project: str, changes: Mapping[str, Change]) -> None:
-    client = options.session.client
-    act_on_each(changes, lambda name: change_service(client, f"{project}_{name}", changes[name]))
-    names = [f"{project}_{name}" for name in changes]
-    wait_for_services(client, names, quiet=True, timeout=None)
+def _change_each(
+    client: Client,
+    states: Sequence[ServiceState],
+    changes: Mapping[str, Change],
+    *,
+    must_run: bool = False,
+    timeout_ns: int | None = None,
+) -> None:
+    """Apply the changes, keyed by service name, to dependencies first, and wait for the start."""
+    ordered = chain[ServiceState].from_iterable(in_start_order(states))
+    names = {state.short_name: state.name for state in ordered if state.name in changes}
+    act_on_each(names, lambda short: change_service(client, names[short], changes[names[short]]))
+    Startup(states, must_run=must_run, quiet=True).wait(client, names.values(), timeout_ns)
 
 
 def _force_update(spec: api.ServiceSpec) -> api.ServiceSpec:
@@ -170,9 +160,9 @@ def _scale_to(replicas: int) -> Change:
 )
 @docker_bool_option("--detach", "-d", help="Detached mode: Run command in the background")
 @click.option("--env", "-e", type=ENV, multiple=True, help="Set environment variables")
-@click.option(
-    "--index", type=INT, default=0, help="Index of the container if service has multiple replicas"
-)
+@index_option
+@ignored_option("--interactive", "-i", help="Keep STDIN open (always on)", hidden=True)
+@ignored_option("--tty", "-t", help="Allocate a pseudo-TTY (auto-detected)", hidden=True)
 @docker_bool_option(
     "--no-tty", "-T", help="Disable pseudo-TTY allocation (default if there is no terminal)"
 )
@@ -190,14 +180,38 @@ def exec_(
     **flags: Any,
 ) -> int:
     session = options.session
-    (view,) = options.find_services([service])
-    tasks = running_tasks(session.client, view.service.id)
+    task = find_task(options.require_states([service])[0], index)
+    flags["env"] = read_env_flags({**flags, "env_file": ()}, session.environment)
+    flags["interactive"] = True
+    flags["tty"] = not no_tty and sys.stdin.isatty() and sys.stdout.isatty()
+    return exec_in_task(session.client, task, command, flags)
+
+
+@click.command(
+    "attach",
+    cls=DockerCommand,
+    help="Attach local standard streams to a service's running container",
+    unsupported=("--sig-proxy",),
+)
+@detach_keys_option
+@index_option
+@docker_bool_option("--no-stdin", help="Do not attach STDIN")
+@click.argument("service")
+@click.pass_obj
+def attach(
+    options: ComposeOptions, service: str, index: int, detach_keys: str, no_stdin: bool
+) -> int:
+    client, keys = options.session.client, DetachKeys(detach_keys)
+    task = client.tasks.get(find_task(options.require_states([service])[0], index).id)
+    return attach_to_running(client, task, task.task.id, keys, no_stdin=no_stdin)
+
+
+def find_task(state: ServiceState, index: int, *, may_have_exited: bool = False) -> api.Task:
+    """Return the running task of replica `index`, or of the first one for 0. Or raise CliError."""
+    tasks = state.running_tasks or (state.last_tasks if may_have_exited else [])
     slot = index or min((task.slot for task in tasks), default=0)
     found = [task for task in tasks if task.slot == slot]
     if not found:
         which = f"container #{index}" if index else "container"
-        raise CliError(f'service "{service}" has no running {which}')
-    flags["env"] = read_env_flags({**flags, "env_file": ()}, session.environment)
-    flags["interactive"] = True
-    flags["tty"] = not no_tty and sys.stdin.isatty() and sys.stdout.isatty()
-    return exec_in_task(session.client, found[-1], command, flags)
+        raise CliError(f'service "{state.short_name}" has no running {which}')
+    return found[-1]

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from swarm import api
-from swarm.cli.compose.deploy import deploy as deploy_stack
 from swarm.cli.compose.deploy import (
+    build_images,
     deploy_request,
     locate_errors,
     print_changes,
@@ -21,6 +21,7 @@ from swarm.cli.compose.deploy import (
     stack_name,
     wait_for_services,
 )
+from swarm.cli.compose.deploy import deploy as deploy_stack
 from swarm.cli.compose.deploy import diff as show_diff
 from swarm.cli.compose.files import file_flags, print_notes, read_project, read_stack
 from swarm.cli.framework.command import DockerGroup
@@ -46,6 +47,7 @@ from swarm.cli.service.tasks import list_tasks, task_flags
 from swarm.cli.service.values import comma_separated
 from swarm.client import NotFoundError
 from swarm.client.registry_logins import registry_auth
+from swarm.compose.dialect import Dialect
 
 if TYPE_CHECKING:
     from swarm.compose.stack import Stack
@@ -104,6 +106,7 @@ def deploy(
         with locate_errors(read):
             code = show_plan(session.client, [change], format)
         raise click.exceptions.Exit(code)
+    build_images(session.client, read.builds)
     services = deploy_stack(
         session.client, read, prune=prune, quiet=quiet, check_index=check_index, login=login
     )
@@ -134,7 +137,7 @@ def config(session: Session, files: tuple[str, ...], **sources: Sequence[str]) -
     from swarm.compose.yaml_text import dump
 
     named = _split_paths(files)
-    project = read_project(named, session.environment, **sources)
+    project = read_project(named, session.environment, Dialect.STACK, **sources)
     print_notes(project.notes)
     click.echo(dump(project.tree), nl=False)
 
@@ -230,7 +233,7 @@ def _load_stack(
     session: Session, name: str, files: Sequence[str], **sources: Sequence[str]
 ) -> Stack:
     named = _split_paths(files)
-    project = read_project(named, session.environment, name=name, **sources)
+    project = read_project(named, session.environment, Dialect.STACK, name=name, **sources)
     read = read_stack(project, name)
     print_notes(read.notes)
     return read

@@ -54,6 +54,13 @@ def attach(session: Session, reference: str, detach_keys: str, no_stdin: bool) -
     task = container.task
     if task is None or container.state != "running":
         raise CliError("You cannot attach to a stopped container, start it first")
+    return attach_to_running(client, task, reference, keys, no_stdin=no_stdin)
+
+
+def attach_to_running(
+    client: Client, task: api.TaskView, reference: str, keys: DetachKeys, *, no_stdin: bool
+) -> int:
+    """Connect the terminal to a running task. Return its exit code, or 0 if the user detaches."""
     spec = task.spec.task.container
     stdin = spec.open_stdin and not no_stdin
     if stdin and spec.tty:

@@ -34,7 +34,7 @@ _CHUNK_BYTES = 256 << 10
 @click.argument("source")
 @click.argument("target")
 @click.pass_obj
-def cp(session: Session, source: str, target: str, archive: bool, follow_link: bool) -> None:
+def cp(session: Session, source: str, target: str, **flags: bool) -> None:
     from_container, source = split_container_path(source)
     to_container, target = split_container_path(target)
     if from_container and to_container:
@@ -43,13 +43,27 @@ def cp(session: Session, source: str, target: str, archive: bool, follow_link: b
         raise CliError("must specify at least one container source")
     client = session.client
     task_id = _task_with_files(client, from_container or to_container).id
-    if from_container and target == "-":
+    copy_files(client, task_id, source, target, to_task=bool(to_container), **flags)
+
+
+def copy_files(
+    client: Client,
+    task_id: str,
+    source: str,
+    target: str,
+    *,
+    to_task: bool,
+    archive: bool,
+    follow_link: bool,
+) -> None:
+    """Copy to or from a task. The local path "-" stands for a tar archive on stdin or stdout."""
+    if not to_task and target == "-":
         sys.stdout.buffer.writelines(client.tasks.read_files(task_id, source)[1])
-    elif to_container and source == "-":
+    elif to_task and source == "-":
         chunks = iter(partial(sys.stdin.buffer.read, _CHUNK_BYTES), b"")
         client.tasks.write_files(task_id, target, chunks)
     else:
-        copy = copy_from_task if from_container else copy_to_task
+        copy = copy_to_task if to_task else copy_from_task
         copy(client, task_id, source, target, follow_link=follow_link, keep_owner=archive)
 
 
@@ -80,7 +94,11 @@ def _task_with_files(client: Client, reference: str) -> api.Task:
 @click.pass_obj
 def top(session: Session, reference: str, ps_args: tuple[str, ...]) -> None:
     task = container_task(session.client, reference)
-    table = session.client.tasks.list_processes(task.id, " ".join(ps_args))
+    print_processes(session.client, task.id, " ".join(ps_args))
+
+
+def print_processes(client: Client, task_id: str, ps_args: str = "") -> None:
+    table = client.tasks.list_processes(task_id, ps_args)
     columns = [Column(f"Cell{number}", title) for number, title in enumerate(table.titles)]
     rows = [{f"Cell{number}": cell for number, cell in enumerate(r.cells)} for r in table.rows]
     print_list(rows, columns, format=None)

@@ -96,10 +96,17 @@ def run(
         raise CliError(error.message, EXIT_USAGE) from None
     if detach:
         click.echo(service_id)
-        _await_start(client, service_id)
+        await_start(client, service_id)
         return 0
+    return run_in_foreground(client, service_id, spec, keys, rm=rm)
+
+
+def run_in_foreground(
+    client: Client, service_id: str, spec: api.ServiceSpec, keys: terminal.DetachKeys, *, rm: bool
+) -> int:
+    """Connect a new container to the terminal and return its exit code. Ctrl-C stops it."""
     try:
-        if by_stream:
+        if spec.task.container.attach_first:
             name, stdin = spec.annotations.name, spec.task.container.open_stdin
             ended = attach_to(client, service_id, name, stdin=stdin, keys=keys).run()
         else:
@@ -133,7 +140,7 @@ def _build_spec(image: str, command: Sequence[str], flags: Mapping[str, Any]) ->
     return spec
 
 
-def _await_start(client: Client, service_id: str) -> None:
+def await_start(client: Client, service_id: str) -> None:
     """Wait until the container has started, has failed to start, or has to wait for a node."""
     tables = [api.TABLE_SERVICE, api.TABLE_TASK]
     with suppress(NotFoundError):  # With --rm, the container may be gone already.

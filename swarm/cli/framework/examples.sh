@@ -249,6 +249,8 @@ services:
   web:
     build: .
     ports: ["8090:8000"]
+    develop:
+      watch: [{path: ., action: rebuild}]
   db:
     image: registry.example.com/db
 END
@@ -281,6 +283,24 @@ swarmctl compose logs --tail 3 web
 swarmctl compose exec web hostname
 # Show on which port of the nodes port 8000 of a service can be reached
 swarmctl compose port web 8000
+# Run a command in a new container with the settings of a service
+swarmctl compose run --rm -T web hostname </dev/null
+# Copy a file into the containers of a service
+swarmctl compose cp compose.yaml web:/tmp
+# Show the processes in each container
+swarmctl compose top
+# Show how much CPU and memory the containers use
+swarmctl compose stats --no-stream
+# Show what happened in the last ten minutes
+swarmctl compose events --since 10m --until 0s
+# Show which images the containers run
+swarmctl compose images
+# List the volumes of this project
+swarmctl compose volumes
+# See what a service prints. Without timeout, end it with Ctrl-C
+timeout 1 swarmctl compose attach web || true
+# Apply your edits as they happen. Without timeout, end it with Ctrl-C
+timeout 1 swarmctl compose watch --no-up || true
 # Run two copies of a service
 swarmctl compose scale web=2
 
@@ -290,6 +310,14 @@ swarmctl compose restart web
 swarmctl compose stop
 # Start the services again
 swarmctl compose start
+# Stop a service without giving it time to finish
+swarmctl compose kill web
+# Wait until a service has ended, and show its exit code
+swarmctl compose wait web || echo "web failed"
+# Remove the services that are stopped
+swarmctl compose rm -f
+# Create the services, but don't start them yet
+swarmctl compose create
 # Build the images again
 swarmctl compose build
 # Download the images again

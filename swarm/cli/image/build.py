@@ -149,7 +149,7 @@ def build_image(
     else:
         source = Path(file) if file else context / "Dockerfile"
         text, instructions = _read_dockerfile(source)
-    ignore = _load_ignore(context, source)
+    ignore = load_ignore(context, source)
     settings.names[:] = [_normalize_tag(name) for name in settings.names]
     settings.bases[:] = dockerfile.base_images(instructions, dict(settings.build_args))
     _add_logins(settings)
@@ -239,7 +239,7 @@ def _parse_dockerfile(source: Path, text: str) -> list[Instruction]:
         raise CliError(f"{source}:{error}") from None
 
 
-def _load_ignore(context: Path, source: Path) -> Ignore:
+def load_ignore(context: Path, source: Path) -> Ignore:
     """Load `NAME.dockerignore` next to the Dockerfile, or else the context's `.dockerignore`."""
     for path in (source.with_name(f"{source.name}.dockerignore"), context / ".dockerignore"):
         try:

@@ -104,7 +104,7 @@ def spec_flags(command: int) -> Decorator[Any]:
 
 
 ENV = Value("list", values.parse_env)
-_CAPABILITY = Value("list", values.parse_capability)
+CAPABILITY = Value("list", values.parse_capability)
 _CHECK_TIME = Value("duration", values.parse_positive_duration)
 _COMMAND = Value("command", values.parse_command)
 _COUNT = values.int_between(0, 2**32 - 1)
@@ -112,7 +112,7 @@ _HOST = Value("list", values.parse_host)
 _LABEL = Value("list", values.parse_label)
 _NAMESPACE = Value("string", values.parse_namespace_mode)
 _NETWORK = Value("network", values.parse_network)
-_PORT = Value("port", parse_publish)
+PORT = Value("port", parse_publish)
 _SPREAD = Value("pref", values.parse_spread)
 _UNITS = "(ns|us|ms|s|m|h)"
 
@@ -177,8 +177,8 @@ FLAGS: tuple[Flag, ...] = (
     ListFlag("--group", "task.container.groups", LIST, SERVICE,
              "Set one or more supplementary user groups for the container",
              item="a supplementary user group"),
-    ListFlag("--cap-add", "", _CAPABILITY, ALL, "Add Linux capabilities"),
-    ListFlag("--cap-drop", "", _CAPABILITY, ALL, "Drop Linux capabilities"),
+    ListFlag("--cap-add", "", CAPABILITY, ALL, "Add Linux capabilities"),
+    ListFlag("--cap-drop", "", CAPABILITY, ALL, "Drop Linux capabilities"),
     Flag("--init", "task.container.init", BOOL, SERVICE,
          "Use an init inside each service container to forward signals and reap processes"),
     Flag("--tty -t", "task.container.tty", BOOL, ALL, "Allocate a pseudo-TTY"),
@@ -229,8 +229,8 @@ FLAGS: tuple[Flag, ...] = (
              item="a network", update=merge.networks),
     ListFlag("--network --net", "task.networks", _NETWORK, RUN, "Connect a container to a network"),
     ListFlag("--network-alias", "", LIST, RUN, "Add network-scoped alias for the container"),
-    ListFlag("--publish -p", "endpoint.ports", _PORT, ALL, "Publish a port as a node port",
-             item="a published port", rm_by="target port", rm_parser=_PORT,
+    ListFlag("--publish -p", "endpoint.ports", PORT, ALL, "Publish a port as a node port",
+             item="a published port", rm_by="target port", rm_parser=PORT,
              convert=chain[Any].from_iterable, update=merge.ports),
     Flag("--endpoint-mode", "endpoint.mode", STRING, SERVICE, "Endpoint mode (vip or dnsrr)",
          default='"vip"', convert=lambda text: enum_names.ENDPOINT_MODE.value_of(text.lower())),

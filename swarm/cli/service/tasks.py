@@ -71,10 +71,12 @@ def print_tasks(
     quiet: bool,
     no_trunc: bool,
     no_resolve: bool,
+    ports: Mapping[str, str] | None = None,
 ) -> None:
     """Print a table of the tasks that match the filters.
 
-    `nodes` maps node IDs to hostnames. Raise CliError if a filter or the format is invalid.
+    `nodes` maps node IDs to hostnames. `ports` maps service IDs to the ports to show for their
+    running tasks. Raise CliError if a filter or the format is invalid.
     """
     chosen = filter_tasks(tasks, filters)
     named = [(_task_name(view.task, no_resolve), view) for view in chosen]
@@ -87,6 +89,8 @@ def print_tasks(
         shown = f"{indent}{name}" if name == previous else name
         node = view.task.node_id
         rows.append(_task_row(view, shown, node if no_resolve else nodes.get(node, node)))
+        if ports and view.task.status.state == api.TASK_STATE_RUNNING:
+            rows[-1]["Ports"] = ports[view.task.service_id] or rows[-1]["Ports"]
         previous = name
     print_list(rows, COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc or quiet)
 

@@ -326,7 +326,7 @@ def wait_for_service(
     width = shutil.get_terminal_size().columns if tty else 80
     progress = ServiceProgress(sys.stdout, tty=tty, quiet=quiet, width=width)
     try:
-        with _watch_changes(client, service_id) as changes:
+        with watch_changes(client, service_id) as changes:
             read = functools.partial(
                 _read_progress, client, service_id, name, rollback_requested=rollback_requested
             )
@@ -363,12 +363,12 @@ def _poll_service(
             return seen
         waited = time.monotonic() - started
         if timeout_s is not None and waited >= timeout_s:
-            raise CliError(_timeout_message(name, seen, timeout_s))
+            raise CliError(timeout_message(name, seen, timeout_s))
         left = _POLL_S if timeout_s is None else min(_POLL_S, timeout_s - waited)
-        _await_change(changes, left)
+        await_change(changes, left)
 
 
-def _await_change(changes: queue.Queue[None], most_s: float) -> None:
+def await_change(changes: queue.Queue[None], most_s: float = _POLL_S) -> None:
     """Wait up to `most_s` seconds for a change, then drain the queued notifications."""
     with contextlib.suppress(queue.Empty):
         changes.get(timeout=most_s)
@@ -393,7 +393,7 @@ def _read_state(client: Client, service_id: str) -> tuple[api.ServiceView, list[
     return view, list(tasks)
 
 
-def _timeout_message(name: str, seen: Convergence, timeout_s: float) -> str:
+def timeout_message(name: str, seen: Convergence, timeout_s: float) -> str:
     view = seen.view
     errors = [slot.error for slot in view.slots if slot.error]
     reason = view.message or next(iter(errors), seen.failure) or "tasks are still starting"
@@ -408,19 +408,20 @@ def _timeout_message(name: str, seen: Convergence, timeout_s: float) -> str:
 
 
 @contextlib.contextmanager
-def _watch_changes(client: Client, service_id: str) -> Generator[queue.Queue[None]]:
-    """Yield a queue that receives an item whenever the service or one of its tasks changes."""
+def watch_changes(client: Client, *service_ids: str) -> Generator[queue.Queue[None]]:
+    """Yield a queue that receives an item whenever one of the services or their tasks changes."""
     changes: queue.Queue[None] = queue.Queue()
     watcher = client.clone()
-    request = api.WatchRequest(tables=[api.TABLE_SERVICE, api.TABLE_TASK], service_id=service_id)
 
-    def watch() -> None:
+    def watch(service_id: str) -> None:
+        tables = [api.TABLE_SERVICE, api.TABLE_TASK]
         # If the watch fails, polling still updates the display, only more slowly.
         with contextlib.suppress(SwarmError, ValueError):
-            for _ in watcher.cluster.watch(request):
+            for _ in watcher.cluster.watch(api.WatchRequest(tables=tables, service_id=service_id)):
                 changes.put(None)
 
-    threading.Thread(target=watch, name="watch", daemon=True).start()
+    for service_id in service_ids:
+        threading.Thread(target=watch, args=(service_id,), name="watch", daemon=True).start()
     try:
         yield changes
     finally:

@@ -1,6 +1,5 @@
 """Tests for file selection, service selection and output of `swarmctl compose`."""
 
-import base64
 import io
 import json
 from pathlib import Path
@@ -12,7 +11,6 @@ from swarm import api
 from swarm.cli.compose import down as compose_down
 from swarm.cli.compose.deploy import keep_images, locate_errors
 from swarm.cli.compose.files import read_project, read_stack
-from swarm.cli.compose.group import _force_update
 from swarm.cli.framework.errors import CliError
 from swarm.model.stacks import IMAGE_LABEL, STACK_LABEL
 
@@ -40,6 +38,14 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @pytest.fixture
 def shop(cluster, manager, folder):
     """Run a stack with the services web and db, plus one service outside any stack."""
+
+    def place(_cluster, service_id):
+        cluster.run_all(service_id)
+        for task in cluster.tasks.values():
+            if task.desired_state == api.TASK_STATE_SHUTDOWN:
+                task.status.state = api.TASK_STATE_SHUTDOWN
+
+    cluster.place = place
     for name, stack in (("shop_web", "shop"), ("shop_db", "shop"), ("alone", "")):
         labels = {STACK_LABEL: stack} if stack else {}
         spec = api.ServiceSpec(annotations=api.Annotations(name=name, labels=labels))
@@ -243,23 +249,6 @@ def test_down_removes_volumes_after_tasks_are_gone(
     assert done[:6] == [*["looked for tasks"] * 3, *["shop_rows"] * 2, "shop_shared"]
 
 
-def test_what_a_named_service_depends_on_is_not_made_anew(folder):
-    def running(name):
-        from swarm import api
-
-        view = api.ServiceView()
-        view.service.name = view.spec.annotations.name = name
-        view.spec.task.force_update = 2
-        return view
-
-    stack = read_stack(read_project(["compose.yaml"], {}, services=["web"]), "shop")
-    _force_update(stack, [running("shop_web"), running("shop_db")], {"shop_web"})
-    assert {s.annotations.name: s.task.force_update for s in stack.services} == {
-        "shop_db": 0,
-        "shop_web": 3,
-    }
-
-
 def test_only_changed_images_are_resolved_again(folder):
     (folder / "compose.yaml").write_text(
         "services: {web: {image: 'web:1'}, db: {image: 'db:2'}, new: {image: x}, own: {build: .}}\n"
@@ -307,94 +296,6 @@ def test_what_a_manager_says_of_a_part_has_its_place(folder):
     assert refused.value.message == "Error response from daemon: service other: no"
 
 
-def test_up_that_waits_does_not_stay(folder, manager, swarmctl, monkeypatch):
-    followed = []
-    monkeypatch.setattr("swarm.cli.compose.group.deploy", lambda *_, **__: ["shop_web"])
-    waited = []
-    monkeypatch.setattr(
-        "swarm.cli.compose.group.wait_for_services",
-        lambda *_, timeout, **__: not waited.append(timeout),
-    )
-    monkeypatch.setattr(
-        "swarm.cli.compose.group._show_logs", lambda _, names, **__: followed.append(names)
-    )
-    assert swarmctl("compose", "up", "--wait", "--wait-timeout", "60", "web").code == 0
-    assert waited == [60_000_000_000]
-    assert not followed
-    assert swarmctl("compose", "up", "web").code == 0
-    assert followed == [["shop_web"]]
-
-
-def test_up_shows_output_until_all_has_run_or_is_stopped(shop, swarmctl, monkeypatch):
-    shop.log_answers = [api.ServiceLogsResponse(lines=[api.LogLine(task_id="a", data=b"hello")])]
-    monkeypatch.setattr("swarm.cli.compose.group.deploy", lambda *_, **__: ["shop_web"])
-    done = swarmctl("compose", "up", "--quiet", "--no-log-prefix", "web")
-    assert (done.code, done.out, done.err) == (0, "hello\n", "")
-    options = shop.log_requests[-1].options
-    assert (options.follow, options.until_stopped) == (True, True)
-
-
-@pytest.mark.parametrize(("flags", "shown"), [((), "no database\n"), (("-d",), "")])
-def test_up_shows_what_was_written_by_what_does_not_run(shop, swarmctl, monkeypatch, flags, shown):
-    def wait(*_, **__):
-        raise CliError("service shop_web: a task ended")
-
-    shop.log_answers = [
-        api.ServiceLogsResponse(lines=[api.LogLine(task_id="a", data=b"no database")])
-    ]
-    monkeypatch.setattr("swarm.cli.compose.group.deploy", lambda *_, **__: ["shop_web"])
-    monkeypatch.setattr("swarm.cli.compose.group.wait_for_services", wait)
-    done = swarmctl("compose", "up", "--no-log-prefix", *flags, "web")
-    assert (done.code, done.out, done.err) == (1, shown, "service shop_web: a task ended\n")
-    assert not any(request.options.follow for request in shop.log_requests)
-
-
-def test_up_runs_again_what_has_run(folder, manager_class, request, cluster, swarmctl, monkeypatch):
-    asked = []
-
-    def answer(_self, deployment, _context):
-        asked.append({s.annotations.name: s.task.force_update for s in deployment.services})
-        return api.DeployStackResponse()
-
-    monkeypatch.setattr(manager_class, "DeployStack", answer)
-    request.getfixturevalue("manager")
-    (folder / "compose.yaml").write_text(
-        "name: shop\nservices: {job: {image: x, restart: 'no'}, web: {image: x}}\n"
-    )
-    for name in "shop_job", "shop_web":
-        spec = api.ServiceSpec(annotations=api.Annotations(name=name, labels={STACK_LABEL: "shop"}))
-        spec.replicated.replicas = 1
-        spec.task.restart.condition = api.RESTART_CONDITION_NONE
-        cluster.create(spec)
-    assert swarmctl("compose", "up", "-d").code == 0
-    (job, _) = cluster.tasks.values()
-    job.status.state, job.desired_state = api.TASK_STATE_COMPLETE, api.TASK_STATE_SHUTDOWN
-    assert swarmctl("compose", "up", "-d").code == 0
-    assert asked == [{"shop_job": 0, "shop_web": 0}, {"shop_job": 1, "shop_web": 0}]
-
-
-def test_up_sends_a_login_where_it_is_asked_to(
-    folder, manager_class, swarmctl, monkeypatch, request
-):
-    asked = []
-
-    def answer(_self, deployment, _context):
-        asked.append(sorted(deployment.registry_auths))
-        return api.DeployStackResponse()
-
-    monkeypatch.setattr(manager_class, "DeployStack", answer)
-    request.getfixturevalue("manager")
-    pair = base64.b64encode(b"me:secret").decode()
-    (folder / "config.json").write_text(json.dumps({"auths": {"a.example": {"auth": pair}}}))
-    monkeypatch.setenv("DOCKER_CONFIG", str(folder))
-    (folder / "compose.yaml").write_text(
-        "name: s\nservices: {w: {image: a.example/x}, y: {image: x}}\n"
-    )
-    assert swarmctl("compose", "up", "-d").code == 0
-    assert swarmctl("compose", "up", "-d", "--with-registry-auth").code == 0
-    assert asked == [[], ["s_w"]]
-
-
 @pytest.mark.parametrize("wish", ["web", "web=", "web=-1", "web=²", "web=9999999999"])
 def test_a_scale_that_is_none(folder, manager, swarmctl, wish):
     done = swarmctl("compose", "up", "-d", "--scale", wish, "web")
@@ -409,7 +310,7 @@ def test_pull_asks_for_each_image_once(folder, manager, swarmctl, monkeypatch):
         if image == "web:1":
             raise CliError("web:1 is nowhere")
 
-    monkeypatch.setattr("swarm.cli.compose.group.pull_image", pull_image)
+    monkeypatch.setattr("swarm.cli.compose.images.pull_image", pull_image)
     (folder / "not-there.env").write_text("")
     done = swarmctl("compose", "pull", "-q")
     assert (done.code, done.err) == (1, "web:1 is nowhere\n")
@@ -422,14 +323,9 @@ def test_pull_asks_for_each_image_once(folder, manager, swarmctl, monkeypatch):
 def test_port_and_version(shop, swarmctl):
     shop.services["svc0000000000000000000000"].ports.add(target_port=80, published_port=8080)
     assert swarmctl("compose", "port", "web", "80").out == "0.0.0.0:8080\n"
+    assert swarmctl("compose", "ps", "--format", "{{.Ports}}").out == "\n0.0.0.0:8080->80/tcp\n"
     assert swarmctl("compose", "port", "web", "81").err == "no port 81/tcp for shop_web\n"
     assert swarmctl("compose", "version", "--short").out[0].isdigit()
-
-
-def test_up_takes_what_scripts_say_of_its_output(shop, swarmctl, monkeypatch):
-    monkeypatch.setattr("swarm.cli.compose.group.deploy", lambda *_, **__: [])
-    words = "--ansi never --progress plain up -d -y --quiet-pull --no-color --timestamps web"
-    assert swarmctl("compose", *words.split()).code == 0
 
 
 def test_build_takes_what_docker_compose_takes(folder, manager, swarmctl, monkeypatch):
@@ -440,12 +336,12 @@ def test_build_takes_what_docker_compose_takes(folder, manager, swarmctl, monkey
     asked = []
 
     def converse(_client, settings, *_, quiet):
-        asked.append((dict(settings.build_args), settings.no_cache, quiet))
+        asked.append((dict(settings.build_args), settings.no_cache, settings.pull, quiet))
 
     monkeypatch.setattr("swarm.cli.image.build._run_build", converse)
-    done = swarmctl("compose", "build", "-q", "--no-cache", "--build-arg", "A=typed")
+    done = swarmctl("compose", "build", "-q", "--no-cache", "--pull", "--build-arg", "A=typed")
     assert (done.code, done.err) == (0, "")
-    assert asked == [({"A": "typed", "B": "file"}, True, True)]
+    assert asked == [({"A": "typed", "B": "file"}, True, True, True)]
 
 
 @pytest.mark.parametrize(
@@ -453,7 +349,7 @@ def test_build_takes_what_docker_compose_takes(folder, manager, swarmctl, monkey
     [
         (("--dry-run", "up"), "--dry-run"),
         (("--parallel=3", "ps"), "--parallel"),
-        (("build", "--pull"), "--pull"),
+        (("build", "--push"), "--push"),
         (("logs", "--index=1"), "--index"),
         (("up", "-V"), "-V"),
         (("config", "-o", "x"), "-o"),

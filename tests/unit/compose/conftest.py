@@ -5,6 +5,7 @@ from collections.abc import Mapping
 
 import pytest
 
+from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError
 from swarm.compose.loader import Loader
 from swarm.compose.project import Project
@@ -17,6 +18,7 @@ class Files:
     def __init__(self) -> None:
         self.content: dict[str, bytes] = {}
         self.environment: dict[str, str] = {}
+        self.dialect = Dialect.COMPOSE
 
     def write(self, path: str, text: str) -> None:
         full = path if path.startswith("/") else f"/app/{path}"
@@ -30,7 +32,7 @@ class Files:
         return self.content[path]
 
     def load(self, *names: str, **options) -> Project:
-        loader = Loader(self.read, self.environment, "/app", "/home/me")
+        loader = Loader(self.read, self.environment, "/app", "/home/me", self.dialect)
         return loader.load(names or ("compose.yml",), **options)
 
     def stack(self, text: str, name: str = "s", **options) -> Stack:

@@ -46,7 +46,7 @@ def test_named_service_loads_only_its_dependencies(files):
     files.write("compose.yml", SHOP)
     project = files.load(services=["web"])
     assert names(project) == ["api", "db", "web"]
-    assert sorted(project.volumes) == ["pages"]
+    assert sorted(project.tree.get("volumes").entries) == ["pages"]
     assert sorted(project.secrets) == ["token"]
     assert project.contents == {("secrets", "token"): b"t"}
     assert [*project.tree.entries] == ["services", "volumes", "secrets"]

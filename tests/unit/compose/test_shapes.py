@@ -168,7 +168,7 @@ def test_a_pipeline(files):
     stack = files.stack(PIPELINE)
     services = by_name(stack)
     assert list(services) == ["cache", "setup", "scheduler"]
-    assert services["setup"].task.restart.condition == api.RESTART_CONDITION_ON_FAILURE
+    assert services["setup"].task.restart.condition == api.RESTART_CONDITION_NONE
     assert services["scheduler"].task.restart.condition == api.RESTART_CONDITION_ANY
     script = services["setup"].task.container.args[1]
     assert "cpus=$(grep -cE 'cpu[0-9]+' /proc/stat)" in script
@@ -399,13 +399,13 @@ def test_what_is_only_said_is_named(files):
     web = by_name(stack)["web"]
     assert [(p.os, p.architecture) for p in web.task.placement.platforms] == [("linux", "")]
     assert [str(note) for note in stack.notes] == [
-        (
-            "compose.yml:8: services.web.depends_on.db.restart is ignored: services don't "
-            "restart together"
-        ),
         ("compose.yml:4: services.web.command is empty, which is ignored: the image's own is used"),
         (
             "compose.yml:5: services.web.entrypoint is empty, which is ignored: the image's "
             "own is used"
+        ),
+        (
+            "compose.yml:8: services.web.depends_on.db.restart is ignored: services don't "
+            "restart together"
         ),
     ]

@@ -1,7 +1,7 @@
-"""Implement `depends_on`: delay a new service's tasks until its dependencies are ready.
+"""Implement `depends_on`: delay a service's tasks until its dependencies are ready.
 
-The wait happens only once, after the service is created. Later failures of a dependency don't
-affect the service.
+A service waits when it is created, and when it is started again after all its tasks have ended.
+Later failures of a dependency don't affect the service.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.model.modes import is_job, is_per_node
-from swarm.model.tasks import SlotKey, is_desired_running, slot_key
+from swarm.model.tasks import SlotKey, has_exited, is_desired_running, is_terminal, slot_key
 
 
 def unmet_dependencies(view: View, spec: api.ServiceSpec) -> Iterator[api.ServiceDependency]:
@@ -23,6 +23,14 @@ def unmet_dependencies(view: View, spec: api.ServiceSpec) -> Iterator[api.Servic
             continue
         if not _is_met(view, service, its_spec, dependency):
             yield dependency
+
+
+def must_wait_again(view: View, service_id: str, spec: api.ServiceSpec) -> bool:
+    """Return True if the new spec starts a stopped or finished service that has dependencies."""
+    is_stopped = spec.HasField("replicated") and not spec.replicated.replicas
+    if is_stopped or not spec.depends_on:
+        return False
+    return all(map(is_terminal, view.tasks_of_service(service_id)))
 
 
 def waited_for(view: View, service: api.Service) -> list[str]:
@@ -77,6 +85,9 @@ def _is_met(
     if dependency.condition != api.DEPENDENCY_CONDITION_COMPLETED:
         # Count outdated running tasks too, since a service with a paused update still works.
         ready |= _slots_in_state(tasks, api.TASK_STATE_RUNNING)
+        if dependency.condition == api.DEPENDENCY_CONDITION_STARTED:
+            # As in Docker Compose, a container that started and then failed has still started.
+            ready |= {slot_key(task) for task in of_newest if has_exited(task)}
         if is_job(spec):
             return bool(ready)
     if is_per_node(spec):

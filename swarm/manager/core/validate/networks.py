@@ -1,6 +1,5 @@
 """Create and remove networks, and validate references to them."""
 
-import re
 from collections.abc import Iterable
 from ipaddress import IPv4Address, IPv4Network
 
@@ -16,12 +15,11 @@ from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model import networks
 from swarm.model.limits import ALIASES_MAX, NETWORKS_MAX, NETWORKS_PER_SERVICE_MAX, PORT_MAX
 from swarm.model.messages import copy_with
-from swarm.model.stacks import RUN_LABEL
+from swarm.model.stacks import ONE_OFF_OF_LABEL, RUN_LABEL
 
 # A /30 is the smallest subnet that has room for a task.
 _PREFIX_LENGTH_MAX = 30
 _DATA_PATH_PORT_MIN = 1024
-_ALIAS = re.compile(r"(?=.{1,253}\Z)[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
 
 
 def create(
@@ -224,9 +222,7 @@ def _check_joinable(network: api.Network, spec: api.ServiceSpec) -> None:
             raise InvalidRequest(f"network {name} can't be combined with other networks")
         if network.id == networks.NONE and spec.endpoint.ports:
             raise InvalidRequest("a service on the network none can't publish ports")
-    elif RUN_LABEL in spec.annotations.labels and not (
-        network.spec.attachable or network.spec.bridge
-    ):
+    elif _is_standalone(spec) and not (network.spec.attachable or network.spec.bridge):
         raise InvalidRequest(
             f"network {name} not manually attachable. Create it with --attachable, or use "
             "`swarmctl service create`.",
@@ -234,11 +230,17 @@ def _check_joinable(network: api.Network, spec: api.ServiceSpec) -> None:
         )
 
 
+def _is_standalone(spec: api.ServiceSpec) -> bool:
+    """Return True for a container of `run`. One of `compose run` joins what its service joins."""
+    labels = spec.annotations.labels
+    return RUN_LABEL in labels and ONE_OFF_OF_LABEL not in labels
+
+
 def _check_aliases(reference: api.NetworkReference) -> None:
     if len(reference.aliases) > ALIASES_MAX:
         raise InvalidRequest(f"a service can have at most {ALIASES_MAX} aliases on a network")
     for alias in reference.aliases:
-        if not _ALIAS.fullmatch(alias):
+        if not networks.ALIAS.fullmatch(alias):
             raise InvalidRequest(
                 f"alias '{alias}' is not a valid DNS name. Use letters, digits, '_', '-' and '.'."
             )

@@ -10,6 +10,7 @@ from swarm.manager.core.allocator.revision import (
     with_endpoints,
 )
 from swarm.manager.core.entry_order import keep_entry_order
+from swarm.manager.core.orchestrator.depends_on import must_wait_again
 from swarm.manager.core.store import Ids, View, precondition, revision_id
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, objects_used_by
 from swarm.manager.core.store.retention import prunable_revisions
@@ -86,6 +87,7 @@ def update(
     try:
         if spec != old_spec or is_job(spec):
             service, row = next_revision(view, current, spec, who)
+            service.held |= must_wait_again(view, service_id, spec)
             return _replace_service(view, current, service, row, spec, who)
         service = same_revision(view, current, spec)
     except (PortUnavailable, AddressUnavailable) as error:

@@ -5,8 +5,13 @@ import random
 import pytest
 
 from swarm import api
-from swarm.manager.core.orchestrator.depends_on import unmet_dependencies, waited_for
+from swarm.manager.core.orchestrator.depends_on import (
+    must_wait_again,
+    unmet_dependencies,
+    waited_for,
+)
 from swarm.manager.core.planning.explanation import explain
+from swarm.model.messages import copy_with
 
 
 def create_held(cluster, name, needs, condition=api.DEPENDENCY_CONDITION_STARTED, spec=None):
@@ -100,6 +105,41 @@ def test_a_failure_is_no_completion(cluster):
     assert not explain(
         cluster.store, api.ExplainRequest(service="migrate"), cluster.now_ns
     ).waits_for
+
+
+@pytest.mark.parametrize(
+    ("condition", "message", "starts"),
+    [
+        (api.DEPENDENCY_CONDITION_STARTED, "started", True),
+        (api.DEPENDENCY_CONDITION_STARTED, "starting", False),
+        (api.DEPENDENCY_CONDITION_HEALTHY, "started", False),
+    ],
+)
+def test_dependency_that_exits_has_started_but_is_unwell(condition, message, starts, cluster):
+    create_held(cluster, "db", [])
+    create_held(cluster, "web", ["db"], condition)
+    task = copy_with(cluster.tasks("db")[0])
+    task.status.state, task.status.message = api.TASK_STATE_FAILED, message
+    task.status.container.exit_code = 127
+
+    def write(draft):
+        with draft.group("status"):
+            draft.replace(task)
+
+    cluster.propose(write)
+    assert bool(cluster.tasks("web")) == starts
+
+
+def test_only_a_stopped_service_must_wait_again(cluster):
+    create_held(cluster, "db", [])
+    create_held(cluster, "web", ["db"])
+    cluster.obey()
+    running = cluster.store.spec("web", 1)
+    assert not must_wait_again(cluster.store, "web", running)
+    cluster.scale("web", 0)
+    cluster.obey()
+    assert must_wait_again(cluster.store, "web", running)
+    assert not must_wait_again(cluster.store, "web", cluster.store.spec("web", 2))
 
 
 def test_a_global_service_is_held_on_every_node(cluster):

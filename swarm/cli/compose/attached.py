@@ -1,0 +1,99 @@
+"""The foreground part of `compose up`: show the output, and stop the services at the end."""
+
+from __future__ import annotations
+
+import signal
+import threading
+from collections.abc import Callable, Collection, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
+
+import click
+
+from swarm.cli.compose.output import ProjectOutput
+from swarm.cli.compose.startup import Startup
+from swarm.cli.compose.state import ServiceState, follow_states
+from swarm.cli.compose.stop import check_stoppable, stop_services
+from swarm.cli.framework.errors import EXIT_INTERRUPTED, CliError, try_each
+from swarm.client import Client
+
+
+@dataclass
+class AttachedUp:
+    """Runs until the `awaited` services have stopped, an exit aborts the run, or Ctrl-C.
+
+    All names are those in the cluster. `names` also holds the dependencies, and `owned` the
+    services to stop at the end. `aborts_on` is given each exit code. `timeout_s` replaces the
+    services' grace periods.
+    """
+
+    client: Client
+    startup: Startup
+    output: ProjectOutput
+    names: Sequence[str]
+    awaited: Collection[str]
+    owned: Collection[str]
+    aborts_on: Callable[[int], bool]
+    exit_code_from: str
+    timeout_s: int | None
+    # While files are watched, a change can bring a stopped service back.
+    is_watching: bool
+    _abort_code: int | None = None
+    _selected_code: int | None = None
+    _lock: threading.Lock = field(default_factory=threading.Lock)
+
+    def run(self) -> int:
+        """Return Docker Compose's exit code. Raise CliError if a service can't start."""
+        previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+        try:
+            return self._run_until_exit()
+        except KeyboardInterrupt:
+            click.echo("Gracefully stopping... (press Ctrl+C again to force)", err=True)
+            self._stop_owned()
+            return EXIT_INTERRUPTED
+        finally:
+            signal.signal(signal.SIGTERM, previous)
+            self.output.close()
+
+    def _run_until_exit(self) -> int:
+        with closing(follow_states(self.client, self.names)) as changes:
+            for states in changes:
+                self._show_states(states)
+                if self._abort_code is not None:
+                    break
+                waiting = self.startup.check(states)
+                is_over = all(state.is_stopped for state in states if state.name in self.awaited)
+                if is_over and not waiting and not self.is_watching:
+                    return 0
+        click.echo("Aborting on container exit...", err=True)
+        self._stop_owned()
+        return self._selected_code if self._selected_code is not None else self._abort_code or 0
+
+    def _show_states(self, states: Sequence[ServiceState]) -> None:
+        with self._lock:
+            exits = self.output.update(states)
+        for state, task in exits:
+            code = task.status.container.exit_code
+            if self._abort_code is None and state.name in self.awaited and self.aborts_on(code):
+                self._abort_code = code
+            if self._selected_code is None and state.name == self.exit_code_from:
+                self._selected_code = code
+
+    def _stop_owned(self) -> None:
+        try:
+            stop_services(
+                self.client, self._read_owned(), self.timeout_s, on_exit=self._show_states
+            )
+        except KeyboardInterrupt:
+            stop_services(self.client, self._read_owned(), 0, "SIGKILL", self._show_states)
+        owned = {state.name: state for state in self._read_owned()}
+        try:
+            try_each(owned, lambda name: check_stoppable(owned[name]))
+        except CliError as error:
+            click.echo(error.message, err=True)
+
+    def _read_owned(self) -> list[ServiceState]:
+        with closing(follow_states(self.client, self.names)) as changes:
+            states = next(changes)
+        self._show_states(states)
+        return [state for state in states if state.name in self.owned]

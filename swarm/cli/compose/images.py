@@ -1,0 +1,208 @@
+"""The images of a project: the `build`, `pull` and `images` subcommands of `swarmctl compose`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+import click
+
+from swarm import api
+from swarm.cli.compose.deploy import build_images
+from swarm.cli.compose.files import ComposeOptions
+from swarm.cli.compose.state import read_states
+from swarm.cli.framework.command import DockerCommand
+from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.flags import (
+    LIST,
+    STRING,
+    docker_bool_option,
+    format_option,
+    ignored_option,
+    option_group,
+    quiet_option,
+)
+from swarm.cli.framework.session import Session
+from swarm.cli.image.group import pull_image
+from swarm.cli.output.tables import Column, print_list
+from swarm.client import Client, NotFoundError, SwarmError
+from swarm.gotemplate import to_json
+from swarm.model import reference
+from swarm.model.docker.image import size_of
+from swarm.model.tasks import task_name
+from swarm.model.units import human_size, truncate_id
+
+if TYPE_CHECKING:
+    from swarm.compose.stack import Stack
+
+_COLUMNS = (
+    Column("ContainerName", "CONTAINER"),
+    Column("Repository", "REPOSITORY"),
+    Column("Tag", "TAG"),
+    Column("ID", "IMAGE ID", truncate_id),
+    Column("Size", "SIZE"),
+)
+
+image_flags = option_group(
+    docker_bool_option("--build", help="Build images before starting containers"),
+    click.option(
+        "--pull",
+        type=click.Choice(["always", "missing", "policy"]),
+        default="policy",
+        help='Pull image before running ("always"|"missing")',
+    ),
+    docker_bool_option("--quiet-build", help="Suppress the build output"),
+    ignored_option("--quiet-pull", help="Pull without printing progress information (always on)"),
+)
+
+
+def provide_images(
+    session: Session, stack: Stack, *, build: bool | None, pull: str, quiet: bool
+) -> None:
+    """Build and pull a stack's images before it is deployed, or raise SwarmError.
+
+    If `build` is None, only missing images and those with `pull_policy: build` are built. If `pull`
+    is "policy", `pull_policy` decides. Nodes pull missing images themselves.
+    """
+    client = session.client
+    policies = {name: flow.pull_policy for name, flow in stack.workflows.items()}
+    built = {one.image for one in stack.builds}
+    pulled = {
+        spec.task.container.image
+        for spec in stack.services
+        if (policies[spec.annotations.name] if pull == "policy" else pull) == "always"
+    }
+    for image in sorted(pulled - built):
+        pull_image(session, image, quiet=True)
+    builds = [
+        one
+        for one in (stack.builds if build is not False else ())
+        if build
+        or policies[f"{stack.name}_{one.service}"] == "build"
+        or find_image(client, one.image) is None
+    ]
+    build_images(client, builds, quiet=quiet)
+
+
+def find_image(client: Client, name: str) -> api.Image | None:
+    """Return the image, or None if the cluster doesn't store it."""
+    try:
+        return client.images.get(name).image
+    except NotFoundError:
+        return None
+
+
+@click.command(
+    "build",
+    cls=DockerCommand,
+    help="Build or rebuild services",
+    unsupported=(
+        "--builder", "--check", "--memory", "-m", "--print", "--provenance", "--push", "--sbom",
+        "--ssh",
+    ),
+)  # fmt: skip
+@click.option(
+    "--build-arg", "build_args", type=LIST, multiple=True, help="Set build-time variables"
+)
+@docker_bool_option("--no-cache", help="Do not use cache when building the image")
+@click.option("--progress", type=STRING, expose_value=False, hidden=True)
+@docker_bool_option("--pull", help="Always attempt to pull a newer version of the image")
+@docker_bool_option("--with-dependencies", help="Also build dependencies (transitively)")
+@docker_bool_option("--quiet", "-q", help="Suppress the build output")
+@click.argument("services", metavar="SERVICE", nargs=-1)
+@click.pass_obj
+def build(
+    options: ComposeOptions,
+    services: tuple[str, ...],
+    build_args: tuple[str, ...],
+    no_cache: bool,
+    pull: bool,
+    with_dependencies: bool,
+    quiet: bool,
+) -> None:
+    from swarm.cli.image.build import parse_build_args
+
+    stack = options.load_stack(services)
+    typed = parse_build_args(build_args, options.session.environment)
+    builds = [
+        replace(
+            b, arguments=b.arguments | typed, no_cache=b.no_cache or no_cache, pull=b.pull or pull
+        )
+        for b in stack.builds
+        if not services or with_dependencies or b.service in services
+    ]
+    if not builds:
+        click.echo("No services to build", err=True)
+    build_images(options.session.client, builds, quiet=quiet)
+
+
+@click.command("pull", cls=DockerCommand, help="Pull service images", unsupported=("--policy",))
+@ignored_option("--ignore-buildable", help="Ignore images that can be built (always on)")
+@docker_bool_option(
+    "--ignore-pull-failures", help="Pull what it can and ignores images with pull failures"
+)
+@docker_bool_option("--include-deps", help="Also pull services declared as dependencies")
+@docker_bool_option("--quiet", "-q", help="Pull without printing progress information")
+@click.argument("services", metavar="SERVICE", nargs=-1)
+@click.pass_obj
+def pull(
+    options: ComposeOptions,
+    services: tuple[str, ...],
+    ignore_pull_failures: bool,
+    include_deps: bool,
+    quiet: bool,
+) -> None:
+    stack = options.load_stack(services)
+    built = {build.image for build in stack.builds}
+    named = {f"{stack.name}_{service}" for service in services}
+    images = {
+        spec.task.container.image
+        for spec in stack.services
+        if not named or include_deps or spec.annotations.name in named
+    }
+    errors: list[str] = []
+    for image in sorted(images - built):
+        try:
+            pull_image(options.session, image, quiet=quiet)
+        except SwarmError as error:
+            errors.append(error.message)
+    if errors:
+        raise CliError("\n".join(errors), 0 if ignore_pull_failures else 1)
+
+
+@click.command("images", cls=DockerCommand, help="List images used by the created containers")
+@format_option()
+@quiet_option()
+@click.argument("services", metavar="SERVICE", nargs=-1)
+@click.pass_obj
+def images(
+    options: ComposeOptions, services: tuple[str, ...], format: str | None, quiet: bool
+) -> None:
+    client = options.session.client
+    rows: list[dict[str, object]] = []
+    for state in read_states(client, options.find_services(services)):
+        image_by_task = {v.task.id: v.spec.task.container.image for v in state.task_views}
+        described = {image: _describe_image(client, image) for image in {*image_by_task.values()}}
+        rows += [
+            {"ContainerName": task_name(task), **described[image_by_task[task.id]]}
+            for task in state.last_tasks
+        ]
+    if quiet:
+        rows = list({row["ID"]: row for row in rows if row["ID"]}.values())
+    if format == "json" and not quiet:
+        click.echo(to_json(rows))  # Docker Compose prints one array instead of JSON lines
+    else:
+        print_list(rows, _COLUMNS, format=format, quiet=quiet, no_trunc=quiet)
+
+
+def _describe_image(client: Client, name: str) -> dict[str, object]:
+    """Return an image's columns. The id and size are known only if the cluster stores it."""
+    stored = find_image(client, name)
+    tagged = reference.parse(name.partition("@")[0]).with_default_tag().familiar
+    repository, _, tag = tagged.rpartition(":")
+    return {
+        "Repository": repository,
+        "Tag": tag,
+        "ID": stored.config_digest if stored else "",
+        "Size": human_size(size_of(stored), 3) if stored else "N/A",
+    }

@@ -1,0 +1,188 @@
+"""`swarmctl compose run`: runs a one-off container with the settings of a service.
+
+The container is one more service of the stack, marked like those of `swarmctl run`. It is deployed
+together with its dependencies, networks, secrets and configs.
+"""
+
+from __future__ import annotations
+
+import secrets
+import sys
+from collections.abc import Sequence
+from contextlib import redirect_stdout
+from dataclasses import replace
+from itertools import chain
+from typing import Any
+
+import click
+
+from swarm import api
+from swarm.cli.compose.files import ComposeOptions, print_notes, read_stack
+from swarm.cli.compose.images import image_flags
+from swarm.cli.compose.startup import Startup
+from swarm.cli.compose.up import Deployment, registry_auth_option
+from swarm.cli.container.list import remove_if_exists
+from swarm.cli.container.run import await_start, run_in_foreground
+from swarm.cli.framework.command import DockerCommand
+from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.flags import LIST, STRING, docker_bool_option, ignored_option
+from swarm.cli.output import terminal
+from swarm.cli.service.create import read_env_flags
+from swarm.cli.service.flags import CAPABILITY, ENV, PORT
+from swarm.cli.service.mount_flag import parse_volume
+from swarm.cli.service.values import merge_env, to_map, updated_capabilities
+from swarm.client import Client, NotFoundError, SwarmError
+from swarm.compose.command_words import split_command
+from swarm.compose.dialect import Dialect
+from swarm.compose.mounts import apply_volume
+from swarm.compose.names import Names
+from swarm.compose.project import Project
+from swarm.model.containers import REMOVE_AFTER_NS
+from swarm.model.stacks import ONE_OFF_OF_LABEL, RUN_LABEL
+
+# With the 13 characters of "-run-" and a random suffix, a name stays within its limit of 63.
+_NAME_START_MAX = 50
+
+
+@click.command(
+    "run",
+    cls=DockerCommand,
+    usage="[OPTIONS] SERVICE [COMMAND] [ARGS...]",
+    help="Run a one-off command on a service",
+    trailing_command=True,
+    unsupported=("--remove-orphans",),
+)
+@click.option("--cap-add", type=CAPABILITY, multiple=True, help="Add Linux capabilities")
+@click.option("--cap-drop", type=CAPABILITY, multiple=True, help="Drop Linux capabilities")
+@docker_bool_option("--detach", "-d", help="Run container in background and print container ID")
+@click.option("--entrypoint", type=STRING, help="Override the entrypoint of the image")
+@click.option("--env", "-e", type=ENV, multiple=True, help="Set environment variables")
+@click.option(
+    "--env-from-file",
+    "env_file",
+    type=LIST,
+    multiple=True,
+    help="Set environment variables from file",
+)
+@docker_bool_option(
+    "--interactive", "-i", help="Keep STDIN open even if not attached", default=True
+)
+@click.option("--label", "-l", type=LIST, multiple=True, help="Add or override a label")
+@click.option("--name", type=STRING, help="Assign a name to the container")
+@docker_bool_option("--no-deps", help="Don't start linked services")
+@docker_bool_option(
+    "--no-tty", "--no-TTY", "-T", help="Disable pseudo-TTY allocation (default: auto-detected)"
+)
+@ignored_option("--tty", "-t", help="Allocate a pseudo-TTY (auto-detected)", hidden=True)
+@click.option(
+    "--publish", "-p", type=PORT, multiple=True, help="Publish a container's port(s) on the nodes"
+)
+@docker_bool_option("--quiet", "-q", help="Suppress progress output")
+@docker_bool_option("--rm", help="Automatically remove the container when it exits")
+@docker_bool_option("--service-ports", "-P", help="Run command with all service's ports published")
+@docker_bool_option("--use-aliases", help="Use the service's network aliases")
+@click.option("--user", "-u", type=STRING, help="Run as specified username or uid")
+@click.option("--volume", "-v", type=LIST, multiple=True, help="Bind mount a volume")
+@click.option("--workdir", "-w", type=STRING, help="Working directory inside the container")
+@image_flags
+@registry_auth_option
+@click.argument("service")
+@click.argument("command", nargs=-1)
+@click.pass_obj
+def run(options: ComposeOptions, service: str, command: tuple[str, ...], **flags: Any) -> int:
+    if flags["service_ports"] and flags["publish"]:
+        raise CliError("--service-ports and --publish are incompatible")
+    project = options.load_project([service])
+    stack = read_stack(project, project.name)
+    print_notes(stack.notes)
+    original = f"{stack.name}_{service}"
+    stack = stack.only([original]) if flags["no_deps"] else stack
+    one_off = _one_off_spec(stack.services[stack.names.index(original)], flags)
+    _apply_command(one_off.task.container, command, flags["entrypoint"])
+    _apply_settings(one_off.task.container, project, flags)
+    client, name = options.session.client, one_off.annotations.name
+    _check_name_free(client, name, stack.names)
+    # Only the container's own output goes to stdout, where scripts read it.
+    with redirect_stdout(sys.stderr):
+        deployment = Deployment.prepare(options.session, stack, flags)
+    specs = [one_off if spec.annotations.name == original else spec for spec in stack.services]
+    replace(deployment, stack=replace(stack, services=specs)).submit(quiet=True)
+    service_id = client.services.get(name).service.id
+    try:
+        startup = Startup(deployment.before, quiet=flags["quiet"])
+        startup.wait_for_dependencies(client, name, [n for n in stack.names if n != original])
+    except (SwarmError, KeyboardInterrupt):
+        remove_if_exists(client, service_id)
+        raise
+    if flags["detach"]:
+        click.echo(name)
+        await_start(client, service_id)
+        return 0
+    keys = terminal.DetachKeys(terminal.DETACH_KEYS)
+    return run_in_foreground(client, service_id, one_off, keys, rm=flags["rm"])
+
+
+def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.ServiceSpec:
+    """Return the spec of a single container that isn't restarted and takes no traffic."""
+    spec = api.ServiceSpec(
+        annotations=original.annotations, task=original.task, depends_on=original.depends_on
+    )
+    service = original.annotations.name
+    spec.annotations.name = (
+        flags["name"] or f"{service[:_NAME_START_MAX]}-run-{secrets.token_hex(4)}"
+    )
+    spec.annotations.labels.update({RUN_LABEL: "true", ONE_OFF_OF_LABEL: service})
+    spec.replicated.replicas = 1
+    spec.task.restart.CopyFrom(api.RestartPolicy(condition=api.RESTART_CONDITION_NONE))
+    if flags["rm"]:
+        spec.remove_after_ns = 0 if flags["detach"] else REMOVE_AFTER_NS
+    published = chain[api.PortConfig].from_iterable(flags["publish"])
+    spec.endpoint.ports.extend(original.endpoint.ports if flags["service_ports"] else published)
+    for network in spec.task.networks if not flags["use_aliases"] else ():
+        network.ClearField("aliases")
+    container = spec.task.container
+    # The service's health check would fail for another command, and so stop the container.
+    container.health_check.CopyFrom(api.HealthCheck(test=["NONE"]))
+    container.open_stdin = flags["interactive"]
+    container.tty = not flags["no_tty"] and sys.stdin.isatty() and sys.stdout.isatty()
+    container.attach_first = not flags["detach"] and (container.open_stdin or container.tty)
+    return spec
+
+
+def _apply_command(
+    container: api.ContainerSpec, command: Sequence[str], entrypoint: str | None
+) -> None:
+    if entrypoint is None:
+        container.args[:] = command or list(container.args)
+        return
+    try:
+        words, _ = split_command(entrypoint, Dialect.COMPOSE)
+    except ValueError as error:
+        raise CliError(f"--entrypoint: {error}") from None
+    container.command[:] = [*words, *command]
+    container.ClearField("args")
+
+
+def _apply_settings(container: api.ContainerSpec, project: Project, flags: dict[str, Any]) -> None:
+    container.env[:] = merge_env([*container.env, *read_env_flags(flags, project.environment)])
+    container.labels.update(to_map(flags["label"]))
+    container.user = flags["user"] or container.user
+    container.dir = flags["workdir"] or container.dir
+    add, drop = container.capability_add, container.capability_drop
+    add[:], drop[:] = updated_capabilities(add, drop, flags["cap_add"], flags["cap_drop"])
+    for mount in map(parse_volume, flags["volume"]):
+        if mount.type == api.MOUNT_TYPE_VOLUME and mount.source in project.volumes:
+            apply_volume(mount, project, Names(project.name), [])
+        kept = [other for other in container.mounts if other.target != mount.target]
+        container.ClearField("mounts")
+        container.mounts.extend([*kept, mount])
+
+
+def _check_name_free(client: Client, name: str, declared: Sequence[str]) -> None:
+    """Raise CliError if the name is taken, because a deployment would update that service."""
+    try:
+        is_taken = name in declared or client.services.get(name).service.name == name
+    except NotFoundError:
+        is_taken = False
+    if is_taken:
+        raise CliError(f"The name {name} is already in use. Choose another one with --name.")

@@ -1,0 +1,163 @@
+"""Decide when a project's services have started, or that they can't start."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Collection, Sequence
+from contextlib import closing
+
+import click
+
+from swarm import api
+from swarm.cli.compose.state import ServiceState, ended_task_ids, follow_states
+from swarm.cli.framework.errors import CliError
+from swarm.cli.service.wait import DEFAULT_TIMEOUT_S, Convergence, progress_of, timeout_message
+from swarm.client import Client
+from swarm.model.tasks import has_exited, slot_key
+from swarm.model.units import NS_PER_SECOND
+
+
+class Startup:
+    """Follows services from the command that starts them until all of them have started.
+
+    As in Docker Compose, a container that starts and then exits has started. A service that was
+    running already has to complete its rolling update. With `must_run`, every failure is an error.
+    `before` holds the project's services as they were before the command changed anything.
+    """
+
+    def __init__(
+        self, before: Sequence[ServiceState], *, must_run: bool = False, quiet: bool = False
+    ) -> None:
+        self.old_task_ids = ended_task_ids(before)
+        self.running_before = {state.name for state in before if state.running_tasks}
+        self._must_run = must_run
+        self._quiet = quiet
+        self._started: set[str] = set()
+        self._message_by_service: dict[str, str] = {}
+
+    def wait(self, client: Client, names: Collection[str], timeout_ns: int | None = None) -> None:
+        """Wait until the services have started, or raise CliError.
+
+        Outside a terminal, a default timeout applies.
+        """
+        timeout_s = None if sys.stdout.isatty() else DEFAULT_TIMEOUT_S
+        timeout_s = timeout_s if timeout_ns is None else timeout_ns / NS_PER_SECOND
+        began = time.monotonic()
+        with closing(follow_states(client, names)) as changes:
+            for states in changes:
+                if removed := set(names) - {state.name for state in states} - self._started:
+                    raise CliError(f"Service {min(removed)} was removed.")
+                waiting = self.check(states)
+                if not waiting:
+                    self._warn_of_failures(states)
+                    return
+                if timeout_s is not None and time.monotonic() - began >= timeout_s:
+                    first = waiting[0]
+                    raise CliError(timeout_message(first.name, _progress(first), timeout_s))
+
+    def wait_for_dependencies(self, client: Client, name: str, others: Sequence[str]) -> None:
+        """Wait until a service no longer waits for `others`. Raise CliError if one fails."""
+        with closing(follow_states(client, [*others, name])) as changes:
+            for states in changes:
+                held = [state for state in states if state.view.service.held]
+                if name not in (state.name for state in held):
+                    return
+                for state in held:
+                    self._check_dependencies(state, states)
+                    self._print_progress(state, _progress(state))
+
+    def check(self, states: Sequence[ServiceState]) -> list[ServiceState]:
+        """Print what has changed, and return the services that have yet to start.
+
+        Raise CliError if a service or one of its dependencies can't start.
+        """
+        for state in states:
+            self._check_dependencies(state, states)
+        for state in states:
+            if state.name in self._started:
+                continue
+            progress = _progress(state)
+            if self._has_started(state, progress):
+                self._started.add(state.name)
+            self._print_progress(state, progress)
+        return [state for state in states if state.name not in self._started]
+
+    def _has_started(self, state: ServiceState, progress: Convergence) -> bool:
+        for task in self._failed_tasks(state):
+            if self._must_run or not has_exited(task):
+                raise CliError(f"container {state.label_of(task)} {_describe_failure(task)}")
+        if progress.converged or state.is_stopped:
+            return True
+        is_update = self._must_run or state.name in self.running_before
+        slots = {
+            slot_key(task)
+            for task in self._new_tasks(state)
+            if task.status.state == api.TASK_STATE_RUNNING or has_exited(task)
+        }
+        if not is_update and len(slots) >= progress.view.total > 0:
+            return True
+        if progress.ended:
+            raise CliError(progress.ended)
+        return False
+
+    def _check_dependencies(self, state: ServiceState, states: Sequence[ServiceState]) -> None:
+        for needed in state.view.spec.depends_on if state.view.service.held else ():
+            for other in states:
+                if other.name == needed.service_name:
+                    self._check_dependency(other, needed.condition)
+
+    def _check_dependency(
+        self, state: ServiceState, condition: api.DependencyCondition.ValueType
+    ) -> None:
+        for task in self._failed_tasks(state):
+            if condition == api.DEPENDENCY_CONDITION_HEALTHY or not has_exited(task):
+                raise CliError(
+                    f"dependency failed to start: container {state.label_of(task)} "
+                    f"{_describe_failure(task)}"
+                )
+            if condition == api.DEPENDENCY_CONDITION_COMPLETED and state.is_finished:
+                raise CliError(
+                    f'service "{state.short_name}" didn\'t complete successfully: exit '
+                    f"{task.status.container.exit_code}"
+                )
+
+    def _new_tasks(self, state: ServiceState) -> list[api.Task]:
+        revision = state.view.service.task_revision
+        return [t for t in state.tasks if t.revision == revision and t.id not in self.old_task_ids]
+
+    def _failed_tasks(self, state: ServiceState) -> list[api.Task]:
+        failed = (api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
+        return [task for task in self._new_tasks(state) if task.status.state in failed]
+
+    def _print_progress(self, state: ServiceState, progress: Convergence) -> None:
+        view = progress.view
+        message = view.message
+        if state.name in self._started and not message:
+            message = "" if state.is_scaled_to_zero else "started"
+        elif state.name in self.running_before and not message:
+            message = f"{view.running} of {view.total} tasks are up to date"
+        if message and message != self._message_by_service.get(state.name) and not self._quiet:
+            click.echo(f"{state.name}: {message}", err=True)
+        self._message_by_service[state.name] = message
+
+    def _warn_of_failures(self, states: Sequence[ServiceState]) -> None:
+        for state in states:
+            for task in self._failed_tasks(state)[-1:]:
+                click.echo(
+                    f"warning: container {state.label_of(task)} {_describe_failure(task)}. See "
+                    f"`swarmctl compose logs {state.short_name}`.",
+                    err=True,
+                )
+
+
+def _progress(state: ServiceState) -> Convergence:
+    return progress_of(state.view, state.task_views)
+
+
+def _describe_failure(task: api.Task) -> str:
+    if not has_exited(task):
+        return f"can't run: {task.status.err}"
+    if "unhealthy" in task.status.err:
+        return "is unhealthy"
+    return f"exited ({task.status.container.exit_code})"

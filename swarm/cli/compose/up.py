@@ -1,0 +1,310 @@
+"""`swarmctl compose up`, `create` and `watch`: deploy a project by the rules of Docker Compose."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any
+
+import click
+
+from swarm import api
+from swarm.cli.compose.attached import AttachedUp
+from swarm.cli.compose.deploy import deploy, services_of
+from swarm.cli.compose.files import ComposeOptions, print_notes
+from swarm.cli.compose.images import image_flags, provide_images
+from swarm.cli.compose.output import ProjectOutput
+from swarm.cli.compose.running import parse_scale
+from swarm.cli.compose.startup import Startup
+from swarm.cli.compose.state import ServiceState, read_states
+from swarm.cli.compose.stop import timeout_option
+from swarm.cli.compose.watcher import Watcher
+from swarm.cli.framework.command import DockerCommand
+from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.flags import (
+    LIST,
+    STRING,
+    docker_bool_option,
+    ignored_option,
+    option_group,
+)
+from swarm.cli.framework.session import Session
+from swarm.cli.service.change_flags import wait_timeout_flag
+from swarm.client.registry_logins import registry_auth
+from swarm.compose.stack import Stack
+
+_FOREGROUND_FLAGS = (
+    "abort_on_container_exit", "abort_on_container_failure", "exit_code_from", "attach",
+    "attach_dependencies", "watch",
+)  # fmt: skip
+_CONFLICTS = (
+    *((one, other) for one in ("detach", "wait", "no_start") for other in _FOREGROUND_FLAGS),
+    ("abort_on_container_exit", "abort_on_container_failure"),
+    ("attach", "attach_dependencies"),
+    ("force_recreate", "no_recreate"),
+    ("always_recreate_deps", "no_recreate"),
+    ("build", "no_build"),
+    ("watch", "no_build"),
+)
+
+registry_auth_option = docker_bool_option(
+    "--with-registry-auth", help="Send registry authentication details to swarm agents"
+)
+_create_flags = option_group(
+    image_flags,
+    docker_bool_option("--no-build", help="Don't build an image, even if it's policy"),
+    docker_bool_option(
+        "--force-recreate",
+        help="Recreate containers even if their configuration and image haven't changed",
+    ),
+    docker_bool_option("--no-recreate", help="If containers are running, don't recreate them"),
+    docker_bool_option(
+        "--remove-orphans", help="Remove containers for services not defined in the Compose file"
+    ),
+    click.option(
+        "--scale",
+        type=LIST,
+        multiple=True,
+        help="Scale SERVICE to NUM instances. Overrides the `scale` setting in the Compose file if"
+        " present.",
+    ),
+    ignored_option(
+        "--yes",
+        "-y",
+        help='Assume "yes" as answer to all prompts and run non-interactively (always on)',
+    ),
+    registry_auth_option,
+    click.argument("services", metavar="SERVICE", nargs=-1),
+)
+
+
+@click.command(
+    "up",
+    cls=DockerCommand,
+    help="Create and start containers",
+    unsupported=("--menu", "--renew-anon-volumes", "-V"),
+)
+@docker_bool_option(
+    "--abort-on-container-exit", help="Stop all containers if any container was stopped"
+)
+@docker_bool_option(
+    "--abort-on-container-failure", help="Stop all containers if any container exited with failure"
+)
+@docker_bool_option("--always-recreate-deps", help="Recreate dependent containers")
+@click.option(
+    "--attach", type=LIST, multiple=True, help="Restrict attaching to the specified services"
+)
+@docker_bool_option(
+    "--attach-dependencies", help="Automatically attach to log output of dependent services"
+)
+@docker_bool_option("--detach", "-d", help="Detached mode: Run containers in the background")
+@click.option(
+    "--exit-code-from",
+    type=STRING,
+    help="Return the exit code of the selected service container. Implies "
+    "--abort-on-container-exit",
+)
+@click.option(
+    "--no-attach",
+    type=LIST,
+    multiple=True,
+    help="Do not attach (stream logs) to the specified services",
+)
+@ignored_option("--no-color", help="Produce monochrome output (always on)")
+@docker_bool_option("--no-deps", help="Don't start linked services")
+@docker_bool_option("--no-log-prefix", help="Don't print prefix in logs")
+@docker_bool_option("--no-start", help="Don't start the services after creating them")
+@docker_bool_option("--quiet", "-q", help="Suppress progress output")
+@timeout_option
+@docker_bool_option("--timestamps", help="Show timestamps")
+@docker_bool_option(
+    "--wait", help="Wait for services to be running|healthy. Implies detached mode."
+)
+@wait_timeout_flag
+@docker_bool_option(
+    "--watch", "-w", help="Watch source code and rebuild/refresh containers when files are updated"
+)
+@_create_flags
+@click.pass_obj
+def up(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> int:
+    stack = _read_request(options, services, flags)
+    named = _find_names(stack, services) or stack.names
+    watcher = None
+    if flags["watch"]:
+        watcher = Watcher(options.session.client, stack, named, quiet=flags["quiet_build"])
+    deployment = Deployment.prepare(options.session, stack, flags)
+    startup = Startup(deployment.before, must_run=flags["wait"], quiet=flags["quiet"])
+    is_attached = not (flags["detach"] or flags["wait"] or flags["no_start"])
+    foreground = _foreground(options.session, stack, named, startup, flags) if is_attached else None
+    _submit(deployment, named, flags)
+    if watcher is not None:
+        threading.Thread(target=watcher.run, daemon=True).start()
+    if foreground is not None:
+        return foreground.run()
+    if not flags["no_start"]:
+        startup.wait(options.session.client, stack.names, flags["wait_timeout"])
+    return 0
+
+
+@click.command("create", cls=DockerCommand, help="Create services without starting them")
+@_create_flags
+@click.pass_obj
+def create(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> None:
+    flags |= {"no_start": True, "no_deps": False, "always_recreate_deps": False, "quiet": False}
+    stack = _read_request(options, services, flags)
+    deployment = Deployment.prepare(options.session, stack, flags)
+    _submit(deployment, _find_names(stack, services) or stack.names, flags)
+
+
+@click.command(
+    "watch",
+    cls=DockerCommand,
+    help="Rebuild or refresh containers when files are updated",
+    unsupported=("--prune",),
+)
+@docker_bool_option("--no-up", help="Do not build & start services before watching")
+@docker_bool_option("--quiet", help="Hide build output")
+@registry_auth_option
+@click.argument("services", metavar="SERVICE", nargs=-1)
+@click.pass_obj
+def watch(options: ComposeOptions, services: tuple[str, ...], no_up: bool, **flags: Any) -> None:
+    client, stack = options.session.client, options.load_stack(services)
+    print_notes(stack.notes)
+    named = _find_names(stack, services) or stack.names
+    watcher = Watcher(client, stack, named, quiet=flags["quiet"])
+    if not no_up:
+        flags |= {"build": True, "pull": "policy", "quiet_build": flags["quiet"]}
+        deployment = Deployment.prepare(options.session, stack, flags)
+        deployment.submit()
+        Startup(deployment.before).wait(client, stack.names)
+    watcher.run()
+
+
+@dataclass(frozen=True)
+class Deployment:
+    """A stack whose images exist, and the project's services as they were `before`."""
+
+    session: Session
+    stack: Stack
+    before: Sequence[ServiceState]
+    with_registry_auth: bool
+
+    @classmethod
+    def prepare(cls, session: Session, stack: Stack, flags: dict[str, Any]) -> Deployment:
+        """Build and pull the images as `image_flags` say, or raise CliError."""
+        provide_images(
+            session,
+            stack,
+            build=False if flags.get("no_build") else flags["build"] or flags.get("watch") or None,
+            pull=flags["pull"],
+            quiet=flags["quiet_build"],
+        )
+        before = read_states(session.client, services_of(session.client, stack.name))
+        return cls(session, stack, before, flags["with_registry_auth"])
+
+    def submit(
+        self,
+        *,
+        recreate: Collection[str] = (),
+        keep: Collection[str] = (),
+        prune: bool = False,
+        quiet: bool = False,
+    ) -> None:
+        """Deploy the stack. Services that have finished run again, as do those in `recreate`.
+
+        The services in `keep` stay as they are.
+        """
+        old_by_name = {state.name: state for state in self.before}
+        specs: list[api.ServiceSpec] = []
+        for spec in self.stack.services:
+            old = old_by_name.get(spec.annotations.name)
+            if old is not None and (old.is_finished or old.name in recreate):
+                spec.task.force_update = old.view.spec.task.force_update + 1
+            specs.append(old.view.spec if old is not None and old.name in keep else spec)
+        environment = self.session.environment
+        login = partial(registry_auth, environment) if self.with_registry_auth else None
+        stack = replace(self.stack, services=specs)
+        deploy(self.session.client, stack, prune=prune, quiet=quiet, login=login)
+
+
+def _read_request(options: ComposeOptions, services: Sequence[str], flags: dict[str, Any]) -> Stack:
+    """Check the flags, and return the stack that they and the files ask for."""
+    for pair in _CONFLICTS:
+        if all(map(flags.get, pair)):
+            one, other = (name.replace("_", "-") for name in pair)
+            raise CliError(f"--{one} and --{other} are incompatible")
+    stack = options.load_stack(services)
+    print_notes(stack.notes)
+    if services and flags["no_deps"]:
+        stack = stack.only(_find_names(stack, services))
+    flags["remove_orphans"] &= not services
+    for service, replicas in map(parse_scale, flags["scale"]):
+        (name,) = _find_names(stack, [service])
+        spec = stack.services[stack.names.index(name)]
+        if not spec.HasField("replicated"):
+            raise CliError(
+                f"Service {service} can't be scaled, because its mode is not replicated."
+            )
+        spec.replicated.replicas = replicas
+    return stack
+
+
+def _submit(deployment: Deployment, named: Sequence[str], flags: dict[str, Any]) -> None:
+    stack = deployment.stack
+    active = {state.name for state in deployment.before if not state.is_stopped}
+    for spec in stack.services if flags["no_start"] else ():
+        name = spec.annotations.name
+        if name not in active and not spec.HasField("replicated"):
+            raise CliError(f"Service {name} can't be created without being started.")
+        if name not in active:
+            spec.replicated.replicas = 0
+    recreate = set(named if flags["force_recreate"] else ())
+    recreate |= set(stack.names) - set(named) if flags["always_recreate_deps"] else set[str]()
+    deployment.submit(
+        recreate=recreate,
+        keep=active if flags["no_recreate"] else (),
+        prune=flags["remove_orphans"],
+        quiet=flags["quiet"],
+    )
+
+
+def _foreground(
+    session: Session, stack: Stack, named: Sequence[str], startup: Startup, flags: dict[str, Any]
+) -> AttachedUp:
+    selected = _find_names(stack, filter(None, [flags["exit_code_from"]]))
+    shown = stack.names if flags["attach_dependencies"] else named
+    shown = _find_names(stack, flags["attach"]) or [n for n in shown if stack.workflows[n].attach]
+    shown = set(shown) - set(_find_names(stack, flags["no_attach"]))
+    on_failure = flags["abort_on_container_failure"]
+    on_exit = flags["abort_on_container_exit"] or bool(selected and not on_failure)
+    output = ProjectOutput(
+        session.client,
+        shown,
+        startup.old_task_ids,
+        prefix=not flags["no_log_prefix"],
+        timestamps=flags["timestamps"],
+    )
+    return AttachedUp(
+        session.client,
+        startup,
+        output,
+        names=stack.names,
+        awaited={*(shown or named), *selected},
+        owned={*named, *(set(stack.names) - startup.running_before)},
+        aborts_on=lambda code: on_exit or (on_failure and code != 0),
+        exit_code_from=next(iter(selected), ""),
+        timeout_s=flags["timeout"],
+        is_watching=flags["watch"],
+    )
+
+
+def _find_names(stack: Stack, services: Iterable[str]) -> list[str]:
+    """Return the cluster's names of the services. Raise CliError if the stack lacks one."""
+    names: list[str] = []
+    for service in services:
+        if f"{stack.name}_{service}" not in stack.names:
+            raise CliError(f"no such service: {service}")
+        names.append(f"{stack.name}_{service}")
+    return names

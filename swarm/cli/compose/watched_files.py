@@ -1,0 +1,78 @@
+"""Find out which files under a path of `develop.watch` have changed.
+
+The files are scanned, because this also works on shared folders and on every operating system.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from swarm.build.dockerignore import BadPattern, Ignore
+from swarm.cli.framework.errors import CliError
+from swarm.cli.image.build import load_ignore
+from swarm.compose.stack import Build
+from swarm.compose.workflow import WatchRule
+
+# Git's and editors' own files never count as a change.
+_ALWAYS_IGNORED = (
+    "**/.git",
+    "**/.idea",
+    "**/*~",
+    "**/.*.sw?",
+    "**/.#*",
+    "**/#*#",
+    "**/*___jb_*___",
+)
+
+
+class WatchedFiles:
+    """The files of one rule, without those that it or the build's .dockerignore leaves out."""
+
+    def __init__(self, rule: WatchRule, build: Build | None) -> None:
+        """Take the first look at the files. Raise CliError for an invalid pattern."""
+        self.rule = rule
+        self.root = Path(rule.path)
+        try:
+            self._ignore = Ignore("\n".join([*_ALWAYS_IGNORED, *rule.ignore]))
+            self._include = Ignore("\n".join(rule.include or ["**"]))
+        except BadPattern as error:
+            raise CliError(f"{rule.place}: {str(error).partition(': ')[2]}") from None
+        self._context, self._dockerignore = self.root, Ignore("")
+        if build is not None:
+            self._context = Path(build.context)
+            dockerfile = self._context / (build.dockerfile or "Dockerfile")
+            self._dockerignore = load_ignore(self._context, dockerfile)
+        self.stamp_by_path = dict(self._scan(self.root))
+
+    def find_changes(self) -> set[Path]:
+        """Return the files that were created, changed or deleted since the last look."""
+        before, self.stamp_by_path = self.stamp_by_path, dict(self._scan(self.root))
+        return {path for path, _ in before.items() ^ self.stamp_by_path.items()}
+
+    def target_of(self, path: Path) -> Path:
+        """Return where a file belongs in the container."""
+        target = Path("/", self.rule.target)
+        if path == self.root:
+            return target / path.name if self.rule.target.endswith("/") else target
+        return target / path.relative_to(self.root)
+
+    def _scan(self, path: Path) -> Iterator[tuple[Path, tuple[int, int, int]]]:
+        with suppress(OSError):  # Files come and go during the scan.
+            if path.is_dir() and (path == self.root or not path.is_symlink()):
+                for child in path.iterdir():
+                    if not self._is_ignored(child):
+                        yield from self._scan(child)
+            elif path == self.root or self._include.matches(os.path.relpath(path, self.root)):
+                status = path.lstat()
+                yield path, (status.st_ctime_ns, status.st_mtime_ns, status.st_size)
+
+    def _is_ignored(self, path: Path) -> bool:
+        return any(
+            path.is_relative_to(base)
+            and ignore.matches(path.relative_to(base).as_posix())
+            and not (ignore.has_exceptions and path.is_dir())
+            for base, ignore in ((self.root, self._ignore), (self._context, self._dockerignore))
+        )

@@ -1,0 +1,228 @@
+"""The verbs of `swarmctl compose` with real containers on two nodes."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import textwrap
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from local_clusters import Local, Locals, until
+
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.timeout(300),
+    pytest.mark.skipif(
+        os.geteuid() != 0 or not (shutil.which("buildah") and shutil.which("nft")),
+        reason="root, buildah and nftables",
+    ),
+]
+
+# Every file can use `<<: *demo`.
+HEAD = "x-demo: &demo {image: swarm/demo, init: true}\n"
+
+
+class Project:
+    def __init__(self, local: Local, folder: Path) -> None:
+        self.local, self.folder = local, folder
+        self.words = ("compose", "-p", "shop", "-f", str(folder / "compose.yaml"))
+        self.processes: list[subprocess.Popen[bytes]] = []
+
+    def write(self, text: str) -> None:
+        (self.folder / "compose.yaml").write_text(HEAD + textwrap.dedent(text))
+
+    def run(self, line: str, *words: str) -> subprocess.CompletedProcess[str]:
+        return self.local.run(*self.words, *line.split(), *words)
+
+    def do(self, line: str, *words: str) -> str:
+        return self.local.do(*self.words, *line.split(), *words)
+
+    def start(self, line: str) -> subprocess.Popen[bytes]:
+        """Run a command in the background. `await_output` sees what it prints."""
+        with (self.folder / "output").open("w") as output:
+            process = subprocess.Popen(
+                [sys.executable, "-m", "swarm.cli", *self.words, *line.split()],
+                env=self.local.environment(),
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+            )
+        self.processes.append(process)
+        return process
+
+    def await_output(self, text: str) -> None:
+        until(lambda: text in (self.folder / "output").read_text(), 90, saying=text)
+
+
+@pytest.fixture(scope="module")
+def local() -> Iterator[Local]:
+    made = Locals()
+    try:
+        yield made.up(1, 1, "oci")
+    finally:
+        made.close()
+
+
+@pytest.fixture
+def project(local: Local, tmp_path: Path) -> Iterator[Project]:
+    made = Project(local, tmp_path)
+    yield made
+    for process in made.processes:
+        process.kill()
+        process.wait()
+        print((tmp_path / "output").read_text())
+    made.do("down -v")
+
+
+def test_up_shows_output_and_ends_with_its_services(project: Project):
+    project.write(r"""
+        services:
+          hello: {<<: *demo, command: 'sh -c "x=5; echo value \$${x}"'}
+          fails: {<<: *demo, command: sh -c 'exit 3', depends_on: [hello]}
+        """)
+    for _ in range(2):
+        assert project.do("up -q").splitlines() == [
+            "hello-1  | value 5",
+            "hello-1 exited with code 0",
+            "fails-1 exited with code 3",
+        ]
+    assert project.run("wait fails").returncode == 3
+    assert project.do("rm -f hello") == "shop_hello\n"
+    assert project.do("ps -a --services") == "fails\n"
+
+
+def test_exit_code_from_stops_the_other_services(project: Project):
+    project.write("""
+        services:
+          db: {<<: *demo, container_name: my-db, restart: always}
+          test:
+            <<: *demo
+            command: sh -c 'until wget -qO /dev/null my-db:8000; do sleep 0.1; done; exit 7'
+        """)
+    done = project.run("up --exit-code-from test")
+    assert done.returncode == 7, done.stderr
+    assert project.do("ps -q") == ""
+
+
+@pytest.mark.parametrize(
+    ("keys", "condition", "error"),
+    [
+        (
+            "healthcheck: {test: 'false', interval: 100ms, retries: 1}",
+            "service_healthy",
+            "dependency failed to start: container db-1 is unhealthy",
+        ),
+        (
+            "command: sh -c 'exit 4'",
+            "service_completed_successfully",
+            'service "db" didn\'t complete successfully: exit 4',
+        ),
+    ],
+    ids=["unhealthy", "failed"],
+)
+def test_up_and_run_end_if_a_dependency_fails(project: Project, keys, condition, error):
+    project.write(f"""
+        services:
+          db: {{<<: *demo, {keys}}}
+          web: {{<<: *demo, depends_on: {{db: {{condition: {condition}}}}}}}
+        """)
+    for line in ("up -d", "run web true"):
+        done = project.run(line)
+        assert (done.returncode, done.stderr.splitlines()[-1]) == (1, error)
+    assert project.do("ps -a -q web") == ""
+
+
+def test_ctrl_c_stops_and_up_keeps_data_and_order(project: Project):
+    project.write("""
+        services:
+          db:
+            <<: *demo
+            command: sh -c 'echo row >>/data/rows; sleep 1; exec httpd -f -p 80 -h /data'
+            healthcheck: {test: wget -qO- 127.0.0.1/rows, interval: 100ms, retries: 1000}
+            volumes: [/data]
+          web:
+            <<: *demo
+            command: sh -c 'echo rows $$(wget -qO- db/rows | wc -l); exec sleep 1000'
+            depends_on: {db: {condition: service_healthy}}
+        """)
+    for rows in (1, 2):
+        process = project.start("up")
+        project.await_output(f"web-1  | rows {rows}")
+        process.send_signal(signal.SIGINT)
+        assert process.wait(60) == 130
+        project.await_output("web-1 exited with code 143\ndb-1 exited with code 143")
+        assert project.do("ps -q") == ""
+    project.do("start")
+    until(lambda: "rows 3" in project.do("logs web"))
+
+
+def test_run_has_the_settings_of_its_service(project: Project):
+    (project.folder / "key").write_text("old")
+    project.write("""
+        services:
+          db: {<<: *demo, healthcheck: {test: wget -qO- 127.0.0.1:8000, interval: 100ms}}
+          web:
+            <<: *demo
+            environment: {A: file, B: file}
+            volumes: ["data:/data"]
+            secrets: [key]
+            ports: ["8000"]
+            depends_on: [db]
+        volumes: {data: }
+        secrets: {key: {file: key}}
+        """)
+    project.do("run --rm --no-deps web sh -c", "cp /run/secrets/key /data")
+    assert project.do("ps -a -q") == ""
+    (project.folder / "key").write_text("new")
+    script = "echo $A $B $PWD $(id -u) $(cat /again/key /run/secrets/key); nc db 8000 && exit 9"
+    done = project.run("run -e B=typed -u 7 -w /data -v data:/again --name once web sh -c", script)
+    assert (done.returncode, done.stdout) == (9, "file typed /data 7 oldnew\n"), done.stderr
+    assert project.do("ps --services") == "db\n"
+    assert "already in use" in project.run("run --name once web true").stderr
+    name = project.do("run -d -P web").strip()
+    until(lambda: "->8000/tcp" in project.do("ps -a web"), saying="its port")
+    assert name in project.do("down -t 0")
+
+
+def test_watch_syncs_restarts_and_rebuilds(project: Project):
+    for name in ("src/page", "src/gone", "settings", "version"):
+        (project.folder / name).parent.mkdir(exist_ok=True)
+        (project.folder / name).write_text("1")
+    (project.folder / "Dockerfile").write_text(
+        "FROM swarm/demo\nCOPY src /app\nCOPY settings version /etc/\n"
+    )
+    project.write("""
+        services:
+          web:
+            build: .
+            init: true
+            command: sh -c 'echo started $$(cat /etc/version /etc/settings /app/*); exec sleep 1000'
+            develop:
+              watch:
+                - {path: src, action: sync, target: /app, ignore: ["*.log"]}
+                - {path: settings, action: sync+restart, target: /etc/settings}
+                - {path: version, action: rebuild}
+        """)
+    process = project.start("up --watch")
+    project.await_output("started 1111\n")
+    (project.folder / "src/gone").unlink()
+    (project.folder / "src/a.log").write_text("ignored")
+    (project.folder / "src/page").write_text("2")
+    until(lambda: project.do("exec web sh -c", "cat /app/*") == "2", saying="the sync")
+    (project.folder / "settings").write_text("3")
+    project.await_output("started 132\n")
+    (project.folder / "src/a.log").unlink()
+    (project.folder / "version").write_text("4")
+    project.await_output("started 432\n")
+    project.do("cp", str(project.folder / "version"), "web:/tmp/copy")
+    project.do("cp web:/tmp/copy", str(project.folder / "back"))
+    assert (project.folder / "back").read_text() == "4"
+    process.terminate()
+    assert process.wait(60) == 130
+    assert project.do("images --format {{.Repository}}:{{.Tag}}") == "shop-web:latest\n"
+    assert "Removing image shop-web" in project.do("down --rmi local")

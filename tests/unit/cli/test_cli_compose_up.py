@@ -1,0 +1,211 @@
+"""What `compose up` and `compose run` deploy, and when they end."""
+
+import base64
+import json
+from pathlib import Path
+
+import grpc
+import pytest
+
+from swarm import api
+
+SHOP = """\
+name: shop
+services:
+  web: {image: a.example/web, depends_on: [db], ports: ["80:80"], command: serve}
+  db: {image: db, restart: always}
+"""
+
+
+@pytest.fixture
+def deployed(tmp_path, cluster, manager_class, monkeypatch, request):
+    """Let the fake manager deploy stacks, and return the list of its requests."""
+    requests = []
+
+    def deploy(_self, deployment, _context):
+        requests.append(deployment)
+        ids = {service.name: service.id for service in cluster.services.values()}
+        for spec in deployment.services:
+            if spec.annotations.name not in ids:
+                cluster.create(spec)
+            elif cluster.specs[service_id := ids[spec.annotations.name]].task != spec.task:
+                cluster.specs[service_id] = spec
+                cluster.services[service_id].task_revision += 1
+                cluster.settle(service_id)
+        return api.DeployStackResponse()
+
+    def get_image(_self, asked, context):
+        if asked.reference != "shop-built":
+            context.abort(grpc.StatusCode.NOT_FOUND, "no such image")
+        return api.GetImageResponse()
+
+    monkeypatch.setattr(manager_class, "DeployStack", deploy)
+    monkeypatch.setattr(manager_class, "GetImage", get_image)
+    request.getfixturevalue("manager")
+    monkeypatch.chdir(tmp_path)
+    Path("compose.yaml").write_text(SHOP)
+    return requests
+
+
+def end_new_tasks(cluster, name, code, **status):
+    """Let each new task of a service end immediately, without an exit code for None."""
+
+    def place(_cluster, service_id):
+        cluster.run_all(service_id)
+        task = [*cluster.tasks.values()][-1]
+        if task.service_name == name:
+            state = api.TASK_STATE_COMPLETE if code == 0 else api.TASK_STATE_FAILED
+            task.status.CopyFrom(
+                api.TaskStatus(state=state, container={"exit_code": code}, **status)
+            )
+            task.desired_state = api.TASK_STATE_SHUTDOWN
+
+    cluster.place = place
+
+
+def forced(deployment):
+    return {spec.annotations.name: spec.task.force_update for spec in deployment.services}
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        ("", {"shop_db": 0, "shop_web": 0}),
+        ("--force-recreate", {"shop_db": 1, "shop_web": 1}),
+        ("--force-recreate web", {"shop_db": 0, "shop_web": 1}),
+        ("--always-recreate-deps web", {"shop_db": 1, "shop_web": 0}),
+        ("--no-deps web", {"shop_web": 0}),
+    ],
+)
+def test_up_recreates_only_what_it_is_asked_to(deployed, swarmctl, words, expected):
+    assert swarmctl("compose", "up", "-d").code == 0
+    assert swarmctl("compose", "up", "-d", *words.split()).code == 0
+    assert forced(deployed[-1]) == expected
+    assert bool(deployed[-1].services[-1].depends_on) == ("--no-deps" not in words)
+
+
+def test_up_runs_a_finished_service_again(deployed, cluster, swarmctl):
+    end_new_tasks(cluster, "shop_web", 0)
+    assert [swarmctl("compose", "up", "-d").code for _ in range(2)] == [0, 0]
+    assert [forced(one)["shop_web"] for one in deployed] == [0, 1]
+
+
+def test_no_recreate_keeps_a_running_service(deployed, swarmctl):
+    swarmctl("compose", "up", "-d")
+    Path("compose.yaml").write_text(SHOP.replace("image: db", "image: other"))
+    assert swarmctl("compose", "up", "-d", "--no-recreate").code == 0
+    assert deployed[-1].services[0].task.container.image == "db"
+
+
+def test_create_starts_nothing_and_stops_nothing(deployed, swarmctl):
+    swarmctl("compose", "up", "-d", "db")
+    assert swarmctl("compose", "create").code == 0
+    assert [spec.replicated.replicas for spec in deployed[-1].services] == [1, 0]
+
+
+@pytest.mark.parametrize(
+    ("words", "built"),
+    [
+        ("", ["missing", "always"]),
+        ("--build", ["built", "missing", "always"]),
+        ("--no-build", []),
+    ],
+)
+def test_up_builds_only_missing_images_by_default(deployed, swarmctl, monkeypatch, words, built):
+    Path("compose.yaml").write_text(
+        "name: shop\nservices:\n  built: {build: .}\n  missing: {build: .}\n"
+        "  always: {build: ., image: shop-built, pull_policy: build}\n"
+    )
+    asked = []
+    monkeypatch.setattr(
+        "swarm.cli.compose.images.build_images", lambda _, builds, quiet: asked.extend(builds)
+    )
+    done = swarmctl("compose", "up", "-d", "-q", *words.split())
+    assert (done.code, done.err, [build.service for build in asked]) == (0, "", built)
+
+
+@pytest.mark.parametrize(
+    ("words", "code"),
+    [
+        ("", 0),
+        ("-d", 0),
+        ("--wait", 1),
+        ("--abort-on-container-failure", 3),
+        ("--exit-code-from web", 3),
+    ],
+)
+def test_exit_code_of_up_if_a_container_fails(deployed, cluster, swarmctl, words, code):
+    end_new_tasks(cluster, "shop_web", 3)
+    cluster.log_answers = [
+        api.ServiceLogsResponse(lines=[{"task_id": "task" + "0" * 21, "data": b"oops"}])
+    ]
+    done = swarmctl("compose", "up", "--no-deps", *words.split(), "web")
+    assert done.code == code
+    if words in ("-d", "--wait"):
+        assert "container web-1 exited (3)" in done.err
+    else:
+        assert done.out == "web-1  | oops\nweb-1 exited with code 3\n"
+
+
+@pytest.mark.parametrize("words", ["", "-d"])
+def test_up_ends_if_a_container_can_not_start(deployed, cluster, swarmctl, words):
+    end_new_tasks(cluster, "shop_db", None, err="No such image: db")
+    done = swarmctl("compose", "up", *words.split())
+    assert (done.code, done.err.splitlines()[-1]) == (
+        1,
+        "container db-1 can't run: No such image: db",
+    )
+
+
+def test_wait_timeout_names_the_service_that_is_missing(deployed, cluster, swarmctl):
+    cluster.place = lambda *_: None
+    done = swarmctl("compose", "up", "--wait", "--wait-timeout", "10ms")
+    assert done.code == 1
+    assert done.err.startswith("Service shop_db is not ready after 10ms")
+
+
+@pytest.mark.parametrize(
+    ("words", "error"),
+    [
+        ("up -d --exit-code-from web", "--detach and --exit-code-from are incompatible"),
+        ("up --build --no-build", "--build and --no-build are incompatible"),
+        ("up --exit-code-from wep", "no such service: wep"),
+        ("up --watch", "None of the selected services is configured for watch."),
+        ("run -P -p 81:80 web", "--service-ports and --publish are incompatible"),
+        ("run --name shop_db web", "The name shop_db is already in use."),
+    ],
+)
+def test_bad_request_deploys_nothing(deployed, swarmctl, words, error):
+    done = swarmctl("compose", *words.split())
+    assert (done.code, done.err[: len(error)], deployed) == (1, error, [])
+
+
+def test_up_sends_a_login_only_on_request(deployed, tmp_path, swarmctl, monkeypatch):
+    pair = base64.b64encode(b"me:secret").decode()
+    Path("config.json").write_text(json.dumps({"auths": {"a.example": {"auth": pair}}}))
+    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
+    words = "--ansi never --progress plain up -d -y --quiet-pull --no-color --timestamps"
+    assert swarmctl("compose", *words.split()).code == 0
+    assert swarmctl("compose", "up", "-d", "--with-registry-auth").code == 0
+    assert [sorted(one.registry_auths) for one in deployed] == [[], ["shop_web"]]
+
+
+@pytest.mark.parametrize(
+    ("words", "command", "ports", "aliases"),
+    [
+        ("web", ["", "serve"], [], []),
+        ("-P --use-aliases web migrate -d", ["", "migrate -d"], [80], ["web"]),
+        ("-p 81:80 --entrypoint sh web", ["sh", ""], [81], []),
+        ("--entrypoint= web ls", ["ls", ""], [], []),
+    ],
+)
+def test_run_deploys_a_copy_of_the_service(deployed, swarmctl, words, command, ports, aliases):
+    done = swarmctl("compose", "run", "-d", *words.split())
+    database, once = deployed[0].services
+    assert (database.annotations.name, done.out) == ("shop_db", f"{once.annotations.name}\n")
+    container = once.task.container
+    assert [" ".join(container.command), " ".join(container.args)] == command
+    assert [port.published_port for port in once.endpoint.ports] == ports
+    assert once.task.networks[0].aliases == aliases
+    assert container.health_check.test == ["NONE"]
+    assert swarmctl("compose", "ps", "--services").out == "db\n"

@@ -1,0 +1,116 @@
+"""The same file as `docker compose` and as `docker stack deploy` read it.
+
+The expected words and values are those of `docker compose config` and `docker stack config`.
+"""
+
+import pytest
+
+from swarm import api
+from swarm.compose.command_words import split_command
+from swarm.compose.dialect import Dialect
+
+ANY, ON_FAILURE, NONE = (
+    api.RESTART_CONDITION_ANY,
+    api.RESTART_CONDITION_ON_FAILURE,
+    api.RESTART_CONDITION_NONE,
+)
+
+
+def read_both(files, keys, others=""):
+    specs = []
+    for files.dialect in (Dialect.COMPOSE, Dialect.STACK):
+        specs.append(files.spec(f"services:\n  web: {{image: x, {keys}}}\n  {others}"))
+    return specs
+
+
+@pytest.mark.parametrize(
+    ("text", "compose", "stack"),
+    [
+        (r'sh -c "x=5; echo \${x}"', ["sh", "-c", "x=5; echo ${x}"], None),
+        (r"""a\ b '\$c' "" "\"d\\"e""", ["a b", r"\$c", "", '"d\\e'], None),
+        (r'"a\n\t\q" b\nc', ["a\n\tq", "b\nc"], ["antq", "bnc"]),
+        ("a#b # c\nd", ["a#b", "#", "c", "d"], ["a#b", "d"]),
+        ("$(date +%s) `a b`", ["$(date +%s)", "`a b`"], ["$(date", "+%s)", "`a", "b`"]),
+        ("a && b", ["a"], ["a", "&&", "b"]),
+        ("a 2>&1", ["a"], ["a", "2>&1"]),
+        ("a --x=1;2", ["a", "--x=1"], ["a", "--x=1;2"]),
+    ],
+)
+def test_command_is_split_as_docker_splits_it(text, compose, stack):
+    assert split_command(text, Dialect.COMPOSE)[0] == compose
+    assert split_command(text, Dialect.STACK)[0] == (stack or compose)
+
+
+def test_command_that_ends_at_an_operator_gets_a_note(files):
+    (note,) = files.stack("services: {web: {image: x, command: a 2> log}}").notes
+    assert note.text == "services.web.command ends at >, because no shell runs it. Use sh -c."
+
+
+def test_empty_entrypoint_lets_the_command_run_by_itself(files):
+    stack = files.stack("services: {web: {image: x, entrypoint: [], command: a b}}")
+    container = stack.services[0].task.container
+    assert (container.command, container.args, stack.notes) == (["a", "b"], [], [])
+
+
+@pytest.mark.parametrize(
+    ("written", "compose", "stack"),
+    [
+        ("${HASH:-$2y$05$abc}", "$2y$05", "$2y$05$abc"),
+        ("${HASH-a$$b}", "a$b", "a$$b"),
+        ("${HASH:-${SET}}", "1", "${SET}"),
+        ("${SET:-$abc}-$SET-$$", "1-1-$", "1-1-$"),
+    ],
+)
+def test_default_is_plain_text_only_in_stack_files(files, written, compose, stack):
+    files.environment["SET"] = "1"
+    specs = read_both(files, f"environment: {{A: '{written}'}}")
+    assert [spec.task.container.env[0] for spec in specs] == [f"A={compose}", f"A={stack}"]
+
+
+@pytest.mark.parametrize(
+    ("keys", "compose", "stack"),
+    [
+        ("", NONE, ANY),
+        ("deploy: {replicas: 2}", NONE, ANY),
+        ("restart: always", ANY, ANY),
+        ("deploy: {restart_policy: {condition: on-failure}}", ON_FAILURE, ON_FAILURE),
+        ("deploy: {mode: global}", ANY, ANY),
+        ("healthcheck: {test: 'true'}", ON_FAILURE, ANY),
+        ("healthcheck: {disable: true}", NONE, ANY),
+    ],
+)
+def test_default_restart_policy_depends_on_the_verb(files, keys, compose, stack):
+    assert [spec.task.restart.condition for spec in read_both(files, keys)] == [compose, stack]
+
+
+@pytest.mark.parametrize(
+    ("keys", "waits_in_stack"),
+    [
+        ("depends_on: [db]", False),
+        ("links: [db]", False),
+        ("depends_on: {db: {condition: service_healthy}}", True),
+        ("depends_on: {db: {condition: service_completed_successfully}}", True),
+    ],
+)
+def test_stack_waits_only_for_explicit_conditions(files, keys, waits_in_stack):
+    specs = read_both(files, keys, "db: {image: x}")
+    assert [bool(spec.depends_on) for spec in specs] == [True, waits_in_stack]
+
+
+def test_awaited_service_of_a_stack_is_tried_again(files):
+    other = "db: {image: x, depends_on: {web: {condition: service_completed_successfully}}}"
+    specs = read_both(files, "", other)
+    assert [spec.task.restart.condition for spec in specs] == [NONE, ON_FAILURE]
+
+
+def test_stack_file_may_depend_on_itself_or_on_nothing(files):
+    files.dialect = Dialect.STACK
+    (note,) = files.stack("services: {web: {image: x, depends_on: [web, gone]}}").notes
+    assert note.text.startswith("services.web.depends_on is ignored for web, gone, as in Docker")
+
+
+def test_container_name_and_hostname_are_aliases(files):
+    specs = read_both(files, "container_name: www, hostname: www.example")
+    aliases = [spec.task.networks[0].aliases for spec in specs]
+    assert aliases == [["web", "www", "www.example"], ["web", "www"]]
+    assert read_both(files, "hostname: '{{.Node.ID}}'")[0].task.networks[0].aliases == ["web"]
