@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from swarm import api
 from swarm.cli.volume import all_volumes
@@ -29,13 +29,29 @@ def _report_disk_usage(request: Request) -> Json:
         for volume in all_volumes(client)
     }
     blob_bytes = {blob.digest: blob.size_bytes for image in images for blob in image.blobs}
+    layers_bytes, image_rows = sum(blob_bytes.values()), _images_to_json(images, containers)
+    volume_rows = list(volumes.values())
+    unused_bytes = sum(
+        row["Size"] - row["SharedSize"] for row in image_rows if not row["Containers"]
+    )
     return {
-        "LayersSize": sum(blob_bytes.values()),
-        "Images": _images_to_json(images, containers),
+        "LayersSize": layers_bytes,
+        "Images": image_rows,
         "Containers": containers,
-        "Volumes": list(volumes.values()),
+        "Volumes": volume_rows,
         "BuildCache": [],
+        # From API 1.52 on, clients read these keys instead.
+        "ImageUsage": _count_usage(image_rows, lambda row: row["Containers"])
+        | {"TotalSize": layers_bytes, "Reclaimable": unused_bytes},
+        "ContainerUsage": _count_usage(containers, lambda row: row["State"] == "running"),
+        "VolumeUsage": _count_usage(volume_rows, lambda row: row["UsageData"]["RefCount"]),
+        "BuildCacheUsage": {},
     }
+
+
+def _count_usage(rows: Sequence[Json], is_active: Callable[[Json], object]) -> Json:
+    active = sum(1 for row in rows if is_active(row))
+    return {"TotalCount": len(rows), "ActiveCount": active, "Items": rows}
 
 
 def _images_to_json(images: Sequence[api.Image], containers: Sequence[Json]) -> list[Json]:

@@ -107,6 +107,12 @@ def ping_headers(client: Client) -> dict[str, str]:
     return headers
 
 
+def _list_plugins(request: Request) -> list[Json]:
+    """Return an empty list, because a cluster has no plugins."""
+    del request
+    return []
+
+
 def _inspect_plugin(request: Request) -> None:
     """Respond with "not found", so that `docker inspect` moves on to other object types."""
     raise NotFoundError(f"plugin {request.path['id']} not found")
@@ -115,5 +121,6 @@ def _inspect_plugin(request: Request) -> None:
 ROUTES = (
     Route("GET", "/info", _get_info),
     Route("GET", "/version", _get_version),
+    Route("GET", "/plugins", _list_plugins),
     Route("GET", "/plugins/{id:.+}/json", _inspect_plugin),
 )

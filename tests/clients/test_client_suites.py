@@ -11,7 +11,6 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
 SERVICE_TEST = "api_service_test.py::ServiceTest::test"
 OLD_NETWORKS = "The test expects Spec.Networks, which Docker dropped in API 1.44."
-SPREAD = "A placement preference must name a label."
 
 DOCKER_PY_SWARM = Suite(
     # Later source packages have no tests, so these tests run against a newer library.
@@ -37,7 +36,7 @@ DOCKER_PY_SWARM = Suite(
     ],
     # Some tests leave a connection open, which their conftest.py turns into an error.
     options=["-p", "no:unraisableexception"],
-    passes_min=108,
+    passes_min=110,
     known_failures={
         f"{SERVICE_TEST}_create_service_with_custom_networks": OLD_NETWORKS,
         f"{SERVICE_TEST}_update_service_with_defaults_networks": OLD_NETWORKS,
@@ -48,8 +47,6 @@ DOCKER_PY_SWARM = Suite(
         f"{SERVICE_TEST}_create_service_with_network_attachment_config": (
             "Networks have no drivers, so options for a driver are refused."
         ),
-        f"{SERVICE_TEST}_create_service_with_placement_preferences": SPREAD,
-        f"{SERVICE_TEST}_create_service_with_placement_preferences_tuple": SPREAD,
         "api_swarm_test.py::SwarmTest::test_init_swarm_with_ca_config": (
             "The root certificate can't be rotated, so ForceRotate is refused."
         ),

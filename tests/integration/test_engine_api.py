@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import http.client
 import json
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -18,6 +16,7 @@ from stat import S_IMODE
 from urllib.parse import quote
 
 import pytest
+from docker_cli import DockerCli
 from local_clusters import Local, Locals, until
 
 from swarm.engine_api.server import THREADS
@@ -39,13 +38,12 @@ secrets:
 """
 
 
-class Docker:
-    """Runs the Docker CLI against the cluster's Engine API socket."""
+class Docker(DockerCli):
+    """Runs `swarmctl system serve`, and the Docker CLI against its socket."""
 
     def __init__(self, local: Local, path: Path) -> None:
+        super().__init__(path)
         self.swarm = local
-        self.path = path
-        self.folder = path.parent
         environment = local.environment()
         words = (sys.executable, "-m", "swarm.cli", "system", "serve", f"unix://{path}")
         self.server = subprocess.Popen(
@@ -53,39 +51,6 @@ class Docker:
         )
         assert self.server.stdout is not None
         assert self.server.stdout.readline() == f"export DOCKER_HOST=unix://{path}\n"
-
-    def run(self, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-        environment = {
-            **os.environ,
-            "DOCKER_HOST": f"unix://{self.path}",
-            "DOCKER_CONFIG": str(self.folder),
-        }
-        return subprocess.run(
-            ["docker", *words],
-            env=environment,
-            input=stdin,
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
-        )
-
-    def do(self, *words: str, stdin: str = "") -> str:
-        done = self.run(*words, stdin=stdin)
-        assert done.returncode == 0, f"docker {' '.join(words)}: {done.stdout}{done.stderr}"
-        return done.stdout.strip()
-
-    def lines(self, *words: str) -> list[str]:
-        return self.do(*words).splitlines()
-
-    def get(self, path: str, method: str = "GET", body: str = "") -> http.client.HTTPResponse:
-        connection = http.client.HTTPConnection("swarm")
-        connection.sock = socket.socket(socket.AF_UNIX)
-        connection.sock.settimeout(30)
-        connection.sock.connect(str(self.path))
-        # The connection is closed together with the response.
-        connection.request(method, path, body, headers={"Connection": "close"})
-        return connection.getresponse()
 
     def close(self) -> None:
         assert self.server.stdout is not None
@@ -445,3 +410,18 @@ def test_who_hangs_up_leaves_no_thread_behind(docker: Docker) -> None:
         assert response.status == 200
         response.close()
     assert json.loads(docker.get("/info").read())["Swarm"]["LocalNodeState"] == "active"
+
+
+def test_update_that_rotates_a_token_keeps_its_settings(docker: Docker) -> None:
+    before = json.loads(docker.get("/swarm").read())
+    path = f"/swarm/update?version={before['Version']['Index']}&rotateWorkerToken=true"
+    assert docker.get(path, "POST", '{"labels": {"a": "b"}}').read() == b""
+    after = json.loads(docker.get("/swarm").read())
+    assert after["Spec"]["Labels"] == {"a": "b"}
+    assert after["JoinTokens"]["Worker"] != before["JoinTokens"]["Worker"]
+
+
+def test_disk_usage_has_the_keys_of_old_and_new_clients(docker: Docker) -> None:
+    usage = json.loads(docker.get("/v1.55/system/df").read())
+    for noun in ("Image", "Container", "Volume"):
+        assert usage[f"{noun}Usage"]["TotalCount"] == len(usage[f"{noun}s"])
