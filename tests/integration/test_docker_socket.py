@@ -14,6 +14,9 @@ from daemons import Daemons
 from docker_cli import DockerCli
 from local_clusters import Local, Locals, until
 
+from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
+from swarm.worker.runtime.select import choose_runtime
+
 pytestmark = pytest.mark.timeout(180)
 
 SOCKET_MOUNT = "--mount=type=bind,src=/var/run/docker.sock,dst=/var/run/docker.sock"
@@ -95,6 +98,12 @@ def test_client_gets_an_error_if_the_server_cannot_start(
     with pytest.raises(ConnectionError):
         DockerCli(daemon.docker_socket).get("/_ping")
     assert "aiohttp is damaged" in daemon.log()
+
+
+async def test_socket_is_not_taken_for_a_docker_engine(daemons: Daemons, tmp_path: Path) -> None:
+    host = str(daemons.new().start().docker_socket)
+    with pytest.raises(RuntimeFailed, match="belongs to a swarmd"):
+        await choose_runtime("docker", RuntimeConfig(tmp_path, Identity("c", "n"), host))
 
 
 @pytest.mark.long
