@@ -1,6 +1,7 @@
 """Rewrites newer Dockerfile syntax for builders that don't know it.
 
-Docker 20.10 and buildah 1.28, which Debian 12 ships, know neither here-documents nor `COPY --link`.
+Docker 20.10 and buildah 1.28, which Debian 12 ships, know neither here-documents nor `COPY --link`,
+and only some spellings of `RUN --mount`.
 Source: docs.docker.com/reference/dockerfile, "Here-Documents" and "COPY --link".
 """
 
@@ -17,9 +18,18 @@ from swarm.build.variables import Variables
 
 _OFFICIAL_SYNTAX = re.compile(r"(docker\.io/)?docker/dockerfile(-upstream)?([:@].*)?")
 _SYNTAX_LINE = re.compile(r"#\s*syntax\s*=", re.IGNORECASE)
+# These flags only save time. `--link` lets BuildKit reuse a layer on top of another base, and
+# `--start-interval` makes the first health checks more frequent.
+_OPTIONAL_FLAGS = ("--link", "--start-interval")
+# buildah 1.28 rejects these options of `--mount`, or crashes on them.
+_OLDER_OPTIONS = {"required": "required=true", "sharing=private": "sharing=locked"}
+# Docker 20.10 would silently misread a mode that isn't octal, or a Git repository's address.
+_MISREAD = re.compile(r"(COPY|ADD) (--\S+ )*--chmod=(?![0-7]+ )|ADD .*(git@|\.git[# ])")
 # The errors of BuildKit and buildah for syntax that they don't know.
 _UNKNOWN_SYNTAX = re.compile(
-    r"unknown (instruction|flag)|only supports the --|\"/?<<|unexpected key", re.IGNORECASE
+    r"unknown (instruction|flag)|only supports the --|\"/?<<|unexpected key"
+    r"|must be an absolute path|secret should have syntax|parsing chmod",
+    re.IGNORECASE,
 )
 
 
@@ -50,10 +60,12 @@ def downgrade(text: str, build_args: Mapping[str, str], *, pull: bool = False) -
     image = f"heredocs.invalid/files:{hashlib.sha256(ascii(files).encode()).hexdigest()[:32]}"
     original = split_lines(text)
     lines = list(original)
+    variables = Variables(build_args)
     for one in instructions:
-        if older := _older_form(one, image, files):
+        variables.apply(one)
+        if older := _older_form(one, variables, image, files):
             lines[one.line - 1 : one.last_line] = [older] + [""] * (one.last_line - one.line)
-    if _OFFICIAL_SYNTAX.fullmatch(syntax_image(text)):
+    if _OFFICIAL_SYNTAX.fullmatch(syntax_image(text)) and not any(map(_MISREAD.match, lines)):
         _remove_syntax_line(lines)
     return Downgraded(text if lines == original else "\n".join(lines) + "\n", image, files)
 
@@ -84,20 +96,51 @@ def _inline_files(instructions: list[Instruction], build_args: Mapping[str, str]
     return files
 
 
-def _older_form(one: Instruction, files_image: str, files: Mapping[str, str]) -> str:
+def _older_form(
+    one: Instruction, variables: Variables, files_image: str, files: Mapping[str, str]
+) -> str:
     """Return the instruction as one line of older syntax, or "" if it stays as it is."""
     flags, arguments = one.split_flags()
-    # `--link` lets BuildKit reuse a layer on top of another base. A plain copy has the same files.
-    kept = [flag for flag in flags if flag.partition("=")[0] != "--link"]
+    kept = [_older_flag(f, variables) for f in flags if f.partition("=")[0] not in _OPTIONAL_FLAGS]
+    if one.keyword == "FROM":
+        older = [*kept, *_lower_stage_names(arguments, variables)]
+        return " ".join(["FROM", *older]) if older != one.rest.split() else ""
     if not one.heredocs:
         return " ".join([one.keyword, *kept, arguments]) if kept != flags else ""
     if one.keyword == "RUN":
-        return " ".join(["RUN", *flags, _on_one_line(_script(one))])
+        return " ".join(["RUN", *kept, _on_one_line(_script(one))])
     sources = [f"{one.line}/{doc.name}" for doc in one.heredocs]
     *written, target = arguments.split()
     if len(written) != len(sources) or not all(source in files for source in sources):
         return ""
     return " ".join(["COPY", f"--from={files_image}", *kept, *sources, target])
+
+
+def _lower_stage_names(arguments: str, variables: Variables) -> list[str]:
+    """Return the words of `FROM base AS name`. Only BuildKit ignores the case of stage names."""
+    words = arguments.split()
+    return [
+        word.lower() if at == 2 or (at == 0 and variables.is_stage(word)) else word
+        for at, word in enumerate(words)
+    ]
+
+
+def _older_flag(flag: str, variables: Variables) -> str:
+    """Return a flag or mount option in a spelling that all builders know."""
+    key, equals, value = flag.partition("=")
+    if re.search(r"[\"']", flag):
+        return flag
+    if key == "--mount":
+        options = [_older_flag(option, variables) for option in value.split(",")]
+        kinds = [option for option in options if option.startswith("type=")] or ["type=bind"]
+        return "--mount=" + ",".join([*kinds, *(o for o in options if o not in kinds)])
+    if key in ("from", "--from") and variables.is_stage(value):
+        return flag.lower()
+    is_path = key in ("target", "dst", "destination")
+    known = variables.absolute_path(value) if is_path else variables.expand(value)
+    # A comma or space in a variable's value would change how the flag is split.
+    older = f"{key}{equals}{known}" if known and not re.search(r"[,\s]", known) else flag
+    return _OLDER_OPTIONS.get(older, older)
 
 
 def _script(one: Instruction) -> str:

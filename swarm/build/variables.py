@@ -1,10 +1,11 @@
-"""Follows ARG and ENV through a Dockerfile, as far as its text tells their values.
+"""Follows ARG, ENV and WORKDIR through a Dockerfile, as far as its text tells their values.
 
 A variable that the Dockerfile doesn't set is unknown, because the base image may set it.
 """
 
 from __future__ import annotations
 
+import posixpath
 import re
 from collections.abc import Mapping
 
@@ -12,6 +13,8 @@ from swarm.build.dockerfile import Instruction, expand, split_words
 
 # An escape, a variable, or a `${` that begins a form which `expand` doesn't know.
 _SPECIAL = re.compile(r"\\.|\$\{(\w+)(?::[-+][^}$\\]*)?\}|\$(\w+)|\$\{", re.DOTALL)
+# The working directory is stored among the variables, under a name that no variable can have.
+_WORKDIR = "/"
 
 
 class Variables:
@@ -30,9 +33,9 @@ class Variables:
                 self._values_by_stage[words[2]] = self._values
         elif one.keyword in ("ARG", "ENV"):
             for name, value in self._assignments(one).items():
-                self._values.pop(name, None)
-                if value is not None:
-                    self._values[name] = value
+                self._set(name, value)
+        elif one.keyword == "WORKDIR":
+            self._set(_WORKDIR, self.absolute_path(one.rest.strip('"')))
 
     def expand(self, text: str) -> str | None:
         """Replace the variables in `text`, or return None if the result isn't certain."""
@@ -40,6 +43,20 @@ class Variables:
             if match[0] != "\\$" and (match[1] or match[2]) not in self._values:
                 return None
         return "$".join(expand(part, self._values) for part in text.split("\\$"))
+
+    def is_stage(self, name: str) -> bool:
+        return name.lower() in self._values_by_stage
+
+    def absolute_path(self, text: str) -> str | None:
+        """Resolve a path against the working directory. Return None if the result isn't certain."""
+        path = self.expand(text)
+        joined = "" if path is None else posixpath.join(self._values.get(_WORKDIR, ""), path)
+        return posixpath.normpath(joined) if joined.startswith("/") else None
+
+    def _set(self, name: str, value: str | None) -> None:
+        self._values.pop(name, None)
+        if value is not None:
+            self._values[name] = value
 
     def _assignments(self, one: Instruction) -> dict[str, str | None]:
         """Return the values that an ARG or ENV sets. None stands for an unknown value."""

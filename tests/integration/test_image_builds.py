@@ -199,14 +199,15 @@ def digest_of(content: str) -> str:
 
 
 NEW_SYNTAX = r"""# syntax=docker/dockerfile:1.4
-FROM --platform=$BUILDPLATFORM base:1 AS tools
+FROM --platform=$BUILDPLATFORM base:1 AS Tools
 ARG WHO
-RUN --mount=type=cache,target=/cache --mount=type=bind,source=deep,target=/in <<EOF
+WORKDIR /work
+RUN --mount=target=cache,type=cache,sharing=private --mount=source=deep,target=in <<EOF
 mkdir /made
 # It's a "comment".
 printf '%s\n' "$WHO" \
   'a\tb' $((1<<3)) >/made/script
-cp /in/file /made/bound
+cp /work/in/file /made/bound
 EOF
 RUN cat <<-ONE >/made/one && cat <<'TWO' >/made/two
 	for $WHO
@@ -217,7 +218,7 @@ RUN <<EOF
 #!/bin/busybox cat
 printed by its interpreter
 EOF
-RUN --mount=type=secret,id=token cp /run/secrets/token /made/token \
+RUN --mount=type=secret,id=token,required cp /run/secrets/token /made/token \
  && stat -f -c 'kept on %T' /run/secrets/token
 COPY <<three <<'four' /made/
 for $WHO
@@ -229,6 +230,7 @@ COPY --chmod=710 --chown=7 <<EOF /inline
 EOF
 COPY --link --from=tools /made /made
 COPY --link --chmod=751 deep/file /mode
+HEALTHCHECK --start-interval=1s CMD true
 FROM not-needed.invalid/image
 """
 

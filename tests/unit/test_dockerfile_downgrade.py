@@ -54,6 +54,8 @@ def test_instructions_keep_their_lines_and_other_flags():
     "text",
     [
         "FROM a\r\nRUN make",
+        "# syntax=docker/dockerfile:1\nFROM a\nCOPY --chmod=+x b /\n",
+        "# syntax=docker/dockerfile:1\nFROM a\nADD https://example.com/b.git#v1 /b\n",
         "# syntax=example.com/other\nFROM a\n",
         "FROM a\nCOPY <<E /file\nRUN <<X $UNKNOWN\nE\n",
         "FROM a\nRUN <<E\n",
@@ -91,6 +93,32 @@ def test_copied_heredoc_is_rewritten_only_if_certain(before, written, content):
     assert file == f"{content}\n"
     assert parse(older.text)[-1].rest == f"--from={older.files_image} {path} /file"
     assert downgrade(text, {"GIVEN": "yes"}, pull=True).text == text
+
+
+@pytest.mark.parametrize(
+    ("before", "written", "older"),
+    [
+        ("WORKDIR /a", "type=bind,source=x,target=x", "type=bind,source=x,target=/a/x"),
+        ("ENV A=/a\nWORKDIR $A\nWORKDIR b/", "target=.,rw", "type=bind,target=/a/b,rw"),
+        ("WORKDIR /a\nFROM first", "dst=../c,type=cache", "type=cache,dst=/c"),
+        ("ARG C=/c", "type=cache,target=$C,id=${C}-$X", "type=cache,target=/c,id=${C}-$X"),
+        ("WORKDIR /a\nWORKDIR $HOME", "type=cache,target=c", "type=cache,target=c"),
+        ("", "type=secret,id=s,required", "type=secret,id=s,required=true"),
+        ("FROM b", "from=First,dst=/B", "type=bind,from=first,dst=/B"),
+        ("WORKDIR relative", "type=cache,target=c", "type=cache,target=c"),
+        ('ARG C="/c d"', "type=cache,target=$C", "type=cache,target=$C"),
+    ],
+)
+def test_mount_is_spelled_for_older_builders(before, written, older):
+    text = downgrade(f"FROM a AS first\n{before}\nRUN --mount={written} make\n", {}).text
+    assert parse(text)[-1].rest == f"--mount={older} make"
+
+
+def test_stage_names_become_lower_case():
+    text = "FROM a:RC AS Up\nFROM UP\nCOPY --from=uP A B\nCOPY --from=b:RC A B\n"
+    assert downgrade(text, {}).text == (
+        "FROM a:RC AS up\nFROM up\nCOPY --from=up A B\nCOPY --from=b:RC A B\n"
+    )
 
 
 def test_heredoc_without_an_end_is_refused():

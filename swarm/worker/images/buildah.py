@@ -169,7 +169,7 @@ def _build_flags(settings: api.BuildSettings) -> list[str]:
     flags += [f"--build-arg={key}={value}" for key, value in settings.build_args.items()]
     flags += [f"--label={key}={value}" for key, value in settings.labels.items()]
     flags += [f"--secret=id={name},env=SECRET_{name}" for name in settings.secrets]
-    flags += [f"--target={settings.target}"] if settings.target else []
+    flags += [f"--target={settings.target.lower()}"] if settings.target else []
     flags += [f"--platform={settings.platform}"] if settings.platform else []
     flags += ["--no-cache"] if settings.no_cache else []
     return flags
