@@ -55,7 +55,8 @@ def parse_gpus(text: str) -> api.DeviceRequest:
             case "capabilities":
                 request.capabilities[:] = value.split(",")
             case "options":
-                request.options.update(one.partition("=")[::2] for one in _split_fields(value))
+                for name, _, setting in (one.partition("=") for one in _split_fields(value)):
+                    request.options[name] = setting
             case _:
                 raise ValueError(f"unexpected key '{key}' in '{field}'")
     if "gpu" not in request.capabilities:
@@ -76,4 +77,4 @@ def parse_device_count(text: str) -> int:
 
 def _split_fields(text: str) -> list[str]:
     """Split at the commas that aren't in double quotes."""
-    return next(csv.reader(text.splitlines()), [])
+    return [field for row in csv.reader(text.splitlines()) for field in row]

@@ -94,8 +94,8 @@ def walk_from_outside(
     Return an empty list if the port is closed, or if the agent's proxy serves it.
     """
     router = routers[node_id]
-    keys = (("published", protocol, port), ("published_at", protocol, port, address))
-    if all(router.find_value(*key) is None for key in keys):
+    everywhere = router.find_value("published", protocol, port)
+    if everywhere is None and router.find_value("published_at", protocol, port, address) is None:
         return []
     outcomes: list[Outcome] = []
     for target in _list_targets(router, "ports", "port_slots", (protocol, port)) or [""]:

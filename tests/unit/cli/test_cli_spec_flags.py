@@ -483,3 +483,20 @@ def test_unmatched_removal_is_reported_along_with_args() -> None:
     spec = create_spec(flags_of(create, "demo:1"), "demo:1", ["old"])
     flags = flags_of(update, "--args", "new", "--env-rm", "A", "web")
     assert removals_without_effect(spec, flags) == ["--env-rm A"]
+
+
+def test_update_changes_and_removes_host_access() -> None:
+    given = "--privileged --pid host --gpus all --device /dev/a --device /dev/b:/dev/c:r"
+    container = changed(
+        f"{given} --security-opt no-new-privileges",
+        *("--privileged=false", "--pid", "private", "--ipc", "host", "--gpus", "none"),
+        *("--device-rm", "/dev/c", "--security-opt", "seccomp=unconfined"),
+    ).task.container
+    assert (container.privileged, container.host_pid, container.host_ipc) == (False, False, True)
+    assert [*container.devices, *container.device_requests] == [api.Device(source="/dev/a")]
+    assert container.privileges == api.Privileges(seccomp_mode="unconfined")
+
+
+def test_publish_rm_with_an_address_keeps_the_others() -> None:
+    spec = changed("-p 127.0.0.1:80:80 -p [::1]:80:80", "--publish-rm", "127.0.0.1::80")
+    assert display_ports(spec.endpoint.ports) == "[::1]:80->80/tcp"

@@ -82,3 +82,11 @@ def test_swarmd_refuses_a_bad_flag_in_one_line_with_125(words: list[str], said: 
     assert line.startswith("swarmd: ")
     assert said in line
     assert not done.stdout
+
+
+def test_allow_takes_lists_commas_and_groups() -> None:
+    assert load_config({}, {}).allow == ()
+    config = load_config({"allow": ["devices,privileged"]}, {})
+    assert config.allow == ("privileged", "devices", "host-pid", "host-ipc")
+    with pytest.raises(ConfigError, match="allow: unknown host access 'root'"):
+        load_config({}, {"SWARMD_ALLOW": "devices,root"})

@@ -66,7 +66,10 @@ class DeviceEdits:
             self.add_node(source, node["path"], node.get("permissions", ""))
         for mount in edits.get("mounts") or ():
             place = {"source": mount["hostPath"], "destination": mount["containerPath"]}
-            kind = {"type": mount.get("type") or "bind", "options": mount.get("options") or []}
+            kind: Json = {
+                "type": mount.get("type") or "bind",
+                "options": mount.get("options") or [],
+            }
             self.mounts.append(place | kind)
         for hook in edits.get("hooks") or ():
             self.hooks.setdefault(hook.pop("hookName"), []).append(hook)
