@@ -13,6 +13,7 @@ from swarm import api
 from swarm.client.client import Client
 from swarm.client.errors import AmbiguousError, NotFoundError, SwarmError
 from swarm.model.containers import Container, is_container, object_id_of
+from swarm.model.stacks import CONTAINER_NAME_LABEL
 from swarm.model.tasks import is_terminal
 
 _HEX_DIGITS = frozenset("0123456789abcdef")
@@ -70,6 +71,23 @@ def get_container(client: Client, reference: str) -> Container:
         if found:
             return found[0]
     raise NotFoundError(f"No such container: {reference}")
+
+
+def get_by_container_name(client: Client, name: str) -> api.ServiceView:
+    """Find the service that has this `container_name` in its Compose file.
+
+    Raise NotFoundError, or AmbiguousError if several stacks use the name.
+    """
+    services = client.services.list()
+    found = [v for v in services if v.spec.annotations.labels.get(CONTAINER_NAME_LABEL) == name]
+    if len(found) > 1:
+        names = ", ".join(view.service.name for view in found)
+        raise AmbiguousError(
+            f"Several services have the container name {name}. Use one of {names}."
+        )
+    if not found:
+        raise NotFoundError(f"Error: no such container: {name}")
+    return found[0]
 
 
 @dataclass

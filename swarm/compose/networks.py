@@ -17,20 +17,24 @@ from swarm.model.stacks import DEFAULT_NETWORK, STACK_LABEL
 # Single-host Compose files often use the "bridge" driver, which we treat as "overlay".
 _DRIVERS = ("", OVERLAY, "bridge")
 _IGNORED_REASONS = {
-    "ipv4_address": "the cluster chooses addresses. Use the service's name.",
     "ipv6_address": "networks have only IPv4",
 }
 
 
 def parse_references(
-    service: str, fields: Fields, project: Project, names: Names, notes: list[Note]
+    service: str,
+    container_name: str,
+    fields: Fields,
+    project: Project,
+    names: Names,
+    notes: list[Note],
 ) -> list[api.NetworkReference]:
     """Return a service's network attachments.
 
     Raise ComposeError if its settings conflict. The Compose service name and `container_name`
     become DNS aliases on each overlay network. In Docker Compose, `hostname` does too.
     """
-    own_names = [name for name in (service, fields.text("container_name")) if name]
+    own_names = [name for name in (service, container_name) if name]
     hostname = fields.node.get("hostname")
     if project.dialect is Dialect.COMPOSE and isinstance(hostname, Scalar):
         own_names += filter(ALIAS.fullmatch, [hostname.text])
@@ -50,6 +54,7 @@ def parse_references(
         reference = api.NetworkReference(network_id=name, implicit=key not in project.networks)
         if name not in PREDEFINED:
             reference.aliases.extend(dict.fromkeys([*own_names, *settings.text_list("aliases")]))
+            reference.fixed_address = settings.text("ipv4_address")
         references.append(reference)
         notes += settings.unread_notes(_IGNORED_REASONS)
     return references
@@ -106,7 +111,7 @@ def _parse_spec(name: str, fields: Fields, stack: str, notes: list[Note]) -> api
 
 def _apply_ipam(spec: api.NetworkSpec, ipam: Fields, notes: list[Note]) -> None:
     if ipam.text("driver") not in ("", "default"):
-        notes.append(ipam.note("driver", "is ignored: the cluster chooses addresses"))
+        notes.append(ipam.note("driver", "is ignored: only the default driver is supported"))
     for config in ipam.section_list("config"):
         subnet, gateway = config.text("subnet"), config.text("gateway")
         if spec.subnet or ":" in subnet:

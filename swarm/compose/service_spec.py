@@ -22,7 +22,7 @@ from swarm.compose.ports import apply_ports
 from swarm.compose.project import Note, Project
 from swarm.compose.secrets_configs import apply_files
 from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text, at_path
-from swarm.model.stacks import IMAGE_LABEL, STACK_LABEL
+from swarm.model.stacks import CONTAINER_NAME_LABEL, IMAGE_LABEL, STACK_LABEL
 
 # Maps ignored Compose keys to the explanation shown in their warning.
 _IGNORED_REASONS = {
@@ -60,6 +60,8 @@ def service_spec(
         task=task,
     )
     spec.annotations.labels[IMAGE_LABEL] = container.image
+    if container_name := fields.text("container_name"):
+        spec.annotations.labels[CONTAINER_NAME_LABEL] = container_name
     apply_restart(spec.task, fields, _default_restart(node, container, project.dialect, completes))
     apply_deploy(spec, fields)
     apply_ports(spec, fields, notes)
@@ -68,7 +70,7 @@ def service_spec(
     apply_files(spec.task.container, fields, project, names)
     _apply_log_driver(spec.task, fields)
     _apply_dependencies(spec, fields, names, notes)
-    spec.task.networks.extend(parse_references(name, fields, project, names, notes))
+    spec.task.networks.extend(parse_references(name, container_name, fields, project, names, notes))
     notes += _renamed_links(fields)
     _apply_platform(spec.task, fields)
     return spec, [*notes, *fields.unread_notes(_IGNORED_REASONS)]

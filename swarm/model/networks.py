@@ -48,6 +48,10 @@ def predefined_network_of(task: api.TaskSpec) -> str:
     return next((n.network_id for n in task.networks if n.network_id in PREDEFINED), "")
 
 
+def fixed_addresses_of(references: Iterable[api.NetworkReference]) -> list[str]:
+    return [reference.fixed_address for reference in references if reference.fixed_address]
+
+
 def overlay_networks_of(task: api.TaskSpec) -> list[api.NetworkReference]:
     return [network for network in task.networks if network.network_id not in PREDEFINED]
 

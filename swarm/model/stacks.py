@@ -13,6 +13,8 @@ VERSION_OF_LABEL = "swarm.version-of"
 ANONYMOUS_LABEL = "com.docker.volume.anonymous"
 # This label marks the services that `swarmctl run` created.
 RUN_LABEL = "swarm.run"
+# This label holds the `container_name` of a service in a Compose file.
+CONTAINER_NAME_LABEL = "swarm.container-name"
 # On a container of `compose run`, this label holds the name of the service that it was made of.
 ONE_OFF_OF_LABEL = "swarm.one-off-of"
 # The network that a stack's services join if they don't list any networks.

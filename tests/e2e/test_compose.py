@@ -107,6 +107,9 @@ def test_exit_code_from_stops_the_other_services(project: Project):
     done = project.run("up --exit-code-from test")
     assert done.returncode == 7, done.stderr
     assert project.do("ps -q") == ""
+    project.do("start db")
+    assert project.local.do("exec", "my-db", "echo", "found") == "found\n"
+    assert project.local.do("logs", "my-db") == project.do("logs --no-log-prefix db")
 
 
 @pytest.mark.parametrize(
@@ -187,6 +190,25 @@ def test_run_has_the_settings_of_its_service(project: Project):
     name = project.do("run -d -P web").strip()
     until(lambda: "->8000/tcp" in project.do("ps -a web"), saying="its port")
     assert name in project.do("down -t 0")
+
+
+def test_fixed_address_follows_its_service_to_a_node(project: Project):
+    project.local.do("network", "create", "outside")
+    for node in ("manager-1", "worker-1"):
+        project.write(f"""
+            services:
+              db:
+                <<: *demo
+                networks: {{own: {{ipv4_address: 172.28.5.9}}}}
+                deploy: {{placement: {{constraints: [node.hostname=={node}]}}}}
+              web: {{<<: *demo, networks: [own, outside]}}
+            networks:
+              own: {{ipam: {{config: [subnet: 172.28.5.0/24]}}}}
+              outside: {{external: true}}
+            """)
+        project.do("up -d")
+        assert "inet 172.28.5.9/" in project.do("exec db ip address")
+        until(lambda: not project.run("exec web nc -w 1 172.28.5.9 8000").returncode, saying=node)
 
 
 def test_watch_syncs_restarts_and_rebuilds(project: Project):

@@ -158,6 +158,7 @@ class NetworkReference(_message.Message):
     ALIASES_FIELD_NUMBER: _builtins.int
     IMPLICIT_FIELD_NUMBER: _builtins.int
     ENCRYPTED_FIELD_NUMBER: _builtins.int
+    FIXED_ADDRESS_FIELD_NUMBER: _builtins.int
     network_id: _builtins.str
     """A request may give an id, a prefix of one, or a name. Managers store the full id. The
     predefined networks have the ids "host" and "none".
@@ -170,6 +171,10 @@ class NetworkReference(_message.Message):
     """
     encrypted: _builtins.bool
     """Managers copy this from the network, so that a spec alone tells which nodes can run it."""
+    fixed_address: _builtins.str
+    """The IPv4 address, such as "10.0.1.31", that the service's only task gets on this network. If
+    empty, the scheduler chooses one.
+    """
     @_builtins.property
     def aliases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """More names by which other tasks on this network find the service."""
@@ -182,10 +187,11 @@ class NetworkReference(_message.Message):
         aliases: _abc.Iterable[_builtins.str] | None = ...,
         implicit: _builtins.bool = ...,
         encrypted: _builtins.bool = ...,
+        fixed_address: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["aliases", b"aliases", "encrypted", b"encrypted", "implicit", b"implicit", "network_id", b"network_id", "network_name", b"network_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["aliases", b"aliases", "encrypted", b"encrypted", "fixed_address", b"fixed_address", "implicit", b"implicit", "network_id", b"network_id", "network_name", b"network_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

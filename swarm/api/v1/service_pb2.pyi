@@ -1370,6 +1370,7 @@ class Service(_message.Message):
     REGISTRY_AUTH_FIELD_NUMBER: _builtins.int
     QUARANTINE_FIELD_NUMBER: _builtins.int
     ADDRESSES_FIELD_NUMBER: _builtins.int
+    RESERVED_ADDRESSES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     name: _builtins.str
     """The name is unique among services."""
@@ -1413,6 +1414,10 @@ class Service(_message.Message):
     def addresses(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.NetworkAddress]:
         """One virtual address for each of its networks. There are none in endpoint mode dnsrr."""
 
+    @_builtins.property
+    def reserved_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The fixed addresses in the spec. Nobody else gets them, even while the service has no task."""
+
     def __init__(
         self,
         *,
@@ -1429,10 +1434,11 @@ class Service(_message.Message):
         registry_auth: _builtins.str = ...,
         quarantine: _types_pb2.Quarantine | None = ...,
         addresses: _abc.Iterable[_network_pb2.NetworkAddress] | None = ...,
+        reserved_addresses: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "pending", b"pending", "quarantine", b"quarantine", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "held", b"held", "id", b"id", "meta", b"meta", "name", b"name", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "revision", b"revision", "task_revision", b"task_revision", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "held", b"held", "id", b"id", "meta", b"meta", "name", b"name", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "task_revision", b"task_revision", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -38,7 +38,7 @@ from swarm.compose.mounts import apply_volume
 from swarm.compose.names import Names
 from swarm.compose.project import Project
 from swarm.model.containers import REMOVE_AFTER_NS
-from swarm.model.stacks import ONE_OFF_OF_LABEL, RUN_LABEL
+from swarm.model.stacks import CONTAINER_NAME_LABEL, ONE_OFF_OF_LABEL, RUN_LABEL
 
 # With the 13 characters of "-run-" and a random suffix, a name stays within its limit of 63.
 _NAME_START_MAX = 50
@@ -132,14 +132,17 @@ def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.Servi
         flags["name"] or f"{service[:_NAME_START_MAX]}-run-{secrets.token_hex(4)}"
     )
     spec.annotations.labels.update({RUN_LABEL: "true", ONE_OFF_OF_LABEL: service})
+    spec.annotations.labels.pop(CONTAINER_NAME_LABEL, "")
     spec.replicated.replicas = 1
     spec.task.restart.CopyFrom(api.RestartPolicy(condition=api.RESTART_CONDITION_NONE))
     if flags["rm"]:
         spec.remove_after_ns = 0 if flags["detach"] else REMOVE_AFTER_NS
     published = chain[api.PortConfig].from_iterable(flags["publish"])
     spec.endpoint.ports.extend(original.endpoint.ports if flags["service_ports"] else published)
-    for network in spec.task.networks if not flags["use_aliases"] else ():
-        network.ClearField("aliases")
+    for network in spec.task.networks:
+        network.ClearField("fixed_address")
+        if not flags["use_aliases"]:
+            network.ClearField("aliases")
     container = spec.task.container
     # The service's health check would fail for another command, and so stop the container.
     container.health_check.CopyFrom(api.HealthCheck(test=["NONE"]))

@@ -17,6 +17,7 @@ from swarm.cli.service.create import read_env_flags
 from swarm.cli.service.flags import ENV
 from swarm.cli.service.values import merge_env
 from swarm.client import Client, NotFoundError
+from swarm.client.containers import get_by_container_name
 
 _DISCONNECT_HINT = "If the container's node is up, the command was stopped."
 
@@ -95,7 +96,7 @@ def _find_tasks(client: Client, reference: str) -> list[api.Task]:
         view = client.tasks.get(reference)
         return [view.task] if _is_running(view) else []
     except NotFoundError:
-        raise NotFoundError(f"Error: no such container: {reference}") from None
+        return running_tasks(client, get_by_container_name(client, reference).service.id)
 
 
 def _single_task(tasks: Sequence[api.Task], reference: str) -> api.Task:

@@ -13,7 +13,8 @@ from swarm.cli.container.list import IsServiceError, find_container, watch_tasks
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.session import Session
 from swarm.cli.service.logs import LogWriter, container_log_flags, print_logs
-from swarm.client import Client, SwarmError
+from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client.containers import get_by_container_name
 from swarm.model.tasks import is_terminal
 
 
@@ -28,6 +29,8 @@ def logs(session: Session, reference: str, follow: bool, timestamps: bool, **fla
         reference, is_container = find_container(session.client, reference).service.id, True
     except IsServiceError:
         is_container = False  # Service and task logs get a prefix on each line.
+    except NotFoundError:
+        reference, is_container = get_by_container_name(session.client, reference).service.id, True
     print_logs(
         session.client, [reference], raw=is_container, details=False, no_resolve=False,
         no_task_ids=True, no_trunc=False, follow=follow, until_stopped=is_container,

@@ -56,6 +56,11 @@ def test_network_keys_reach_the_spec(files):
     assert "config[0].subnet is ignored" in str(note)
 
 
+def test_fixed_address_reaches_the_spec(files):
+    stack = read_stack(files, "networks: {a: {ipv4_address: 10.9.0.5}}", "a: {}")
+    assert (stack.services[0].task.networks[0].fixed_address, stack.notes) == ("10.9.0.5", [])
+
+
 def test_network_mode_with_networks_is_refused(files):
     with pytest.raises(ComposeError, match="network_mode can't be used together with networks"):
         read_stack(files, "network_mode: host, networks: [default]")

@@ -6,20 +6,20 @@ rejects duplicates.
 """
 
 import hashlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.store.address_index import addresses_held_by, parse_subnet
 from swarm.manager.core.store.kinds import by_number
-from swarm.model.networks import NODE_NUMBER_MAX, overlay_networks_of
+from swarm.model.networks import NODE_NUMBER_MAX, fixed_addresses_of, ip_of, overlay_networks_of
 
 # A subnet's network, gateway and broadcast addresses are never allocated.
 _RESERVED_ADDRESSES = 3
 
 
 class AddressUnavailable(Exception):  # noqa: N818  # an expected outcome
-    """A network or address pool is full, or the network no longer exists."""
+    """A network or address pool is full, a fixed address is in use, or the network is gone."""
 
 
 def pick_service_addresses(
@@ -29,12 +29,28 @@ def pick_service_addresses(
     networks = _require_networks(view, overlay_networks_of(spec.task))
     if spec.endpoint.mode == api.ENDPOINT_MODE_DNSRR:
         return []
-    kept = {address.network_id: address for address in service.addresses}
-    return [kept.get(row.id) or _pick_address(view, row, service.id) for row in networks]
+    fixed = fixed_addresses_of(spec.task.networks)
+    kept = {each.network_id: each for each in service.addresses if ip_of(each) not in fixed}
+    return [kept.get(row.id) or _pick_address(view, row, service.id, fixed) for row in networks]
+
+
+def reserve_addresses(view: View, service: api.Service, spec: api.ServiceSpec) -> list[str]:
+    """Return the spec's fixed addresses. Raise AddressUnavailable if another service has one.
+
+    A task that has one of them is no obstacle. The service's task waits until that task has ended.
+    """
+    fixed = fixed_addresses_of(spec.task.networks)
+    for ip in fixed:
+        is_used = view.addresses.is_taken(ip) or view.addresses.count_reservers(ip)
+        for other in view.services() if is_used and ip not in service.reserved_addresses else ():
+            owned = (*other.reserved_addresses, *map(ip_of, other.addresses))
+            if other.id != service.id and ip in owned:
+                raise AddressUnavailable(f"address {ip} is already in use by service {other.name}")
+    return fixed
 
 
 def pick_task_addresses(
-    view: View, task_id: str, references: Iterable[api.NetworkReference], *, publishes: bool
+    view: View, task_id: str, references: Collection[api.NetworkReference], *, publishes: bool
 ) -> list[api.NetworkAddress]:
     """Return a task's address on each of its networks, with the primary address first.
 
@@ -45,7 +61,13 @@ def pick_task_addresses(
     networks.sort(key=lambda n: (n.spec.internal, n.spec.encrypted, n.spec.annotations.name))
     if publishes and all(row.spec.internal or row.spec.encrypted for row in networks):
         networks[:0] = filter(None, [view.ingress_network()])
-    addresses = [_pick_address(view, network, task_id) for network in networks]
+    fixed = {reference.network_id: reference.fixed_address for reference in references}
+    addresses = [
+        _take_address(view, row, ip)
+        if (ip := fixed.get(row.id))
+        else _pick_address(view, row, task_id)
+        for row in networks
+    ]
     if addresses:
         addresses[0].primary = True
     return addresses
@@ -67,7 +89,17 @@ def _require_networks(view: View, references: Iterable[api.NetworkReference]) ->
     return networks
 
 
-def _pick_address(view: View, network: api.Network, owner_id: str) -> api.NetworkAddress:
+def _take_address(view: View, network: api.Network, ip: str) -> api.NetworkAddress:
+    if view.addresses.is_taken(ip):
+        hint = _down_node_hint(view, lambda address: ip_of(address) == ip)
+        raise AddressUnavailable(f"another task still has the address {ip}{hint}")
+    prefix_length = network.subnet.partition("/")[2]
+    return api.NetworkAddress(network_id=network.id, address=f"{ip}/{prefix_length}")
+
+
+def _pick_address(
+    view: View, network: api.Network, owner_id: str, avoided: Collection[str] = ()
+) -> api.NetworkAddress:
     subnet = parse_subnet(network.subnet)
     assert subnet is not None, "a network's subnet is validated when it is created"
     size = subnet.num_addresses
@@ -75,22 +107,23 @@ def _pick_address(view: View, network: api.Network, owner_id: str) -> api.Networ
     if view.addresses.count_taken(network.id) < usable:
         for offset in _search_order(owner_id, size):
             ip = str(subnet.network_address + offset)
-            if 0 < offset < size - 1 and ip != network.gateway and not view.addresses.is_taken(ip):
+            is_usable = 0 < offset < size - 1 and ip != network.gateway and ip not in avoided
+            if is_usable and view.addresses.is_free(ip):
                 return api.NetworkAddress(network_id=network.id, address=f"{ip}/{subnet.prefixlen}")
     raise AddressUnavailable(
         f"network {network.spec.annotations.name} has no free address: {usable} of {usable} in use"
-        + _down_node_hint(view, network)
+        + _down_node_hint(view, lambda address: address.network_id == network.id)
     )
 
 
-def _down_node_hint(view: View, network: api.Network) -> str:
+def _down_node_hint(view: View, is_needed: Callable[[api.NetworkAddress], bool]) -> str:
     """Return a hint for the error message if down nodes still hold task addresses.
 
     Otherwise return an empty string.
     """
     for node in view.nodes_not_ready():
         held = (a for task in view.tasks_of_node(node.id) for a in addresses_held_by(task))
-        if any(address.network_id == network.id for address in held):
+        if any(map(is_needed, held)):
             name = node.description.hostname or node.id
             return f". Tasks on node {name} keep theirs until it returns or you remove it"
     return ""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarm import api
 from swarm.manager.core.allocator import ports
-from swarm.manager.core.allocator.addresses import pick_service_addresses
+from swarm.manager.core.allocator.addresses import pick_service_addresses, reserve_addresses
 from swarm.manager.core.entry_order import keep_entry_order
 from swarm.manager.core.store import View, revision_id
 from swarm.manager.core.store.kinds import image_id_of
@@ -83,7 +83,9 @@ def with_endpoints(view: View, current: api.Service, spec: api.ServiceSpec) -> a
     del service.ports[:]
     service.ports.extend(filled)
     service.ClearField("addresses")
+    service.ClearField("reserved_addresses")
     if spec.task.networks:
+        service.reserved_addresses.extend(reserve_addresses(view, current, spec))
         service.addresses.extend(pick_service_addresses(view, current, spec))
     return service
 

@@ -36,6 +36,7 @@ from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.store import is_down
 from swarm.model import restart
 from swarm.model.limits import time_after
+from swarm.model.networks import fixed_addresses_of
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 from swarm.model.units import NS_PER_SECOND
 
@@ -388,11 +389,14 @@ def may_stay(ctx: PassContext, task: api.Task, demand: Demand | None = None) -> 
 def may_await_drain(ctx: PassContext, task: api.Task) -> bool:
     """Return True if the task may keep running until a rolling drain replaces it."""
     node = ctx.node_of(task)
+    if node is None or not node_rules.is_rolling_drain(node):
+        return False
+    demand = ctx.demand(task.service_id, task.revision)
     return (
-        node_rules.is_rolling_drain(node)
-        and task.status.state == api.TASK_STATE_RUNNING
-        and node is not None
-        and ctx.demand(task.service_id, task.revision).allows_node(node)
+        task.status.state == api.TASK_STATE_RUNNING
+        and demand.allows_node(node)
+        # The replacement can't start while this task has its address.
+        and not fixed_addresses_of(demand.networks)
     )
 
 

@@ -38,6 +38,10 @@ class AddressIndex:
         self._base = base
         self.holders_by_ip: dict[str, int] = {}
         self.count_by_network: dict[str, int] = {}
+        # The number of services that have each fixed address in their spec.
+        self.reservers_by_ip: dict[str, int] = {}
+        # On a draft, the fixed addresses of services that the same request has yet to deploy.
+        self.upcoming: set[str] = set()
         # The number of duplicate IP address allocations. Transactions that add a duplicate are
         # rejected.
         self.duplicates = 0
@@ -52,6 +56,18 @@ class AddressIndex:
             self._count_addresses(addresses_held_by(old), -1)
         if new is not None and new.addresses:
             self._count_addresses(addresses_held_by(new), +1)
+        for row, sign in ((old, -1), (new, +1)):
+            for ip in row.reserved_addresses if isinstance(row, api.Service) else ():
+                self._count_use(self.reservers_by_ip, ip, sign)
+
+    def count_reservers(self, ip: str) -> int:
+        """Return how many services have this fixed address, whether or not a task uses it."""
+        in_base = self._base.count_reservers(ip) if self._base is not None else 0
+        return in_base + self.reservers_by_ip.get(ip, 0)
+
+    def is_free(self, ip: str) -> bool:
+        """Return True if the address may be given to any service or task."""
+        return not (self.is_taken(ip) or self.count_reservers(ip) or ip in self.upcoming)
 
     def is_taken(self, ip: str) -> bool:
         """Return True if the address is in use, even if an uncommitted change releases it."""
@@ -67,10 +83,13 @@ class AddressIndex:
         in_base = self._base.subnets_in_use() if self._base is not None else []
         return [*in_base, *filter(None, map(parse_subnet, self._sample_by_network.values()))]
 
+    def _count_use(self, users_by_ip: dict[str, int], ip: str, sign: int) -> None:
+        users = _add_count(users_by_ip, ip, sign)
+        self.duplicates += (users > 1) - (users - sign > 1)
+
     def _count_addresses(self, addresses: Iterable[api.NetworkAddress], sign: int) -> None:
         for address in addresses:
-            holders = _add_count(self.holders_by_ip, ip_of(address), sign)
-            self.duplicates += (holders > 1) - (holders - sign > 1)
+            self._count_use(self.holders_by_ip, ip_of(address), sign)
             if _add_count(self.count_by_network, address.network_id, sign):
                 self._sample_by_network.setdefault(address.network_id, address.address)
             else:

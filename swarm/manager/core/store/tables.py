@@ -240,6 +240,7 @@ class Tables(View):
             "tallies": self._dirty.tallies,
             "tasks of specs": self._dirty.tasks_of_spec,
             "addresses": (self.addresses.holders_by_ip, self.addresses.count_by_network),
+            "reserved addresses": self.addresses.reservers_by_ip,
             "size": self._size,
             "services to prune": self._to_prune,
         }

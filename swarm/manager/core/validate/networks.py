@@ -91,6 +91,8 @@ def resolve_references(view: View, spec: api.ServiceSpec) -> None:
         joined.add(network.id)
         _check_joinable(network, spec)
         _check_aliases(reference)
+        if reference.fixed_address:
+            _check_fixed_address(network, reference.fixed_address, spec)
 
 
 def check_exist(view: View, service: api.Service, revision: int, earlier: api.ServiceSpec) -> None:
@@ -164,11 +166,7 @@ def _check_subnet(spec: api.NetworkSpec) -> None:
                 f"subnet {subnet} overlaps with {reserved}, which is reserved for {purpose}. "
                 "Choose another subnet."
             )
-    try:
-        is_inside = not spec.gateway or subnet[0] < IPv4Address(spec.gateway) < subnet[-1]
-    except ValueError:
-        is_inside = False
-    if not is_inside:
+    if spec.gateway and not _is_host_address(spec.gateway, subnet):
         raise InvalidRequest(f"the gateway must be an address from {subnet[1]} to {subnet[-2]}")
 
 
@@ -234,6 +232,30 @@ def _is_standalone(spec: api.ServiceSpec) -> bool:
     """Return True for a container of `run`. One of `compose run` joins what its service joins."""
     labels = spec.annotations.labels
     return RUN_LABEL in labels and ONE_OFF_OF_LABEL not in labels
+
+
+def _check_fixed_address(network: api.Network, ip: str, spec: api.ServiceSpec) -> None:
+    name, subnet = network.spec.annotations.name, parse_subnet(network.subnet)
+    if subnet is None:
+        raise InvalidRequest(f"network {name} has no addresses of its own")
+    if not _is_host_address(ip, subnet) or ip == network.gateway:
+        raise InvalidRequest(
+            f"the address on network {name} must be from {subnet[1]} to {subnet[-2]}, and not "
+            f"the gateway {network.gateway}"
+        )
+    overlaps = api.UPDATE_ORDER_START_FIRST in (spec.update.order, spec.rollback.order)
+    if overlaps or not spec.HasField("replicated") or spec.replicated.replicas > 1:
+        raise InvalidRequest(
+            f"Only one task at a time can have the address {ip}. Use one replica and the update "
+            "order stop-first, or leave the address out."
+        )
+
+
+def _is_host_address(ip: str, subnet: IPv4Network) -> bool:
+    try:
+        return subnet[0] < IPv4Address(ip) < subnet[-1]
+    except ValueError:
+        return False
 
 
 def _check_aliases(reference: api.NetworkReference) -> None:

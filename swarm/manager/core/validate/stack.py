@@ -22,6 +22,7 @@ from swarm.manager.core.store.ports import PortKey, port_key
 from swarm.manager.core.validate import networks, objects, secrets_configs, service, stack_versions
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model.messages import copy_with
+from swarm.model.networks import fixed_addresses_of
 from swarm.model.stacks import STACK_LABEL
 
 _Spec = TypeVar("_Spec", api.ServiceSpec, api.NetworkSpec, api.SecretSpec, api.ConfigSpec)
@@ -63,6 +64,7 @@ def deploy(
     taken = {port_key(port) for spec in specs for port in spec.endpoint.ports}
     for spec in specs:
         work.release_ports(spec, taken)
+        work.draft.addresses.upcoming.update(fixed_addresses_of(spec.task.networks))
     for spec in specs:
         name = spec.annotations.name
         with _prefix_errors(f"service {name}"):

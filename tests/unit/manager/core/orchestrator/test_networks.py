@@ -143,6 +143,91 @@ def test_down_node_keeps_addresses_until_it_is_removed(routed):
     assert len(routed.running(web)) == 5
 
 
+def create_fixed(cluster, name="db", ip="10.9.0.5", replicas=1):
+    return create_service(cluster, name, "back", replicas, fixed_address=ip)
+
+
+def test_fixed_address_is_kept_free_while_its_service_stops(routed):
+    create_network(routed, "back", subnet="10.9.0.0/29")
+    db = create_fixed(routed, replicas=0)
+    web = create_service(routed, "web", "back", 4, DNSRR)
+    assert len(addresses_of(routed.tasks(web))) == 3
+    routed.scale(db, 1)
+    assert addresses_of(routed.tasks(db)) == ["10.9.0.5/29"]
+
+
+@pytest.mark.parametrize("cause", ["crash", "update", "rolling drain", "lost node"])
+def test_fixed_address_passes_to_the_next_task(routed, cause):
+    create_network(routed, "back", subnet="10.9.0.0/24")
+    db = create_fixed(routed)
+    routed.obey()
+    (old,) = routed.running(db)
+    if cause == "crash":
+        routed.report(old, api.TASK_STATE_FAILED)
+    elif cause == "update":
+        spec = service_spec(routed, "db", "back", fixed_address="10.9.0.5")
+        spec.task.force_update = 1
+        commit(routed, service.update(routed.store, db, 0, spec, 0, ""))
+        assert routed.pending(db) == "another task still has the address 10.9.0.5"
+    elif cause == "rolling drain":
+        drained = api.NodeSpec(
+            availability=api.NODE_AVAILABILITY_DRAIN, drain={"max_unavailable": 1}
+        )
+        routed.change_node(old.node_id, lambda node: node.spec.MergeFrom(drained))
+    else:
+        routed.say_goodbye(old.node_id)
+        assert f"Tasks on node {old.node_id} keep theirs" in routed.pending(db)
+        routed.remove_node(old.node_id)
+    routed.obey()
+    routed.pass_time(6)
+    routed.obey()
+    (new,) = routed.running(db)
+    assert (new.id != old.id, addresses_of([new])) == (True, ["10.9.0.5/24"])
+
+
+@pytest.mark.parametrize(
+    ("ip", "replicas", "error"),
+    [
+        ("10.9.0.5", 1, "already in use by service db"),
+        ("10.9.0.6", 2, "Only one task at a time"),
+        *(
+            (ip, 1, "must be from 10.9.0.1 to")
+            for ip in ("10.9.0.1", "10.9.0.255", "10.8.0.2", "x")
+        ),
+    ],
+)
+def test_impossible_fixed_address_is_refused(routed, ip, replicas, error):
+    create_network(routed, "back", subnet="10.9.0.0/24")
+    create_fixed(routed, replicas=0)
+    with pytest.raises(InvalidRequest, match=error):
+        create_fixed(routed, "other", ip, replicas)
+
+
+def test_store_gives_a_fixed_address_to_one_of_two_requests(routed):
+    create_network(routed, "back", subnet="10.9.0.0/24")
+    specs = [
+        service_spec(routed, name, "back", 0, DNSRR, fixed_address="10.9.0.5") for name in "ab"
+    ]
+    racing = [service.create(routed.store, spec, routed.ids, 0, "") for spec in specs]
+    codes = [result.code for result in routed.apply(racing).results]
+    assert codes == [api.RESULT_OK, api.RESULT_ADDRESS_TAKEN]
+
+
+def test_virtual_addresses_avoid_a_stacks_fixed_ones(routed):
+    """The subnet has room for exactly six virtual and seven fixed addresses."""
+    fixed = [f"10.9.0.{number}" for number in range(2, 9)]
+    request = api.DeployStackRequest(
+        name="shop", networks=[network_spec("back", subnet="10.9.0.0/28")]
+    )
+    request.services.extend(service_spec(routed, f"idle{n}", "back", 0) for n in range(6))
+    request.services.extend(
+        service_spec(routed, f"db{n}", "back", 1, DNSRR, fixed_address=ip)
+        for n, ip in enumerate(fixed)
+    )
+    commit(routed, stack.deploy(routed.store, request, routed.ids, 0, "")[0])
+    assert addresses_of(routed.store.tasks()) == [f"{ip}/28" for ip in fixed]
+
+
 def test_task_that_loses_a_race_for_an_address_waits(routed):
     create_network(routed, "back", subnet="10.9.0.0/29")
     routed.slow = True
