@@ -189,6 +189,8 @@ def test_run_has_the_settings_of_its_service(project: Project):
     assert "already in use" in project.run("run --name once web true").stderr
     name = project.do("run -d -P web").strip()
     until(lambda: "->8000/tcp" in project.do("ps -a web"), saying="its port")
+    pruned = project.do("up -d --remove-orphans")
+    assert [line for line in pruned.splitlines() if "Removing" in line] == ["Removing service once"]
     assert name in project.do("down -t 0")
 
 

@@ -80,7 +80,7 @@ def down(
         mounted = {mount.source for view in found for mount in view.spec.task.container.mounts}
         _remove_volumes_of(client, name, mounted if services else None)
     if stack is not None:
-        chosen = stack.only([view.service.name for view in found]) if services else stack
+        chosen = stack.only([f"{name}_{service}" for service in services]) if services else stack
         _remove_images(client, chosen, only_local=rmi == "local")
 
 

@@ -21,7 +21,7 @@ from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import LIST, STRING, option_group
 from swarm.cli.framework.session import Session
 from swarm.compose.dialect import Dialect
-from swarm.model.stacks import ONE_OFF_OF_LABEL
+from swarm.model.stacks import ONE_OFF_OF_LABEL, short_name
 
 if TYPE_CHECKING:
     from swarm.compose.loader import Loader
@@ -169,7 +169,8 @@ class ComposeOptions:
         """Return the project's deployed services, optionally filtered by `names`.
 
         If the project name is already known, pass it as `project` to avoid rereading the files.
-        With `one_offs`, include the containers that `compose run` made of these services.
+        With `one_offs`, include the containers that `compose run` made of these services. Raise
+        CliError for a name that is neither deployed nor in the files.
         """
         project = project or self.name
         found = [
@@ -178,19 +179,27 @@ class ComposeOptions:
             if one_offs or ONE_OFF_OF_LABEL not in view.spec.annotations.labels
         ]
         wanted = {f"{project}_{name}" for name in names}
-        if missing := wanted - {name for name, _ in found}:
-            raise CliError(f"no such service: {min(missing).removeprefix(project + '_')}")
+        for missing in sorted(wanted - {name for name, _ in found}):
+            self._check_declared(short_name(project, missing))
         return [view for name, view in found if not wanted or name in wanted]
 
     def require_services(self, names: Sequence[str], project: str = "") -> list[api.ServiceView]:
-        """Like `find_services`, but raise CliError if the project has no services."""
+        """Like `find_services`, but raise CliError if none of them is deployed."""
         found = self.find_services(names, project)
+        if names and not found:
+            raise CliError(f'service "{names[0]}" is not running')
         if not found:
             raise CliError(f"nothing found in stack: {project or self.name}")
         return found
 
     def require_states(self, names: Sequence[str], project: str = "") -> list[ServiceState]:
         return read_states(self.session.client, self.require_services(names, project))
+
+    def _check_declared(self, service: str) -> None:
+        try:
+            self.load_project([service])
+        except CliError:
+            raise CliError(f"no such service: {service}") from None
 
     def _file_paths(self) -> Sequence[str]:
         return self.files or find_files(self.session.environment, self.env_files)

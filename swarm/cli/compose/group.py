@@ -44,7 +44,7 @@ from swarm.model.stacks import STACK_LABEL
 
 _UNSUPPORTED = (
     "commit", "export", "pause", "publish", "push", "unpause",
-    "--all-resources", "--compatibility", "--dry-run", "--parallel", "--verbose",
+    "--all-resources", "--dry-run", "--parallel", "--verbose",
 )  # fmt: skip
 
 
@@ -95,6 +95,7 @@ _UNSUPPORTED = (
 @click.option(
     "--ansi", type=STRING, help='Control when to print ANSI control characters (always "never")'
 )
+@ignored_option("--compatibility", help="Use the `deploy` section of each service (always on)")
 @click.option("--progress", type=STRING, help='Set type of progress output (always "auto")')
 @click.option("--project-name", "-p", type=STRING, help="Project name")
 @click.option("--project-directory", type=STRING, help="Specify an alternate working directory")

@@ -42,7 +42,7 @@ timeout_option = click.option(
 @click.argument("services", metavar="SERVICE", nargs=-1)
 @click.pass_obj
 def stop(options: ComposeOptions, services: tuple[str, ...], timeout: int | None) -> None:
-    states = options.require_states(services)
+    states = read_states(options.session.client, options.find_services(services))
     stop_services(options.session.client, states, timeout)
     _print_stopped(states)
 
@@ -60,7 +60,7 @@ def stop(options: ComposeOptions, services: tuple[str, ...], timeout: int | None
 @click.pass_obj
 def kill(options: ComposeOptions, services: tuple[str, ...], signal: str) -> None:
     client, number = options.session.client, parse_signal(signal)
-    states = options.require_states(services)
+    states = read_states(client, options.find_services(services))
     if number == SIGKILL:
         stop_services(client, states, 0, signal)
         _print_stopped(states)
@@ -112,7 +112,9 @@ def stop_services(
         if not all(ended.is_stopped for ended in now):
             with suppress(NotFoundError):  # `run --rm` removes itself.
                 scale_to_zero(client, state.view.service.id)
-            _wait_until(client, now, lambda _: False)
+            # Somebody may start the service again meanwhile, so don't wait for newer tasks.
+            known_ids = {task.id for ended in now for task in ended.tasks}
+            _wait_until(client, now, lambda task: task.id not in known_ids)
 
     stoppable = [s for s in states if not (is_per_node(s.view.spec) or s.is_stopped)]
     for group in reversed(in_start_order(stoppable)):

@@ -176,8 +176,15 @@ def test_services_are_stopped_started_scaled_and_restarted(shop, swarmctl):
     assert swarmctl("compose", "restart", "db").out == "db\n"
     forced = {name: spec.task.force_update for name, spec in _specs(shop).items()}
     assert forced == {"shop_db": 1, "shop_web": 0, "alone": 0}
-    done = swarmctl("compose", "-p", "other", "stop")
+    done = swarmctl("compose", "-p", "other", "restart")
     assert (done.code, done.err) == (1, "nothing found in stack: other\n")
+
+
+@pytest.mark.parametrize("words", ["stop", "stop web", "kill web", "rm -f web", "ps -q web"])
+def test_cleaning_up_before_the_first_up_succeeds(folder, manager, swarmctl, words):
+    done = swarmctl("compose", *words.split())
+    assert (done.code, done.out) == (0, "")
+    assert swarmctl("compose", "exec", "web", "ls").err == 'service "web" is not running\n'
 
 
 @pytest.mark.parametrize("verb", ["restart db", "stop", "start db", "scale db=2"])

@@ -23,7 +23,8 @@ from swarm.manager.core.validate import networks, objects, secrets_configs, serv
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model.messages import copy_with
 from swarm.model.networks import fixed_addresses_of
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.restart import has_run
+from swarm.model.stacks import ONE_OFF_OF_LABEL, STACK_LABEL
 
 _Spec = TypeVar("_Spec", api.ServiceSpec, api.NetworkSpec, api.SecretSpec, api.ConfigSpec)
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
@@ -59,7 +60,7 @@ def deploy(
         # Remove old services first, because a renamed service may need their ports.
         wanted = {spec.annotations.name for spec in specs}
         for old in services_of(view, request.name):
-            if old.name not in wanted:
+            if old.name not in wanted and not _is_running_one_off(view, old):
                 work.remove_service(old)
     taken = {port_key(port) for spec in specs for port in spec.endpoint.ports}
     for spec in specs:
@@ -321,6 +322,14 @@ class _Deployment:
         self, key: str, table: api.Table.ValueType, name: str, action: api.StackAction.ValueType
     ) -> None:
         self.done.append(api.StackChange(table=table, id=key, name=name, action=action))
+
+
+def _is_running_one_off(view: View, row: api.Service) -> bool:
+    """Return True for a container of `compose run` that hasn't finished. It is no orphan yet."""
+    spec = view.spec(row.id, row.revision)
+    if spec is None or ONE_OFF_OF_LABEL not in spec.annotations.labels:
+        return False
+    return not has_run(row, spec, view.tasks_of_service(row.id))
 
 
 def _joins_implicitly(spec: api.ServiceSpec, network_name: str) -> bool:
