@@ -6,6 +6,7 @@ import asyncio
 import re
 import shutil
 import subprocess
+import tarfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -19,7 +20,8 @@ _CERTIFICATE = "/root/hub/cert.pem"
 TRUST = f"SSL_CERT_FILE={_CERTIFICATE}"
 # Maps each archive that we build to the names under which it is pushed.
 _IMAGES = {
-    "busybox": ("alpine", "alpine:3.10", "busybox", "redis:7.4.0", "redis:7.4.1"),
+    "alpine": ("alpine", "alpine:3.10"),
+    "busybox": ("busybox", "redis:7.4.0", "redis:7.4.1"),
     "nginx": ("nginx",),
     "python": ("python:3.13-alpine",),
 }
@@ -53,12 +55,30 @@ def start_docker_hub(hosts: Sequence[Host]) -> None:
 
 def _write_archives(folder: Path) -> None:
     asyncio.run(write_demo_image(folder / "busybox.tar"))
+    _write_alpine(folder / "busybox.tar", folder / "alpine.tar")
     write_archive(folder / "python.tar", "python:latest", list(_python_files()), {})
     web_server = [
         Entry("httpd", Path("/bin/busybox").read_bytes()),
         Entry("index.html", b"Welcome to nginx!"),
     ]
     write_archive(folder / "nginx.tar", "nginx:latest", web_server, {"Cmd": ["/httpd", "-f"]})
+
+
+def _write_alpine(busybox: Path, archive: Path) -> None:
+    """Write the demo's files with the user and the folder of Alpine that docker-py's tests need."""
+    with tarfile.open(busybox) as outer:
+        [layer] = [member for member in outer if member.name.endswith("layer.tar")]
+        with tarfile.open(fileobj=outer.extractfile(layer)) as files:
+            entries = [
+                Entry(
+                    m.name, files.extractfile(m).read() if m.isfile() else None, m.linkname, m.mode
+                )
+                for m in files
+                if m.name != "etc/passwd"
+            ]
+    users = b"root:x:0:0::/root:/bin/sh\npostgres:x:70:70::/:/bin/sh\n"
+    entries += [Entry("etc/passwd", users, mode=0o644), Entry("var/opt")]
+    write_archive(archive, "alpine:latest", entries, {"Cmd": ["/bin/demo"]})
 
 
 def _python_files() -> Iterator[Entry]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from tests.clients.nodes import installed_nodes
@@ -52,6 +54,51 @@ DOCKER_PY_SWARM = Suite(
         ),
     },
 )
+NETWORK_TEST = "api_network_test.py::TestNetworks::test"
+NO_IPV6 = "Networks have no IPv6."
+CHOSEN_ADDRESSES = "The cluster chooses a container's addresses."
+NO_LINKS = "A name belongs to a network, and one container can't have names of its own for others."
+ONE_SCOPE = "Every network spans the cluster, so none has the scope local."
+DOCKER_PY_ENGINE = replace(
+    DOCKER_PY_SWARM,
+    files=[
+        "api_client_test.py",
+        "api_exec_test.py",
+        "api_healthcheck_test.py",
+        "api_volume_test.py",
+        "client_test.py",
+        "context_api_test.py",
+        "errors_test.py",
+        "models_networks_test.py",
+        "models_resources_test.py",
+        "models_volumes_test.py",
+        "regression_test.py",
+        # These tests come last, because one of them removes the ingress network.
+        "api_network_test.py",
+    ],
+    options=[*DOCKER_PY_SWARM.options, "-p", "keep_cluster"],
+    passes_min=75,
+    known_failures={
+        f"{NETWORK_TEST}_connect_with_ipv6_address": NO_IPV6,
+        f"{NETWORK_TEST}_create_network_ipv6_enabled": NO_IPV6,
+        f"{NETWORK_TEST}_create_with_ipv6_address": NO_IPV6,
+        f"{NETWORK_TEST}_connect_with_ipv4_address": CHOSEN_ADDRESSES,
+        f"{NETWORK_TEST}_connect_with_mac_address": CHOSEN_ADDRESSES,
+        f"{NETWORK_TEST}_create_network_with_ipam_config": CHOSEN_ADDRESSES,
+        f"{NETWORK_TEST}_create_with_ipv4_address": CHOSEN_ADDRESSES,
+        f"{NETWORK_TEST}_create_with_linklocal_ips": CHOSEN_ADDRESSES,
+        f"{NETWORK_TEST}_connect_with_links": NO_LINKS,
+        f"{NETWORK_TEST}_create_with_links": NO_LINKS,
+        f"{NETWORK_TEST}_create_inspect_network_with_scope": ONE_SCOPE,
+        f"{NETWORK_TEST}_inspect_network": ONE_SCOPE,
+        f"{NETWORK_TEST}_create_with_driveropt": (
+            "Networks have no drivers, so options for a driver are refused."
+        ),
+        f"{NETWORK_TEST}_create_remove_network_with_space_in_name": (
+            "A network's name is part of DNS names, so it can't contain a space."
+        ),
+    },
+)
 AIODOCKER = Suite(
     source=Package(
         "aiodocker", "0.27.0", "74586f4929aee4563ee7db50996a1a39ac35e06c80701daad31f94aadb6551c7"
@@ -79,7 +126,11 @@ AIODOCKER = Suite(
         ),
     },
 )
-SUITES = {"docker-py-swarm": DOCKER_PY_SWARM, "aiodocker": AIODOCKER}
+SUITES = {
+    "docker-py-swarm": DOCKER_PY_SWARM,
+    "docker-py-engine": DOCKER_PY_ENGINE,
+    "aiodocker": AIODOCKER,
+}
 
 
 @pytest.mark.parametrize("suite", SUITES.values(), ids=SUITES)
