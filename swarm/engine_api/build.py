@@ -140,4 +140,16 @@ def _report_image(image: api.Image, settings: api.BuildSettings, *, quiet: bool)
         yield {"stream": f"Successfully tagged {name}\n"}
 
 
-ROUTES = (Route("POST", "/build", _build, upload_bytes_max=BUILD_CONTEXT_BYTES_MAX),)
+def _prune_cache(request: Request) -> Json:
+    """Prune the nodes' build caches. Filters can't select parts of a cache, so they keep it all."""
+    freed_bytes = 0
+    if not request.get_filters(("label", "label!", "until", "unused-for")):
+        only_caches = api.PruneImagesRequest(all=request.get_bool("all"), only_caches=True)
+        freed_bytes = request.client.images.prune(only_caches).reclaimed_bytes
+    return {"CachesDeleted": None, "SpaceReclaimed": freed_bytes}
+
+
+ROUTES = (
+    Route("POST", "/build", _build, upload_bytes_max=BUILD_CONTEXT_BYTES_MAX),
+    Route("POST", "/build/prune", _prune_cache),
+)

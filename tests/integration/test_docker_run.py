@@ -80,7 +80,7 @@ def test_container_keeps_its_files_from_create_to_rm(docker: DockerCli, tmp_path
     assert docker.do("wait", "twice") == "0"
     docker.do("cp", "twice:/log", str(tmp_path / "back"))
     assert (tmp_path / "back").read_text() == "copied\nran\nran\n"
-    assert container_id in docker.do("container", "prune", "--force")
+    assert container_id in docker.do("system", "prune", "--force", "--volumes")
     past = ("--since=1", f"--until={time.time():.9f}", f"--filter=container={container_id}")
     actions = docker.lines("events", *past, "--format={{.Action}}")
     assert actions == ["create", "start", "die", "rename", "start", "die", "destroy"]

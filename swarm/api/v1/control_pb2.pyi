@@ -2668,9 +2668,12 @@ class PruneImagesRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     ALL_FIELD_NUMBER: _builtins.int
     IMAGE_IDS_FIELD_NUMBER: _builtins.int
+    ONLY_CACHES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     all: _builtins.bool
     """Remove all images that no service uses, even if they have a name."""
+    only_caches: _builtins.bool
+    """Prune only the nodes' caches, such as that of builds, and keep all images."""
     @_builtins.property
     def image_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """If not empty, only these images are considered, and the nodes' caches are not pruned."""
@@ -2681,10 +2684,11 @@ class PruneImagesRequest(_message.Message):
         request_id: _builtins.str = ...,
         all: _builtins.bool = ...,
         image_ids: _abc.Iterable[_builtins.str] | None = ...,
+        only_caches: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["all", b"all", "image_ids", b"image_ids", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all", b"all", "image_ids", b"image_ids", "only_caches", b"only_caches", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

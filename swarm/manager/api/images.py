@@ -89,9 +89,11 @@ class ImageMethods(ControlRequests):
     async def PruneImages(
         self, request: api.PruneImagesRequest, context: Context
     ) -> api.PruneImagesResponse:
-        answer = await self.forwarding.on_leader(
-            context, request, self._prune_images, "PruneImages"
-        )
+        answer = api.PruneImagesResponse()
+        if not request.only_caches:
+            answer = await self.forwarding.on_leader(
+                context, request, self._prune_images, "PruneImages"
+            )
         if not who_of(context)[1] and not request.image_ids:
             answer.reclaimed_bytes += await self.image_nodes.prune_images(every=request.all)
         return answer
