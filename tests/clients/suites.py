@@ -24,6 +24,7 @@ _NEW_CLUSTER = """
 swarmctl swarm leave --force || true
 swarmctl swarm init --advertise-addr eth0
 swarmctl image pull alpine:3.10
+swarmctl image pull alpine
 """
 
 

@@ -32,8 +32,9 @@ def create(view: View, wanted: api.Volume, ids: Ids, who: str) -> api.Transactio
         )
     if wanted.driver not in ("", _LOCAL_DRIVER):
         raise InvalidRequest(
-            f"The volume driver {wanted.driver} can't be checked on all nodes. Name it where you "
-            f"mount the volume: --mount volume-driver={wanted.driver},..."
+            f"The volume driver {wanted.driver} is not known to the managers. Name it where you "
+            f"mount the volume: --mount volume-driver={wanted.driver},...",
+            ErrorCode.NOT_FOUND,
         )
     check_labels("volume labels", wanted.labels)
     objects.check_name_free(view, api.Volume, wanted.name)
