@@ -141,15 +141,17 @@ def _build_spec(image: str, command: Sequence[str], flags: Mapping[str, Any]) ->
 
 
 def await_start(client: Client, service_id: str) -> None:
-    """Wait until the container has started, has failed to start, or has to wait for a node."""
+    """Wait until the container starts or has to wait for a node. Raise CliError if it fails."""
     tables = [api.TABLE_SERVICE, api.TABLE_TASK]
     with suppress(NotFoundError):  # With --rm, the container may be gone already.
         for _ in client.cluster.watch(api.WatchRequest(tables=tables, service_id=service_id)):
-            task = read_container(client, client.services.get(service_id)).task
-            if task is not None and has_started(task.task):
+            container = read_container(client, client.services.get(service_id))
+            if container.task is not None and has_started(container.task.task):
                 return
-            if task is not None and task.task.status.err:
-                click.echo(f"swarmctl: not running yet: {task.task.status.err}", err=True)
+            if container.state == "exited":
+                raise CliError(f"swarmctl: {container.status.err or 'it was stopped'}", EXIT_USAGE)
+            if container.status.err:
+                click.echo(f"swarmctl: waiting for a node: {container.status.err}", err=True)
                 return
 
 

@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
-from functools import cache
 
 from swarm import api
 from swarm.cli.framework.flags import filter_choices
@@ -79,7 +78,7 @@ def _make_filter(client: Client, filters: Filters) -> Callable[[Container], bool
         text: get_container(client, text).service.meta.created_at_ns
         for text in (*filters.get("before", ()), *filters.get("since", ()))
     }
-    find_digest = cache(lambda name: _find_image(client, str(name)).image.id)  # pyright: ignore
+    digests = {text: _find_image(client, text).image.id for text in filters.get("ancestor", ())}
 
     def passes(container: Container) -> bool:
         spec, name = container.spec.task, container.service.name
@@ -87,7 +86,7 @@ def _make_filter(client: Client, filters: Filters) -> Callable[[Container], bool
         fits: dict[str, Callable[[str], bool]] = {
             "ancestor": lambda text: (
                 display_image(text) == display_image(spec.container.image)
-                or "" != _digest_of(container) == find_digest(text)
+                or "" != _digest_of(container) == digests[text]
             ),
             "before": lambda text: own_ns < created_ns[text],
             "since": lambda text: own_ns > created_ns[text],
