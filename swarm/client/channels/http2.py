@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import _socket  # Importing `socket` would add 3 ms to every command.
 import struct
+import sys
 import threading
 import time
 from collections.abc import Iterator, Mapping
@@ -124,6 +125,8 @@ class Connection:
             self._send(_window_update(stream_id, size))
 
     def cancel(self, stream_id: int) -> None:
+        if sys.is_finalizing():
+            return  # Python has stopped the reading thread, which may have held the lock.
         with self._lock:
             if self._streams.pop(stream_id, None):
                 self._send(_frame(_RST_STREAM, 0, stream_id, CANCEL.to_bytes(4)))
