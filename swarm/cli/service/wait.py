@@ -338,12 +338,17 @@ def wait_for_service(
     progress.finish("job complete" if seen.view.job else f"verify: Service {name} converged")
     if quiet and seen.view.message:
         click.echo(f"service {name}: {seen.view.message}", err=True)
+    warn_of_port_faults(name, seen)
+    return True
+
+
+def warn_of_port_faults(name: str, seen: Convergence) -> None:
+    """Name the nodes on which another program has one of the service's published ports."""
     for fault in seen.port_faults:
         click.echo(
             f"WARNING: service {name}: {fault}. Stop that program, or publish another port.",
             err=True,
         )
-    return True
 
 
 def _poll_service(
