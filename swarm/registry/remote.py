@@ -207,7 +207,7 @@ class RemoteRegistry:
                 return self._open(request, body, _TIMEOUT_S)
             with body.open("rb") as file:
                 return self._open(request, file, _UPLOAD_TIMEOUT_S)
-        except (OSError, http.client.HTTPException, ValueError) as error:
+        except (OSError, http.client.HTTPException, ValueError, OverflowError) as error:
             raise UnreachableError(
                 f"Registry {self._name} can't be reached ({_describe(error)})."
             ) from None

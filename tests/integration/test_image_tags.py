@@ -167,6 +167,14 @@ def test_docker_loads_tags_pushes_pulls_and_removes(
     assert "No such image: mine:1" in docker.run("image", "inspect", "mine:1").stderr
     assert f"Downloaded newer image for {image}" in docker.do("pull", image)
     assert docker.do("images", "-q", "--no-trunc", image) == loaded["Id"]
+    # A pulled copy is used only while the registry has nothing newer.
+    local.do("service", "create", "-d", "--replicas=0", "--name=pulled", image)
+    (copy,) = json.loads(docker.do("image", "inspect", image))
+    assert image_of(docker, "pulled") == f"{image}@{copy['Descriptor']['digest']}"
+    newer = push(tmp_path, "v2", image)
+    docker.do("service", "update", "-d", "--image", image, "pulled")
+    assert image_of(docker, "pulled") == newer
+    local.do("service", "rm", "pulled")
     assert docker.get(f"/images/create?fromImage={image}&tag=2", "POST").status == 404
     assert len(docker.lines("load", "-i", str(tmp_path / "saved.tar"))) == 2
     assert "deleted:" not in docker.do("image", "prune", "-af", "--filter=label=other")

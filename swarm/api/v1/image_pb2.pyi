@@ -96,6 +96,26 @@ class Image(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class RegistryDigestsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     ID_FIELD_NUMBER: _builtins.int
     META_FIELD_NUMBER: _builtins.int
     NAMES_FIELD_NUMBER: _builtins.int
@@ -108,6 +128,7 @@ class Image(_message.Message):
     WHO_FIELD_NUMBER: _builtins.int
     KEEPER_NODE_IDS_FIELD_NUMBER: _builtins.int
     PLATFORMS_FIELD_NUMBER: _builtins.int
+    REGISTRY_DIGESTS_FIELD_NUMBER: _builtins.int
     QUARANTINE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """The digest of the image's manifest, or of its multi-platform index."""
@@ -139,6 +160,12 @@ class Image(_message.Message):
         """The platforms that a multi-platform image has. Empty for other images."""
 
     @_builtins.property
+    def registry_digests(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Maps each name under which the image was pulled to the digest that the registry had for it.
+        Such a name still follows the registry.
+        """
+
+    @_builtins.property
     def quarantine(self) -> _types_pb2.Quarantine:
         """Set while the image is in quarantine. Its replica placement is then frozen."""
 
@@ -157,11 +184,12 @@ class Image(_message.Message):
         who: _builtins.str = ...,
         keeper_node_ids: _abc.Iterable[_builtins.str] | None = ...,
         platforms: _abc.Iterable[_types_pb2.Platform] | None = ...,
+        registry_digests: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         quarantine: _types_pb2.Quarantine | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "quarantine", b"quarantine"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["architecture", b"architecture", "blobs", b"blobs", "config_digest", b"config_digest", "created_at_ns", b"created_at_ns", "id", b"id", "keeper_node_ids", b"keeper_node_ids", "labels", b"labels", "meta", b"meta", "names", b"names", "os", b"os", "platforms", b"platforms", "quarantine", b"quarantine", "who", b"who"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["architecture", b"architecture", "blobs", b"blobs", "config_digest", b"config_digest", "created_at_ns", b"created_at_ns", "id", b"id", "keeper_node_ids", b"keeper_node_ids", "labels", b"labels", "meta", b"meta", "names", b"names", "os", b"os", "platforms", b"platforms", "quarantine", b"quarantine", "registry_digests", b"registry_digests", "who", b"who"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -531,7 +559,7 @@ class ResolvedImage(_message.Message):
     media_type: _builtins.str
     size_bytes: _builtins.int
     in_cluster: _builtins.bool
-    """True if the cluster has an image of this name. No registry was asked."""
+    """True if the cluster has an image of this name, and the managers would pin that one."""
     failure: Global___ResolveFailure.ValueType
     error: _builtins.str
     """A sentence that explains `failure` to the user."""

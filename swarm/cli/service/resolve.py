@@ -72,6 +72,8 @@ def fall_back(
     if deployed is not None and is_pinned_to(deployed, image):
         keep_image(spec, deployed)
         return f"{failed} Service {name} keeps its current image."
+    if found.in_cluster:
+        return f"{failed} Service {name} uses the copy that was pulled earlier."
     return f"{failed} Service {name} uses the tag, so nodes may run different versions."
 
 

@@ -57,7 +57,11 @@ class ImageMethods(ControlRequests):
             for query, found in zip(request.queries, known, strict=True)
             if found is None
         ]
-        answers = iter(await self.image_nodes.ask_registries(queries) if queries else ())
+        asked = await self.image_nodes.ask_registries(queries) if queries else []
+        answers = (
+            images.prefer_pulled(self.store, query.reference, answer)
+            for query, answer in zip(queries, asked, strict=True)
+        )
         yield api.ResolveImagesResponse(
             images=[next(answers) if found is None else found for found in known]
         )

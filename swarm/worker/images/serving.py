@@ -319,14 +319,20 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
         async with self._guard(context, "ImageNode", "Pull"):
             yield api.ImageProgress(text=f"Pulling {request.reference}\n")
             async with self._store.scratch_dir() as folder:
-                archive = folder / "archive.tar"
+                archive, source = folder / "archive.tar", api.ResolvedImage()
                 if is_demo(request.reference):  # Compose pulls every image that it doesn't find.
                     await write_demo_image(archive, request.reference)
                 else:
+                    query = api.ImageQuery(
+                        reference=request.reference, registry_auth=request.registry_auth
+                    )
+                    source = await self._resolver.resolve(query)
                     await pull(self._runtime, request.reference, request.registry_auth, archive)
                 has_tag = parse(request.reference).with_default_tag().tag
                 names = [short_name(request.reference)] if has_tag else []
                 images = await self._store.load(archive, names)
+            if source.digest:
+                images[0].registry_digests.update(dict.fromkeys(names, source.digest))
             yield api.ImageProgress(images=images)
 
     async def Push(

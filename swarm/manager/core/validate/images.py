@@ -72,21 +72,42 @@ def resolve_locally(view: View, text: str, node_id: str) -> api.ResolvedImage | 
     """
     digest = _parse_reference(text).digest
     image = view.image(digest) if digest else find_by_name(view, text)
-    if image is not None:
-        return api.ResolvedImage(
-            digest=image.id,
-            media_type=INDEX_TYPES[0] if image.platforms else MANIFEST_TYPE,
-            size_bytes=sum(blob.size_bytes for blob in image.blobs if blob.digest == image.id),
-            platforms=image.platforms
-            or [api.Platform(os=image.os, architecture=image.architecture)],
-            in_cluster=True,
-        )
+    if image is not None and not _pulled_digest(image, text):
+        return _as_resolved(image)
     if is_own(view, text):
         error = "It has not been pushed to the cluster."
         return api.ResolvedImage(failure=api.RESOLVE_FAILURE_MISSING, error=error)
     node = view.node(node_id)
     runs_processes = node is not None and node.description.engine.runtime == "process"
     return api.ResolvedImage() if is_demo(text) or runs_processes else None
+
+
+def prefer_pulled(view: View, text: str, answer: api.ResolvedImage) -> api.ResolvedImage:
+    """Return the cluster's pulled copy of a tag, unless the registry's `answer` is a newer image.
+
+    An unreachable registry stays a failure, because a service may already run a newer image.
+    """
+    image = find_by_name(view, text)
+    if image is None or answer.digest not in ("", _pulled_digest(image, text)):
+        return answer
+    if answer.failure == api.RESOLVE_FAILURE_UNREACHABLE:
+        return api.ResolvedImage(failure=answer.failure, error=answer.error, in_cluster=True)
+    return _as_resolved(image)
+
+
+def _pulled_digest(image: api.Image, text: str) -> str:
+    """Return the registry's digest if the image was pulled under this name, and otherwise ""."""
+    return image.registry_digests.get(parse(text).with_default_tag().familiar, "")
+
+
+def _as_resolved(image: api.Image) -> api.ResolvedImage:
+    return api.ResolvedImage(
+        digest=image.id,
+        media_type=INDEX_TYPES[0] if image.platforms else MANIFEST_TYPE,
+        size_bytes=sum(blob.size_bytes for blob in image.blobs if blob.digest == image.id),
+        platforms=image.platforms or [api.Platform(os=image.os, architecture=image.architecture)],
+        in_cluster=True,
+    )
 
 
 def with_stored_login(view: View, query: api.ImageQuery) -> api.ImageQuery:
@@ -156,6 +177,7 @@ def register(view: View, images: Iterable[api.Image], who: str) -> api.Transacti
             rows.stage_row(row)
         else:
             row.names[:] = dict.fromkeys([*row.names, *names])
+            row.registry_digests.update(image.registry_digests)
             rows.stage_row(row)
     return rows.to_transaction(who)
 

@@ -206,3 +206,18 @@ def test_an_archive_that_gives_a_name_twice(store: Store) -> None:
     commit(store, twice)
     commit(store, images.remove(store, B, True, "me").transaction)
     assert names(store) == {}
+
+
+def test_pulled_tag_follows_its_registry_but_not_its_alias(store: Store) -> None:
+    pulled = image(A, "app:latest", "alias:1")
+    pulled.registry_digests["app:latest"] = B
+    commit(store, images.register(store, [pulled], ""))
+    assert images.resolve_locally(store, "alias:1", "n").digest == A
+    assert images.resolve_locally(store, "app", "n") is None
+
+    def chosen(**answer: object) -> str:
+        return images.prefer_pulled(store, "app", api.ResolvedImage(**answer)).digest
+
+    assert chosen(digest=B) == chosen(failure=api.RESOLVE_FAILURE_DENIED) == A
+    assert chosen(digest=CONFIG) == CONFIG
+    assert chosen(failure=api.RESOLVE_FAILURE_UNREACHABLE) == ""
