@@ -38,7 +38,8 @@ DOCKER_PY_SWARM = Suite(
     ],
     # Some tests leave a connection open, which their conftest.py turns into an error.
     options=["-p", "no:unraisableexception"],
-    passes_min=110,
+    # Two more usually pass, but are marked as expected failures.
+    passes_min=108,
     known_failures={
         f"{SERVICE_TEST}_create_service_with_custom_networks": OLD_NETWORKS,
         f"{SERVICE_TEST}_update_service_with_defaults_networks": OLD_NETWORKS,
