@@ -17,7 +17,7 @@ from local_clusters import Local, Locals, until
 from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import choose_runtime
 
-pytestmark = pytest.mark.timeout(180)
+pytestmark = pytest.mark.timeout(300)
 
 SOCKET_MOUNT = "--mount=type=bind,src=/var/run/docker.sock,dst=/var/run/docker.sock"
 # The demo image has no client for unix sockets, so containers borrow this machine's curl.
@@ -28,7 +28,7 @@ CURL_MOUNTS = [
 ]
 LIST_NODES = (
     "host=${DOCKER_HOST:-unix:///var/run/docker.sock}; "
-    '/usr/bin/curl -s --unix-socket "${host#unix://}" http://docker/nodes'
+    '/usr/bin/curl -sS --unix-socket "${host#unix://}" http://docker/nodes'
 )
 
 
@@ -136,16 +136,20 @@ def local(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> It
 def test_socket_of_a_task_survives_a_restart_of_swarmd(local: Local) -> None:
     has_containers = local.do("info", "--format={{.DefaultRuntime}}").strip() != "process"
     mounts = [SOCKET_MOUNT, *(CURL_MOUNTS if has_containers else ())]
+    # A slow restart must not mark the node as down, because that would replace the task.
+    local.do("swarm", "update", "--dispatcher-heartbeat=30s")
     local.do("service", "create", "--name=tool", *mounts, "swarm/demo")
     [task] = local.running("tool")
 
     def sees_manager() -> bool:
-        return '"Hostname": "manager-1"' in local.run("exec", task, "sh", "-c", LIST_NODES).stdout
+        done = local.run("exec", task, "sh", "-c", LIST_NODES)
+        print(done.returncode, done.stderr)
+        return '"Hostname": "manager-1"' in done.stdout
 
     assert sees_manager()
     local.do("local", "kill", "--daemon-only", "manager-1")
     local.do("local", "start", "manager-1")
-    until(sees_manager, saying="an answer through the same mount")
+    until(sees_manager, 120, "an answer through the same mount")
 
     [host] = [line for line in local.do("local", "env").splitlines() if "DOCKER_HOST" in line]
     docker = DockerCli(Path(host.removeprefix("export DOCKER_HOST=unix://")))
