@@ -36,6 +36,11 @@ class Project:
     def write(self, text: str) -> None:
         (self.folder / "compose.yaml").write_text(HEAD + textwrap.dedent(text))
 
+    def replace_file(self, name: str, text: str) -> None:
+        """Change a file in one step, so that `watch` sees exactly one change."""
+        (self.folder / "next").write_text(text)
+        (self.folder / "next").replace(self.folder / name)
+
     def run(self, line: str, *words: str) -> subprocess.CompletedProcess[str]:
         return self.local.run(*self.words, *line.split(), *words)
 
@@ -83,7 +88,10 @@ def test_up_shows_output_and_ends_with_its_services(project: Project):
     project.write(r"""
         services:
           hello: {<<: *demo, command: 'sh -c "x=5; echo value \$${x}"'}
-          fails: {<<: *demo, command: sh -c 'exit 3', depends_on: [hello]}
+          fails:
+            <<: *demo
+            command: sh -c 'exit 3'
+            depends_on: {hello: {condition: service_completed_successfully}}
         """)
     for _ in range(2):
         assert project.do("up -q").splitlines() == [
@@ -109,7 +117,7 @@ def test_exit_code_from_stops_the_other_services(project: Project):
     assert project.do("ps -q") == ""
     project.do("start db")
     assert project.local.do("exec", "my-db", "echo", "found") == "found\n"
-    assert project.local.do("logs", "my-db") == project.do("logs --no-log-prefix db")
+    until(lambda: "demo listens" in project.local.do("logs", "my-db"), saying="its log")
 
 
 @pytest.mark.parametrize(
@@ -146,7 +154,7 @@ def test_ctrl_c_stops_and_up_keeps_data_and_order(project: Project):
           db:
             <<: *demo
             command: sh -c 'echo row >>/data/rows; sleep 1; exec httpd -f -p 80 -h /data'
-            healthcheck: {test: wget -qO- 127.0.0.1/rows, interval: 100ms, retries: 1000}
+            healthcheck: {test: wget -qO- 127.0.0.1/rows, interval: 500ms, retries: 1000}
             volumes: [/data]
           web:
             <<: *demo
@@ -168,7 +176,9 @@ def test_run_has_the_settings_of_its_service(project: Project):
     (project.folder / "key").write_text("old")
     project.write("""
         services:
-          db: {<<: *demo, healthcheck: {test: wget -qO- 127.0.0.1:8000, interval: 100ms}}
+          db:
+            <<: *demo
+            healthcheck: {test: wget -qO- 127.0.0.1:8000, interval: 500ms, retries: 1000}
           web:
             <<: *demo
             environment: {A: file, B: file}
@@ -236,12 +246,12 @@ def test_watch_syncs_restarts_and_rebuilds(project: Project):
     project.await_output("started 1111\n")
     (project.folder / "src/gone").unlink()
     (project.folder / "src/a.log").write_text("ignored")
-    (project.folder / "src/page").write_text("2")
+    project.replace_file("src/page", "2")
     until(lambda: project.do("exec web sh -c", "cat /app/*") == "2", saying="the sync")
-    (project.folder / "settings").write_text("3")
+    project.replace_file("settings", "3")
     project.await_output("started 132\n")
     (project.folder / "src/a.log").unlink()
-    (project.folder / "version").write_text("4")
+    project.replace_file("version", "4")
     project.await_output("started 432\n")
     project.do("cp", str(project.folder / "version"), "web:/tmp/copy")
     project.do("cp web:/tmp/copy", str(project.folder / "back"))

@@ -44,7 +44,9 @@ class AttachedUp:
 
     def run(self) -> int:
         """Return Docker Compose's exit code. Raise CliError if a service can't start."""
-        previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+        # A script's background job starts with SIGINT ignored. Docker Compose stops on it anyway.
+        stopping = (signal.SIGINT, signal.SIGTERM)
+        previous = {n: signal.signal(n, signal.default_int_handler) for n in stopping}
         try:
             return self._run_until_exit()
         except KeyboardInterrupt:
@@ -52,7 +54,8 @@ class AttachedUp:
             self._stop_owned()
             return EXIT_INTERRUPTED
         finally:
-            signal.signal(signal.SIGTERM, previous)
+            for number, handler in previous.items():
+                signal.signal(number, handler)
             self.output.close()
 
     def _run_until_exit(self) -> int:

@@ -148,10 +148,10 @@ def deploy(
 
 def wait_for_services(
     client: Client, names: Sequence[str], *, quiet: bool, timeout: int | None
-) -> bool:
+) -> None:
     """Wait for the services to converge, one at a time.
 
-    Return False if the user presses Ctrl-C. `timeout` is per service, in nanoseconds.
+    Ctrl-C ends the wait. `timeout` is per service, in nanoseconds.
     """
     timeout_s = None if timeout is None else timeout / NS_PER_SECOND
     for name in names:
@@ -160,8 +160,7 @@ def wait_for_services(
         view = client.services.get(name)
         key = view.service.id
         if not wait_for_service(client, key, name, quiet=quiet, timeout_s=timeout_s):
-            return False
-    return True
+            return
 
 
 def diff(client: Client, stack: Stack, *, prune: bool) -> bool:
