@@ -80,7 +80,7 @@ def _distort_one(message: Any, rng: random.Random, large: float) -> None:
             return
         field = rng.choice(message.DESCRIPTOR.fields)
         if _is_map(field):
-            _fill_map(getattr(message, field.name), rng, large)
+            _fill_map(getattr(message, field.name), field, rng, large)
             return
         if field.message_type is not None and field.is_repeated:
             items = getattr(message, field.name)
@@ -133,10 +133,13 @@ def _extreme_text(rng: random.Random, large: float) -> str:
     return rng.choice(_TEXTS)
 
 
-def _fill_map(items: Any, rng: random.Random, large: float) -> None:
+def _fill_map(items: Any, field: FieldDescriptor, rng: random.Random, large: float) -> None:
+    assert field.message_type is not None, "a map's entries are messages"
+    holds_bytes = field.message_type.fields_by_name["value"].type == FieldDescriptor.TYPE_BYTES
     for number in range(rng.choice(_COUNTS)):
-        items[f"k{number}"] = "v"
-    items[_extreme_text(rng, 0)] = _extreme_text(rng, large)
+        items[f"k{number}"] = b"v" if holds_bytes else "v"
+    value = _extreme_text(rng, large)
+    items[_extreme_text(rng, 0)] = value.encode() if holds_bytes else value
 
 
 def _small_value(field: FieldDescriptor, rng: random.Random) -> Any:
