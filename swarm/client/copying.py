@@ -78,7 +78,7 @@ def copy_from_task(
         with tarfile.open(fileobj=io.BufferedReader(_Chunks(chunks)), mode="r|") as archive:
             archive.extraction_filter = lambda member, _: member  # `_relocate` is stricter.
             members = (_relocate(m, found.name, top, keep_owner=keep_owner) for m in archive)
-            archive.extractall("/", members, numeric_owner=True)  # noqa: S202
+            archive.extractall("/", _make_links(members), numeric_owner=True)  # noqa: S202
         for _ in chunks:  # The stream's end says whether the archive was complete.
             pass
     except (OSError, tarfile.TarError) as error:
@@ -122,23 +122,17 @@ def _relocate(
 
     def place(name: str) -> Path:
         relative = posixpath.relpath(f"/{name.lstrip('/')}", f"/{top_name}")
-        path = top / relative
-        if relative.split("/")[0] == ".." or (
-            path != top and not path.parent.resolve().is_relative_to(top)
-        ):
+        # Even a link that stays inside is refused, because a later entry can point it elsewhere.
+        folders = (top / parent for parent in Path(relative).parents)
+        if relative.split("/")[0] == ".." or any(folder.is_symlink() for folder in folders):
             raise SwarmError(f"The container sent the file {name}, which is outside of {top}.")
-        return path
+        return top / relative
 
     path = place(member.name)
     if member.isdev() and not member.isfifo():
         member.type = tarfile.REGTYPE  # A container must not create devices on this machine.
     if member.islnk():
-        member.linkname = str(place(member.linkname)).lstrip("/")
-        if Path("/", member.linkname).is_symlink():
-            member.type, member.linkname = (
-                tarfile.SYMTYPE,
-                str(Path("/", member.linkname).readlink()),
-            )
+        member.linkname = str(place(member.linkname))
     if path.is_symlink() or path.is_file():
         path.unlink()
     member.name = str(path).lstrip("/")
@@ -146,6 +140,23 @@ def _relocate(
         member.uid, member.gid = os.geteuid(), os.getegid()
         member.mode &= ~(stat.S_ISUID | stat.S_ISGID)
     return member
+
+
+def _make_links(members: Iterator[tarfile.TarInfo]) -> Iterator[tarfile.TarInfo]:
+    """Create the links among the relocated entries, and yield the other entries.
+
+    If tarfile fails to create a link, it extracts an earlier entry in its place and follows that.
+    """
+    for member in members:
+        path = Path("/", member.name)
+        if member.islnk():
+            os.link(member.linkname, path, follow_symlinks=False)
+        elif member.issym():
+            path.symlink_to(member.linkname)
+            if os.geteuid() == 0:
+                os.lchown(path, member.uid, member.gid)
+        else:
+            yield member
 
 
 class _Chunks(io.RawIOBase):

@@ -4,6 +4,7 @@ import asyncio
 import io
 import tarfile
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -90,17 +91,55 @@ def test_impossible_copy_is_refused(copy, top, source, target, said) -> None:
         copy(CLIENT, "task", f"{top}/{source}", f"{top}/{target}")
 
 
-@pytest.mark.parametrize("escape", ["d/../evil", "evil", "d/up/evil"])
-def test_hostile_archive_stays_inside_its_target(top, escape) -> None:
+def test_hard_links_are_copied_out_as_links(top) -> None:
+    (top / "from/twin").hardlink_to(top / "from/file")
+    copy_from_task(CLIENT, "task", f"{top}/from", f"{top}/to")
+    assert (top / "to/from/twin").samefile(top / "to/from/file")
+
+
+def entry(name: str, kind: bytes = tarfile.REGTYPE, link: str = "") -> tarfile.TarInfo:
+    member = tarfile.TarInfo(name)
+    member.type, member.linkname, member.mode = kind, link, 0o777
+    return member
+
+
+def copy_hostile(target: Path, *members: tarfile.TarInfo) -> None:
+    """Copy the folder d from a node that answers with these entries."""
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w") as archive:
-        folder, link = tarfile.TarInfo("d"), tarfile.TarInfo("d/up")
-        folder.type, folder.mode = tarfile.DIRTYPE, 0o755
-        link.type, link.linkname = tarfile.SYMTYPE, ".."
-        for member in (folder, link, tarfile.TarInfo(escape)):
+        for member in (entry("d", tarfile.DIRTYPE), *members):
             archive.addfile(member)
     answer = api.PathStat(name="d", mode=0o40755), iter([packed.getvalue()])
     hostile: Any = SimpleNamespace(tasks=SimpleNamespace(read_files=lambda *_: answer))
+    copy_from_task(hostile, "task", "/d", str(target))
+
+
+@pytest.mark.parametrize("escape", ["d/../evil", "evil", "d/up/evil"])
+def test_hostile_archive_stays_inside_its_target(top, escape) -> None:
     with pytest.raises(SwarmError, match="outside"):
-        copy_from_task(hostile, "task", "/d", f"{top}/to")
+        copy_hostile(top / "to", entry("d/up", tarfile.SYMTYPE, ".."), entry(escape))
     assert not list(top.rglob("evil"))
+
+
+@pytest.mark.parametrize(
+    "members",
+    [
+        # tarfile sets the modes of folders last, when the link leads somewhere else.
+        [
+            entry("d/link", tarfile.SYMTYPE, "."),
+            entry("d/link/from", tarfile.DIRTYPE),
+            entry("d/link", tarfile.SYMTYPE, "../.."),
+        ],
+        # If tarfile can't make a hard link, it extracts the link's target again and sets its mode.
+        [
+            entry("d/x", tarfile.DIRTYPE),
+            entry("d/x", tarfile.SYMTYPE, "../../from"),
+            entry("d/hard", tarfile.LNKTYPE, "d/x"),
+        ],
+    ],
+)
+def test_hostile_archive_changes_no_mode_outside(top, members) -> None:
+    (top / "from").chmod(0o700)
+    with suppress(SwarmError):
+        copy_hostile(top / "to", *members)
+    assert (top / "from").stat().st_mode & 0o777 == 0o700
