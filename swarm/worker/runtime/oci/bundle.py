@@ -8,6 +8,7 @@ import re
 import shutil
 import threading
 from collections.abc import Mapping
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -31,6 +32,7 @@ from swarm.worker.runtime.oci.root import (
     read_inside,
     resolve_inside,
     sync_file_system,
+    unmount,
 )
 from swarm.worker.runtime.port import HOST_GATEWAY, LOOPBACK, RuntimeRefused, TaskRun
 from swarm.worker.runtime.task_files import MountedFile
@@ -102,16 +104,18 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
     root = directory / "rootfs"
     for name in ("rootfs", "upper", "work"):
         (directory / name).mkdir(parents=True, exist_ok=True)
-    if run.keeps_files:
-        inputs.kept_roots.mount(run.container_id, run.task_id, inputs.layers, root)
-    else:
-        mount_overlay(root, inputs.layers, directory / "upper", directory / "work")
+    mount_overlay(root, inputs.layers, directory / "upper", directory / "work")
     hostname = run.hostname
     binds = [
         *_write_etc_files(run, inputs, hostname),
         *(BindMount(str(file.path), file.target, True) for file in inputs.files),
         *_bind_mounts(run, inputs, root),
     ]
+    if run.keeps_files:
+        # New volumes were filled from the plain image. The container's last task may still run in
+        # the kept root, and could turn a path into a link to the node's files while we copy it.
+        unmount(root)
+        inputs.kept_roots.mount(run.container_id, run.task_id, inputs.layers, root)
     if run.container.init:
         binds.append(BindMount(_init_program(), "/sbin/docker-init", True))
     devices = find_devices(run.container)
@@ -176,9 +180,15 @@ def _create_host_folder(path: Path) -> None:
     """Create a missing folder and its parents as Docker does, owned by root and readable by all."""
     for folder in reversed((path, *path.parents)):
         if not folder.exists():
-            folder.mkdir(exist_ok=True)
-            folder.chmod(0o755)
-            os.chown(folder, 0, 0)
+            # A container that has mounted a parent could swap the new folder for a link.
+            with ExitStack() as opened, suppress(FileExistsError):
+                parent = os.open(folder.parent, os.O_DIRECTORY)
+                opened.callback(os.close, parent)
+                os.mkdir(folder.name, dir_fd=parent)
+                made = os.open(folder.name, os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
+                opened.callback(os.close, made)
+                os.fchmod(made, 0o755)
+                os.chown(made, 0, 0)
 
 
 def make_volume(path: Path, content: Path | None) -> None:

@@ -6,6 +6,7 @@ import ctypes
 import os
 import shutil
 import stat
+from contextlib import ExitStack
 from pathlib import Path
 
 from swarm.worker.runtime.mounts import read_host_mounts
@@ -15,6 +16,7 @@ OPTIONS_BYTES_MAX = 4095  # The options of mount(2) must fit into one memory pag
 MNT_DETACH = 2
 MS_BIND = 0x1000
 LINKS_MAX = 40
+READ_BYTES_MAX = 16 << 20
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -78,12 +80,22 @@ def resolve_inside(root: Path, path: str) -> Path:
 
 
 def read_inside(root: Path, path: str) -> str:
-    """Read a small text file from a container's root, or return "" if it doesn't exist."""
+    """Read a small text file from a container's root, or return "" if it doesn't exist.
+
+    The container may be running and swap any part of the path for a link, a pipe or a device. So
+    each part is pinned without following it, and only a regular file is opened.
+    """
     try:
-        inside = resolve_inside(root, path)
-        if not stat.S_ISREG(inside.lstat().st_mode):
-            return ""
-        return inside.read_text(errors="replace")
+        with ExitStack() as pinned:
+            place = None
+            for part in (root, *resolve_inside(root, path).relative_to(root).parts):
+                place = os.open(part, os.O_PATH | os.O_NOFOLLOW, dir_fd=place)
+                pinned.callback(os.close, place)
+            pinned_file = Path(f"/proc/self/fd/{place}")
+            if not stat.S_ISREG(pinned_file.stat().st_mode):
+                return ""
+            with pinned_file.open("rb") as file:
+                return file.read(READ_BYTES_MAX).decode(errors="replace")
     except OSError:
         return ""
 

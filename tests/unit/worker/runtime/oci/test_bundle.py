@@ -8,6 +8,7 @@ import shutil
 import threading
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ import pytest
 from swarm import api
 from swarm.worker.runtime.oci import bundle, root
 from swarm.worker.runtime.oci.bundle import BundleInputs, write_bundle
+from swarm.worker.runtime.oci.kept_roots import KeptRoots
 from swarm.worker.runtime.oci.network import ContainerNetwork
 from tests.task_runs import make_run
 
@@ -48,6 +50,7 @@ def surroundings(folder: Path, name: str) -> BundleInputs:
     return BundleInputs(
         directory=folder / name,
         volumes=folder / "volumes",
+        kept_roots=KeptRoots(folder / "roots"),
         layers=[layer],
         image=IMAGE,
         files=[],
@@ -122,3 +125,64 @@ def test_a_container_knows_itself_by_the_short_form_of_its_name(tmp_path: Path) 
     write_bundle(make_run("t2", "t2", "image", hostname="db"), surroundings(tmp_path, "t2"))
     last = [(tmp_path / name / "hosts").read_text().splitlines()[-1] for name in ("t1", "t2")]
     assert last == ["10.0.0.2\tdb.example db", "10.0.0.2\tdb"]
+
+
+def test_volume_is_filled_from_the_image_not_a_kept_root(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The container's last task may still run, and swap a file for a link while we copy it."""
+
+    def mount_kept(_roots: KeptRoots, _id: str, _task: str, _layers: object, target: Path) -> None:
+        (target / "data").mkdir(exist_ok=True)
+        (target / "data/planted").touch()
+
+    monkeypatch.setattr(KeptRoots, "mount", mount_kept)
+    write_bundle(replace(RUN, keeps_files=True), surroundings(tmp_path, "t1"))
+    assert (tmp_path / "t1/rootfs/data/planted").exists()
+    assert names(tmp_path / "volumes" / "things") == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize("swapped", ["etc", "etc/passwd"])
+def test_link_that_appears_during_a_read_is_not_followed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, swapped: str
+) -> None:
+    for side in ("host", "container"):
+        (tmp_path / side / "etc").mkdir(parents=True)
+        (tmp_path / side / "etc/passwd").write_text(side)
+    resolve = root.resolve_inside
+
+    def resolve_then_swap(top: Path, path: str) -> Path:
+        found = resolve(top, path)
+        (top / swapped).rename(top / "old")
+        (top / swapped).symlink_to(tmp_path / "host" / swapped)
+        return found
+
+    monkeypatch.setattr(root, "resolve_inside", resolve_then_swap)
+    assert root.read_inside(tmp_path / "container", "etc/passwd") == ""
+
+
+def test_huge_file_of_a_container_is_not_read_whole(tmp_path: Path) -> None:
+    with (tmp_path / "passwd").open("wb") as file:
+        file.truncate(root.READ_BYTES_MAX + 1)
+    assert len(root.read_inside(tmp_path, "passwd")) == root.READ_BYTES_MAX
+
+
+def test_created_bind_folder_cannot_be_swapped_for_a_link(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Another container may have mounted the folder's parent."""
+    private, source = tmp_path / "private", tmp_path / "shared"
+    private.mkdir(mode=0o700)
+    mkdir = os.mkdir
+
+    def mkdir_then_swap(path: str | Path, *arguments: Any, **options: Any) -> None:
+        mkdir(path, *arguments, **options)
+        if Path(path).name == source.name:
+            source.rmdir()
+            source.symlink_to(private)
+
+    monkeypatch.setattr(os, "mkdir", mkdir_then_swap)
+    mount = api.Mount(source=str(source), target="/data", bind_create_source=True)
+    with pytest.raises(NotADirectoryError):
+        write_bundle(make_run("t1", "t1", "image", mounts=[mount]), surroundings(tmp_path, "t1"))
+    assert private.stat().st_mode & 0o777 == 0o700
