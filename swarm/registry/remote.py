@@ -61,6 +61,8 @@ class _Response(NamedTuple):
     status: int
     headers: Message
     body: bytes
+    # The URL that answered, after any redirects.
+    url: str
 
 
 class RemoteRegistry:
@@ -151,13 +153,18 @@ class RemoteRegistry:
     ) -> _Response:
         """Send a request, and repeat it once with credentials if the registry asks for them."""
         url = self._checked_url(urljoin(self._root, path))
-        is_registry = urlsplit(url).hostname == urlsplit(self._root).hostname
         request = Request(url, headers=dict(headers or {}), method=method)  # noqa: S310 - checked
-        answer = self._send(request, self._authorization if is_registry else "", body)
-        if answer.status == HTTPStatus.UNAUTHORIZED and is_registry:
+        answer = self._send(request, self._authorization if self._is_own(url) else "", body)
+        # A challenge names the server that gets the login, so a redirect's target can't send one.
+        if answer.status == HTTPStatus.UNAUTHORIZED and all(map(self._is_own, (url, answer.url))):
             self._authorization = self._authorize(answer.headers.get("WWW-Authenticate", ""))
             answer = self._send(request, self._authorization, body)
         return self._check_status(answer)
+
+    def _is_own(self, url: str) -> bool:
+        """Return True if the URL has the registry's host, and is as well encrypted."""
+        given, own = urlsplit(url), urlsplit(self._root)
+        return given.hostname == own.hostname and given.scheme in (own.scheme, "https")
 
     def _authorize(self, challenge: str) -> str:
         """Return the Authorization header that answers a WWW-Authenticate challenge."""
@@ -218,7 +225,8 @@ class RemoteRegistry:
         except HTTPError as error:
             answer = error
         with answer:
-            return _Response(answer.status or 0, answer.headers, answer.read(_ANSWER_BYTES_MAX))
+            content = answer.read(_ANSWER_BYTES_MAX)
+            return _Response(answer.status or 0, answer.headers, content, answer.url)
 
     def _check_status(self, answer: _Response) -> _Response:
         name, status = self._name, answer.status
