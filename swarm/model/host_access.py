@@ -1,7 +1,7 @@
 """The kinds of access to its machine that a task gets only if the node allows them.
 
 A node lists them in `swarmd --allow`. The scheduler and the agent both compare that list with what
-a task needs, so a manager can't grant more than the node's owner did.
+a task needs. This prevents accidents only, because a task may still mount any folder of the node.
 """
 
 from collections.abc import Collection, Iterable
