@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 
 from swarm import api
 from swarm.cli.framework.pruning import PRUNE_FILTERS
@@ -19,6 +20,7 @@ from swarm.engine_api.protocol import ConflictError, Request, Response, Route
 from swarm.model.docker.json_values import Json, get_map, get_text, reject_keys
 from swarm.model.docker.versions import API_VERSION
 from swarm.model.docker.volume import volume_to_json
+from swarm.model.stacks import ANONYMOUS_LABEL
 
 _ERROR_PREFIX = "Error response from daemon: "
 # A node deletes a container shortly after the cluster has forgotten it, and reports nothing then.
@@ -32,17 +34,16 @@ def _list_volumes(request: Request) -> Json:
     return {"Volumes": list(reversed(shown.values())), "Warnings": None}
 
 
-def _find_volumes(request: Request) -> list[api.Volume]:
-    """Return the volumes with the requested name from all nodes, or raise NotFoundError."""
-    name = request.path["id"]
-    found = [volume for volume in all_volumes(request.client) if volume.name == name]
+def _find_volumes(client: Client, name: str) -> list[api.Volume]:
+    """Return the volumes with this name from all nodes, or raise NotFoundError."""
+    found = [volume for volume in all_volumes(client) if volume.name == name]
     if not found:
         raise NotFoundError(f"get {name}: no such volume")
     return found
 
 
 def _inspect_volume(request: Request) -> Json:
-    return volume_to_json(_find_volumes(request)[0])
+    return volume_to_json(_find_volumes(request.client, request.path["id"])[0])
 
 
 def _create_volume(request: Request) -> Response:
@@ -60,7 +61,7 @@ def _create_volume(request: Request) -> Response:
 def _remove_volume(request: Request) -> Response:
     """Remove a volume from all nodes. With `force`, a missing volume isn't an error."""
     try:
-        remove_volumes(request.client, _await_release(request))
+        remove_volumes(request.client, _await_release(request.client, request.path["id"]))
     except NotFoundError:
         if not request.get_bool("force"):
             raise
@@ -71,15 +72,23 @@ def _remove_volume(request: Request) -> Response:
     return Response(204)
 
 
-def _await_release(request: Request) -> list[api.Volume]:
-    """Return the requested volumes, once their nodes have deleted the removed containers."""
+def remove_anonymous_volumes(client: Client, container: api.ContainerSpec) -> None:
+    """Remove a removed container's anonymous volumes. As in Docker, one that is in use stays."""
+    for mount in container.mounts:
+        if ANONYMOUS_LABEL in mount.volume_labels:
+            with suppress(SwarmError):
+                remove_volumes(client, _await_release(client, mount.source))
+
+
+def _await_release(client: Client, name: str) -> list[api.Volume]:
+    """Return the volumes with this name, once their nodes have deleted the removed containers."""
     deadline = time.monotonic() + _RELEASE_TIMEOUT_S
-    volumes = _find_volumes(request)
+    volumes = _find_volumes(client, name)
     while any(found.in_use for found in volumes) and time.monotonic() < deadline:
-        if _is_mounted(request.client, request.path["id"]):
+        if _is_mounted(client, name):
             break
         time.sleep(_RELEASE_POLL_S)
-        volumes = _find_volumes(request)
+        volumes = _find_volumes(client, name)
     return volumes
 
 

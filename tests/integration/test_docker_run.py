@@ -117,6 +117,19 @@ def test_server_with_port_volume_network_and_health(docker: DockerCli, local: Lo
     assert not docker.lines("volume", "ls", "--quiet")
 
 
+def test_anonymous_volume_is_removed_only_by_rm_v(docker: DockerCli) -> None:
+    docker.do("run", "--name=old", "-v/data", "swarm/demo", "sh", "-c", "echo rows > /data/db")
+    volume = docker.do("inspect", "--format={{(index .Mounts 0).Name}}", "old")
+    # This is how Compose recreates a container.
+    docker.do("create", "--name=new", f"-v{volume}:/data", "-v/x", "swarm/demo", "cat", "/data/db")
+    docker.do("rm", "old")
+    assert docker.do("start", "--attach", "new") == "rows"
+    assert docker.do("wait", "new") == "0"
+    docker.do("rm", "--volumes", "new")
+    assert docker.lines("volume", "ls", "--quiet") == [volume]
+    assert volume in docker.do("volume", "prune", "--force")
+
+
 @pytest.mark.long
 def test_docker_compose_runs_a_project(docker: DockerCli, tmp_path: Path) -> None:
     program = shutil.which("docker-compose")

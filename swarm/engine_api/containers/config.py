@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Iterator
+from pathlib import PurePosixPath
 
 from swarm import api
 from swarm.cli.service.mount_flag import parse_tmpfs, parse_volume
@@ -17,6 +19,7 @@ from swarm.model.limits import DURATION_NS_MAX
 from swarm.model.networks import HOST, NONE, parse_host_ip, predefined_network_of
 from swarm.model.placeholders import escape_container
 from swarm.model.security_options import parse_security_options
+from swarm.model.stacks import ANONYMOUS_LABEL
 from swarm.model.units import NS_PER_SECOND
 
 # A container would not do its work, or would be less safe, if these settings were ignored.
@@ -56,6 +59,8 @@ def container_spec_from_json(body: Json, image: Json) -> tuple[api.ServiceSpec, 
     spec.task.container.CopyFrom(_parse_container(body, host))
     spec.task.resources.CopyFrom(_parse_resources(host))
     _set_policies(spec, host)
+    if not spec.HasField("remove_after_ns"):
+        _name_anonymous_volumes(spec.task.container, image)
     endpoints = _endpoints_of(body, host)
     spec.task.networks.extend(network_reference(*item) for item in endpoints.items())
     warnings = [
@@ -159,6 +164,23 @@ def _add_mounts(container: api.ContainerSpec, body: Json, host: Json) -> None:
     for target in values.get_object(body, "Volumes") or ():
         if target not in taken:
             mounts.add(type=api.MOUNT_TYPE_VOLUME, target=target)
+
+
+def _name_anonymous_volumes(container: api.ContainerSpec, image: Json) -> None:
+    """Name the anonymous volumes, including the image's, so that they outlive the container.
+
+    A volume without a name is deleted with its service. But Compose recreates a container by
+    mounting the old one's volumes by name, and then removes the old one.
+    """
+    taken = {PurePosixPath(mount.target) for mount in container.mounts}
+    declared = (PurePosixPath("/", path) for path in values.get_object(image, "Volumes") or ())
+    for target in dict.fromkeys(declared):
+        if target not in taken:
+            container.mounts.add(type=api.MOUNT_TYPE_VOLUME, target=str(target))
+    for mount in container.mounts:
+        if mount.type == api.MOUNT_TYPE_VOLUME and not mount.source:
+            mount.source = secrets.token_hex(32)
+            mount.volume_labels[ANONYMOUS_LABEL] = ""
 
 
 def _parse_resources(host: Json) -> api.ResourceRequirements:

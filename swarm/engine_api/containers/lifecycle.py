@@ -22,6 +22,7 @@ from swarm.engine_api.containers.lookup import (
     running_task,
 )
 from swarm.engine_api.protocol import ConflictError, Request, Response, Route, Stream
+from swarm.engine_api.volumes import remove_anonymous_volumes
 from swarm.model.containers import ALIVE_STATES, EXIT_NOT_STARTED, container_id_of
 from swarm.model.docker.image import image_to_json
 from swarm.model.docker.json_values import ApiError, Json, get_text
@@ -167,6 +168,8 @@ def _remove_container(request: Request) -> Response:
             # A client may remove the container's volumes next.
             for _ in watch_briefly(client, container, REPORT_TIMEOUT_S):
                 pass
+        if request.get_bool("v"):
+            remove_anonymous_volumes(client, container.spec.task.container)
     return _DONE
 
 

@@ -4,6 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.engine_api.containers.config import container_spec_from_json
+from swarm.model.stacks import ANONYMOUS_LABEL
 
 
 def spec_of(**host: object) -> api.ServiceSpec:
@@ -61,3 +62,18 @@ def test_setting_that_cannot_work_is_refused(host: dict[str, object], said: str)
 def test_setting_that_only_tunes_is_ignored_with_a_warning() -> None:
     _, warnings = container_spec_from_json({"HostConfig": {"CpuShares": 512}}, {})
     assert warnings == ["CpuShares is not supported, and was ignored."]
+
+
+def test_anonymous_volumes_get_names_that_outlive_it() -> None:
+    image = {"Volumes": {"/db/": {}, "/named": {}}}
+    body = {"Volumes": {"/cache": {}}, "HostConfig": {"Binds": ["kept:/named/"]}}
+    named, *anonymous = container_spec_from_json(body, image)[0].task.container.mounts
+    assert (named.source, named.volume_labels) == ("kept", {})
+    assert [(m.target, len(m.source), [*m.volume_labels]) for m in anonymous] == [
+        ("/cache", 64, [ANONYMOUS_LABEL]),
+        ("/db", 64, [ANONYMOUS_LABEL]),
+    ]
+
+
+def test_volumes_of_run_rm_go_with_the_container() -> None:
+    assert [m.source for m in spec_of(AutoRemove=True, Binds=["/a"]).task.container.mounts] == [""]
