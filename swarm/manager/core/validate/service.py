@@ -171,12 +171,8 @@ def normalize_spec(
     networks.resolve_references(view, spec)
     volumes.apply_definitions(view, spec.task.container)
     service_spec.check(spec)
-    # Older agents would open such a port on every address, and older managers would see conflicts.
-    if any(port.host_ip for port in spec.endpoint.ports) and is_upgrading(view):
-        raise InvalidRequest(
-            "A port can't be published on one address until the cluster's upgrade is finished.",
-            ErrorCode.FAILED_PRECONDITION,
-        )
+    if is_upgrading(view):
+        _check_older_nodes_obey(spec)
     images.pin_digest(view, spec.task.container)
     if old_spec is not None:
         keep_entry_order(spec, old_spec)
@@ -248,6 +244,21 @@ def _spec_of(view: View, service: api.Service, revision: int) -> api.ServiceSpec
             ErrorCode.FAILED_PRECONDITION,
         )
     return spec
+
+
+def _check_older_nodes_obey(spec: api.ServiceSpec) -> None:
+    """Raise InvalidRequest for a setting that does harm if an older node ignores it."""
+    if any(port.host_ip for port in spec.endpoint.ports):
+        refusal = "A port can't be published on one address"
+    elif spec.task.container.privileges.ByteSize():
+        refusal = "Security options can't be used"
+    elif spec.unstarted:
+        refusal = "Docker's clients can't create containers"
+    else:
+        return
+    raise InvalidRequest(
+        f"{refusal} until the cluster's upgrade is finished.", ErrorCode.FAILED_PRECONDITION
+    )
 
 
 def _check_unchangeable(old: api.ServiceSpec, new: api.ServiceSpec) -> None:
