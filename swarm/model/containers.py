@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from swarm import api
+from swarm.model.restart import should_restart
 from swarm.model.stacks import RUN_LABEL
 from swarm.model.tasks import container_name_of, is_desired_running, is_terminal
 from swarm.model.units import NS_PER_SECOND, human_duration
@@ -177,6 +178,15 @@ class Container:
             return "exited"
         # A desired state of READY means that the task is waiting for its restart delay to pass.
         return "restarting" if task.desired_state == api.TASK_STATE_READY else "created"
+
+    @property
+    def stays_stopped(self) -> bool:
+        """True if the container isn't running, and its restart policy won't start it again."""
+        if self.state != "exited":
+            return self.spec.unstarted
+        if self.task is None or is_stopped(self.spec):
+            return True
+        return not should_restart(self.task.task, self.spec.task.restart)
 
     @property
     def exit_code(self) -> int:

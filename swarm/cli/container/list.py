@@ -188,7 +188,7 @@ def prune_containers(
     chosen = [
         container
         for container in list_containers(client)
-        if (container.state == "exited" or container.spec.unstarted)
+        if container.stays_stopped
         and should_prune(container.service.meta.created_at_ns, container.labels)
     ]
     for container in chosen:

@@ -135,7 +135,7 @@ def _release_ports(client: Client, starting: Container) -> None:
     wanted = {(port.protocol, port.published_port) for port in starting.spec.endpoint.ports}
     for other in list_containers(client) if wanted else ():
         held = {(port.protocol, port.published_port) for port in other.service.ports}
-        if held & wanted and other.state == "exited" and other.id != starting.id:
+        if held & wanted and other.stays_stopped and other.id != starting.id:
             with suppress(NotFoundError):
                 scale_to_zero(client, other.service.id)
 

@@ -186,6 +186,7 @@ def test_prune_removes_what_is_stopped(manager, cluster, swarmctl) -> None:
         labels = {RUN_LABEL: "true"} if name != "service" else {}
         spec = api.ServiceSpec(annotations=api.Annotations(name=name, labels=labels))
         spec.task.container.labels["is"] = name
+        spec.task.restart.condition = api.RESTART_CONDITION_NONE
         spec.replicated.replicas = 1
         made[name] = cluster.create(spec).id
         cluster.settle(made[name])

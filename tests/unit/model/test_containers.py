@@ -21,3 +21,14 @@ def test_cancelled_restart_does_not_hide_the_exit_code() -> None:
     cancelled.task.desired_state = cancelled.task.status.state = api.TASK_STATE_SHUTDOWN
     container = Container.of_service(api.ServiceView(spec=new_container_spec()), [ran, cancelled])
     assert (container.state, container.exit_code) == ("exited", 3)
+
+
+def test_container_that_will_restart_is_not_stopped() -> None:
+    failed = api.TaskView()
+    failed.task.status.state = api.TASK_STATE_FAILED
+    container = Container(api.Service(), new_container_spec(), failed)
+    assert container.stays_stopped
+    container.spec.task.restart.condition = api.RESTART_CONDITION_ANY
+    assert not container.stays_stopped
+    container.spec.replicated.replicas = 0
+    assert container.stays_stopped
