@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 import click
 
@@ -27,7 +28,7 @@ _COLUMNS = (
     Column("CreatedSince", "CREATED"),
     Column("CreatedAt", "CREATED AT", default=False),
     Column("CreatedBy", "CREATED BY"),
-    Column("Changes", "CHANGES", lambda text: ellipsis(text, _CHANGES_WIDTH)),
+    Column("Changes", "CHANGES", partial(ellipsis, width=_CHANGES_WIDTH)),
 )
 
 
