@@ -35,9 +35,9 @@ _UNKNOWN_SYNTAX = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Downgraded:
-    """A Dockerfile in older syntax. Every instruction is still on its line.
+    """A Dockerfile rewritten in older syntax, with its line numbers preserved.
 
-    If there are `files`, the builder needs an image named `files_image` that holds them.
+    If `files` isn't empty, the builder needs an image named `files_image` that contains them.
     """
 
     text: str
@@ -84,7 +84,10 @@ def _remove_syntax_line(lines: list[str]) -> None:
 
 
 def _inline_files(instructions: list[Instruction], build_args: Mapping[str, str]) -> dict[str, str]:
-    """Return the content of each `COPY <<NAME` that is certain, by the path LINE/NAME."""
+    """Return the contents of the `COPY <<NAME` here-documents, keyed by "LINE/NAME".
+
+    A here-document is skipped if it uses a variable whose value is unknown.
+    """
     variables = Variables(build_args)
     files: dict[str, str] = {}
     for one in instructions:

@@ -1,4 +1,4 @@
-"""Follows ARG, ENV and WORKDIR through a Dockerfile, as far as its text tells their values.
+"""Tracks the values that ARG, ENV and WORKDIR set in a Dockerfile, without running a build.
 
 A variable that the Dockerfile doesn't set is unknown, because the base image may set it.
 """

@@ -67,7 +67,10 @@ def create(
 
 
 def create_volume(client: Client, wanted: api.Volume) -> api.Volume:
-    """Create a volume, and name it if it has no name. As in Docker, return one that exists."""
+    """Create a volume, generating a name if it has none.
+
+    As in Docker, if the volume already exists, return it.
+    """
     if not wanted.name:
         wanted.name = secrets.token_hex(32)
         wanted.labels[ANONYMOUS_LABEL] = ""

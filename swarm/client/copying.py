@@ -118,7 +118,7 @@ def _give_to_root(member: tarfile.TarInfo) -> tarfile.TarInfo:
 def _relocate(
     member: tarfile.TarInfo, top_name: str, top: Path, *, keep_owner: bool
 ) -> tarfile.TarInfo:
-    """Point an archive's entry below `top`. Raise SwarmError if it tries to get out."""
+    """Rewrite an archive entry's path to be under `top`. Raise SwarmError if it would escape."""
 
     def place(name: str) -> Path:
         relative = posixpath.relpath(f"/{name.lstrip('/')}", f"/{top_name}")

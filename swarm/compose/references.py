@@ -26,10 +26,11 @@ def check_references(project: Project, all_services: dict[str, Mapping]) -> Proj
 
 
 def without_start_order(project: Project, every: dict[str, Mapping]) -> Project:
-    """Drop the dependencies that only ask for a service to have started.
+    """Drop the dependencies that only require a service to have started.
 
-    `docker stack deploy` ignores them, and stack files count on that. It refuses the other
-    conditions, so a file that has one means it. `every` holds the services as they were written.
+    `docker stack deploy` ignores these, and existing stack files rely on that. It rejects the other
+    conditions, so we assume that a file that uses one wants it enforced. `every` holds the services
+    as they were written.
     """
     services: dict[str, Mapping] = {}
     notes = list(project.notes)

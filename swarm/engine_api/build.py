@@ -77,7 +77,7 @@ def _parse_map(request: Request, name: str) -> dict[str, str]:
 
 
 def _parse_logins(request: Request) -> dict[str, Login | None]:
-    """Return the logins in the X-Registry-Config header by server. Raise ApiError."""
+    """Return the X-Registry-Config header's logins by server. Raise ApiError if it is invalid."""
     header = request.headers.get("X-Registry-Config", "")
     try:
         found: Json = json.loads(base64.urlsafe_b64decode(f"{header}==") or "{}") or {}
@@ -141,7 +141,10 @@ def _report_image(image: api.Image, settings: api.BuildSettings, *, quiet: bool)
 
 
 def _prune_cache(request: Request) -> Json:
-    """Prune the nodes' build caches. Filters can't select parts of a cache, so they keep it all."""
+    """Prune the nodes' build caches.
+
+    A cache can't be pruned selectively, so nothing is removed if the request has filters.
+    """
     freed_bytes = 0
     if not request.get_filters(("label", "label!", "until", "unused-for")):
         only_caches = api.PruneImagesRequest(all=request.get_bool("all"), only_caches=True)

@@ -23,7 +23,8 @@ from swarm.model.docker.volume import volume_to_json
 from swarm.model.stacks import ANONYMOUS_LABEL
 
 _ERROR_PREFIX = "Error response from daemon: "
-# A node deletes a container shortly after the cluster has forgotten it, and reports nothing then.
+# A node deletes a container shortly after it is removed from the cluster. No event reports this, so
+# we poll.
 _RELEASE_TIMEOUT_S, _RELEASE_POLL_S = 10.0, 0.1
 
 

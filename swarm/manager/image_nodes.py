@@ -35,7 +35,7 @@ class Answering(Protocol):
 # Calls to agents time out quickly because a user is waiting. Slow nodes finish in the background.
 _AGENT_START_S = 10.0
 _PRUNE_S = 4.0
-# The agent gives up on a registry sooner. This limit is for an agent that hangs.
+# The agent has its own, shorter timeout for registries. This one applies only if the agent hangs.
 _RESOLVE_S = 30.0
 
 

@@ -36,5 +36,5 @@ def _find_content(element: bytes) -> tuple[int, int]:
     _tag, length = element[:2]
     if length < 0x80:
         return 2, 2 + length
-    start = 2 + length - 0x80  # A large first byte counts the bytes of the real length.
+    start = 2 + length - 0x80  # In the long form, this byte gives the size of the length field.
     return start, start + int.from_bytes(element[2:start])

@@ -54,7 +54,7 @@ def is_stopped(spec: api.ServiceSpec) -> bool:
 
 
 def container_id_of(object_id: str) -> str:
-    """Return the 64 hex digits that Docker's clients know a service's or a task's container by."""
+    """Return the 64-digit hex container id that Docker's clients see for a service or task."""
     number = int(object_id, 36) if _OBJECT_ID.fullmatch(object_id) else 0
     import hashlib  # This loads OpenSSL, which most commands don't need.
 
@@ -125,7 +125,10 @@ class Container:
 
     @classmethod
     def of_task(cls, view: api.TaskView) -> Container:
-        """Describe a task of an ordinary service. Only its host ports are its own."""
+        """Represent a task of an ordinary service as a container.
+
+        Only host-mode ports are included, because ingress ports belong to the whole service.
+        """
         task = view.task
         ports = [p for p in view.spec.endpoint.ports if p.publish_mode == api.PUBLISH_MODE_HOST]
         stand_in = api.Service(

@@ -41,7 +41,10 @@ def check_device(device: api.Device) -> None:
 
 
 def parse_gpus(text: str) -> api.DeviceRequest:
-    """Parse "all", a count, or fields such as "driver=nvidia,device=0". Raise ValueError."""
+    """Parse "all", a count, or fields such as "driver=nvidia,device=0".
+
+    Raise ValueError if the text is invalid.
+    """
     request = api.DeviceRequest()
     for field in _split_fields(text):
         key, equals, value = field.partition("=")

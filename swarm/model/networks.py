@@ -88,7 +88,7 @@ def format_host_port(host_ip: str, port: int | str) -> str:
 
 
 def addresses_overlap(host_ip: str, other: str) -> bool:
-    """Return True if ports with these values of `host_ip` can't have the same number."""
+    """Return True if two listen addresses overlap. An empty address means all addresses."""
     return not host_ip or not other or host_ip == other
 
 

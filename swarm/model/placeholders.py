@@ -48,7 +48,7 @@ def expand_container(container: api.ContainerSpec, values: Values) -> None:
 
 
 def escape_container(container: api.ContainerSpec) -> None:
-    """Change a container spec in place, so that expanding it gives back the present texts."""
+    """Escape every "{{" in a container spec in place, so that it isn't treated as a placeholder."""
     _rewrite_container(container, lambda text: text.replace("{{", '{{"{{"}}'))
 
 

@@ -47,7 +47,7 @@ def parse_security_options(
 
 
 def seccomp_profile_of(option: str) -> str:
-    """Return the file that an option such as "seccomp=chrome.json" names, or else ""."""
+    """Return the file name in an option such as "seccomp=chrome.json", or "" if it has none."""
     match = re.fullmatch("seccomp[=:](.+)", option, re.DOTALL)
     return match[1] if match and match[1] not in ("unconfined", "builtin") else ""
 

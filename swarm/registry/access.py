@@ -1,4 +1,4 @@
-"""Who may use the registry, and the certificate that it shows. Both come from the manager."""
+"""Authenticates registry clients and provides the TLS certificate, using the manager's settings."""
 
 from __future__ import annotations
 

@@ -101,7 +101,7 @@ class Blobs:
             path.unlink()
 
     def write(self, content: bytes) -> str:
-        """Keep a small blob durably, and return its digest. This blocks."""
+        """Write a small blob, sync it to disk and return its digest. This call blocks."""
         make_folder(self._uploaded.directory / "blobs" / "sha256")
         digest, _ = self._uploaded.write_blob(io.BytesIO(content))
         fsync_folder(self._uploaded.blob_path(digest).parent)
@@ -131,7 +131,7 @@ class Blobs:
 
     @contextmanager
     def _exclusive(self, upload_id: str) -> Generator[Path]:
-        """Yield an upload's file. No other request can change it, for example after its check."""
+        """Lock an upload and yield its file, so that no other request can change it meanwhile."""
         self.upload_bytes(upload_id)
         if upload_id in self._busy_uploads:
             raise RequestError("BLOB_UPLOAD_INVALID", "Another request is using this upload.")

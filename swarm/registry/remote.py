@@ -162,7 +162,7 @@ class RemoteRegistry:
         return self._check_status(answer)
 
     def _is_own(self, url: str) -> bool:
-        """Return True if the URL has the registry's host, and is as well encrypted."""
+        """Return True if the URL points to the registry's host and doesn't downgrade to HTTP."""
         given, own = urlsplit(url), urlsplit(self._root)
         return given.hostname == own.hostname and given.scheme in (own.scheme, "https")
 
@@ -280,7 +280,10 @@ def _make_opener(host: str) -> OpenerDirector:
 
 
 class _LoopbackHandler(HTTPSHandler):
-    """Skips certificate checks on loopback, but not for other hosts that the registry names."""
+    """Skips certificate verification for loopback hosts only.
+
+    A local registry may redirect to other hosts, and their certificates are still verified.
+    """
 
     def __init__(self, local: ssl.SSLContext) -> None:
         super().__init__(context=local)

@@ -20,11 +20,14 @@ from swarm.client import Client
 
 @dataclass
 class AttachedUp:
-    """Runs until the `awaited` services have stopped, an exit aborts the run, or Ctrl-C.
+    """Runs `compose up` in the foreground.
 
-    All names are those in the cluster. `names` also holds the dependencies, and `owned` the
-    services to stop at the end. `aborts_on` is given each exit code. `timeout_s` replaces the
-    services' grace periods.
+    The run ends when the `awaited` services have stopped, when `aborts_on` returns True for one of
+    their exit codes, or when the user presses Ctrl-C.
+
+    Services are identified by their full names, such as "shop_web". `names` lists all services to
+    follow, including dependencies. `owned` lists the services to stop if the run is aborted. If
+    `timeout_s` is set, it overrides their stop grace periods.
     """
 
     client: Client

@@ -134,7 +134,10 @@ def _change_each(
     must_run: bool = False,
     timeout_ns: int | None = None,
 ) -> None:
-    """Apply the changes, keyed by service name, to dependencies first, and wait for the start."""
+    """Apply the changes in dependency order, and wait for the services to start.
+
+    `changes` is keyed by service name.
+    """
     ordered = chain[ServiceState].from_iterable(in_start_order(states))
     names = {state.short_name: state.name for state in ordered if state.name in changes}
     act_on_each(names, lambda short: change_service(client, names[short], changes[names[short]]))
@@ -207,7 +210,10 @@ def attach(
 
 
 def find_task(state: ServiceState, index: int, *, may_have_exited: bool = False) -> api.Task:
-    """Return the running task of replica `index`, or of the first one for 0. Or raise CliError."""
+    """Return the running task of replica `index`, or of the first replica if `index` is 0.
+
+    Raise CliError if there is no such task.
+    """
     tasks = state.running_tasks or (state.last_tasks if may_have_exited else [])
     slot = index or min((task.slot for task in tasks), default=0)
     found = [task for task in tasks if task.slot == slot]

@@ -63,7 +63,10 @@ class Startup:
                     raise CliError(timeout_message(first.name, _progress(first), timeout_s))
 
     def wait_for_dependencies(self, client: Client, name: str, others: Sequence[str]) -> None:
-        """Wait until a service no longer waits for `others`. Raise CliError if one fails."""
+        """Wait until service `name` is no longer blocked by its dependencies, `others`.
+
+        Raise CliError if a dependency fails.
+        """
         with closing(follow_states(client, [*others, name])) as changes:
             for states in changes:
                 held = [state for state in states if state.view.service.held]

@@ -97,11 +97,12 @@ def stop_services(
     signal: str = "",
     on_exit: Callable[[Sequence[ServiceState]], object] = lambda _: None,
 ) -> None:
-    """Stop services, each before its dependencies, and wait until their containers have exited.
+    """Stop services in reverse dependency order, and wait until their containers have exited.
 
-    A service that its restart policy would start again is scaled to zero, which deletes its tasks.
-    `on_exit` sees them before that, from any thread. The other services keep their tasks, and so
-    their logs and exit codes. Global services can't be stopped and are skipped.
+    If a service's restart policy would restart it, the service is scaled to zero, which deletes its
+    tasks. `on_exit` receives the services' states before that, and may be called from any thread.
+    Other services keep their tasks, including logs and exit codes. Global services can't be stopped
+    and are skipped.
     """
 
     def stop_service(state: ServiceState) -> None:

@@ -184,7 +184,7 @@ def watch(options: ComposeOptions, services: tuple[str, ...], no_up: bool, **fla
 
 @dataclass(frozen=True)
 class Deployment:
-    """A stack whose images exist, and the project's services as they were `before`."""
+    """A stack that is ready to deploy. `before` holds the services' states before deployment."""
 
     session: Session
     stack: Stack

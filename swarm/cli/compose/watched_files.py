@@ -32,7 +32,7 @@ class WatchedFiles:
     """The files of one rule, without those that it or the build's .dockerignore leaves out."""
 
     def __init__(self, rule: WatchRule, build: Build | None) -> None:
-        """Take the first look at the files. Raise CliError for an invalid pattern."""
+        """Run the initial scan. Raise CliError if a pattern is invalid."""
         self.rule = rule
         self.root = Path(rule.path)
         try:
@@ -48,7 +48,7 @@ class WatchedFiles:
         self.stamp_by_path = dict(self._scan(self.root))
 
     def find_changes(self) -> set[Path]:
-        """Return the files that were created, changed or deleted since the last look."""
+        """Return the files that were created, changed or deleted since the last scan."""
         before, self.stamp_by_path = self.stamp_by_path, dict(self._scan(self.root))
         return {path for path, _ in before.items() ^ self.stamp_by_path.items()}
 

@@ -30,7 +30,10 @@ _SCAN_EVERY_S = 0.5
 
 
 class Watcher:
-    """Watches the services in `names`. Raise CliError if none of them has a valid rule."""
+    """Watches the files of the services in `names`.
+
+    The constructor raises CliError if none of the services has a watch rule.
+    """
 
     def __init__(
         self, client: Client, stack: Stack, names: Collection[str], *, quiet: bool
@@ -68,7 +71,7 @@ class _WatchedService:
                 raise CliError(f"{rule.place}: the action rebuild needs a build section")
         build = next(iter(stack.builds), None)
         self._watched = [WatchedFiles(rule, build) for rule in rules if not _is_mounted(rule, spec)]
-        # The files of each rule in which the containers should differ from the image.
+        # For each rule, the files that must be copied into a container on top of its image.
         self._synced = {
             files: set(files.stamp_by_path if files.rule.initial_sync else ())
             for files in self._watched

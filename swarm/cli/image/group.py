@@ -211,7 +211,10 @@ def prune(session: Session, all: bool, filter: tuple[str, ...], force: bool) -> 
 
 
 def prune_images(client: Client, filters: Sequence[str], *, every: bool) -> api.PruneImagesResponse:
-    """Remove the unused images that match the KEY=VALUE filters. Named ones need `every`."""
+    """Remove the unused images that match the KEY=VALUE filters.
+
+    Tagged images are removed only if `every` is True.
+    """
     request = api.PruneImagesRequest(all=every)
     if filters:
         should_prune = prune_filter(filters)

@@ -15,7 +15,7 @@ from swarm.cli.output.tables import Column, print_list
 from swarm.security.tokens import generate_registry_token, registry_token_digest
 
 _COLUMNS = (Column("Name", "NAME"), Column("CreatedSince", "CREATED"), Column("Who", "CREATED BY"))
-# Podman, buildah and skopeo read Docker's folder too.
+# Podman, buildah and skopeo also read certificates from Docker's certificate folder.
 _TRUST_SCRIPT = """\
 # Run this as root to let Docker, Podman, buildah and skopeo trust the cluster's registry.
 set -e

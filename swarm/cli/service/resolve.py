@@ -1,4 +1,4 @@
-"""Pins a service's image to the digest that its tag has now, so that all replicas run the same."""
+"""Pins a service's image tag to its current digest, so that all replicas run the same image."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""As much of HTTP/2's header compression as is needed to call swarmd and read a call's status.
+"""Minimal HTTP/2 header compression, just enough to call swarmd and read a call's status.
 
 Names from the static table and Huffman-coded strings are decoded as "". The gRPC library in swarmd
 uses neither for grpc-status and grpc-message. Source: RFC 7541.

@@ -1,7 +1,7 @@
-"""As much of an HTTP/2 client as the light channel needs: small requests on a unix socket.
+"""A minimal HTTP/2 client for the light channel. It sends small requests over a unix socket.
 
-A thread reads the socket, so that the server's pings are answered while the caller is busy.
-Source: RFC 9113.
+A thread reads the socket, so that the server's pings are answered while the caller is busy. Source:
+RFC 9113.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _PING, _GOAWAY, _WINDOW_UPDATE, _CONTINUATION = 6, 7, 8, 9
 # Flags.
 _ACK = _END_STREAM = 1
 _END_HEADERS = 4
-# Settings, and the values that hold until a peer sends others.
+# Identifiers of HTTP/2 settings, and their default values.
 _INITIAL_WINDOW_SIZE, _MAX_FRAME_SIZE = 4, 5
 _DEFAULT_WINDOW_BYTES, _DEFAULT_FRAME_BYTES = 65_535, 16_384
 
@@ -81,7 +81,8 @@ class Stream:
 class Connection:
     """A connection to the unix socket at `path`. Several threads may use it at the same time.
 
-    Raise OSError unless the server greets before `deadline`, a time of `time.monotonic`.
+    The constructor raises OSError if the handshake doesn't finish by `deadline`, which is a
+    `time.monotonic` value.
     """
 
     def __init__(self, path: str, deadline: float) -> None:
@@ -102,7 +103,10 @@ class Connection:
         threading.Thread(target=self._read_frames, name="http2", daemon=True).start()
 
     def request(self, headers: Mapping[str, str], body: bytes) -> Stream | None:
-        """Send a request. Return None if it needs several frames or the server has no room now."""
+        """Send a request and return its response stream.
+
+        Return None without sending if the body exceeds one frame or the flow-control window.
+        """
         with self._lock:
             if len(body) > min(_DEFAULT_FRAME_BYTES, self._send_window, self._stream_send_window):
                 return None

@@ -95,7 +95,10 @@ class LightChannel:
             raise CallError(code, unquote(stream.headers.get("grpc-message", "")))
 
     def _error(self, code: StatusCode, details: str, deadline: float) -> CallError:
-        """Return the error of a broken call. Closing and deadlines break calls on purpose."""
+        """Return the error for an interrupted call.
+
+        If the channel was closed or the deadline has passed, report that instead of `code`.
+        """
         if self._closed:
             return CallError(StatusCode.CANCELLED, "Channel closed!")
         if time.monotonic() >= deadline:

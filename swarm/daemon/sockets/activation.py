@@ -1,7 +1,7 @@
 """Socket activation: swarmd binds a socket, and starts its server when the first client connects.
 
-A node that nobody asks pays nothing. Clients wait in the socket's backlog while the server starts
-or restarts. The server is a child process that exits when its stdin closes.
+An unused server therefore costs nothing. Clients wait in the socket's backlog while the server
+starts or restarts. The server is a child process that exits when its stdin closes.
 """
 
 import asyncio

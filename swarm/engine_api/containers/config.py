@@ -106,7 +106,8 @@ def _parse_container(body: Json, host: Json) -> api.ContainerSpec:
     _add_mounts(container, body, host)
     if container.hostname and (domain := values.get_text(body, "Domainname")):
         container.hostname += f".{domain}"
-    # Attaching makes a non-terminal's stdin close with the client, which only StdinOnce asks for.
+    # Without a terminal, attaching first closes stdin when the client disconnects. Docker does that
+    # only if StdinOnce is set.
     container.attach_first = values.get_bool(body, "StdinOnce") or (
         values.get_bool(body, "AttachStdout") and (container.tty or not container.open_stdin)
     )

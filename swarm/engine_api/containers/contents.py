@@ -16,7 +16,7 @@ from swarm.model.docker.path_stat import PATH_STAT_HEADER, path_stat_to_header
 from swarm.model.tasks import is_desired_running
 
 _CHUNK_BYTES = 256 << 10
-# An archive passes through without being stored, so only the container's disk is a real limit.
+# This limit is very high because archives are streamed to the container and never stored here.
 _ARCHIVE_BYTES_MAX = 1 << 40
 # Wait this long for a node to fetch the image of a container that was just created.
 _PREPARE_TIMEOUT_S = 300.0

@@ -44,7 +44,7 @@ def _create_container(request: Request) -> Response:
         raise ApiError("no command specified")
     container.image = _pin_image(reference, found.image)
     if any(mount.type == api.MOUNT_TYPE_BIND for mount in container.mounts):
-        # A client means the folders of the machine that it talks to.
+        # Bind mount paths refer to the node that the client is connected to, so pin to that node.
         spec.task.placement.constraints.append(f"node.id=={client.daemon.info().node_id}")
     spec.annotations.name = _choose_name(client, request.query.get("name", ""))
     service = client.services.create(spec).service.service
@@ -52,7 +52,10 @@ def _create_container(request: Request) -> Response:
 
 
 def _require_image(client: Client, reference: str) -> api.GetImageResponse:
-    """Return one of the cluster's images. The answer is empty for the demo, which nodes have."""
+    """Look up an image in the cluster, or raise NotFoundError.
+
+    Return an empty response for the demo image, which each node builds itself.
+    """
     try:
         return client.images.get(reference)
     except NotFoundError:

@@ -127,7 +127,7 @@ def _parse_number(name: str, text: str) -> int:
 
 
 def _find_image(client: Client, reference: str) -> api.GetImageResponse:
-    """Return one of the cluster's images, or an empty message if it has no such image."""
+    """Look up an image in the cluster. Return an empty response if it isn't found."""
     try:
         return client.images.get(reference)
     except NotFoundError:

@@ -45,7 +45,7 @@ def _sample_to_json(
     def cpu_stats(sample: api.TaskUsage) -> Json:
         return {
             "cpu_usage": {"total_usage": sample.cpu_total_ns},
-            # Clients compare the container's CPU time with the time that all CPUs had.
+            # Clients divide the container's CPU time by this total across all CPUs.
             "system_cpu_usage": sample.measured_at_ns * cpus,
             "online_cpus": cpus,
         }

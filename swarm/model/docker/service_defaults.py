@@ -1,7 +1,8 @@
-"""Hides a service's default values from Docker's clients, unless a client has sent them.
+"""Omits default values from the service specs that we return, unless the client set them.
 
 Managers store every spec with its defaults filled in, but Docker returns a spec as it was sent.
-Tools such as Terraform compare the two, and would report a change at every run.
+Tools such as Terraform compare the returned spec with the one they sent, so extra defaults would
+show up as a change on every run.
 """
 
 from __future__ import annotations

@@ -423,7 +423,7 @@ class TaskStateMachine:
 
     @property
     def _shows_health_changes(self) -> bool:
-        """True for a container of `run`. A service's task shows its health by its state."""
+        """True for a standalone container. A service's task reports health through its state."""
         return self.spec is not None and is_container(self.spec)
 
     @property

@@ -130,7 +130,10 @@ class BuildahBuilder:
 async def _run_build(
     argv: Sequence[str], secrets: Mapping[str, str], folder: Path
 ) -> AsyncGenerator[str]:
-    """Run `buildah build` on the context in `folder` and yield its output. Raise RuntimeRefused."""
+    """Run `buildah build` on the context in `folder` and yield its output.
+
+    Raise RuntimeRefused if the build fails.
+    """
     process = await asyncio.create_subprocess_exec(
         *argv,
         stdout=PIPE, stderr=STDOUT, start_new_session=True,
@@ -206,9 +209,9 @@ async def _read_lines(output: asyncio.StreamReader) -> AsyncIterator[bytes]:
 
 
 def _write_registries(path: Path, used: Sequence[str]) -> None:
-    """Copy the node's registries.conf, with Docker's defaults for what it doesn't mention.
+    """Copy the node's registries.conf, and fill in Docker's defaults for missing settings.
 
-    Short names are those of Docker Hub, and a `used` registry on this machine needs no TLS.
+    Short image names resolve to Docker Hub, and loopback registries in `used` don't require TLS.
     """
     known = _REGISTRIES.read_text() if _REGISTRIES.is_file() else ""
     if not re.search(f"^{_SEARCHED}", known, re.MULTILINE):

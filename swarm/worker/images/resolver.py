@@ -56,7 +56,7 @@ class Resolver:
 
         def connect() -> None:
             registry.connect()
-            # This also runs if the answer came too late, so a slow registry gets its time back.
+            # This runs even after a timeout, so a slow registry gets the full timeout next time.
             silent.discard(image.domain)
 
         try:

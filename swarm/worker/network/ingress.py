@@ -20,7 +20,7 @@ PROTOCOL_NAMES: dict[int, str] = {api.PROTOCOL_TCP: "tcp", api.PROTOCOL_UDP: "ud
 
 
 class Published(NamedTuple):
-    """A port that is published on every node, on the address `host` or else on the usual ones."""
+    """A port that is published on every node. An empty `host` means the default addresses."""
 
     protocol: api.Protocol.ValueType
     port: int

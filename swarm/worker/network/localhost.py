@@ -1,7 +1,7 @@
-"""Lets the nodes of a `swarmctl local` cluster share the addresses of their one machine.
+"""Decides which node of a `swarmctl local` cluster listens on localhost.
 
-Each node has a loopback address of its own, but only one of them can listen on localhost. They
-choose that node with a file lock, which the kernel releases when the node dies.
+All nodes run on one machine, each with its own loopback address. The node that holds a file lock
+also listens on localhost. The kernel releases the lock if that node dies.
 """
 
 from __future__ import annotations

@@ -40,7 +40,8 @@ RETRY_BIND_S = 2.0
 REPLY_TIMEOUT_S = 2.0  # Time out so that tasks can stop even if the proxy hangs.
 # After the last port is unpublished, keep the proxy running this long so connections can finish.
 IDLE_EXIT_S = 60.0
-# These errors mean that another node serves the port, because it has the address or the lock.
+# These errors mean that the port is served by another node, which owns the address or holds the
+# localhost lock.
 _SERVED_ELSEWHERE = (errno.EADDRNOTAVAIL, errno.EWOULDBLOCK)
 
 _Bound = list[tuple[TaskPort, socket.socket]]

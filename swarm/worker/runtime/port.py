@@ -338,11 +338,14 @@ class Contents(Protocol):
     """The files and processes of one container. Its files stay available after it has exited."""
 
     def read_files(self, path: str, *, stat_only: bool) -> AsyncGenerator[api.ReadFilesResponse]:
-        """Yield a description of `path`, and then a tar archive of it. Raise PathNotFound."""
+        """Yield a description of `path`, and then a tar archive of it.
+
+        Raise PathNotFound if the path doesn't exist.
+        """
         ...
 
     async def write_files(self, path: str, archive: AsyncIterator[bytes]) -> None:
-        """Unpack a tar archive into the existing folder `path`. Raise PathNotFound."""
+        """Unpack a tar archive into the folder `path`. Raise PathNotFound if it doesn't exist."""
         ...
 
     async def list_processes(self, ps_args: str) -> api.ListProcessesResponse:

@@ -33,10 +33,10 @@ def next_revision(
 
 
 def same_revision(view: View, current: api.Service, spec: api.ServiceSpec) -> api.Service:
-    """Return the service after an update that repeats its current `spec`.
+    """Return the service after an update that leaves its spec unchanged.
 
-    As in Docker, that spec becomes the previous one too. Tools such as Shepherd compare the two to
-    learn whether their update changed anything. Raise like `next_revision`.
+    As in Docker, the current spec also becomes the previous spec. Tools such as Shepherd compare
+    the two to see whether their update changed anything. Raise the same errors as `next_revision`.
     """
     service = with_endpoints(view, current, spec)
     _record_update(view, current, service)

@@ -65,7 +65,10 @@ class Demand:
         return not self.constraints or matches(self.constraints, node)
 
     def access_missing_on(self, node: api.Node) -> str:
-        """Return the value that the node's `swarmd --allow` lacks for this task, or ""."""
+        """Return the host access that the task needs but the node doesn't allow.
+
+        The result is formatted as a value for `swarmd --allow`. It is empty if nothing is missing.
+        """
         if not self.host_access:
             return ""
         return missing_access(self.host_access, node.description.engine.allowed)

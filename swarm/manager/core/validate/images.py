@@ -65,10 +65,11 @@ def resolve(view: View, text: str) -> api.Image:
 
 
 def resolve_locally(view: View, text: str, node_id: str) -> api.ResolvedImage | None:
-    """Resolve a reference without a registry, or return None if node `node_id` must ask one.
+    """Resolve an image reference from the cluster's own state.
 
-    The result is empty for the demo image, and if the node's runtime doesn't use images. Raise
-    InvalidRequest for an invalid reference.
+    Return None if a registry must be queried. Return an empty result if there is nothing to
+    resolve, because this is the demo image or node `node_id` uses the process runtime. Raise
+    InvalidRequest if the reference is invalid.
     """
     digest = _parse_reference(text).digest
     image = view.image(digest) if digest else find_by_name(view, text)
@@ -85,7 +86,8 @@ def resolve_locally(view: View, text: str, node_id: str) -> api.ResolvedImage | 
 def prefer_pulled(view: View, text: str, answer: api.ResolvedImage) -> api.ResolvedImage:
     """Return the cluster's pulled copy of a tag, unless the registry's `answer` is a newer image.
 
-    An unreachable registry stays a failure, because a service may already run a newer image.
+    An unreachable registry is still reported as a failure, because a service may already run a
+    newer image.
     """
     image = find_by_name(view, text)
     if image is None or answer.digest not in ("", _pulled_digest(image, text)):

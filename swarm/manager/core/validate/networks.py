@@ -229,7 +229,10 @@ def _check_joinable(network: api.Network, spec: api.ServiceSpec) -> None:
 
 
 def _is_standalone(spec: api.ServiceSpec) -> bool:
-    """Return True for a container of `run`. One of `compose run` joins what its service joins."""
+    """Return True for a container created by `swarmctl run`.
+
+    Containers from `compose run` don't count, because they join the same networks as their service.
+    """
     labels = spec.annotations.labels
     return RUN_LABEL in labels and ONE_OFF_OF_LABEL not in labels
 

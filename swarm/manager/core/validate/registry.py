@@ -117,7 +117,7 @@ def _add_token(settings: api.RegistrySettings, token: api.RegistryToken) -> None
 
 
 def _normal_host(text: str) -> str:
-    """Return a host as an image reference has it, or "" if it is no DNS name or IP address."""
+    """Normalize a host for use in an image reference. Return "" if it isn't a DNS name or an IP."""
     with suppress(ValueError):
         if "%" not in text:
             ip = ip_address(text.strip("[]"))

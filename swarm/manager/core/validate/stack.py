@@ -325,7 +325,7 @@ class _Deployment:
 
 
 def _is_running_one_off(view: View, row: api.Service) -> bool:
-    """Return True for a container of `compose run` that hasn't finished. It is no orphan yet."""
+    """Return True for an unfinished `compose run` container, which doesn't count as an orphan."""
     spec = view.spec(row.id, row.revision)
     if spec is None or ONE_OFF_OF_LABEL not in spec.annotations.labels:
         return False

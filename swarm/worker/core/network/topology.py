@@ -133,8 +133,8 @@ class Topology:
                 yield from self._plan_port(port, targets)
 
     def _plan_port(self, port: api.PortConfig, targets: list[str]) -> Iterator[Fact]:
-        # The router doesn't see which address a client called. If the address decides between
-        # several targets, the proxy serves the port.
+        # The router can't see which address a client connected to. If the same port has different
+        # targets on different addresses, the proxy serves it instead.
         is_shared = len(self.users_by_port.get(name_port(port), ())) > 1
         if not is_routable(port) or (port.host_ip and is_shared):
             return

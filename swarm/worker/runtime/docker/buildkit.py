@@ -35,11 +35,11 @@ _COPY_BYTES = 64 * 1024
 async def open_session(
     engine_socket: str, settings: api.BuildSettings, folder: Path
 ) -> AsyncGenerator[str]:
-    """Open a session and yield its id, or "" if the engine has no BuildKit, such as Podman.
+    """Open a session and yield its id. Yield "" if the engine lacks BuildKit, as Podman does.
 
-    A session is a connection on which the engine is the gRPC client. It asks there for registry
-    logins and for secrets, which it mounts from a tmpfs. Our server listens in `folder`, which must
-    be private. Raise OSError if the engine can't be reached.
+    In a session, the engine acts as a gRPC client and calls us to get registry credentials and
+    build secrets. It mounts the secrets from a tmpfs. Our server's socket is created in `folder`,
+    which must be private. Raise OSError if the engine can't be reached.
     """
     session_id = uuid.uuid4().hex
     async with AsyncExitStack() as stack:

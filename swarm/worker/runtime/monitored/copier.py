@@ -64,7 +64,7 @@ def _stop_loading_code() -> None:
 
 
 def _enter_container(root: str, binds: list[list[Any]], *, read_only: bool) -> None:
-    """Change the root to the container's, and repeat its bind mounts in a private namespace."""
+    """Chroot into the container and recreate its bind mounts in a private mount namespace."""
     _check_call(_libc.unshare(_CLONE_NEWNS))
     _mount("", "/", _MS_REC | _MS_PRIVATE)
     opened = [(os.open(path, os.O_PATH), *rest) for path, *rest in binds if Path(path).exists()]
@@ -123,7 +123,7 @@ def _pack(path: str, *, stat_only: bool) -> None:
 def _unpack(folder: str) -> None:
     os.chdir(folder)
     with tarfile.open(fileobj=sys.stdin.buffer, mode="r|*", errorlevel=1) as archive:
-        archive.extraction_filter = lambda member, _: member  # The new root is the only limit.
+        archive.extraction_filter = lambda member, _: member  # The chroot confines all paths.
         archive.extractall(members=map(_make_way, archive), numeric_owner=True)  # noqa: S202
 
 

@@ -127,7 +127,7 @@ def runtime_config(
 
 
 def main_command(run: TaskRun, image: Mapping[str, Any]) -> list[str]:
-    """Combine ENTRYPOINT and CMD. As in Docker, an own entrypoint also discards the image's CMD."""
+    """Combine ENTRYPOINT and CMD. As in Docker, overriding ENTRYPOINT discards the image's CMD."""
     if run.container.command:
         return [*run.container.command, *run.container.args]
     return [*(image.get("Entrypoint") or ()), *(run.container.args or image.get("Cmd") or ())]

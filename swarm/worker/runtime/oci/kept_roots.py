@@ -42,7 +42,7 @@ class KeptRoots:
             with self._lock:
                 if list(user.parent.iterdir()) == [user]:
                     unmount(folder / "rootfs")
-                    # The user's file goes last, so that an agent that crashes here tries again.
+                    # Delete the task's entry in `users` last, so cleanup is retried after a crash.
                     shutil.rmtree(folder / "upper", ignore_errors=True)
                     shutil.rmtree(folder, ignore_errors=True)
                 else:
