@@ -22,6 +22,9 @@ settings.load_profile("swarm")
 # interrupt their children.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+# nohup does the same with SIGHUP. Children don't inherit a handler, so they can be hung up again.
+if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+    signal.signal(signal.SIGHUP, lambda *_: None)
 
 # The tests start about a thousand Python processes. Without cached bytecode, each would compile the
 # whole package again.

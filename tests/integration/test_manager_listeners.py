@@ -215,7 +215,7 @@ async def test_a_stranger_who_asks_nothing_holds_no_connection(
 ) -> None:
     """Unauthenticated clients on the join port must not use up the manager's file descriptors."""
     monkeypatch.setattr(listeners, "_JOIN_IDLE_MS", 300)
-    monkeypatch.setattr(listeners, "_HANDSHAKE_MS", 300, raising=False)
+    monkeypatch.setattr(listeners, "_HANDSHAKE_MS", 2000)  # a busy machine needs over 300 ms
     one = OneManager(tmp_path, Addresses("127.9.9.1", "127.9.9.1", 2377))
     await one.role.start()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

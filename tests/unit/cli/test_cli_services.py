@@ -559,7 +559,9 @@ def test_with_registry_auth_sends_matching_login(manager, swarmctl, tmp_path, mo
     def sent(verb: str, *words: str) -> str:
         noun = ("service",) if verb != "run" else ()
         assert swarmctl(*noun, verb, "--detach", *words).code == 0
-        auth = manager.requests[-1].registry_auth
+        # `run` also reads the container's state afterwards.
+        *_, write = (request for request in manager.requests if hasattr(request, "registry_auth"))
+        auth = write.registry_auth
         return json.loads(base64.urlsafe_b64decode(auth))["serveraddress"] if auth else ""
 
     image = "registry.example:5000/app:1"

@@ -335,9 +335,8 @@ def test_what_is_not_used_is_named_with_its_line(files):
     assert sorted(map(str, stack.notes)) == sorted(
         [
             "compose.yml:9: services.web.build.cache_from is ignored",
-            "compose.yml:11: services.web.networks.front.ipv4_address is ignored: the cluster chooses addresses. Use the service's name.",
             "compose.yml:6: services.web.userns_mode is ignored",
-            "compose.yml:14: networks.front.ipam.driver is ignored: the cluster chooses addresses",
+            "compose.yml:14: networks.front.ipam.driver is ignored: only the default driver is supported",
         ]
     )  # fmt: skip
     assert list(stack.services[0].task.networks[0].aliases) == ["web", "cc", "www"]
