@@ -77,7 +77,10 @@ def _parse_map(request: Request, name: str) -> dict[str, str]:
 
 
 def _parse_logins(request: Request) -> dict[str, Login | None]:
-    """Return the X-Registry-Config header's logins by server. Raise ApiError if it is invalid."""
+    """Parse the X-Registry-Config header into a map from registry server to credentials.
+
+    Raise ApiError if the header is malformed.
+    """
     header = request.headers.get("X-Registry-Config", "")
     try:
         found: Json = json.loads(base64.urlsafe_b64decode(f"{header}==") or "{}") or {}
@@ -107,7 +110,10 @@ def _receive_context(upload: IO[bytes], archive: IO[bytes], settings: api.BuildS
 def _run_build(
     client: Client, request: Request, settings: api.BuildSettings, archive: IO[bytes]
 ) -> Iterator[Json]:
-    """Yield the messages of a build. A failure is the last message, as with Docker."""
+    """Run a build and yield its JSON progress messages.
+
+    As in Docker, a failed build is reported in the last message and doesn't raise an exception.
+    """
     quiet = request.get_bool("q")
     held = [
         {"stream": f"[Warning] The build option {name} is not used.\n"}

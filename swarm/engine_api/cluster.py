@@ -54,7 +54,10 @@ def _inspect_swarm(request: Request) -> Json:
 
 
 def _update_swarm(request: Request) -> None:
-    """Save the spec, then rotate tokens and keys. A stale version or a bad spec rotates nothing."""
+    """Update the cluster spec, then rotate the join tokens and the unlock key if requested.
+
+    The update comes first, so that nothing is rotated if the spec is invalid or out of date.
+    """
     cluster = request.client.cluster
     whole = preserve_cluster_fields(request.body, cluster.get().cluster.spec)
     cluster.update(request.get_int("version"), codec.from_json(api.ClusterSpec, whole))

@@ -1,4 +1,4 @@
-"""The /system/df endpoint. Nodes don't measure containers and volumes, so those have no size."""
+"""The /system/df endpoint. It reports no container or volume sizes, as nodes don't measure them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from swarm.engine_api.protocol import Request, Route
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.volume import volume_to_json
 
-# Docker reports this size for whatever it hasn't measured.
+# Docker's API uses -1 for a size that wasn't measured.
 _UNKNOWN = -1
 
 
@@ -40,7 +40,7 @@ def _report_disk_usage(request: Request) -> Json:
         "Containers": containers,
         "Volumes": volume_rows,
         "BuildCache": [],
-        # From API 1.52 on, clients read these keys instead.
+        # Clients of API 1.52 and later read the following keys instead of the ones above.
         "ImageUsage": _count_usage(image_rows, lambda row: row["Containers"])
         | {"TotalSize": layers_bytes, "Reclaimable": unused_bytes},
         "ContainerUsage": _count_usage(containers, lambda row: row["State"] == "running"),

@@ -19,8 +19,9 @@ _STATUSES = {
     StatusCode.ABORTED: 409,
     StatusCode.PERMISSION_DENIED: 403,
 }
-# Clients and scripts test for these errors. Each row has a pattern for the start of our message,
-# Docker's status, and Docker's message. Our message is kept if the row has none.
+# Clients and scripts match on these errors, so they must look like Docker's. Each row holds a regex
+# for the start of our message, Docker's HTTP status, and a template for Docker's message. An empty
+# template keeps our message.
 _DOCKERS_ERRORS = (
     ("This node is (already part of a swarm|not part of a swarm|not a swarm manager)", 503, ""),
     ("You are attempting to leave the swarm", 503, ""),
@@ -42,7 +43,7 @@ _SWARMCTL_COMMAND = re.compile(r"`swarmctl (?:swarm )?(init|join|leave|unlock)`"
 
 
 def describe_error(error: SwarmError | ApiError) -> tuple[int, str]:
-    """Return the HTTP status and a one-line message."""
+    """Return the HTTP status and the one-line message that Docker would use for this error."""
     status, message = _describe_as_ours(error)
     message = _SWARMCTL_COMMAND.sub(r'"docker swarm \1"', " ".join(message.split()))
     for pattern, dockers_status, dockers_message in _DOCKERS_ERRORS:

@@ -1,4 +1,4 @@
-"""The /images endpoints for the images that the cluster has."""
+"""The /images endpoints, which manage the images stored in the cluster."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from swarm.model.units import NS_PER_SECOND
 
 @contextmanager
 def _no_such_image(name: str) -> Generator[None]:
-    """Report a missing image in Docker's words, which docker-py looks for."""
+    """Replace a NotFoundError's message with Docker's "No such image", which docker-py checks."""
     try:
         yield
     except NotFoundError:

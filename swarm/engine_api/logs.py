@@ -35,7 +35,7 @@ def _task_logs(request: protocol.Request) -> protocol.Stream:
 
 
 def _container_logs(request: protocol.Request) -> protocol.Stream:
-    """Stream a container's logs. Following ends when the container is stopped."""
+    """Stream a container's logs. With `follow`, the stream ends when the container stops."""
     container = container_of(request)
     service_id = container.task.task.service_id if container.task else container.service.id
     may_write = not container.spec.unstarted and container.state != "exited"
@@ -107,8 +107,8 @@ def _stream_events(request: protocol.Request) -> protocol.Stream:
     client: Client = request.client.clone()
 
     def lines() -> Iterator[bytes]:
-        # The first answer has no events. It sends the headers, for which clients wait before they
-        # cause the events that they expect.
+        # The first gRPC response has no events, and its empty chunk flushes the HTTP headers.
+        # Clients wait for the headers before they trigger the events that they want to observe.
         for answer in client.cluster.events(message):
             chosen = (event for event in answer.events if matches_filters(event, filters))
             yield b"".join(json.dumps(event_to_json(e)).encode() + b"\n" for e in chosen)

@@ -80,7 +80,10 @@ class Request:
         return {key: values for key, values in filters.items() if values}
 
     def get_prune_filter(self, *extra: str) -> Callable[[int, Mapping[str, str]], bool]:
-        """Return the test for a prune's filters. The caller handles the `extra` filters."""
+        """Parse a prune request's filters into a predicate on an object's creation time and labels.
+
+        The filter names in `extra` are accepted too, but the caller must apply those filters.
+        """
         filters = self.get_filters((*PRUNE_FILTERS, *extra))
         own = [f"{key}={value}" for key in PRUNE_FILTERS for value in filters.get(key, ())]
         return prune_filter(own)

@@ -19,7 +19,8 @@ _STATUS_BY_FAILURE = {api.RESOLVE_FAILURE_DENIED: 403, api.RESOLVE_FAILURE_MISSI
 def _pull_image(request: Request) -> Stream | Response:
     """Pull an image into the cluster.
 
-    The answer starts when the pull has ended, because clients learn of failures from the status.
+    The response is sent only after the pull has finished, because clients detect a failed pull from
+    the HTTP status.
     """
     if "fromSrc" in request.query:
         raise UnsupportedError("`docker import` is not supported. Use `docker load` or a build.")

@@ -74,10 +74,11 @@ def _update_service(request: Request) -> Json:
 def _keep_digest_if_unreachable(
     client: Client, update: api.UpdateServiceRequest, current: api.ServiceSpec
 ) -> list[str]:
-    """Keep the service's digest if the update drops it and the registry is down. Return warnings.
+    """Keep the service's pinned image digest if the update omits it and the registry is down.
 
-    Docker's client sends the bare tag both for `--no-resolve-image` and after a failed look-up.
-    Only the registry can tell which of the two has happened.
+    Docker's client sends a tag without a digest in two cases: the user passed `--no-resolve-image`,
+    or the client's registry lookup failed. We query the registry to tell these cases apart. Return
+    the warnings for the user.
     """
     image = update.spec.task.container.image
     if not needs_digest(image) or not is_pinned_to(current, image):

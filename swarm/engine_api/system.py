@@ -15,7 +15,7 @@ from swarm.model.docker.cluster import info_to_json
 from swarm.model.docker.json_values import Json, rfc3339_nano
 from swarm.model.docker.versions import API_VERSION, MIN_API_VERSION, PLATFORM_NAME, engine_version
 
-_PING_TIMEOUT_S = 1.0  # a ping must answer even if no daemon does
+_PING_TIMEOUT_S = 1.0  # /_ping must respond even if swarmd is unresponsive
 
 # Report these kernel features as available, or `docker info` would print a warning for each.
 _SUPPORTED = (
@@ -58,7 +58,7 @@ def _get_info(request: Request) -> Json:
 
 
 def _count_objects(client: Client, info: Json) -> Json:
-    """Count the cluster's running containers and its images. Only a working manager knows them."""
+    """Return the container and image counts for /info. They are 0 except on a working manager."""
     running = images = 0
     if "Cluster" in info["Swarm"]:
         running = sum(view.running_tasks for view in client.services.list())

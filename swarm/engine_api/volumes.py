@@ -36,7 +36,7 @@ def _list_volumes(request: Request) -> Json:
 
 
 def _find_volumes(client: Client, name: str) -> list[api.Volume]:
-    """Return the volumes with this name from all nodes, or raise NotFoundError."""
+    """Return the volumes with this name from all nodes. Raise NotFoundError if there are none."""
     found = [volume for volume in all_volumes(client) if volume.name == name]
     if not found:
         raise NotFoundError(f"get {name}: no such volume")
@@ -74,7 +74,7 @@ def _remove_volume(request: Request) -> Response:
 
 
 def remove_anonymous_volumes(client: Client, container: api.ContainerSpec) -> None:
-    """Remove a removed container's anonymous volumes. As in Docker, one that is in use stays."""
+    """Delete a removed container's anonymous volumes. As in Docker, skip any that are in use."""
     for mount in container.mounts:
         if ANONYMOUS_LABEL in mount.volume_labels:
             with suppress(SwarmError):
@@ -82,7 +82,10 @@ def remove_anonymous_volumes(client: Client, container: api.ContainerSpec) -> No
 
 
 def _await_release(client: Client, name: str) -> list[api.Volume]:
-    """Return the volumes with this name, once their nodes have deleted the removed containers."""
+    """Wait until removed containers have released the volumes with this name, and return them.
+
+    Stop waiting after _RELEASE_TIMEOUT_S, or if an existing service still mounts the volume.
+    """
     deadline = time.monotonic() + _RELEASE_TIMEOUT_S
     volumes = _find_volumes(client, name)
     while any(found.in_use for found in volumes) and time.monotonic() < deadline:

@@ -156,7 +156,10 @@ def _plan_cluster(
 
 
 def _engine_host(folder: Path) -> str:
-    """Return $DOCKER_HOST, unless `local env` has pointed it at an earlier cluster in `folder`."""
+    """Return $DOCKER_HOST, or "" if it points to a manager's socket in `folder`.
+
+    Such a value was set by `swarmctl local env` for an earlier cluster. It isn't a Docker engine.
+    """
     host = os.environ.get("DOCKER_HOST", "")
     return "" if host.startswith(f"unix://{folder}/{MANAGER}-") else host
 

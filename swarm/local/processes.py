@@ -153,8 +153,8 @@ def kill_all(processes: Iterable[ProcessId]) -> None:
 def find_orphans(folder: Path) -> set[ProcessId]:
     """Find daemons in `folder` by their command line.
 
-    This catches daemons that have no PID file because `local up` was killed while starting them.
-    It also catches the relays of the tasks' Docker sockets, which outlive their daemons.
+    This catches daemons that have no PID file because `local up` was killed while starting them. It
+    also catches the processes that relay the Docker socket to tasks, which outlive their daemons.
     """
     mark = os.fsencode(folder) + b"/"
     found: set[int] = set()

@@ -39,9 +39,10 @@ class NodeConfig:
 
     state_dir: Path
     socket: Path
-    # Members of this group may use both sockets. The default is swarmd's own group.
+    # Members of this group may use swarmd's socket and the Docker API socket. The default is
+    # swarmd's own group.
     group: str = ""
-    # If this is empty, the socket for Docker's clients is next to `socket`.
+    # The path of the Docker API socket. By default it is in the same directory as `socket`.
     docker_socket: str = ""
     listen_addr: str = "0.0.0.0:2377"
     advertise_addr: str = ""

@@ -9,7 +9,8 @@ from swarm.daemon.sockets.activation import serve_on_demand
 from swarm.daemon.sockets.unix_path import check_path, is_listening, listen_at
 from swarm.node.config import NodeConfig
 
-# The server of a killed swarmd holds the socket until it notices that its stdin has closed.
+# If swarmd is killed, its Engine API subprocess keeps listening until it sees EOF on stdin. The
+# next swarmd waits this long for the socket to be released.
 _RELEASE_TIMEOUT_S = 5.0
 _RELEASE_POLL_S = 0.05
 

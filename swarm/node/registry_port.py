@@ -24,7 +24,10 @@ async def serve_registry(addresses: Addresses, swarmd_socket: Path, worker_folde
 
 
 async def _bind_when_free(host: str, port: int) -> socket.socket:
-    """Wait for the port instead of failing, because a manager works well without its registry."""
+    """Bind the port, retrying until that succeeds.
+
+    A failure isn't fatal, because the manager can work without its registry.
+    """
     has_warned = False
     while True:
         try:

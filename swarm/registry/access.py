@@ -18,7 +18,8 @@ from swarm.security.certificates import REGISTRY_LIFETIME, Role, create_request,
 from swarm.security.errors import SecurityError
 from swarm.security.tokens import registry_token_digest
 
-# Anybody can cause a read by connecting, so reads are spaced out to protect the manager.
+# The minimum time between requests for the registry's settings. Any unauthenticated connection
+# triggers such a request, so they are rate-limited to protect the manager.
 _READ_INTERVAL_S = 0.02
 _RENEW_AFTER_S = REGISTRY_LIFETIME.total_seconds() / 2
 
@@ -35,10 +36,11 @@ class Access:
         self._issued_at = 0.0
 
     async def authenticate(self, certificate_der: bytes | None, authorization: str) -> str:
-        """Return who sent a request, or raise RequestError.
+        """Return the client's identity, as "admin NAME" or "token NAME".
 
-        TLS has verified that the cluster issued the certificate. Nodes have such certificates too,
-        but only an administrator's is accepted.
+        Raise RequestError unless the client has an administrator's certificate or a valid token.
+        The TLS handshake has already verified that the cluster's CA issued the certificate. The
+        role is checked here, because that CA also issues node certificates.
         """
         if certificate_der:
             with suppress(SecurityError):
@@ -75,9 +77,9 @@ class Access:
         return self._context
 
     async def _current_settings(self) -> api.GetRegistryResponse:
-        """Return settings that were read after this call began, so a revoked token fails at once.
+        """Fetch the registry's settings from the manager. Concurrent callers share one request.
 
-        Concurrent callers share one read.
+        The result is never older than this call, so a revoked token is rejected immediately.
         """
         called_at = time.monotonic()
         async with self._reading:
@@ -99,7 +101,8 @@ class Access:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_OPTIONAL
         context.load_verify_locations(cadata=settings.root_certificate_pem.decode())
-        # The ssl module reads keys only from files. This file is in memory.
+        # The ssl module loads keys only from files. Use a memfd to keep the private key off the
+        # disk.
         with os.fdopen(os.memfd_create("registry-key"), "wb", buffering=0) as file:
             file.write(certificate_pem + keys.key_pem)
             context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")

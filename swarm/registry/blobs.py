@@ -1,7 +1,7 @@
-"""The blobs that the registry can see: uploaded ones, and the ones in the node's image store.
+"""The registry's blob storage, which covers uploaded blobs and the node's image store.
 
-Only the agent writes to the node's store. Uploads wait in a folder of their own until a manifest
-refers to them. Then `swarm.registry.images` loads them into the store.
+Only the agent writes to the node's image store. Uploads stay in a staging directory until a
+manifest refers to them. Then `swarm.registry.images` loads them into the image store.
 """
 
 from __future__ import annotations
@@ -31,7 +31,10 @@ _BLOB_KEPT_S = 24 * 3600.0
 
 
 class Blobs:
-    """Methods raise RequestError for a bad request, and OSError for a full or failing disk."""
+    """Finds blobs and manages blob uploads.
+
+    Methods raise RequestError if a request is invalid, and OSError if the disk is full or failing.
+    """
 
     def __init__(self, worker_folder: Path) -> None:
         self._stored = Layout(worker_folder / "images")
@@ -44,7 +47,8 @@ class Blobs:
         if not DIGEST.fullmatch(digest):
             raise RequestError("DIGEST_INVALID", "A digest must be sha256 with 64 hex digits.")
         with suppress(FileNotFoundError):
-            # A client that is told about this blob won't upload it, so keep it for another day.
+            # A client skips uploading a blob that we report as present. Refresh the blob's mtime,
+            # so that it isn't garbage-collected before the manifest arrives.
             os.utime(self._uploaded.blob_path(digest))
             if not self.is_stored(digest):
                 return self._uploaded.blob_path(digest)
@@ -89,7 +93,7 @@ class Blobs:
                 raise
 
     async def finish_upload(self, upload_id: str, digest: str) -> None:
-        """Verify an upload against `digest`, and keep it durably as a blob."""
+        """Verify an upload against `digest`, sync it to disk and store it as a blob."""
         with self._exclusive(upload_id) as path:
             try:
                 await asyncio.to_thread(self._keep_verified, path, digest)
@@ -108,7 +112,7 @@ class Blobs:
         return digest
 
     def release(self, digests: Iterable[str]) -> None:
-        """Delete the uploaded copies of blobs that the node's store has now. This blocks."""
+        """Delete the staged copies of blobs that are now in the node's image store. This blocks."""
         for digest in filter(self.is_stored, digests):
             self._uploaded.blob_path(digest).unlink(missing_ok=True)
 

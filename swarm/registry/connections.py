@@ -1,4 +1,4 @@
-"""Accepts TLS connections, and limits the ones whose client hasn't logged in yet."""
+"""Accepts TLS connections, and limits the number and lifetime of unauthenticated ones."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from swarm.client import SwarmError
 from swarm.daemon.background import Background
 from swarm.registry.access import Access
 
-# A connection is closed unless it brings valid credentials within this time.
+# A connection is closed if its client doesn't authenticate within this time.
 ANONYMOUS_S = 30.0
-# A new connection beyond this limit closes the oldest, so idle ones can't lock anybody out.
+# The maximum number of unauthenticated connections. At the limit, a new connection evicts the
+# oldest one, so that idle connections can't lock out other clients.
 ANONYMOUS_MAX = 256
 
 
@@ -20,7 +21,8 @@ class Connections:
     def __init__(self, access: Access) -> None:
         self._access = access
         self._background = Background()
-        # Maps each anonymous connection, oldest first, to a future that says whether it may stay.
+        # Maps each unauthenticated connection, oldest first, to a future. The future resolves to
+        # True when the client authenticates, or to False when the connection is evicted.
         self._may_stay: dict[asyncio.Protocol, asyncio.Future[bool]] = {}
 
     def accept(self, accepted: socket.socket, http: asyncio.Protocol) -> None:
@@ -31,7 +33,7 @@ class Connections:
         self._background.spawn(self._watch(accepted, http, may_stay))
 
     def admit(self, http: asyncio.Protocol) -> None:
-        """Lift the limits from a connection whose client has logged in."""
+        """Mark a connection as authenticated, which exempts it from the timeout and eviction."""
         if http in self._may_stay:
             self._may_stay.pop(http).set_result(True)
 

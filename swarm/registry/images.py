@@ -1,7 +1,8 @@
-"""Turns a pushed manifest into an image of the cluster, and finds the manifests of its images.
+"""Stores pushed manifests as cluster images, and looks up the manifests of cluster images.
 
-A push ends like `swarmctl image load`. The agent syncs the image to its disk, and the managers
-commit its name, before the client gets an answer. All methods block.
+A pushed image is imported in the same way as with `swarmctl image load`. The client gets its
+response only after the agent has synced the image to disk and the managers have committed its name.
+All methods block.
 """
 
 from __future__ import annotations
@@ -33,14 +34,14 @@ class Manifest:
     content: bytes
     digest: str
     media_type: str
-    # Maps the digest of each blob or manifest that this one refers to to its size in bytes.
+    # Maps the digest of each referenced blob or manifest to its size in bytes.
     children: dict[str, int]
     # False for signatures, Helm charts, build caches and other artifacts.
     is_image: bool
 
     @classmethod
     def parse(cls, content: bytes) -> Manifest:
-        """Raise RequestError unless `content` is a manifest in OCI's or Docker's format."""
+        """Parse an OCI or Docker manifest or index. Raise RequestError if it is invalid."""
         try:
             fields: dict[str, Any] = json.loads(content)
             is_index, media_type = "manifests" in fields, media_type_of(fields)
@@ -63,7 +64,8 @@ class Images:
     def __init__(self, client: Client, blobs: Blobs) -> None:
         self._client = client
         self._blobs = blobs
-        # Images are added one at a time, because each deletes uploads that another may share.
+        # Images are added one at a time, because adding one deletes its staged blobs, which a
+        # concurrent push may also need.
         self._adding = threading.Lock()
 
     def tags(self, repository: Reference) -> list[str]:
@@ -90,17 +92,23 @@ class Images:
         with self._adding:
             inner = self._check_children(manifest)
             self._blobs.write(content)
-            # An artifact without a tag waits for the index that lists it, as a layer does.
+            # An untagged artifact, such as an attestation, isn't loaded now. It stays staged until
+            # the client pushes the index that refers to it.
             if manifest.is_image:
                 self._load(image.familiar if image.tag else "", manifest, inner)
         if inner:
-            # Each platform was pushed as an image without a name. The index holds them now.
+            # The client first pushed each platform's manifest as an untagged image. The index now
+            # refers to those manifests, so the separate images can be removed.
             ids = [one.digest for one in inner]
             self._client.images.prune(api.PruneImagesRequest(image_ids=ids))
         return manifest.digest
 
     def _check_children(self, manifest: Manifest) -> list[Manifest]:
-        """Check that all blobs of the image are here. Return the manifests that an index lists."""
+        """Return the manifests that an index lists, or [] if `manifest` isn't an index.
+
+        Raise RequestError if a referenced blob is missing or has the wrong size, if indexes are
+        nested, or if the image has too many layers.
+        """
         self._check_present(manifest)
         inner = list(map(self._read, manifest.children)) if manifest.is_index else []
         if any(one.is_index for one in inner):
@@ -130,7 +138,7 @@ class Images:
         return file.open("rb")
 
     def _load(self, name: str, manifest: Manifest, inner: list[Manifest]) -> None:
-        """Load the image as an OCI archive that leaves out the layers that the node has."""
+        """Load the image into the cluster as an OCI archive. Omit blobs that the node has."""
         manifests = [manifest, *inner]
         children = {digest for one in manifests for digest in one.children}
         sent = {one.digest for one in manifests}

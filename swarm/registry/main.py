@@ -1,4 +1,7 @@
-"""Runs the cluster's registry in a child process of a manager's swarmd (decision 26)."""
+"""Runs the cluster's registry in a child process of a manager's swarmd.
+
+See docs/decisions/0026-a-registry-in-front-of-the-image-store.md.
+"""
 
 from __future__ import annotations
 
@@ -51,7 +54,10 @@ async def serve(listening: socket.socket, arguments: Sequence[str], stop: asynci
 
 
 def _is_our_fault(record: logging.LogRecord) -> bool:
-    """Return False for errors that anybody can cause. They may also quote credentials."""
+    """Return False for log records about malformed requests and dropped connections.
+
+    Any client could flood the log with these records, and they may contain credentials.
+    """
     error = record.exc_info[1] if record.exc_info else None
     return not isinstance(error, HttpProcessingError | ConnectionError)
 

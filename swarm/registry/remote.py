@@ -50,7 +50,7 @@ class UnreachableError(RegistryError):
 
 
 class DeniedError(RegistryError):
-    """The registry wants a login, or has refused the one that was sent."""
+    """The registry requires credentials, or has rejected the ones that were sent."""
 
 
 class MissingError(RegistryError):
@@ -66,7 +66,7 @@ class _Response(NamedTuple):
 
 
 class RemoteRegistry:
-    """A session with one registry. Call `connect` first. All methods raise RegistryError."""
+    """A session with one registry. Call `connect` first. Failed requests raise RegistryError."""
 
     def __init__(self, server: str, login: Login | None) -> None:
         server = server_of(server)
@@ -122,7 +122,9 @@ class RemoteRegistry:
         try:
             config = self._call("GET", f"{repository}/blobs/{manifest['config']['digest']}")
         except RegistryError:
-            return []  # The digest is useful without the platform, and blobs have other servers.
+            # Blobs are often served by another host, which may be unreachable. The caller can still
+            # use the digest without the platform.
+            return []
         return platforms_of([json.loads(config.body)])
 
     def push_blob(self, repository: str, digest: str, file: Path) -> bool:
@@ -155,7 +157,8 @@ class RemoteRegistry:
         url = self._checked_url(urljoin(self._root, path))
         request = Request(url, headers=dict(headers or {}), method=method)  # noqa: S310 - checked
         answer = self._send(request, self._authorization if self._is_own(url) else "", body)
-        # A challenge names the server that gets the login, so a redirect's target can't send one.
+        # An authentication challenge names the token server that receives our credentials. Accept a
+        # challenge only from the registry itself, and never from another host after a redirect.
         if answer.status == HTTPStatus.UNAUTHORIZED and all(map(self._is_own, (url, answer.url))):
             self._authorization = self._authorize(answer.headers.get("WWW-Authenticate", ""))
             answer = self._send(request, self._authorization, body)
@@ -193,7 +196,10 @@ class RemoteRegistry:
         return self._send(Request(_with_query(realm, query)), basic)  # noqa: S310 - checked
 
     def _checked_url(self, url: str) -> str:
-        """Return a URL that the registry has named, unless it would expose the credentials."""
+        """Return `url` if it is safe to send credentials to it. Otherwise raise RegistryError.
+
+        HTTPS is required, unless both the registry and the URL are on a loopback address.
+        """
         parts = urlsplit(url)
         stays_local = is_loopback(self._host) and is_loopback(parts.netloc)
         if parts.scheme == "https" or (parts.scheme == "http" and stays_local):

@@ -30,7 +30,7 @@ T = TypeVar("T")
 
 # A request fails if its body makes no progress for this long.
 _STALL_S = 120.0
-# Loading or fetching an image can take minutes, so these calls have threads of their own.
+# Loading or fetching an image can take minutes, so these calls run in a dedicated thread pool.
 _IMAGE_THREADS = 32
 _REPOSITORY = "/v2/{name:.+}"
 _UPLOAD = _REPOSITORY + "/blobs/uploads/{id:[0-9a-f]{32}}"

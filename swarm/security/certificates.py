@@ -163,7 +163,10 @@ def issue_admin_certificate(
 def issue_registry_certificate(
     root: KeyPair, csr_pem: bytes, *, hosts: Sequence[str], cluster_id: str, now: datetime
 ) -> bytes:
-    """Issue a server-only certificate without a role. `hosts` are DNS names and IP addresses."""
+    """Issue the registry's TLS server certificate for `hosts`, which are DNS names or IPs.
+
+    The certificate has no cluster role and can't be used for client authentication.
+    """
     return _issue_certificate(
         root,
         csr_pem,

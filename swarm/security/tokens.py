@@ -90,5 +90,8 @@ def generate_registry_token() -> str:
 
 
 def registry_token_digest(token: str) -> bytes:
-    """Return what the managers store of a registry token. It is random, so it needs no salt."""
+    """Return a registry token's SHA-256 hash, which the managers store instead of the token.
+
+    Tokens are random, so the hash needs no salt.
+    """
     return hashlib.sha256(token.encode()).digest()

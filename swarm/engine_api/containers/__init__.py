@@ -1,6 +1,7 @@
 """The /containers and /exec endpoints, for the containers of the whole cluster.
 
-`swarm.model.containers` says how a container is stored. These modules keep only connections.
+A standalone container is stored as a service (see `swarm.model.containers`). The only state in this
+package is the open client connections and the exec instances.
 """
 
 from swarm.engine_api.containers import attach, contents, execs, lifecycle, listing, stats

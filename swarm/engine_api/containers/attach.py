@@ -16,7 +16,8 @@ from swarm.engine_api.containers.stdio import Relay, Streams, detach_keys
 from swarm.model.containers import Container
 from swarm.model.tasks import is_terminal
 
-# Maps the relay of each attached client to its container's id, because a resize is its own request.
+# Maps each attached client's relay to its container id. A terminal resize arrives as a separate
+# HTTP request, whose handler uses this map to find the relays.
 _container_id_by_relay: dict[Relay, str] = {}
 
 
@@ -56,7 +57,10 @@ def _attach_container(request: protocol.Request) -> protocol.Hijack:
 
 
 def _await_run(client: Client, container: Container) -> str:
-    """Return the id of the container's current or next run, or "" if it is removed first."""
+    """Wait for the container's current or next task to be scheduled, and return the task's id.
+
+    Return "" if the container is removed first.
+    """
     known = container.task.task if container.task else api.Task()
     for runs in watch_container(client, container):
         for task in runs.tasks.values():
@@ -69,9 +73,12 @@ def _await_run(client: Client, container: Container) -> str:
 
 
 def _remove_once_ended(client: Client, container: Container, task_id: str) -> None:
-    """Remove a container of `run --rm` now that its client has all of its output."""
+    """Remove a `docker run --rm` container once its task has ended.
+
+    Call this only after the attached client has received all of the output.
+    """
     ended = await_end(client, container, task_id)
-    # A task that was shut down is being replaced by `restart`.
+    # The SHUTDOWN state means that `docker restart` is replacing the task, so keep the container.
     if ended is not None and ended.status.state != api.TASK_STATE_SHUTDOWN:
         remove_if_exists(client, container.service.id)
 

@@ -1,4 +1,4 @@
-"""Turn the body of `POST /containers/create` into the spec of a container's service."""
+"""Convert a `POST /containers/create` body to the service spec that represents the container."""
 
 from __future__ import annotations
 
@@ -22,18 +22,20 @@ from swarm.model.security_options import parse_security_options
 from swarm.model.stacks import ANONYMOUS_LABEL
 from swarm.model.units import NS_PER_SECOND
 
-# A container would not do its work, or would be less safe, if these settings were ignored.
+# These HostConfig settings are unsupported and rejected. Ignoring them would break the container or
+# make it less secure.
 _REFUSED = (
     "Links", "VolumesFrom", "VolumeDriver", "Cgroup", "CgroupParent", "DeviceCgroupRules",
     "UTSMode", "StorageOpt", "MaskedPaths", "ReadonlyPaths",
 )  # fmt: skip
-# These settings only tune a container. Docker also warns and continues if it can't apply them.
+# These unsupported HostConfig settings only tune resource usage, so they are ignored with a
+# warning. Docker does the same if it can't apply them.
 _IGNORED = (
     "CpuShares", "CpusetCpus", "CpusetMems", "CpuRealtimePeriod", "CpuRealtimeRuntime",
     "BlkioWeight", "BlkioWeightDevice", "BlkioDeviceReadBps", "BlkioDeviceWriteBps",
     "BlkioDeviceReadIOps", "BlkioDeviceWriteIOps", "OomKillDisable",
 )  # fmt: skip
-# Maps each setting that names a mode to the modes that containers can have.
+# Maps each HostConfig mode setting to its supported values.
 _MODES = {
     "PidMode": ("", "host"),
     "IpcMode": ("", "private", "shareable", "host"),
@@ -47,9 +49,10 @@ _CPU_PERIOD_US = 100_000
 
 
 def container_spec_from_json(body: Json, image: Json) -> tuple[api.ServiceSpec, list[str]]:
-    """Return the spec of an unstarted container, and warnings. `image` is its image's `Config`.
+    """Return the service spec for a new, unstarted container, and a list of warnings.
 
-    Raise ApiError or ValueError for a setting that is invalid or not supported.
+    `image` is the `Config` section of the image's JSON. Raise ApiError or ValueError if a setting
+    is invalid or not supported.
     """
     host = values.get_object(body, "HostConfig") or {}
     _check_supported(body, host)
@@ -79,7 +82,10 @@ def container_spec_from_json(body: Json, image: Json) -> tuple[api.ServiceSpec, 
 
 
 def network_reference(network: str, endpoint: Json) -> api.NetworkReference:
-    """Parse Docker's `EndpointSettings`, or raise ApiError if they aren't supported."""
+    """Convert Docker's `EndpointSettings` to a network reference.
+
+    Raise ApiError if the settings include IPAMConfig, DriverOpts or MacAddress.
+    """
     values.reject_keys(endpoint, ("IPAMConfig", "DriverOpts", "MacAddress"))
     aliases = dict.fromkeys(values.get_texts(endpoint, "Aliases"))
     return api.NetworkReference(network_id=network, aliases=aliases)
@@ -106,8 +112,9 @@ def _parse_container(body: Json, host: Json) -> api.ContainerSpec:
     _add_mounts(container, body, host)
     if container.hostname and (domain := values.get_text(body, "Domainname")):
         container.hostname += f".{domain}"
-    # Without a terminal, attaching first closes stdin when the client disconnects. Docker does that
-    # only if StdinOnce is set.
+    # `attach_first` holds back output until a client attaches. Without a TTY, it also closes stdin
+    # when that client disconnects. Docker does that only with StdinOnce, so a container with open
+    # stdin and no TTY gets `attach_first` only if StdinOnce is set.
     container.attach_first = values.get_bool(body, "StdinOnce") or (
         values.get_bool(body, "AttachStdout") and (container.tty or not container.open_stdin)
     )
@@ -144,7 +151,7 @@ def _set_host_access(container: api.ContainerSpec, host: Json) -> None:
     container.host_ipc = values.get_text(host, "IpcMode") == "host"
     container.devices.extend(from_json(api.Device, d) for d in values.get_objects(host, "Devices"))
     for request in values.get_objects(host, "DeviceRequests"):
-        # Docker takes alternative lists of capabilities. Its clients send only one.
+        # Docker's API accepts several alternative capability lists, but its clients send only one.
         first, *others = values.get_list(request, "Capabilities") or [None]
         if others:
             raise ApiError("alternative Capabilities of a device request are not supported")
@@ -168,10 +175,11 @@ def _add_mounts(container: api.ContainerSpec, body: Json, host: Json) -> None:
 
 
 def _name_anonymous_volumes(container: api.ContainerSpec, image: Json) -> None:
-    """Name the anonymous volumes, including the image's, so that they outlive the container.
+    """Give anonymous volumes random names, so that they outlive the container.
 
-    A volume without a name is deleted with its service. But Compose recreates a container by
-    mounting the old one's volumes by name, and then removes the old one.
+    This includes the volumes that the image declares. An unnamed volume would be deleted with its
+    service. That would break Compose, which recreates a container by mounting the old container's
+    volumes by name and then removing the old container.
     """
     taken = {PurePosixPath(mount.target) for mount in container.mounts}
     declared = (PurePosixPath("/", path) for path in values.get_object(image, "Volumes") or ())
@@ -207,7 +215,7 @@ def _parse_resources(host: Json) -> api.ResourceRequirements:
 
 
 def _set_policies(spec: api.ServiceSpec, host: Json) -> None:
-    """Set how the container is restarted, removed and logged."""
+    """Copy the restart policy, auto-remove flag and log driver from HostConfig to the spec."""
     policy = values.get_object(host, "RestartPolicy") or {}
     spec.task.restart.CopyFrom(parse_restart(values.get_text(policy, "Name") or "no"))
     spec.task.restart.max_attempts = values.get_int(policy, "MaximumRetryCount")
@@ -235,7 +243,8 @@ def _endpoints_of(body: Json, host: Json) -> dict[str, Json]:
         network_reference(name, endpoints.pop(name, {}))
     if mode in (HOST, NONE):
         return {mode: {}}
-    # A client may name the first network by its id here, and by its name in the endpoints.
+    # NetworkMode and EndpointsConfig may refer to the same network, one by id and one by name. To
+    # avoid joining it twice, use NetworkMode only if there are no endpoints.
     return endpoints or ({} if mode in _NO_NETWORK else {mode: {}})
 
 

@@ -24,7 +24,10 @@ _PREPARE_TIMEOUT_S = 300.0
 
 @contextmanager
 def _open_files(request: Request) -> Generator[tuple[str, str]]:
-    """Return the id of the task that has the container's files, and the requested path."""
+    """Yield the id of the task that holds the container's filesystem, and the requested path.
+
+    A NotFoundError inside the `with` block is raised again with Docker's missing-file message.
+    """
     path = request.query.get("path")
     if not path:
         raise ApiError("bad parameter: path cannot be empty")

@@ -114,7 +114,8 @@ def _start_exec(request: protocol.Request) -> protocol.Hijack | None:
         with client:
             command.run(client, lambda _stream, _data: None)
         return None
-    # As in Docker, this request chooses the framing, whether or not the command has a terminal.
+    # As in Docker, the start request's Tty field selects raw or multiplexed output, regardless of
+    # whether the command has a TTY.
     command.streams.raw = json_values.get_bool(request.body, "Tty")
     return protocol.Hijack(
         client,

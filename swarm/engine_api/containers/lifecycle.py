@@ -52,7 +52,7 @@ def _create_container(request: Request) -> Response:
 
 
 def _require_image(client: Client, reference: str) -> api.GetImageResponse:
-    """Look up an image in the cluster, or raise NotFoundError.
+    """Look up an image in the cluster. Raise NotFoundError if it doesn't exist.
 
     Return an empty response for the demo image, which each node builds itself.
     """
@@ -61,12 +61,12 @@ def _require_image(client: Client, reference: str) -> api.GetImageResponse:
     except NotFoundError:
         if is_demo(reference):
             return api.GetImageResponse()
-        # Docker's clients pull the image when they get this answer.
+        # Docker's clients react to this error by pulling the image.
         raise NotFoundError(f"No such image: {reference}") from None
 
 
 def _pin_image(reference: str, image: api.Image) -> str:
-    """Return a reference with the image's digest. A client may have named the image by its id."""
+    """Convert an image id or id prefix to NAME@DIGEST. Return any other reference unchanged."""
     digits = reference.removeprefix("sha256:")
     if any(key.startswith(f"sha256:{digits}") for key in (image.id, image.config_digest)):
         return f"{next(iter(image.names), digits[:12])}@{image.id}"
@@ -74,12 +74,15 @@ def _pin_image(reference: str, image: api.Image) -> str:
 
 
 def _choose_name(client: Client, wanted: str) -> str:
-    """Return the wanted name or a random one. Raise ConflictError if the wanted one is taken."""
+    """Return the requested container name, or an unused random name if none was requested.
+
+    Raise ConflictError if the requested name is in use.
+    """
     name = wanted.removeprefix("/")
     while True:
         candidate = name or random_name()
         holder = api.Service()
-        with suppress(SwarmError):  # `create` reports every other fault.
+        with suppress(SwarmError):  # Other errors recur when the name is used.
             holder = client.services.get(candidate).service
         if holder.name != candidate:
             return candidate
@@ -129,7 +132,8 @@ def _timeout_s(request: Request) -> int | None:
 
 def _restart_container(request: Request) -> Response:
     container = container_of(request)
-    # Stopping would remove a container of `run --rm`, so its task is only replaced.
+    # Stopping a `docker run --rm` container would remove it. Skip the stop, and let
+    # `start_container` replace its task.
     if not container.spec.HasField("remove_after_ns"):
         _stop_container(request)
     if container.is_standalone:
@@ -168,7 +172,7 @@ def _remove_container(request: Request) -> Response:
     if container.is_standalone:
         remove_if_exists(client, container.service.id)
         if container.state != "dead":
-            # A client may remove the container's volumes next.
+            # Wait until the container is gone, because the client may remove its volumes next.
             for _ in watch_briefly(client, container, REPORT_TIMEOUT_S):
                 pass
         if request.get_bool("v"):
@@ -216,7 +220,10 @@ def _wait_container(request: Request) -> Stream:
 
 
 def _next_exit(runs: Runs, earlier: set[str]) -> int | None:
-    """Return the exit code of the newest run that has ended, except for the `earlier` ones."""
+    """Return the exit code of the container's newest finished task, or None if there is none.
+
+    Tasks whose ids are in `earlier` are skipped.
+    """
     for task in sorted(runs.tasks.values(), key=lambda task: -task.meta.created_at_ns):
         if is_terminal(task) and task.id not in earlier:
             if task.status.container.HasField("exit_code"):

@@ -30,7 +30,7 @@ _HEALTHS = ("starting", "healthy", "unhealthy", "none")
 
 
 def summarize_containers(client: Client, containers: Iterable[Container]) -> list[Json]:
-    """Return the entries of `docker ps`, with the name of each container's node as a label."""
+    """Return the JSON rows for `docker ps`. A service's containers get a node name label."""
     nodes, image_ids, now_ns = hostnames(client), _image_ids(client), time.time_ns()
     shown: list[Json] = []
     for container in containers:
@@ -47,7 +47,7 @@ def _node_label(container: Container, nodes: dict[str, str]) -> dict[str, str]:
 
 
 def _image_ids(client: Client) -> dict[str, str]:
-    """Map the digest of each of the cluster's images to the id that Docker shows."""
+    """Map each image's manifest digest to its config digest, which Docker shows as the image id."""
     return {image.id: image.config_digest for image in client.images.list()}
 
 
@@ -69,7 +69,10 @@ def _list_containers(request: Request) -> list[Json]:
 
 
 def _make_filter(client: Client, filters: Filters) -> Callable[[Container], bool]:
-    """Return a test for Docker's container filters. Raise an error for an invalid value."""
+    """Return a predicate that is True for containers that match the `docker ps` filters.
+
+    Raise an error if a filter value is invalid.
+    """
     filter_choices(filters, "status", STATES)
     filter_choices(filters, "health", _HEALTHS)
     filter_choices(filters, "is-task", ("true", "1", "false", "0"))
@@ -113,7 +116,7 @@ def _make_filter(client: Client, filters: Filters) -> Callable[[Container], bool
 
 
 def _is_port(text: str, port: api.PortConfig, number: int) -> bool:
-    """Return True if the number is within a filter's value, such as "80" or "8000-8080/udp"."""
+    """Return True if the port number and protocol match a filter such as "80" or "80-90/udp"."""
     numbers, _, protocol = text.partition("/")
     first, _, last = numbers.partition("-")
     is_within = _parse_number("port", first) <= number <= _parse_number("port", last or first)
@@ -150,7 +153,7 @@ def _inspect_container(request: Request) -> Json:
 
 
 def _expand_placeholders(container: Container, node: api.Node) -> Container:
-    """Return the container with the hostname, variables and mounts that it has on its node."""
+    """Return a copy of the container with template placeholders, such as {{.Node.ID}}, expanded."""
     spec, task = copy_with(container.spec), container.task.task if container.task else api.Task()
     machine = node.description
     with suppress(PlaceholderError):  # The task's status reports this error.

@@ -14,7 +14,10 @@ REPORT_TIMEOUT_S = 10.0
 
 
 def await_end(client: Client, container: Container, task_id: str) -> api.Task | None:
-    """Wait briefly for the report that a task has ended. Return the task if it arrives."""
+    """Wait for a task to reach a terminal state, and return the task.
+
+    Return None if the task is deleted, or if it hasn't ended within REPORT_TIMEOUT_S.
+    """
     for runs in watch_briefly(client, container, REPORT_TIMEOUT_S):
         task = runs.tasks.get(task_id)
         if task is None or is_terminal(task):

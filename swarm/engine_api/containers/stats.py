@@ -17,7 +17,8 @@ from swarm.model.units import NS_PER_SECOND
 def _stream_stats(request: Request) -> Stream:
     container = container_of(request)
     follows = "stream" not in request.query or request.get_bool("stream")
-    # A client computes the CPU load from two samples, unless it asks for one.
+    # Clients need two samples to compute CPU usage. A non-streaming request therefore gets the
+    # second sample, unless it sets `one-shot`.
     skips_first = not (follows or request.get_bool("one-shot")) and container.state == "running"
     cpus = 1
     if container.task is not None and container.state == "running":

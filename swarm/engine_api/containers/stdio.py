@@ -25,12 +25,15 @@ _CLOSE_TIMEOUT_S = 5.0
 
 @dataclass
 class Streams:
-    """The streams that a client wants. With `raw`, stdout and stderr aren't told apart."""
+    """The standard streams that a client attaches to.
+
+    If `raw` is set, output is sent without the frame headers that separate stdout from stderr.
+    """
 
     stdin: bool
     outputs: Collection[int] = (protocol.STDOUT, protocol.STDERR)
     raw: bool = False
-    # Typing these keys ends the connection. Only a terminal has them.
+    # The key sequence that detaches the client. It is empty if the process has no TTY.
     keys: DetachKeys = field(default_factory=lambda: DetachKeys(""))
 
     @property
@@ -44,12 +47,15 @@ class Streams:
 
 
 def detach_keys(text: str, *, tty: bool) -> DetachKeys:
-    """Parse the keys that a client asks for, or raise CliError."""
+    """Parse a detach key sequence such as "ctrl-p,ctrl-q". Use the default if `text` is empty.
+
+    Without a TTY, detaching is disabled. Raise CliError if the sequence is invalid.
+    """
     return DetachKeys((text or DETACH_KEYS) if tty else "")
 
 
 class Relay:
-    """One client's conversation with one process."""
+    """Forwards input, output and terminal resizes between one Docker client and one process."""
 
     def __init__(self) -> None:
         self._size = api.TerminalSize()
@@ -67,9 +73,10 @@ class Relay:
     def serve(
         self, client: Client, connection: socket.socket, streams: Streams, talk: Callable[[], None]
     ) -> None:
-        """Call `talk` while forwarding the client's input, and then close the connection.
+        """Call `talk` while a thread forwards stdin from `connection`, then close the connection.
 
-        If the client disconnects or detaches, `client` is closed, which interrupts `talk`.
+        If the Docker client disconnects or detaches, the gRPC `client` is closed to interrupt
+        `talk`.
         """
         typing = threading.Thread(
             target=self._forward_stdin, args=(client, connection, streams), daemon=True

@@ -53,7 +53,7 @@ ALLOWED: Final[Mapping[str, Collection[Role]]] = {
     },
     # Only managers may register an image. They do so once the image is stored on their own node.
     _CONTROL + "RegisterImages": _MANAGERS,
-    # The registry's process asks its own manager for a certificate.
+    # The registry subprocess requests its TLS certificate from the manager on the same node.
     _CONTROL + "CreateRegistryCertificate": _ON_THE_NODE,
     # Image transfers run on the node that receives the request and are never forwarded.
     **{_CONTROL + name: _USERS for name in ("LoadImage", "SaveImage", "PullImage", "BuildImage")},

@@ -1,4 +1,4 @@
-"""Control API methods that reach into a task's container, by calling the agent on its node."""
+"""Control API methods for a container's files and processes. They call the agent on its node."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class ContainerMethods(ControlRequests):
     async def _agent_of(
         self, task_id: str, context: Context
     ) -> AsyncGenerator[ContainerNodeAsyncStub]:
-        """Open a channel to the task's node. Raise InvalidRequest if it can't be reached."""
+        """Yield a gRPC stub for the task's node. Raise InvalidRequest if it is unreachable."""
         await self.read(context)
         node_id = objects.require(self.store, api.Task, task_id).node_id
         unreachable = InvalidRequest(
@@ -71,7 +71,8 @@ class ContainerMethods(ControlRequests):
             try:
                 yield ContainerNodeStub(channel)
             except grpc.aio.AioRpcError as error:
-                # A client would take UNAVAILABLE for a fault of this manager, and try another.
+                # Don't pass UNAVAILABLE on, or the client would assume that this manager is down
+                # and retry on another manager.
                 if error.code() == grpc.StatusCode.UNAVAILABLE:
                     raise unreachable from None
                 raise

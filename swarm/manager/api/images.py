@@ -48,7 +48,11 @@ class ImageMethods(ControlRequests):
     async def ResolveImages(
         self, request: api.ResolveImagesRequest, context: Context
     ) -> AsyncIterator[api.ResolveImagesResponse]:
-        """Look up tags in the cluster. Let this node's agent ask the registries for the others."""
+        """Resolve image references to digests.
+
+        References that the cluster's state can't resolve are looked up in their registries by this
+        node's agent.
+        """
         await self.read(context)
         store, node_id = self.store, self.image_nodes.own_node_id
         known = [images.resolve_locally(store, q.reference, node_id) for q in request.queries]

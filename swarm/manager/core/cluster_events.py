@@ -20,7 +20,8 @@ _TASK_STATES = (
     api.TASK_STATE_ORPHANED,
 )
 
-# These kinds of events describe what an engine does, and are sent only on request.
+# These kinds correspond to Docker's engine-level events, as opposed to its swarm events. The
+# engine-level events are generated only if a client asks for one of these kinds.
 _ENGINE_KINDS = frozenset({"container", "image", "network", "volume"})
 
 Attributes = dict[str, str]
@@ -33,7 +34,8 @@ def events_of(
 
     Events about containers, images and volumes are only yielded if `kinds` names them.
     """
-    # The events of a removed container need its spec, which may be deleted by now.
+    # A removed container's spec may already be gone from the store, so collect the specs that
+    # appear in the changes too.
     rows = (change.row for change in changes)
     specs = {(r.service_id, r.revision): r.spec for r in rows if isinstance(r, api.ServiceRevision)}
 
@@ -41,7 +43,8 @@ def events_of(
         return specs.get((service_id, revision)) or view.spec(service_id, revision)
 
     for change in changes:
-        # A container isn't reported twice, as a container and as the service that it is stored as.
+        # A standalone container is stored as a service. If the client gets container events, hide
+        # the service event so that the change isn't reported twice.
         row = change.row
         spec = find_spec(row.id, row.revision) if isinstance(row, api.Service) else None
         is_hidden = "container" in kinds and spec is not None and is_container(spec)
@@ -55,7 +58,7 @@ def events_of(
 
 
 def _storage_events(change: StoreChange) -> Iterator[api.ClusterEvent]:
-    """Yield Docker's events about images and about the volumes of `volume create`."""
+    """Yield Docker's events for a change to an image or to a volume created by `volume create`."""
     row = change.row
     if isinstance(row, api.Volume):
         action = "destroy" if change.new is None else "create"

@@ -35,9 +35,10 @@ def pick_service_addresses(
 
 
 def reserve_addresses(view: View, service: api.Service, spec: api.ServiceSpec) -> list[str]:
-    """Return the spec's fixed addresses. Raise AddressUnavailable if another service has one.
+    """Return the spec's static IPs. Raise AddressUnavailable if another service owns one of them.
 
-    A task that has one of them is no obstacle. The service's task waits until that task has ended.
+    It isn't an error if only a task holds such an address. The service's new task then stays
+    pending until that task has ended.
     """
     fixed = fixed_addresses_of(spec.task.networks)
     for ip in fixed:

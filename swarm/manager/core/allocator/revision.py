@@ -35,8 +35,9 @@ def next_revision(
 def same_revision(view: View, current: api.Service, spec: api.ServiceSpec) -> api.Service:
     """Return the service after an update that leaves its spec unchanged.
 
-    As in Docker, the current spec also becomes the previous spec. Tools such as Shepherd compare
-    the two to see whether their update changed anything. Raise the same errors as `next_revision`.
+    As in Docker, the current spec also becomes the previous spec. Auto-updaters such as Shepherd
+    compare the two to see whether their update changed anything. Raise PortUnavailable or
+    AddressUnavailable if a port or an address can't be allocated.
     """
     service = with_endpoints(view, current, spec)
     _record_update(view, current, service)
@@ -77,7 +78,7 @@ def with_endpoints(view: View, current: api.Service, spec: api.ServiceSpec) -> a
     service = copy_with(current)
     service.ClearField("quarantine")
     start = int(service.id, 36) if service.id.isalnum() else 0
-    # As in Docker, a container takes its ports when it starts.
+    # As in Docker, a container's published ports are allocated only while it is started.
     wanted = () if spec.unstarted or is_stopped(spec) else spec.endpoint.ports
     filled = ports.allocate_ports(view, wanted, start, current)
     del service.ports[:]
@@ -132,8 +133,8 @@ def _without_placement(spec: api.ServiceSpec) -> api.ServiceSpec:
 def _run_the_same(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
     """Return True if two specs produce the same tasks.
 
-    Published ingress port numbers are ignored, because they can change without a restart. A new
-    address needs new tasks, because each task's own listeners depend on it.
+    Published ingress port numbers are ignored, because they can change without a restart. Changing
+    a port's host IP does require new tasks, because each task's listening sockets depend on it.
     """
     ordered = copy_with(other)
     keep_entry_order(ordered, one)

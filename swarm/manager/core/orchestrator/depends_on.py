@@ -26,7 +26,11 @@ def unmet_dependencies(view: View, spec: api.ServiceSpec) -> Iterator[api.Servic
 
 
 def must_wait_again(view: View, service_id: str, spec: api.ServiceSpec) -> bool:
-    """Return True if the new spec starts a stopped or finished service that has dependencies."""
+    """Return True if an updated service must wait for its dependencies again.
+
+    This is the case if all its tasks have ended, and the new spec has dependencies and isn't scaled
+    to 0.
+    """
     is_stopped = spec.HasField("replicated") and not spec.replicated.replicas
     if is_stopped or not spec.depends_on:
         return False
@@ -86,7 +90,7 @@ def _is_met(
         # Count outdated running tasks too, since a service with a paused update still works.
         ready |= _slots_in_state(tasks, api.TASK_STATE_RUNNING)
         if dependency.condition == api.DEPENDENCY_CONDITION_STARTED:
-            # As in Docker Compose, a container that started and then failed has still started.
+            # As in Docker Compose, a container that has already exited counts as started.
             ready |= {slot_key(task) for task in of_newest if has_exited(task)}
         if is_job(spec):
             return bool(ready)

@@ -82,7 +82,8 @@ def reconcile_slot(
 ) -> None:
     """Create, repair, update, move or remove one replica of a service, as requested."""
     if key.slot == 1 and (is_stopped(spec) or (is_container(spec) and intent is Intent.REMOVE)):
-        # A stopped container keeps its tasks, which have its exit code, its log and its files.
+        # Stop the tasks but don't delete them. A stopped container's exit code, logs and files
+        # would be lost with its tasks.
         slots.clean_up_stopped(ctx, tasks)
         slots.stop_tasks(ctx, tasks)
         return

@@ -395,7 +395,7 @@ def may_await_drain(ctx: PassContext, task: api.Task) -> bool:
     return (
         task.status.state == api.TASK_STATE_RUNNING
         and demand.allows_node(node)
-        # The replacement can't start while this task has its address.
+        # A replacement can't start while this task holds the service's static IP address.
         and not fixed_addresses_of(demand.networks)
     )
 

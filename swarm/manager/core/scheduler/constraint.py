@@ -91,7 +91,10 @@ def matches(constraints: Iterable[Constraint], node: api.Node) -> bool:
 
 
 def label_key(key: str) -> str:
-    """Return a node or engine label's key with a lowercase prefix, or "" for any other key."""
+    """Lowercase the "node.labels." or "engine.labels." prefix of a key, and return the key.
+
+    Return "" if the key doesn't name a node or engine label.
+    """
     for prefix in (_NODE_LABEL, _ENGINE_LABEL):
         if key.lower().startswith(prefix) and len(key) > len(prefix):
             return prefix + key[len(prefix) :]

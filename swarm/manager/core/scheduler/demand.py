@@ -27,7 +27,7 @@ class Demand:
 
     nano_cpus: int = 0
     memory_bytes: int = 0
-    # The ports that are published in host mode, each with its address or "" for all addresses.
+    # The ports published in host mode, as (port, host IP) pairs. An empty IP means all addresses.
     host_ports: tuple[tuple[HostPort, str], ...] = ()
     # The reserved generic resources, as (kind, amount) pairs.
     generic: tuple[tuple[str, int], ...] = ()

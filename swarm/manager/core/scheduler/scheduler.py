@@ -416,7 +416,10 @@ def _scheduling_order(view: View, queue: Collection[GroupKey]) -> list[GroupKey]
 
 
 def _home_of_container(view: View, task: api.Task) -> str:
-    """Return the node that has the files of a container's last run, or "" for any other task."""
+    """Return the id of the node where a standalone container last ran, which still has its files.
+
+    Return "" if the task belongs to an ordinary service, or if the container has never run.
+    """
     spec = view.spec(task.service_id, task.revision)
     if spec is None or not is_container(spec):
         return ""

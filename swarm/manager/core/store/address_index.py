@@ -38,9 +38,10 @@ class AddressIndex:
         self._base = base
         self.holders_by_ip: dict[str, int] = {}
         self.count_by_network: dict[str, int] = {}
-        # The number of services that have each fixed address in their spec.
+        # Maps each static IP address to the number of services whose spec reserves it.
         self.reservers_by_ip: dict[str, int] = {}
-        # On a draft, the fixed addresses of services that the same request has yet to deploy.
+        # While a stack is being deployed, this holds the static IPs of its services. They must not
+        # be allocated dynamically to a service that is deployed earlier in the same request.
         self.upcoming: set[str] = set()
         # The number of duplicate IP address allocations. Transactions that add a duplicate are
         # rejected.
@@ -61,7 +62,7 @@ class AddressIndex:
                 self._count_use(self.reservers_by_ip, ip, sign)
 
     def count_reservers(self, ip: str) -> int:
-        """Return how many services have this fixed address, whether or not a task uses it."""
+        """Return how many services reserve this static IP, whether or not a task is using it."""
         in_base = self._base.count_reservers(ip) if self._base is not None else 0
         return in_base + self.reservers_by_ip.get(ip, 0)
 

@@ -1,8 +1,8 @@
 """Detect conflicts between the ports that services publish.
 
 An ingress port belongs to one service, because every node listens on it. Several services can
-publish the same host-mode port on different nodes, unless it is also an ingress port. Ports on two
-different addresses never conflict.
+publish the same host-mode port on different nodes, unless it is also an ingress port. Ports that
+are bound to two different host IPs never conflict.
 """
 
 from swarm import api

@@ -84,10 +84,11 @@ def resolve_locally(view: View, text: str, node_id: str) -> api.ResolvedImage | 
 
 
 def prefer_pulled(view: View, text: str, answer: api.ResolvedImage) -> api.ResolvedImage:
-    """Return the cluster's pulled copy of a tag, unless the registry's `answer` is a newer image.
+    """Choose between the registry's `answer` for a tag and the copy pulled into the cluster.
 
-    An unreachable registry is still reported as a failure, because a service may already run a
-    newer image.
+    Use the cluster's copy unless the registry has a different digest for the tag. If the registry
+    is unreachable, still report the failure, because a service may already run a newer image than
+    the cluster's copy.
     """
     image = find_by_name(view, text)
     if image is None or answer.digest not in ("", _pulled_digest(image, text)):
@@ -113,7 +114,7 @@ def _as_resolved(image: api.Image) -> api.ResolvedImage:
 
 
 def with_stored_login(view: View, query: api.ImageQuery) -> api.ImageQuery:
-    """Return the query with its service's registry login, unless it brings one of its own."""
+    """Return the query, with the service's stored registry credentials if the query has none."""
     service = view.service_by_name(query.service_name)
     stored = service.registry_auth if service is not None else ""
     return api.ImageQuery(reference=query.reference, registry_auth=query.registry_auth or stored)
@@ -122,7 +123,8 @@ def with_stored_login(view: View, query: api.ImageQuery) -> api.ImageQuery:
 def pin_digest(view: View, container: api.ContainerSpec) -> None:
     """Pin the container's image to its digest, so that all nodes run the same image.
 
-    This applies only to images stored in the cluster. Clients pin other images.
+    This applies only to images stored in the cluster. For images in an external registry, the
+    client resolves the digest before it sends the spec.
     """
     try:
         reference = parse(container.image)
@@ -273,7 +275,8 @@ def _by_id(view: View, text: str) -> api.Image | None:
     if len(ids) == 1:
         return view.image(ids[0])
     by_config = [row for row in view.images() if row.config_digest.startswith(_SHA256 + digits)]
-    # An image that was loaded and also pushed has two rows, because pushing compresses its layers.
+    # Several images can share a config digest. Pushing compresses the layers, so an image that was
+    # both loaded and pushed is stored under two manifest digests.
     if len({row.config_digest for row in by_config}) != 1:
         return None
     return max(by_config, key=lambda row: (bool(row.names), row.id))

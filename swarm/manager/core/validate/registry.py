@@ -12,7 +12,7 @@ from swarm.model.limits import REGISTRY_HOSTS_MAX, REGISTRY_TOKENS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.networks import registry_port
 
-# On a manager, these hosts lead to the registry too.
+# A client that runs on a manager can also reach the registry through these hosts.
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1")
 _LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
 _DNS_NAME = re.compile(rf"(?=.{{1,253}}$){_LABEL}(?:\.{_LABEL})*")
@@ -21,7 +21,10 @@ _DIGEST_BYTES = 32
 
 
 def addresses(view: View) -> list[str]:
-    """Return the registry's HOST:PORT addresses: added hosts, managers' IPs, and hostnames."""
+    """Return the registry's addresses as HOST:PORT.
+
+    Hosts that a user has configured come first, then the managers' IPs, then their hostnames.
+    """
     cluster = view.cluster()
     added: list[tuple[str, int]] = []
     by_ip: list[tuple[str, int]] = []
@@ -60,7 +63,11 @@ def is_own(view: View, image: str) -> bool:
 def update(
     view: View, request: api.UpdateRegistryRequest, now_ns: int, who: str
 ) -> api.Transaction:
-    """Build a transaction that changes the hosts and tokens. Raise InvalidRequest if it can't."""
+    """Build a transaction that adds or removes the registry's hosts and tokens.
+
+    Raise InvalidRequest if a host or token is invalid or unknown, if a token's name is taken, or if
+    a limit is exceeded.
+    """
     cluster = view.cluster()
     assert cluster is not None, "a leader has the cluster's row"
     changed = copy_with(cluster)

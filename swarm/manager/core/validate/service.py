@@ -247,7 +247,10 @@ def _spec_of(view: View, service: api.Service, revision: int) -> api.ServiceSpec
 
 
 def _check_older_nodes_obey(spec: api.ServiceSpec) -> None:
-    """Raise InvalidRequest for a setting that does harm if an older node ignores it."""
+    """Raise InvalidRequest if the spec has a setting that is unsafe during a cluster upgrade.
+
+    Nodes that still run the older version would silently ignore these settings.
+    """
     if any(port.host_ip for port in spec.endpoint.ports):
         refusal = "A port can't be published on one address"
     elif spec.task.container.privileges.ByteSize():

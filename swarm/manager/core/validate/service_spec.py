@@ -48,7 +48,8 @@ def check(spec: api.ServiceSpec) -> None:
 
 def warnings_about(spec: api.ServiceSpec) -> list[str]:
     """Return warnings about settings that are valid but probably unintended."""
-    # Docker accepts and ignores these preferences too (swarmkit, manager/scheduler/nodeset.go).
+    # Docker also ignores spread preferences that don't name a label (see SwarmKit's
+    # manager/scheduler/nodeset.go).
     ignored = [
         f"The placement preference spread={preference.spread_descriptor} is ignored, because it "
         "names no label. Tasks are spread over the nodes anyway."
@@ -200,7 +201,8 @@ def _check_address(port: api.PortConfig) -> None:
         canonical = parse_host_ip(port.host_ip)
     except ValueError as error:
         raise InvalidRequest(str(error)) from None
-    # Addresses are compared as text, and agents write them into their firewall rules.
+    # Require the canonical form, because addresses are compared as strings and agents write them
+    # into firewall rules.
     if canonical != port.host_ip:
         raise InvalidRequest(f"Write the address '{port.host_ip}' of a port as '{canonical}'.")
 

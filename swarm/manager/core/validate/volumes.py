@@ -24,7 +24,11 @@ _LOCAL_DRIVER = "local"
 
 
 def create(view: View, wanted: api.Volume, ids: Ids, who: str) -> api.Transaction:
-    """Build a transaction that stores a volume's definition, or raise InvalidRequest."""
+    """Build a transaction that stores a volume's definition: its name, labels and options.
+
+    Raise InvalidRequest if the definition is invalid, its name is taken, the cluster is being
+    upgraded, or the volume limit is reached.
+    """
     if not _NAME.fullmatch(wanted.name):
         raise InvalidRequest(
             "A volume's name has up to 200 letters, digits, '_', '.' and '-', with a letter or "
@@ -56,7 +60,7 @@ def create(view: View, wanted: api.Volume, ids: Ids, who: str) -> api.Transactio
 
 
 def apply_definitions(view: View, container: api.ContainerSpec) -> None:
-    """Give each mount the options of its volume's definition, unless it has its own."""
+    """Copy the driver and options from `volume create` to each volume mount that sets neither."""
     for mount in container.mounts:
         if mount.type != api.MOUNT_TYPE_VOLUME or mount.volume_driver or mount.volume_options:
             continue
@@ -67,7 +71,10 @@ def apply_definitions(view: View, container: api.ContainerSpec) -> None:
 
 
 def with_definitions(view: View, on_nodes: Iterable[api.Volume]) -> list[api.Volume]:
-    """Return the nodes' volumes with their definitions, and the definitions that no node has."""
+    """Merge the volumes that nodes report with the definitions stored by `volume create`.
+
+    The result includes volumes that are defined but don't exist on any node yet.
+    """
     definitions = {row.name: describe_definition(row) for row in view.rows(api.Volume)}
     listed = [copy_with(volume, id="") for volume in on_nodes]
     for volume in listed:
@@ -153,7 +160,8 @@ def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:
         if anonymous is not None:
             users = [*_users_of_slot(view, anonymous, node_ids)]
         else:
-            # A volume that no node has yet is about to be created for the tasks that mount it.
+            # An empty node id means that the volume is defined but doesn't exist on a node yet. A
+            # task on any node may be about to create it, so check all nodes.
             where = node_ids if all(node_ids) else [node.id for node in view.nodes()]
             users = [*_tasks_with(view, name, where), *_stopped_services_with(view, name)]
         if users:
