@@ -56,6 +56,8 @@ SNAPSHOTS_KEPT_MAX = 100
 # The number of networks is capped because every agent receives the full list, and each new network
 # is checked against all existing ones.
 NETWORKS_MAX = 2_000
+# A network's auxiliary addresses are capped because they are parsed for each allocation.
+AUX_ADDRESSES_MAX = 64
 # Networks per service are capped because each one adds a network interface to every task.
 NETWORKS_PER_SERVICE_MAX = 128
 # A service's aliases are capped because they are resent to agents whenever a task starts or stops.

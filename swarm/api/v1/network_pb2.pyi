@@ -63,6 +63,26 @@ class NetworkSpec(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class AuxAddressesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     ANNOTATIONS_FIELD_NUMBER: _builtins.int
     SUBNET_FIELD_NUMBER: _builtins.int
     GATEWAY_FIELD_NUMBER: _builtins.int
@@ -72,6 +92,8 @@ class NetworkSpec(_message.Message):
     INGRESS_FIELD_NUMBER: _builtins.int
     OPTIONS_FIELD_NUMBER: _builtins.int
     BRIDGE_FIELD_NUMBER: _builtins.int
+    IP_RANGE_FIELD_NUMBER: _builtins.int
+    AUX_ADDRESSES_FIELD_NUMBER: _builtins.int
     subnet: _builtins.str
     """An IPv4 subnet such as "10.0.1.0/24". If empty, one is taken from the cluster's address pool."""
     gateway: _builtins.str
@@ -86,11 +108,19 @@ class NetworkSpec(_message.Message):
     """The network carries the published ports of tasks that have no other suitable network."""
     bridge: _builtins.bool
     """A client of Docker's asked for a bridge network. It works like every other network."""
+    ip_range: _builtins.str
+    """The part of the subnet, such as "10.0.1.128/25", from which the cluster chooses addresses. If
+    empty, it is the whole subnet. A fixed address may lie outside it.
+    """
     @_builtins.property
     def annotations(self) -> _types_pb2.Annotations: ...
     @_builtins.property
     def options(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Docker's driver options, kept as the user gave them."""
+
+    @_builtins.property
+    def aux_addresses(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Maps a name to an address of the subnet that no service or task gets."""
 
     def __init__(
         self,
@@ -104,10 +134,12 @@ class NetworkSpec(_message.Message):
         ingress: _builtins.bool = ...,
         options: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         bridge: _builtins.bool = ...,
+        ip_range: _builtins.str = ...,
+        aux_addresses: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations", "attachable", b"attachable", "bridge", b"bridge", "encrypted", b"encrypted", "gateway", b"gateway", "ingress", b"ingress", "internal", b"internal", "options", b"options", "subnet", b"subnet"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations", "attachable", b"attachable", "aux_addresses", b"aux_addresses", "bridge", b"bridge", "encrypted", b"encrypted", "gateway", b"gateway", "ingress", b"ingress", "internal", b"internal", "ip_range", b"ip_range", "options", b"options", "subnet", b"subnet"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

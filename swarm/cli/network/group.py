@@ -30,17 +30,23 @@ network = DockerGroup(
     "create",
     help="Create a network",
     unsupported=(
-        "--aux-address", "--config-from", "--config-only", "--ip-range", "--ipam-driver",
-        "--ipam-opt", "--ipv4", "--ipv6",
+        "--config-from", "--config-only", "--ipam-driver", "--ipam-opt", "--ipv4", "--ipv6",
     ),
 )  # fmt: skip
 @docker_bool_option("--attachable", help="Enable manual container attachment")
+@click.option(
+    "--aux-address",
+    type=metavar("map"),
+    multiple=True,
+    help="Keep an IPv4 address away from containers (NAME=ADDRESS)",
+)
 @click.option(
     "--driver", "-d", type=STRING, default="", help='Driver to manage the Network (only "overlay")'
 )
 @click.option("--gateway", type=STRING, default="", help="IPv4 Gateway for the subnet")
 @docker_bool_option("--ingress", help="Create swarm routing-mesh network")
 @docker_bool_option("--internal", help="Restrict external access to the network")
+@click.option("--ip-range", type=STRING, default="", help="Allocate container ip from a sub-range")
 @click.option("--label", type=LIST, multiple=True, help="Set metadata on a network")
 @click.option(
     "--opt",
@@ -64,10 +70,12 @@ def create(
     session: Session,
     name: str,
     attachable: bool,
+    aux_address: Sequence[str],
     driver: str,
     gateway: str,
     ingress: bool,
     internal: bool,
+    ip_range: str,
     label: Sequence[str],
     opt: Sequence[str],
     scope: str,
@@ -86,6 +94,8 @@ def create(
         annotations=api.Annotations(name=name, labels=to_map(label)),
         subnet=subnet[0] if subnet else "",
         gateway=gateway,
+        ip_range=ip_range,
+        aux_addresses=to_map(aux_address),
         attachable=attachable,
         internal=internal,
         ingress=ingress,

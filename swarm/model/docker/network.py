@@ -62,12 +62,13 @@ def network_spec_from_json(source: Json) -> api.NetworkSpec:
     config, *others = get_objects(ipam, "Config") or [Json()]
     if others:
         raise ApiError("A network can have only one subnet.")
-    reject_keys(config, ("IPRange", "AuxiliaryAddresses"))
     options = get_map(source, "Options")
     return api.NetworkSpec(
         annotations=from_json(api.Annotations, source),
         subnet=get_text(config, "Subnet"),
         gateway=get_text(config, "Gateway"),
+        ip_range=get_text(config, "IPRange"),
+        aux_addresses=get_map(config, "AuxiliaryAddresses"),
         attachable=get_bool(source, "Attachable"),
         internal=get_bool(source, "Internal"),
         ingress=get_bool(source, "Ingress"),
@@ -80,7 +81,7 @@ def network_spec_from_json(source: Json) -> api.NetworkSpec:
 def network_to_json(network: api.Network, containers: Iterable[Container] = ()) -> Json:
     """Return Docker's Network object, with the given containers as its members."""
     spec = network.spec
-    subnets = [{"Subnet": network.subnet, "Gateway": network.gateway}] if network.subnet else []
+    subnets = [_subnet_to_json(network)] if network.subnet else []
     implied_options = {ENCRYPTED_OPTION: ""} if spec.encrypted else {}
     return {
         "Name": spec.annotations.name,
@@ -109,6 +110,16 @@ def network_to_json(network: api.Network, containers: Iterable[Container] = ()) 
         "Options": map_to_json({**implied_options, **spec.options}),
         "Labels": map_to_json(spec.annotations.labels),
     }
+
+
+def _subnet_to_json(network: api.Network) -> Json:
+    shown: Json = {
+        "Subnet": network.subnet,
+        "IPRange": network.spec.ip_range,
+        "Gateway": network.gateway,
+        "AuxiliaryAddresses": map_to_json(network.spec.aux_addresses),
+    }
+    return {key: value for key, value in shown.items() if value}
 
 
 def members_to_json(

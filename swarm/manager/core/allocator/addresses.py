@@ -7,15 +7,13 @@ rejects duplicates.
 
 import hashlib
 from collections.abc import Callable, Collection, Iterable, Iterator
+from ipaddress import IPv4Address
 
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.store.address_index import addresses_held_by, parse_subnet
 from swarm.manager.core.store.kinds import by_number
 from swarm.model.networks import NODE_NUMBER_MAX, fixed_addresses_of, ip_of, overlay_networks_of
-
-# A subnet's network, gateway and broadcast addresses are never allocated.
-_RESERVED_ADDRESSES = 3
 
 
 class AddressUnavailable(Exception):  # noqa: N818  # an expected outcome
@@ -103,14 +101,16 @@ def _pick_address(
 ) -> api.NetworkAddress:
     subnet = parse_subnet(network.subnet)
     assert subnet is not None, "a network's subnet is validated when it is created"
-    size = subnet.num_addresses
-    usable = size - _RESERVED_ADDRESSES
-    if view.addresses.count_taken(network.id) < usable:
-        for offset in _search_order(owner_id, size):
-            ip = str(subnet.network_address + offset)
-            is_usable = 0 < offset < size - 1 and ip != network.gateway and ip not in avoided
-            if is_usable and view.addresses.is_free(ip):
+    pool = parse_subnet(network.spec.ip_range or network.subnet) or subnet
+    aux = network.spec.aux_addresses.values()
+    excluded = {subnet[0], subnet[-1], *map(IPv4Address, (network.gateway, *aux))}
+    if view.addresses.count_taken(network.id) < subnet.num_addresses - len(excluded):
+        for offset in _search_order(owner_id, pool.num_addresses):
+            candidate = pool.network_address + offset
+            ip = str(candidate)
+            if candidate not in excluded and ip not in avoided and view.addresses.is_free(ip):
                 return api.NetworkAddress(network_id=network.id, address=f"{ip}/{subnet.prefixlen}")
+    usable = pool.num_addresses - sum(address in pool for address in excluded)
     raise AddressUnavailable(
         f"network {network.spec.annotations.name} has no free address: {usable} of {usable} in use"
         + _down_node_hint(view, lambda address: address.network_id == network.id)

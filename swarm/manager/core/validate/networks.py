@@ -13,7 +13,13 @@ from swarm.manager.core.validate import objects, resolve
 from swarm.manager.core.validate.annotations import check_labels, check_name
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model import networks
-from swarm.model.limits import ALIASES_MAX, NETWORKS_MAX, NETWORKS_PER_SERVICE_MAX, PORT_MAX
+from swarm.model.limits import (
+    ALIASES_MAX,
+    AUX_ADDRESSES_MAX,
+    NETWORKS_MAX,
+    NETWORKS_PER_SERVICE_MAX,
+    PORT_MAX,
+)
 from swarm.model.messages import copy_with
 from swarm.model.stacks import ONE_OFF_OF_LABEL, RUN_LABEL
 
@@ -117,6 +123,8 @@ def update(network: api.Network, spec: api.NetworkSpec, who: str) -> api.Transac
     differs = {
         "subnet": spec.subnet not in ("", network.subnet),
         "gateway": spec.gateway not in ("", network.gateway),
+        "ip_range": spec.ip_range != network.spec.ip_range,
+        "aux_addresses": spec.aux_addresses != network.spec.aux_addresses,
         "internal": spec.internal != network.spec.internal,
         "encrypted": spec.encrypted != network.spec.encrypted,
     }
@@ -156,6 +164,8 @@ def _check_spec(spec: api.NetworkSpec) -> None:
         _check_subnet(spec)
     elif spec.gateway:
         raise InvalidRequest("A gateway needs a subnet. Give the subnet too.")
+    elif spec.ip_range or spec.aux_addresses:
+        raise InvalidRequest("An ip-range or aux-address needs a subnet. Give the subnet too.")
 
 
 def _check_subnet(spec: api.NetworkSpec) -> None:
@@ -168,6 +178,16 @@ def _check_subnet(spec: api.NetworkSpec) -> None:
             )
     if spec.gateway and not _is_host_address(spec.gateway, subnet):
         raise InvalidRequest(f"the gateway must be an address from {subnet[1]} to {subnet[-2]}")
+    if spec.ip_range and not _require_subnet("ip-range", spec.ip_range).subnet_of(subnet):
+        raise InvalidRequest(f"the ip-range {spec.ip_range} must be a part of the subnet {subnet}")
+    if len(spec.aux_addresses) > AUX_ADDRESSES_MAX:
+        raise InvalidRequest(f"a network can have at most {AUX_ADDRESSES_MAX} auxiliary addresses")
+    for name, ip in sorted(spec.aux_addresses.items()):
+        if not (networks.ALIAS.fullmatch(name) and _is_host_address(ip, subnet)):
+            raise InvalidRequest(
+                f"invalid aux-address '{name}={ip}'. Give a host name and an address from "
+                f"{subnet[1]} to {subnet[-2]}."
+            )
 
 
 def _require_subnet(setting: str, text: str) -> IPv4Network:
@@ -246,6 +266,8 @@ def _check_fixed_address(network: api.Network, ip: str, spec: api.ServiceSpec) -
             f"the address on network {name} must be from {subnet[1]} to {subnet[-2]}, and not "
             f"the gateway {network.gateway}"
         )
+    if ip in network.spec.aux_addresses.values():
+        raise InvalidRequest(f"{ip} is an auxiliary address of network {name}. Choose another one.")
     overlaps = api.UPDATE_ORDER_START_FIRST in (spec.update.order, spec.rollback.order)
     if overlaps or not spec.HasField("replicated") or spec.replicated.replicas > 1:
         raise InvalidRequest(

@@ -13,6 +13,7 @@ def test_network_spec_survives_a_round_trip():
     flags = dict.fromkeys(("attachable", "internal", "ingress", "encrypted"), True)
     annotations = api.Annotations(name="back", labels={"a": "b"})
     spec = api.NetworkSpec(annotations=annotations, options={"encrypted": ""}, **addresses, **flags)
+    spec.ip_range, spec.aux_addresses["printer"] = "10.9.0.0/25", "10.9.0.7"
     assert network_spec_from_json(network_to_json(api.Network(spec=spec, **addresses))) == spec
 
 
@@ -22,7 +23,6 @@ def test_network_spec_survives_a_round_trip():
         {"Driver": "macvlan"},
         {"EnableIPv6": True},
         {"IPAM": {"Driver": "dhcp"}},
-        {"IPAM": {"Config": [{"IPRange": "10.9.0.0/25"}]}},
     ],
 )
 def test_unsupported_network_is_refused(body):

@@ -143,6 +143,35 @@ def test_down_node_keeps_addresses_until_it_is_removed(routed):
     assert len(routed.running(web)) == 5
 
 
+def test_addresses_come_from_the_range_but_skip_aux_ones(routed):
+    aux = {"printer": "10.9.0.253", "far": "10.9.0.7"}
+    create_network(
+        routed, "back", subnet="10.9.0.0/24", ip_range="10.9.0.252/30", aux_addresses=aux
+    )
+    db = create_service(routed, "db", "back", 1, DNSRR, fixed_address="10.9.0.5")
+    web = create_service(routed, "web", "back", 3, DNSRR)
+    assert addresses_of(routed.tasks(db)) == ["10.9.0.5/24"]
+    assert addresses_of(routed.tasks(web)) == ["10.9.0.252/24", "10.9.0.254/24"]
+    assert routed.pending(web) == "network back has no free address: 2 of 2 in use"
+    with pytest.raises(InvalidRequest, match="is an auxiliary address"):
+        create_fixed(routed, "other", "10.9.0.7")
+
+
+@pytest.mark.parametrize(
+    ("fields", "error"),
+    [
+        ({"ip_range": "10.8.0.0/25"}, "must be a part of the subnet"),
+        ({"ip_range": "x"}, "invalid ip-range"),
+        ({"ip_range": "10.9.0.0/25", "subnet": ""}, "needs a subnet"),
+        ({"aux_addresses": {"a": "10.8.0.2"}}, "invalid aux-address"),
+        ({"aux_addresses": {f"a{n}": "10.9.0.2" for n in range(65)}}, "at most 64"),
+    ],
+)
+def test_impossible_range_or_aux_address_is_refused(routed, fields, error):
+    with pytest.raises(InvalidRequest, match=error):
+        create_network(routed, "back", **{"subnet": "10.9.0.0/24"} | fields)
+
+
 def create_fixed(cluster, name="db", ip="10.9.0.5", replicas=1):
     return create_service(cluster, name, "back", replicas, fixed_address=ip)
 
