@@ -58,9 +58,9 @@ def open_archive(archive: IO[bytes], mode: Literal["r", "r|*"] = "r") -> Generat
 
 
 def copy_as_root(source: IO[bytes], target: IO[bytes], bytes_max: int) -> None:
-    """Copy an archive as it arrives, uncompressed and with root as the owner of every file.
+    """Stream a tar archive to `target`, decompressing it and making root own every file.
 
-    Raise UnusableArchive if it is corrupt or the copy would be larger than `bytes_max`.
+    Raise UnusableArchive if the archive is corrupt or the copy would exceed `bytes_max`.
     """
     with open_archive(source, "r|*") as tar, tarfile.open(fileobj=target, mode="w") as copy:
         for member in tar:
@@ -68,7 +68,7 @@ def copy_as_root(source: IO[bytes], target: IO[bytes], bytes_max: int) -> None:
                 raise UnusableArchive(f"it is larger than {bytes_max} bytes")
             member.uid = member.gid = 0
             member.uname = member.gname = ""
-            # Keep only extended attributes, because other headers could override the owner.
+            # Drop all PAX headers except extended attributes, as they could override the owner.
             headers = member.pax_headers.items()
             member.pax_headers = {k: v for k, v in headers if k.startswith("SCHILY.xattr.")}
             content = tar.extractfile(member) if member.isreg() else None
@@ -93,7 +93,10 @@ def read_file(tar: tarfile.TarFile, name: str, bytes_max: int) -> bytes | None:
 
 
 def add_file(tar: tarfile.TarFile, name: str, content: bytes) -> None:
-    """Add a file to the archive. When it is unpacked, it replaces an earlier one of that name."""
+    """Append a file to the archive.
+
+    On extraction, this file overwrites any earlier entry with the same name.
+    """
     info = tarfile.TarInfo(name)
     info.size, info.mode = len(content), 0o644
     tar.addfile(info, io.BytesIO(content))

@@ -38,7 +38,7 @@ INSTRUCTIONS = frozenset(
 _DIRECTIVE = re.compile(r"#\s*(\w+)\s*=\s*(\S+)\s*")
 # A heredoc marker must be a separate word, so that `$((1<<20))` doesn't match.
 _HEREDOC = re.compile(r"""[0-9]*<<(?P<dash>-?)(?P<quote>['"]?)(?P<name>[\w.-]+)(?P=quote)""")
-# A shell word, in which quoted parts may contain spaces.
+# Matches one shell word, which may contain spaces inside quotes.
 _WORD = re.compile(r"""(?:\\.|"(?:\\.|[^"\\])*"|'[^']*'|\S)+""")
 _VARIABLE = re.compile(r"\$(?:\{(\w+)(?::([-+])([^}]*))?\}|(\w+))")
 _FROM_FLAG = re.compile(r"(?:--|--mount=|--mount=.*,)from=([^,]+)")
@@ -50,17 +50,21 @@ class DockerfileError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Heredoc:
-    """A here-document. `content` ends with a newline, and `<<-` has removed its leading tabs."""
+    """An inline block of text, such as the lines between `RUN <<END` and `END`.
+
+    `name` is the delimiter, and `content` includes its final newline. With the `<<-` form, leading
+    tabs have already been stripped from `content`.
+    """
 
     name: str
     content: str
-    # Variables in the content are replaced unless the name is in quotes.
+    # True if variables in the content are expanded. Quoting the delimiter (<<"END") disables that.
     expands: bool
 
 
 @dataclass(frozen=True, slots=True)
 class Instruction:
-    """An instruction. It spans `line` to `last_line`, which count from 1."""
+    """One Dockerfile instruction. `line` and `last_line` are 1-based and inclusive."""
 
     line: int
     last_line: int
@@ -79,17 +83,17 @@ class Instruction:
 
 
 def split_lines(text: str) -> list[str]:
-    """Split a Dockerfile into lines. Unlike `splitlines`, this keeps form feeds and the like."""
+    """Split a Dockerfile at LF and CRLF only. `str.splitlines` would also split at form feeds."""
     return re.split(r"\r?\n", text.removeprefix("\ufeff").removesuffix("\n").removesuffix("\r"))
 
 
 def syntax_image(text: str) -> str:
-    """Return the image that a `# syntax=` line names as the Dockerfile's parser, or ""."""
+    """Return the parser image named by the `# syntax=` directive, or "" if there is none."""
     return _directives(split_lines(text)).get("syntax", "")
 
 
 def parse(text: str) -> list[Instruction]:
-    """Return the instructions of a Dockerfile, or raise DockerfileError."""
+    """Return the instructions of a Dockerfile. Raise DockerfileError if its syntax is invalid."""
     lines = split_lines(text)
     escape = _directives(lines).get("escape", "\\")
     found: list[Instruction] = []
@@ -145,7 +149,10 @@ def base_images(instructions: list[Instruction], build_args: Mapping[str, str]) 
 
 
 def registries_of(images: Iterable[str]) -> list[str]:
-    """Return the distinct registries of base images. The builder reports invalid names."""
+    """Return the registry hosts of the images, without duplicates.
+
+    Invalid image names are skipped, because the builder reports them later.
+    """
     found: dict[str, None] = {}
     for image in images:
         with suppress(reference.InvalidReference):
@@ -164,12 +171,15 @@ def line_of(instructions: list[Instruction], step: str) -> int:
 
 
 def _comparable(step: str) -> str:
-    """Drop the quotes and backslashes of a step, as BuildKit does when it prints one."""
+    """Normalize a build step so that it can be compared with BuildKit's output.
+
+    BuildKit omits quotes and backslashes when it prints a step.
+    """
     return " ".join(re.sub(r"""["'\\]""", "", step).split())
 
 
 def _read_heredocs(one: Instruction, lines: list[str]) -> Instruction:
-    """Return the instruction with the here-documents that follow it in `lines`."""
+    """Read the here-documents that follow an instruction, and return a copy that includes them."""
     if one.keyword not in ("RUN", "COPY", "ADD"):
         return one
     heredocs: list[Heredoc] = []
@@ -219,7 +229,7 @@ def _directives(lines: list[str]) -> dict[str, str]:
 
 
 def expand(text: str, values: Mapping[str, str]) -> str:
-    """Replace the variables in `text`. A variable that isn't in `values` is empty."""
+    """Expand the variables in `text`. Variables missing from `values` are treated as empty."""
 
     def look_up(match: re.Match[str]) -> str:
         known = values.get(match[1] or match[4], "")

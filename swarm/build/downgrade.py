@@ -1,7 +1,8 @@
-"""Rewrites newer Dockerfile syntax for builders that don't know it.
+"""Rewrites newer Dockerfile syntax so that older builders can parse it.
 
-Docker 20.10 and buildah 1.28, which Debian 12 ships, know neither here-documents nor `COPY --link`,
-and only some spellings of `RUN --mount`.
+Debian 12 ships Docker 20.10 and buildah 1.28. They don't support here-documents or `COPY --link`,
+and they accept only some forms of `RUN --mount`.
+
 Source: docs.docker.com/reference/dockerfile, "Here-Documents" and "COPY --link".
 """
 
@@ -18,14 +19,15 @@ from swarm.build.variables import Variables
 
 _OFFICIAL_SYNTAX = re.compile(r"(docker\.io/)?docker/dockerfile(-upstream)?([:@].*)?")
 _SYNTAX_LINE = re.compile(r"#\s*syntax\s*=", re.IGNORECASE)
-# These flags only save time. `--link` lets BuildKit reuse a layer on top of another base, and
-# `--start-interval` makes the first health checks more frequent.
+# These flags are optimizations, so it is safe to drop them. `--link` lets BuildKit reuse a layer on
+# a different base image, and `--start-interval` makes the first health checks more frequent.
 _OPTIONAL_FLAGS = ("--link", "--start-interval")
-# buildah 1.28 rejects these options of `--mount`, or crashes on them.
+# Maps `--mount` options that buildah 1.28 rejects or crashes on to replacements that it accepts.
 _OLDER_OPTIONS = {"required": "required=true", "sharing=private": "sharing=locked"}
-# Docker 20.10 would silently misread a mode that isn't octal, or a Git repository's address.
+# Matches instructions that Docker 20.10 misinterprets without an error: a non-octal `--chmod`, and
+# ADD with a Git URL. A Dockerfile that has one must keep its `# syntax=` directive.
 _MISREAD = re.compile(r"(COPY|ADD) (--\S+ )*--chmod=(?![0-7]+ )|ADD .*(git@|\.git[# ])")
-# The errors of BuildKit and buildah for syntax that they don't know.
+# Matches the error messages that BuildKit and buildah print for unsupported syntax.
 _UNKNOWN_SYNTAX = re.compile(
     r"unknown (instruction|flag)|only supports the --|\"/?<<|unexpected key"
     r"|must be an absolute path|secret should have syntax|parsing chmod",
@@ -48,15 +50,16 @@ class Downgraded:
 def downgrade(text: str, build_args: Mapping[str, str], *, pull: bool = False) -> Downgraded:
     """Return a Dockerfile that builds the same image with older syntax.
 
-    `COPY <<END` is left as it is if it uses an unknown variable, or if the builder must `pull` all
-    images. So is an invalid Dockerfile, which the builder then rejects.
+    `COPY <<END` is rewritten to copy from a local helper image. It is left unchanged if it uses a
+    variable whose value is unknown, or if `pull` is set, since the helper image can't be pulled. An
+    invalid Dockerfile is returned unchanged, so that the builder reports the error.
     """
     try:
         instructions = parse(text)
     except DockerfileError:
         return Downgraded(text)
     files = {} if pull else _inline_files(instructions, build_args)
-    # The domain .invalid makes sure that no registry is ever asked for this image.
+    # The reserved domain .invalid never resolves, so this name can't refer to a real registry.
     image = f"heredocs.invalid/files:{hashlib.sha256(ascii(files).encode()).hexdigest()[:32]}"
     original = split_lines(text)
     lines = list(original)
@@ -76,7 +79,11 @@ def is_unknown_syntax(error: str) -> bool:
 
 
 def _remove_syntax_line(lines: list[str]) -> None:
-    """Remove the `# syntax=` line. Later directives move up, as a blank line ends them."""
+    """Remove the `# syntax=` directive without changing the line numbers of instructions.
+
+    A blank line is added after the leading comments to compensate. It can't go in the directive's
+    place, because parsers ignore any directives that follow a blank line.
+    """
     at = next(at for at, line in enumerate(lines) if _SYNTAX_LINE.match(line.strip()))
     del lines[at]
     end = next(at for at, line in enumerate(lines) if not line.strip().startswith("#"))
@@ -102,7 +109,7 @@ def _inline_files(instructions: list[Instruction], build_args: Mapping[str, str]
 def _older_form(
     one: Instruction, variables: Variables, files_image: str, files: Mapping[str, str]
 ) -> str:
-    """Return the instruction as one line of older syntax, or "" if it stays as it is."""
+    """Rewrite an instruction as one line of older syntax. Return "" to leave it unchanged."""
     flags, arguments = one.split_flags()
     kept = [_older_flag(f, variables) for f in flags if f.partition("=")[0] not in _OPTIONAL_FLAGS]
     if one.keyword == "FROM":
@@ -120,7 +127,10 @@ def _older_form(
 
 
 def _lower_stage_names(arguments: str, variables: Variables) -> list[str]:
-    """Return the words of `FROM base AS name`. Only BuildKit ignores the case of stage names."""
+    """Split the arguments of `FROM base AS name` into words, and lowercase any stage names.
+
+    BuildKit ignores the case of stage names, but other builders don't.
+    """
     words = arguments.split()
     return [
         word.lower() if at == 2 or (at == 0 and variables.is_stage(word)) else word
@@ -129,7 +139,7 @@ def _lower_stage_names(arguments: str, variables: Variables) -> list[str]:
 
 
 def _older_flag(flag: str, variables: Variables) -> str:
-    """Return a flag or mount option in a spelling that all builders know."""
+    """Rewrite a flag or a `--mount` option in a form that older builders accept."""
     key, equals, value = flag.partition("=")
     if re.search(r"[\"']", flag):
         return flag
@@ -147,7 +157,7 @@ def _older_flag(flag: str, variables: Variables) -> str:
 
 
 def _script(one: Instruction) -> str:
-    """Return the shell script that a RUN instruction with here-documents stands for."""
+    """Convert a RUN instruction with here-documents to an equivalent shell script."""
     _, command = one.split_flags()
     if len(command.split()) > 1 or not command.startswith("<<"):
         return command + "".join(f"\n{doc.content}{doc.name}" for doc in one.heredocs)
@@ -159,8 +169,11 @@ def _script(one: Instruction) -> str:
 
 
 def _on_one_line(script: str) -> str:
-    """Return a command that runs `script` in the stage's own shell, which SHELL may have set."""
+    """Encode a multi-line script as a one-line shell command.
+
+    The command uses `eval`, so the script runs in the shell selected by any SHELL instruction.
+    """
     escaped = script.replace("\\", "\\\\").replace("\n", "\\n").replace("'", "\\0047")
-    # Newer builders would take `<<` for the start of a here-document.
+    # Escape `<<`, which newer builders would parse as the start of a here-document.
     escaped = escaped.replace("<<", "<\\0074")
     return f"""eval "$(printf %b '{escaped}')\""""

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from swarm.build.dockerfile import Instruction, expand, split_words
 
-# An escape, a variable, or a `${` that begins a form which `expand` doesn't know.
+# Matches a backslash escape, a variable reference, or a `${...}` form that we can't expand.
 _SPECIAL = re.compile(r"\\.|\$\{(\w+)(?::[-+][^}$\\]*)?\}|\$(\w+)|\$\{", re.DOTALL)
 # The working directory is stored among the variables, under a name that no variable can have.
 _WORKDIR = "/"
@@ -25,7 +25,7 @@ class Variables:
         self._values_by_stage: dict[str, dict[str, str]] = {}
 
     def apply(self, one: Instruction) -> None:
-        """Record the effect of the next instruction."""
+        """Update the variables and WORKDIR. Call this on each instruction in turn."""
         if one.keyword == "FROM":
             words = one.split_flags()[1].lower().split() or [""]
             self._values = dict(self._values_by_stage.get(words[0], {}))
@@ -38,7 +38,11 @@ class Variables:
             self._set(_WORKDIR, self.absolute_path(one.rest.strip('"')))
 
     def expand(self, text: str) -> str | None:
-        """Replace the variables in `text`, or return None if the result isn't certain."""
+        """Expand the variables in `text`.
+
+        Return None if it uses an unknown variable, or an escape or `${...}` form that isn't
+        supported.
+        """
         for match in _SPECIAL.finditer(text):
             if match[0] != "\\$" and (match[1] or match[2]) not in self._values:
                 return None
@@ -48,7 +52,10 @@ class Variables:
         return name.lower() in self._values_by_stage
 
     def absolute_path(self, text: str) -> str | None:
-        """Resolve a path against the working directory. Return None if the result isn't certain."""
+        """Expand the variables in a path, and resolve it against the current WORKDIR.
+
+        Return None if the result depends on an unknown variable or an unknown working directory.
+        """
         path = self.expand(text)
         joined = "" if path is None else posixpath.join(self._values.get(_WORKDIR, ""), path)
         return posixpath.normpath(joined) if joined.startswith("/") else None
@@ -63,7 +70,8 @@ class Variables:
         words = split_words(one.rest)
         if one.keyword == "ENV" and "=" not in words[0]:
             words = [f"{words[0]}={words[1]}" if len(words) == 2 else words[0]]
-        # `split_words` loses the quotes and escapes that keep a `$` from being replaced.
+        # `split_words` strips single quotes and backslashes, so we can't tell whether a `$` was
+        # escaped. In that case, treat the values as unknown.
         is_ambiguous = "$" in one.rest and re.search(r"['\\]", one.rest) is not None
         found: dict[str, str | None] = {}
         for name, equals, value in (word.partition("=") for word in words):

@@ -133,7 +133,7 @@ class AgentHost(Restartable):
         self._wake_at: float | None = None
         # The version of the most recent task assignments applied by this agent process.
         self._position = (0, 0)
-        # The host access that the agent was last told to allow.
+        # The `--allow` setting that the agent last received, such as "privileged".
         self._allowed: Sequence[str] = ()
         self._paused = False
         self._backlog: list[events.Event] = []

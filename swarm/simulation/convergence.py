@@ -141,10 +141,10 @@ def _service_problem(service: api.Service, spec: api.ServiceSpec, store: Store) 
 
 
 def _nodes_problem(store: Store) -> str | None:
-    """Describe a node whose tasks need more than it has or allows, or return None.
+    """Return a message if a node's tasks exceed its resources or its allowed host access.
 
-    Services that the reconciler has set aside after an error don't count, because it never evicts
-    their tasks.
+    Return None if there is no such node. Quarantined services are ignored, because the reconciler
+    never evicts their tasks.
     """
     left_alone = {row.id for row in store.services() if row.HasField("quarantine")}
     for node in store.nodes():

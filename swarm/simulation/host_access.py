@@ -1,4 +1,7 @@
-"""Random host access for services and nodes, and ports that are published on one address."""
+"""Randomizes the host access that services request and nodes allow, such as privileged mode.
+
+It also generates ports that are published on a specific host IP address.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ PORTS = (8080, 8080, 8081)
 
 
 def draw_needs(rng: random.Random, spec: api.ServiceSpec) -> None:
-    """Give the spec random host access, and sometimes a port on one address."""
+    """Make the spec request random host access, and sometimes publish a port on a random IP."""
     container = spec.task.container
     clear_needs(container)
     container.privileged, container.host_pid = rng.random() < 0.4, rng.random() < 0.2

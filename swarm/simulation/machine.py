@@ -57,7 +57,7 @@ class Machine:
         )
         # The resources that the agent will detect the next time it starts.
         self.resources = self.whole
-        # The host access in the machine's settings. The agent reads it when it starts or reloads.
+        # The machine's `--allow` setting. The agent reads it when it starts or reloads.
         self.allowed: tuple[str, ...] = KINDS if cluster.scenario.has_host_access else ()
         self.description = api.NodeDescription(
             hostname=name,
@@ -114,7 +114,7 @@ class Machine:
             self.agent.start(self.full_description())
 
     def reload_settings(self) -> None:
-        """Tell a running agent what the machine allows now, as SIGHUP does."""
+        """Send the current `--allow` setting to the running agent, simulating a SIGHUP reload."""
         self.description = deepcopy(self.description)
         self.description.engine.allowed[:] = self.allowed
         self.agent.submit(agent_events.Described(self.description))

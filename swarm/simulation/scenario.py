@@ -60,8 +60,8 @@ WITHOUT_NETWORKS = (*FAULTS, *HOSTILE)
 # Selecting any of these faults turns on overlay networks. The one named "networks" only turns them
 # on and injects no failures.
 NETWORK_FAULTS = ("networks", "failed_steps", "interrupted_steps", "deleted_facts", "visiting_node")
-# With this fault, services ask for host access and for ports on one address, and nodes keep
-# changing what they allow.
+# With this fault, services request host access (such as privileged mode) and publish ports on
+# specific IP addresses, while nodes keep changing their `--allow` setting.
 HOST_ACCESS = "host_access"
 EVERY_FAULT = (*WITHOUT_NETWORKS, *NETWORK_FAULTS, HOST_ACCESS)
 

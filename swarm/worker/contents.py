@@ -1,4 +1,4 @@
-"""The gRPC service through which managers reach the files and processes of this node's tasks."""
+"""The gRPC service that managers call to copy a task's files and to list its processes."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Gives the node's Docker API to tasks that mount /var/run/docker.sock.
+"""Exposes the node's Docker API to tasks that mount /var/run/docker.sock.
 
-A bind mount holds on to one socket file, and swarmd must create a new file whenever it starts. So
-tasks mount a second socket, which belongs to a relay process that outlives swarmd.
+swarmd recreates its socket file on every start, but a bind mount would keep pointing to the old
+inode. So tasks mount the socket of a relay process instead, which survives swarmd restarts.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _RELAY_SOCKET = "docker.sock"
 
 
 class TaskDockerSocket:
-    """Replaces mounts of Docker's socket. The relay's socket is created in `folder`."""
+    """Redirects bind mounts of docker.sock to the relay's socket, which is created in `folder`."""
 
     def __init__(self, folder: Path, node_socket: Path, *, runs_containers: bool) -> None:
         self._folder = folder
@@ -32,10 +32,10 @@ class TaskDockerSocket:
         self._relay: subprocess.Popen[bytes] | None = None
 
     def provide_socket(self, run: TaskRun) -> TaskRun:
-        """Return the task with this node's API in place of Docker's socket.
+        """Return the task with any docker.sock mounts redirected to this node's Docker API.
 
-        A plain process can't have mounts, so it gets DOCKER_HOST instead. Raise RuntimeFailed if
-        the relay can't be started.
+        The process runtime doesn't support mounts, so its tasks get DOCKER_HOST instead. Raise
+        RuntimeFailed if the relay can't be started.
         """
         mounts = run.container.mounts
         if not any(map(_is_docker_socket, mounts)):
@@ -54,10 +54,10 @@ class TaskDockerSocket:
         return run.with_mounts(replaced)
 
     def _ensure_relay(self) -> None:
-        """Start the relay, unless this agent or an earlier one has already started it."""
+        """Start the relay process unless it is already running, possibly from before a restart."""
         folder = os.open(self._folder, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            # The state folder's path may be longer than a socket's address can be.
+            # Go through /proc, because the real path may exceed the length limit for Unix sockets.
             short_path = Path(f"/proc/self/fd/{folder}/{_RELAY_SOCKET}")
             if is_listening(short_path):
                 return

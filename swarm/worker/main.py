@@ -28,7 +28,8 @@ from pathlib import Path
 from typing import Any
 
 if __name__ == "__main__":
-    gc.disable()  # Imports leave no garbage, so collections would only slow the start down.
+    # Garbage collection during imports only slows down startup. `main` turns it back on.
+    gc.disable()
 
 from swarm import api
 from swarm.daemon.priority import prefer_this_process
@@ -86,7 +87,7 @@ class Config:
     data_path_host: str = ""
     labels: dict[str, str] = field(default_factory=dict[str, str])
     runtime: str = "auto"
-    # The path of the node's socket for Docker's clients.
+    # The path of the node's Docker API socket.
     docker_socket: str = ""
     cpus: float = 0.0
     memory_bytes: int = 0

@@ -1,4 +1,4 @@
-"""Forwards connections from the tasks' docker.sock to the node's socket of Docker's API.
+"""Forwards connections from the docker.sock that tasks mount to the node's Docker API socket.
 
 Usage: `python socket_relay.py OWN_PATH NODE_SOCKET`, with the listening socket as stdin. The relay
 outlives the agent and swarmd, and exits when its socket file is deleted. It imports only the
@@ -14,11 +14,11 @@ from contextlib import suppress
 
 _CHUNK_BYTES = 1 << 16
 _DELETION_POLL_S = 1.0
-_ACCEPT_PAUSE_S = 0.1  # the process may be out of file descriptors or threads
+_ACCEPT_PAUSE_S = 0.1  # avoids a busy loop when out of file descriptors or threads
 
 
 def _copy(source: socket.socket, sink: socket.socket) -> None:
-    """Copy bytes until `source` ends, then pass on the end. `docker exec -i` relies on that."""
+    """Copy bytes until EOF, then half-close `sink`. `docker exec -i` relies on the half-close."""
     with suppress(OSError):
         while data := source.recv(_CHUNK_BYTES):
             sink.sendall(data)

@@ -18,16 +18,17 @@ from swarm.daemon.sockets.listener import BACKLOG
 
 log = logging.getLogger(__name__)
 
-_RESTART_PAUSE_S = 0.5  # a server that can't start must not keep a CPU busy
-_STOP_TIMEOUT_S = 3.0  # servers give running requests one second
+_RESTART_PAUSE_S = 0.5  # avoids a busy loop if the server keeps failing to start
+_STOP_TIMEOUT_S = 3.0  # longer than the 1 s that servers wait for requests in flight
 
 
 async def serve_on_demand(
     listening: socket.socket, name: str, module: str, arguments: Sequence[str]
 ) -> NoReturn:
-    """Run `python -m module` whenever a client waits and no server runs. Stop it if cancelled.
+    """Start `python -m module` whenever a client connects and the server isn't running.
 
-    The module must call `run_activated`. `name` describes the server in the log.
+    The module must call `run_activated`. `name` identifies the server in log messages. Cancelling
+    this coroutine stops the server.
     """
     while True:
         await _wait_for_client(listening)
@@ -45,7 +46,11 @@ async def serve_on_demand(
 def run_activated(
     name: str, serve: Callable[[socket.socket, Sequence[str], asyncio.Event], Awaitable[None]]
 ) -> NoReturn:
-    """Run the child's side, and exit. `serve` gets the socket, the arguments and a stop event."""
+    """Run a socket-activated server in the child process, then exit the process.
+
+    `serve` receives the inherited listening socket, the command-line arguments, and an event that
+    is set when the server should stop.
+    """
     descriptor, *arguments = sys.argv[1:]
     faulthandler.enable()
     logging.basicConfig(format=f"%(asctime)s %(levelname)s {name}: %(message)s")
@@ -54,7 +59,7 @@ def run_activated(
 
     async def run() -> None:
         stop = asyncio.Event()
-        # swarmd never writes to this pipe, so it becomes readable only when it closes.
+        # stdin is a pipe that swarmd never writes to, so it becomes readable only at EOF.
         asyncio.get_running_loop().add_reader(sys.stdin, stop.set)
         await serve(listening, arguments, stop)
 
@@ -83,7 +88,7 @@ async def _run_server(listening: socket.socket, module: str, arguments: Sequence
 
 
 def _turn_clients_away(listening: socket.socket) -> None:
-    """Close the waiting connections, which would otherwise hang on a server that can't start."""
+    """Accept and close all pending connections, so clients don't hang after the server fails."""
     with suppress(OSError):
         for _ in range(BACKLOG):
             listening.accept()[0].close()

@@ -13,9 +13,9 @@ PATH_BYTES_MAX = 100
 
 
 def docker_socket_of(swarmd_socket: Path) -> Path:
-    """Return the default path of a node's socket for Docker's clients.
+    """Return the default path of the node's Docker API socket, given swarmd's own socket.
 
-    It is docker.sock next to swarmd.sock, and NAME.docker next to a socket with any other name.
+    For example, DIR/swarmd.sock gives DIR/docker.sock, and DIR/other.sock gives DIR/other.docker.
     """
     if swarmd_socket.name == "swarmd.sock":
         return swarmd_socket.with_name("docker.sock")

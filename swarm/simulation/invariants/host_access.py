@@ -1,4 +1,4 @@
-"""Checks that containers get only the host access that is allowed, and ports only one owner."""
+"""Checks that containers get only allowed host access, and that published ports don't conflict."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from swarm.worker.runtime.port import TaskRun
 
 
 def check_allowed(name: str, run: TaskRun, allowed: Collection[str]) -> None:
-    """Check a container that the agent on machine `name` creates or starts."""
+    """Raise Violation if a container on machine `name` needs host access that isn't allowed."""
     if missing := missing_access(needed_access(api.TaskSpec(container=run.container)), allowed):
         raise Violation(
             "an agent gives only the host access that it allows",
@@ -23,7 +23,7 @@ def check_allowed(name: str, run: TaskRun, allowed: Collection[str]) -> None:
 
 
 class PortInvariants:
-    """Checks that no two services publish a port on the same address."""
+    """Checks that no two services publish the same port on the same IP address."""
 
     def __init__(self) -> None:
         self._services: dict[str, api.Service] = {}

@@ -212,8 +212,11 @@ def _walk_to_service(
 def _walk_to_port(
     routers: Routers, service: api.Service, port: api.PortConfig, tasks: list[Outcome], store: Store
 ) -> Iterator[str]:
-    """Check that a port leads to the service's tasks, and only on the address that it names."""
-    # These services publish the same port number on other addresses.
+    """Yield an error for each node that routes a published port incorrectly.
+
+    The port must reach the service's tasks. If it has a host IP, it must be closed on other IPs.
+    """
+    # Collect the host IPs on which other services publish the same port number.
     others = {
         other.host_ip
         for row in store.services()
@@ -225,6 +228,7 @@ def _walk_to_port(
         if port.host_ip not in ("", address):
             if found and address not in others:
                 yield f"the port of {service.name} is open at {address} on {name}"
-        # The proxy may serve a port that is shared between addresses.
+        # If another service uses this port number on a different IP, the userspace proxy may handle
+        # the port. An empty trace is then acceptable.
         elif found != tasks and (found or not others - {LOCALHOST}):
             yield f"packets to the port of {service.name} on {name} end as {found}"

@@ -1,4 +1,4 @@
-"""Planted bugs that give tasks more of a machine than its owner or the user allowed."""
+"""Planted bugs in host access checks and in ports that are published on a specific IP."""
 
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
@@ -31,15 +31,16 @@ def revoked_access_stays(real: Real, node: api.Node | None, demand: Demand) -> b
 
 @mutant(Topology._plan_port)
 def port_on_every_address(real: Real, self: Topology, port: api.PortConfig, targets: Any) -> Any:
-    """Plant a bug that opens a port on every address although it is published on one."""
+    """Plant a bug that ignores a published port's host IP and opens it on all addresses."""
     return real(self, copy_with(port, host_ip=""), targets)
 
 
-# With this planted bug, the agent starts whatever a manager assigns to it.
+# This planted bug makes the agent start tasks without checking that their host access is allowed.
 stub("agent-trusts-manager", why_forbidden, returns="")
 
 # This planted bug lets two services publish the same port on the same address.
 stub("port-address-given-twice", ports._holds_address, returns=False)
 
-# This planted bug mixes the tasks of two services that use one port on different addresses.
+# This planted bug sends traffic to the wrong service's tasks if two services publish the same port
+# number on different IP addresses.
 stub("shared-port-mixed", Plan._index_ports, returns=None)

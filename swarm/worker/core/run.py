@@ -45,7 +45,7 @@ class NodeFacts:
     os: str = ""
     # True if the node connects its tasks to a router, which gives them networks and DNS.
     has_router: bool = False
-    # The kinds of host access from `swarmd --allow`.
+    # The kinds of host access that `swarmd --allow` permits, such as "privileged".
     allowed: tuple[str, ...] = ()
 
 
@@ -64,10 +64,11 @@ def stop_grace_s(spec: api.ServiceSpec) -> float:
 
 
 def published_ports(spec: api.ServiceSpec) -> list[tuple[Port, int | None, str]]:
-    """Return each listener that a task may need, as its target port, host port and address.
+    """Return (target port, host port, listen address) for each socket that a task may need.
 
-    An ingress port has no host port, because its listener serves only the nodes' proxies. That
-    listener stays on loopback unless the port is published on every address.
+    For ingress ports, the host port is None. Only the nodes' ingress proxies connect to such a
+    socket, so any free port will do. It binds to loopback if the port is published only on specific
+    IP addresses. An empty listen address means the node's default.
     """
     public = {_target_of(port) for port in ingress_ports(spec.endpoint.ports) if not port.host_ip}
     ports: dict[tuple[Port, int | None, str], None] = {}

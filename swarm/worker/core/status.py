@@ -30,7 +30,10 @@ def next_status(
 
 
 def image_command(command: Sequence[str], container: api.ContainerSpec) -> Sequence[str]:
-    """Return the words of a command line that come from the image, shortened for display."""
+    """Return the part of a command line that comes from the image's ENTRYPOINT and CMD.
+
+    Arguments set in the container spec are left out, and the result is truncated for display.
+    """
     own_words = len(command) if container.command else len(container.args)
     words = command[: max(len(command) - own_words, 0)]
     return [word[:_WORD_LENGTH_MAX] for word in words[:_WORDS_MAX]]

@@ -404,7 +404,8 @@ class TaskStateMachine:
         if status is HealthStatus.UNHEALTHY and not self._health_is_advisory:
             self._fault = "task: unhealthy container"
         elif self._shows_health_changes and self.status.container.health != self._health_word:
-            # A later timestamp makes managers prefer this status to the last one of the same state.
+            # The task's state hasn't changed, so increase the timestamp to make managers accept
+            # this status as newer than the previous one.
             self._put_status(self._next_status(self.status.state, self.status.timestamp_ns + 1))
 
     def _ports_opened(self, endpoints: Sequence[api.PortEndpoint]) -> None:
@@ -423,7 +424,10 @@ class TaskStateMachine:
 
     @property
     def _shows_health_changes(self) -> bool:
-        """True for a standalone container. A service's task reports health through its state."""
+        """True if each change in health should be sent to the managers as a new status.
+
+        Only standalone containers need this. A service task's health is reflected in its state.
+        """
         return self.spec is not None and is_container(self.spec)
 
     @property

@@ -27,13 +27,14 @@ LINE_BYTES_MAX = 1 << 20
 READ_BYTES = 64 * 1024
 _REGISTRIES = Path("/etc/containers/registries.conf")
 _SEARCHED = "unqualified-search-registries"
-# buildah copies secrets to /dev/shm or to $TMPDIR, depending on its version. This command makes
-# both a private tmpfs, which disappears even if buildah is killed.
+# buildah copies secrets to /dev/shm or to $TMPDIR, depending on its version. This command prefix
+# puts both on a private tmpfs, which disappears even if buildah is killed.
 _IN_PRIVATE_MEMORY = (
     "unshare", "--mount", "sh", "-c",
     'mount -t tmpfs tmpfs /dev/shm && TMPDIR=/dev/shm exec "$@"', "sh",
 )  # fmt: skip
-# The folders in $TMPDIR in which older and newer versions keep `RUN --mount=type=cache`.
+# buildah stores `RUN --mount=type=cache` data in one of these $TMPDIR folders, depending on its
+# version.
 _CACHE_NAMES = ("buildah-cache", "buildah-cache-0")
 # Matches the dumps of internal Go structs in buildah's error messages.
 _INTERNAL_STATE = re.compile(
@@ -66,7 +67,8 @@ class BuildahBuilder:
         self, settings: api.BuildSettings, context: Path, result: Path
     ) -> AsyncIterator[str]:
         folder, identity = context.with_name("context"), context.with_name("id")
-        # Even the newest buildah may lack here-documents, because distributions remove them.
+        # Always rewrite the Dockerfile in older syntax, because some distributions remove
+        # here-document support even from recent versions of buildah.
         older = await downgrade_for(settings, await read_dockerfile(context, settings))
         await asyncio.to_thread(self._prepare, older.text, context, folder)
         await load_inline_files(self, older, context.parent)
@@ -87,7 +89,11 @@ class BuildahBuilder:
         await self._run_buildah("push", image.strip(), f"docker-archive:{result}")
 
     def _prepare(self, text: str, context: Path, folder: Path) -> None:
-        """Unpack the context into `folder`, and put the Dockerfile and the caches beside it."""
+        """Extract the build context into `folder`, and write the Dockerfile next to it.
+
+        Also create symlinks to the persistent build cache, so that cache mounts survive between
+        builds.
+        """
         unpack_context(context, folder)
         context.with_name("Dockerfile").write_bytes(text.encode(errors="surrogateescape"))
         (self._folder / "cache").mkdir(parents=True, exist_ok=True)
@@ -179,9 +185,10 @@ def _build_flags(settings: api.BuildSettings) -> list[str]:
 
 
 def _secrets_env(settings: api.BuildSettings) -> dict[str, str]:
-    """Return the secrets as variables, because buildah copies a secret's file to its disk.
+    """Return the build secrets as environment variables for buildah.
 
-    Raise RuntimeRefused for a secret that can't be a variable.
+    They aren't passed as files, because buildah would copy those to disk. Raise RuntimeRefused if a
+    secret has an invalid name, contains a NUL byte or is too large.
     """
     for name, content in settings.secrets.items():
         if not re.fullmatch(r"[\w.-]+", name):

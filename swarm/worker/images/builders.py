@@ -1,4 +1,4 @@
-"""The interface of image builders, and the steps that Docker and buildah share."""
+"""The image builder interface, and helpers shared by the Docker and buildah builders."""
 
 from __future__ import annotations
 
@@ -49,9 +49,9 @@ def image_engine(runtime: Runtime) -> ImageEngine | None:
 
 
 async def read_dockerfile(context: Path, settings: api.BuildSettings) -> str:
-    """Return the Dockerfile in a context archive, or raise RuntimeRefused.
+    """Read the Dockerfile from a build context archive, decoding it with `surrogateescape`.
 
-    Bytes that aren't UTF-8 are kept as surrogates.
+    Raise RuntimeRefused if the archive is corrupt, or if the Dockerfile is missing or too large.
     """
     name = settings.dockerfile or "Dockerfile"
 
@@ -73,7 +73,10 @@ async def downgrade_for(settings: api.BuildSettings, text: str) -> Downgraded:
 
 
 async def load_inline_files(builder: Builder, older: Downgraded, folder: Path) -> None:
-    """Give the builder the image from which a downgraded Dockerfile copies its here-documents."""
+    """Pack a Dockerfile's here-documents into a helper image, and load it into the builder.
+
+    `downgrade` rewrites `COPY <<END` as a `COPY --from` that reads from this image.
+    """
     entries = [
         Entry(path, content.encode(errors="surrogateescape"), mode=0o644)
         for path, content in older.files.items()

@@ -265,7 +265,8 @@ class Layout:
         if len(layers) != len(config["rootfs"]["diff_ids"]):
             raise ImageDamaged(f"image {digest} has layers that don't match its configuration")
         for diff_id in config["rootfs"]["diff_ids"]:
-            self.blob_path(diff_id)  # Check its form, because it names the unpacked layer's folder.
+            # This call validates the digest, which is later used as a folder name.
+            self.blob_path(diff_id)
         return StoredImage(digest, manifest["config"]["digest"], config, layers)
 
     def _read_manifest(self, descriptor: Descriptor) -> tuple[dict[str, Any], str]:

@@ -158,7 +158,8 @@ class NodeImages:
             # The image may have been built or loaded after the service was created.
             digest = await self._digest_of(run.container.image)
         elif self.store.pulled_digest(run.container.image):
-            # The registry's image is in the cache, so the task can start without asking a manager.
+            # This node has already pulled the image, so the task can start without asking a
+            # manager.
             return await self._from_registry(run)
         try:
             if digest:

@@ -16,10 +16,11 @@ from swarm.worker.runtime.port import RuntimeFailed
 
 
 async def push(store: ImageStore, request: api.PushImageRequest) -> AsyncIterator[str]:
-    """Upload an image and yield Docker's progress lines. Raise RuntimeFailed on failure.
+    """Push an image to its registry, and yield progress lines in Docker's format.
 
-    The manifest is sent unchanged, so the image has the same digest in the registry. If the node
-    lacks some platforms of an index, only its own platform is sent.
+    The manifest is sent unchanged, so the image keeps its digest. If the node has only some
+    platforms of a multi-platform image, only the node's own platform is pushed. Raise RuntimeFailed
+    if the registry is unreachable or rejects the upload.
     """
     layout, target = store.layout, parse(request.reference).with_default_tag()
     registry = RemoteRegistry(target.domain, decode_login(request.reference, request.registry_auth))

@@ -90,7 +90,8 @@ def auth_file(logins: Mapping[str, Login]) -> Generator[str]:
     try:
         os.fchmod(descriptor, 0o600)
         os.write(descriptor, json.dumps({"auths": auths}).encode())
-        # The descriptor isn't inherited, so the steps of a build don't get it.
+        # Pass a /proc path instead of an inherited file descriptor, which would leak into the
+        # build's RUN steps.
         yield f"/proc/{os.getpid()}/fd/{descriptor}"
     finally:
         os.close(descriptor)
@@ -131,7 +132,10 @@ def _no_room(reference: str) -> RuntimeFailed:
 
 
 def decode_logins(auth_by_registry: Mapping[str, str]) -> dict[str, Login]:
-    """Decode X-Registry-Auth values, skipping empty ones. Raise RuntimeRefused for a bad one."""
+    """Decode each registry's X-Registry-Auth header value, skipping empty ones.
+
+    Raise RuntimeRefused if a value is malformed.
+    """
     try:
         found = {name: Login.from_header(auth, name) for name, auth in auth_by_registry.items()}
     except ValueError as error:

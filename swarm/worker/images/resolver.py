@@ -1,4 +1,4 @@
-"""Ask registries which image a tag refers to, without making users wait for a silent one."""
+"""Resolves image tags to digests, and fails fast if a registry doesn't respond."""
 
 from __future__ import annotations
 
@@ -21,9 +21,10 @@ from swarm.worker.images.registry import decode_login
 
 T = TypeVar("T")
 
-# A registry gets this long for its first answer. A firewall that drops packets never sends one.
+# The timeout for a registry's first response. It is short because a firewall that drops packets
+# would otherwise keep the user waiting.
 _CONNECT_S = 3.0
-# If the registry was silent last time, it gets only this long until it answers again.
+# This shorter timeout applies to a registry that timed out before, until it responds again.
 _CONNECT_AGAIN_S = 0.3
 _LOOKUP_S = 20.0
 _LOOKUPS_MAX = 32
@@ -56,7 +57,8 @@ class Resolver:
 
         def connect() -> None:
             registry.connect()
-            # This runs even after a timeout, so a slow registry gets the full timeout next time.
+            # The thread gets here even if the caller has timed out. So a registry that is slow but
+            # reachable gets the full timeout next time.
             silent.discard(image.domain)
 
         try:
@@ -71,7 +73,10 @@ class Resolver:
 
 
 async def _in_daemon_thread(work: Callable[[], T], timeout_s: float) -> T:
-    """Run `work` in a thread that can be abandoned, because a DNS query can't be interrupted."""
+    """Run `work` in a daemon thread, and raise TimeoutError if it exceeds `timeout_s`.
+
+    The thread is then left running, because a blocking DNS lookup can't be interrupted.
+    """
     result: Future[T] = Future()
     result.set_running_or_notify_cancel()
 

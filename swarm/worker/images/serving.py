@@ -320,7 +320,8 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
             yield api.ImageProgress(text=f"Pulling {request.reference}\n")
             async with self._store.scratch_dir() as folder:
                 archive, source = folder / "archive.tar", api.ResolvedImage()
-                if is_demo(request.reference):  # Compose pulls every image that it doesn't find.
+                # Compose tries to pull missing images, but the demo image isn't in any registry.
+                if is_demo(request.reference):
                     await write_demo_image(archive, request.reference)
                 else:
                     query = api.ImageQuery(

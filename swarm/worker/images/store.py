@@ -211,7 +211,7 @@ class ImageStore:
         return self.layout.blob_path(stored.config_digest).read_bytes()
 
     def layer_sizes(self, digest: str) -> list[int]:
-        """Return the stored size of each layer in bytes, lowest first."""
+        """Return the stored size of each layer in bytes, starting with the base layer."""
         stored = self.layout.read_image(self.get_descriptor(digest))
         return [self.layout.blob_path(layer).stat().st_size for layer in stored.layers]
 

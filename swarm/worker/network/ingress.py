@@ -20,7 +20,7 @@ PROTOCOL_NAMES: dict[int, str] = {api.PROTOCOL_TCP: "tcp", api.PROTOCOL_UDP: "ud
 
 
 class Published(NamedTuple):
-    """A port that is published on every node. An empty `host` means the default addresses."""
+    """A port published on every node. If `host` is empty, the node's listen address is used."""
 
     protocol: api.Protocol.ValueType
     port: int
@@ -183,7 +183,7 @@ class IngressTable:
         if self.paths.router is not None:
             return Via.ROUTER, address, port.target_port
         host = self.paths.host_by_node_id.get(task.node_id)
-        # The task's node doesn't listen at `host` if the port is published on another address.
+        # If the port is published on a different IP, it can't be reached at the node's address.
         if not host or port.host_ip not in ("", host):
             return None
         return Via.PUBLISHED_PORT, host, port.published_port

@@ -16,14 +16,14 @@ from swarm.model.networks import LOCALHOST
 
 
 class LocalhostLock:
-    """The right to listen on the machine's shared addresses."""
+    """A file lock that selects the one node that binds localhost and other shared addresses."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._file: IO[str] | None = None
 
     def acquire(self) -> None:
-        """Take the lock and keep it. Raise BlockingIOError if another node has it."""
+        """Hold the lock until `close`. Raise BlockingIOError if another node holds it."""
         self._file = self._file or self._path.open("a")
         fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
@@ -33,7 +33,10 @@ class LocalhostLock:
 
 
 def add_localhost_ports(service: api.IngressService) -> api.IngressService:
-    """Return a copy of the service whose ports without an address are on localhost too."""
+    """Return a copy of the service that also publishes its ports on localhost.
+
+    Ports that already have a host IP aren't duplicated.
+    """
     extended = copy_with(service)
     extended.ports.extend(
         copy_with(port, host_ip=LOCALHOST) for port in service.ports if not port.host_ip

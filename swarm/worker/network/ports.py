@@ -75,7 +75,8 @@ class NodePorts:
         self._lock = LocalhostLock(Path(localhost_lock)) if localhost_lock else None
         self._adds_localhost = bool(localhost_lock) and listen_host != LOCALHOST
         self._reason_by_failed_port: dict[Published, str] = {}
-        # The numbers of the ports that the agent has closed, and that the proxy may still hold.
+        # Port numbers whose sockets the agent has closed. The proxy process has its own copy of
+        # each socket, which may still be open.
         self._closed_ports: set[int] = set()
         self._paths = Paths()
         self._services_by_id: dict[str, api.IngressService] = {}
@@ -121,7 +122,8 @@ class NodePorts:
                         self._retry_port(published)
                     )
         if not touched.isdisjoint(self._reason_by_failed_port):
-            self._send_faults()  # A port that can't be bound may belong to another service now.
+            # Resend the bind errors, because a failed port may now belong to a different service.
+            self._send_faults()
         self._reconcile_proxy()
 
     async def open_task(self, task_id: str, ports: Sequence[TaskPort]) -> list[api.PortEndpoint]:
@@ -191,7 +193,8 @@ class NodePorts:
             return add_localhost_ports(service)
         if _is_loopback(self._advertise_host) or not any(port.host_ip for port in service.ports):
             return service
-        # Tasks listen on loopback for such ports, so only their own machine can reach them there.
+        # If a port is published on a specific IP, its task endpoints are on loopback. Drop the
+        # loopback endpoints of other nodes, because they are unreachable from this machine.
         adapted = copy_with(service)
         for backend in adapted.backends:
             if backend.node_id != self._node_id:
@@ -249,7 +252,7 @@ class NodePorts:
         return extra
 
     async def _wait_for_proxy(self, published: Published) -> None:
-        """Let the proxy finish closing its copy of the port's previous socket, if there was one."""
+        """If this port was closed earlier, wait for the proxy to close its copy of the socket."""
         if self._proxy is not None and published.port in self._closed_ports:
             await self._proxy.run_command(Flush(), REPLY_TIMEOUT_S)
 
@@ -285,7 +288,7 @@ class NodePorts:
             self._send_command(ReleasePort(published))
 
     async def _retry_port(self, published: Published) -> None:
-        """Keep trying to bind an ingress port, and report it if it is in use."""
+        """Retry binding an ingress port until it succeeds. Report the first unexpected error."""
         await self._wait_for_proxy(published)
         while True:
             try:
@@ -304,7 +307,8 @@ class NodePorts:
         self._serve_port(published, sock)
 
     async def _note_failure(self, published: Published, error: OSError) -> None:
-        # Nobody asked for the extra port on localhost, so another program may well have it.
+        # Local clusters also bind each port on localhost as a convenience. The user didn't request
+        # that, so failing to bind it isn't an error.
         is_extra = published.host and published._replace(host="") in self._service_id_by_port
         is_expected = error.errno in _SERVED_ELSEWHERE and (published.host or self._lock)
         if is_extra or is_expected:

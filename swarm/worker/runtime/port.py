@@ -133,9 +133,10 @@ class TaskRun:
     name: str
     # The service's container spec, with templates expanded and the task's labels added.
     container: api.ContainerSpec
-    # The id by which clients of the cluster's Docker API know the container.
+    # The container ID that the cluster's Docker API shows to clients.
     container_id: str = ""
-    # If the driver can, the task gets the files of earlier tasks with the same `container_id`.
+    # If True, the task reuses the root file system of earlier tasks with the same `container_id`.
+    # Not all runtime drivers support this.
     keeps_files: bool = False
     resources: api.ResourceRequirements = field(default_factory=api.ResourceRequirements)
     log_driver: api.LogDriver = field(default_factory=api.LogDriver)
@@ -165,7 +166,7 @@ class TaskRun:
 
     @property
     def hostname(self) -> str:
-        """The container's hostname. As in Docker, the default is its short id."""
+        """The container's hostname. As in Docker, it defaults to the short container ID."""
         return self.container.hostname or (self.container_id or self.task_id)[:12]
 
     @property
@@ -202,7 +203,7 @@ class Started:
     address: str = ""
     endpoints: Mapping[Port, Endpoint] = field(default_factory=dict[Port, Endpoint])
     netns: str = ""
-    # The whole command line of the main process, or nothing if the driver uses no image.
+    # The main process's full command line. It is empty if the runtime driver doesn't use images.
     command: Sequence[str] = ()
 
 
@@ -335,10 +336,10 @@ class ExecProcess(Stdio, Protocol):
 
 
 class Contents(Protocol):
-    """The files and processes of one container. Its files stay available after it has exited."""
+    """Access to one container's files and process list. Files remain accessible after it exits."""
 
     def read_files(self, path: str, *, stat_only: bool) -> AsyncGenerator[api.ReadFilesResponse]:
-        """Yield a description of `path`, and then a tar archive of it.
+        """Yield the stat result for `path`, then chunks of a tar archive unless `stat_only` is set.
 
         Raise PathNotFound if the path doesn't exist.
         """
@@ -349,7 +350,7 @@ class Contents(Protocol):
         ...
 
     async def list_processes(self, ps_args: str) -> api.ListProcessesResponse:
-        """Return the container's rows in the output of ps(1)."""
+        """Run ps(1) with `ps_args`, and return only the rows for the container's processes."""
         ...
 
 
@@ -510,7 +511,7 @@ class Runtime(Protocol):
         ...
 
     async def contents(self, task_id: str) -> Contents:  # noqa: ARG002 - overrides use it
-        """Return the files and processes of a prepared task."""
+        """Return an object that accesses a prepared task's files and lists its processes."""
         raise RuntimeRefused(f"The {self.name} runtime can't copy files or list processes.")
 
     async def close(self) -> None:

@@ -150,7 +150,7 @@ class Plan:
                     yield from (ip_of(link) for link in backend.addresses)
 
     def _index_ports(self, row_id: str, old: object, new: object) -> None:
-        """Record which published ports a service or task uses."""
+        """Update `users_by_port` for a changed service or task, and mark dependents as dirty."""
         users = self.topology.users_by_port
         before, after = (
             {(name_port(port), port.target_port) for port in _list_routable_ports(row)}

@@ -41,7 +41,7 @@ class Topology:
     tasks: dict[str, LocalTask] = field(default_factory=dict[str, LocalTask])
     leaving_addresses: frozenset[str] = frozenset()
     silent_node_ids: frozenset[str] = frozenset()
-    # For each published port, the ids of the services and tasks that use it, with the target ports.
+    # Maps each published port to the (service or task ID, target port) pairs that use it.
     users_by_port: dict[str, set[tuple[str, int]]] = field(
         default_factory=dict[str, "set[tuple[str, int]]"]
     )
@@ -133,8 +133,8 @@ class Topology:
                 yield from self._plan_port(port, targets)
 
     def _plan_port(self, port: api.PortConfig, targets: list[str]) -> Iterator[Fact]:
-        # The router can't see which address a client connected to. If the same port has different
-        # targets on different addresses, the proxy serves it instead.
+        # After DNAT, the router can't tell which host IP a client connected to. So if a port number
+        # has different backends on different IPs, the userspace proxy handles it instead.
         is_shared = len(self.users_by_port.get(name_port(port), ())) > 1
         if not is_routable(port) or (port.host_ip and is_shared):
             return
@@ -203,7 +203,10 @@ def name_port(port: api.PortConfig) -> str:
 
 
 def is_routable(port: api.PortConfig) -> bool:
-    """Return False for a port on loopback or on an IPv6 address. Only the proxy can serve those."""
+    """Return True if the router can forward traffic for the published port.
+
+    Ports on a loopback or IPv6 address must go through the userspace proxy instead.
+    """
     return not port.host_ip.startswith("127.") and ":" not in port.host_ip
 
 

@@ -1,4 +1,4 @@
-"""Builds an image with the Docker engine, using its BuildKit if it has one."""
+"""Builds an image with the Docker engine, using BuildKit if it is available."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from swarm.worker.images.builders import (
 from swarm.worker.runtime.docker.buildkit import Progress, open_session
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
-# Docker 23 is the first version whose own parser knows here-documents and `COPY --link`.
+# Docker 23 (API 1.42) is the first version with built-in here-documents and `COPY --link`.
 _NEW_SYNTAX_API_VERSION = (1, 42)
 # Matches the parts of BuildKit's errors that only name its internals or repeat the command.
 _ERROR_NOISE = re.compile(
@@ -39,7 +39,7 @@ _ERROR_NOISE = re.compile(
 
 
 class DockerBuild:
-    """One build of the tar archive `context`. After `run`, `image_id` names the result."""
+    """Builds one image from the context archive `context`. `run` sets `image_id` on success."""
 
     def __init__(
         self, docker: Docker, images: ImageEngine, settings: api.BuildSettings, context: Path
@@ -52,7 +52,11 @@ class DockerBuild:
         self.image_id = ""
 
     async def run(self) -> AsyncGenerator[str]:
-        """Build the image and yield the output. Raise RuntimeRefused or RuntimeFailed."""
+        """Build the image and yield the build output.
+
+        Raise RuntimeRefused if the build fails. Raise RuntimeFailed if the connection to Docker is
+        lost or Docker returns no image.
+        """
         try:
             await self._adapt_dockerfile()
             async with self._open_session() as session, aclosing(self._post(session)) as messages:
@@ -75,7 +79,11 @@ class DockerBuild:
             await load_inline_files(self._images, older, self._context.parent)
 
     async def _knows_new_syntax(self, parser_image: str) -> bool:
-        """Return True if the engine is new enough, or can get the parser of a `# syntax=` line."""
+        """Return True if the engine can parse newer Dockerfile syntax, such as here-documents.
+
+        `parser_image` comes from the `# syntax=` directive. If it is set, that image must be
+        present or pullable. Otherwise the engine's version decides.
+        """
         if not parser_image:
             version = str((await self._docker.version())["ApiVersion"])
             return tuple(map(int, version.split("."))) >= _NEW_SYNTAX_API_VERSION
@@ -101,7 +109,10 @@ class DockerBuild:
         return open_session(connector.path, self._settings, self._context.parent)
 
     async def _post(self, session: str) -> AsyncGenerator[dict[str, Any]]:
-        """Start the build and yield the engine's messages. BuildKit needs a `session`."""
+        """Start the build and yield the engine's JSON messages.
+
+        `session` is a BuildKit session ID. If it is empty, the legacy builder is used.
+        """
         settings = self._settings
         if settings.secrets and not session:
             raise RuntimeRefused("Build secrets need Docker on a Unix socket, or buildah.")
@@ -122,7 +133,7 @@ class DockerBuild:
             data=self._read_context(),
             headers={"Content-Type": "application/x-tar"},
             timeout=aiohttp.ClientTimeout(total=None),
-            # One message of BuildKit may hold a large burst of output.
+            # Use a large buffer, because a single BuildKit message can contain a lot of output.
             read_bufsize=4 << 20,
         ) as answer:
             if answer.status >= 400:
@@ -133,8 +144,8 @@ class DockerBuild:
                     yield json.loads(line)
 
     async def _read_context(self) -> AsyncIterator[bytes]:
-        # BuildKit recognises an archive by its first 1,024 bytes, which is too little for a PAX
-        # header. So the archive begins with a plain header for its root folder.
+        # BuildKit detects a tar archive from its first 1,024 bytes, and fails to if the first entry
+        # has a PAX header. So prepend a plain USTAR entry for the root folder.
         root = tarfile.TarInfo(".")
         root.type, root.mode = tarfile.DIRTYPE, 0o755
         yield root.tobuf(tarfile.USTAR_FORMAT)
@@ -142,7 +153,7 @@ class DockerBuild:
             yield data
 
     def _read_message(self, message: dict[str, Any]) -> str:
-        """Return the output in one of the engine's messages, and record the image's id."""
+        """Return the build output in an engine message, and record the image ID if it has one."""
         if "error" in message:
             raise _build_error(str(message["error"]))
         if message.get("id") == "moby.buildkit.trace":

@@ -1,4 +1,4 @@
-"""The client's side of a build with the BuildKit that is part of the Docker engine.
+"""Implements sessions and progress output for the Docker engine's embedded BuildKit.
 
 Source: docs.docker.com/reference/api/engine, "Initialize interactive session".
 """
@@ -60,7 +60,7 @@ async def open_session(
 async def _upgrade(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter, session_id: str
 ) -> bool:
-    """Ask the engine to turn the connection into a session. Return False if it refuses."""
+    """Upgrade the HTTP connection to a BuildKit session. Return False if the engine refuses."""
     writer.write(
         "POST /session HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n"
         f"Content-Length: 0\r\nX-Docker-Expose-Session-Uuid: {session_id}\r\n"
@@ -76,7 +76,7 @@ async def _upgrade(
 
 @asynccontextmanager
 async def _serve(settings: api.BuildSettings, folder: Path) -> AsyncGenerator[str]:
-    """Answer the engine's requests, and yield the path of the server's socket."""
+    """Run a gRPC server that gives the engine secrets and credentials. Yield its socket path."""
     secrets = settings.secrets
     logins = {server_of(k): login for k, login in decode_logins(settings.registry_auths).items()}
 
@@ -110,7 +110,7 @@ async def _serve(settings: api.BuildSettings, folder: Path) -> AsyncGenerator[st
             for service, name, answer in methods
         ]
     )
-    # The folder's own path may be too long for a socket address.
+    # Go through /proc, because the real path may exceed the length limit for Unix sockets.
     descriptor = os.open(folder, os.O_PATH)
     path = f"/proc/self/fd/{descriptor}/session.sock"
     try:
@@ -150,7 +150,7 @@ class Progress:
         for log in status.logs:
             text += self._write(log.step_digest, log.data.decode(errors="replace"))
         for step in status.steps:
-            # If one step fails, BuildKit cancels the steps that run beside it.
+            # If one step fails, BuildKit cancels the parallel steps. Don't show those as errors.
             is_over = step.HasField("completed") and not step.error.endswith("context canceled")
             if is_over and (step.error or step.digest not in self._finished):
                 self._finished.add(step.digest)

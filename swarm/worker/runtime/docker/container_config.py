@@ -97,7 +97,7 @@ def _device_to_json(device: api.Device) -> dict[str, Any]:
 
 
 def _device_requests(container: api.ContainerSpec) -> list[dict[str, Any]]:
-    # Docker takes a list of alternatives, each of which is a list of capabilities.
+    # Docker expects `Capabilities` as a list of lists, meaning an OR of ANDs.
     requests = [
         to_json(request) | {"Capabilities": [list(request.capabilities)]}
         for request in container.device_requests
@@ -108,9 +108,10 @@ def _device_requests(container: api.ContainerSpec) -> list[dict[str, Any]]:
 
 
 def _is_short_bind(mount: api.Mount) -> bool:
-    """Return True if the mount goes into `Binds`, where every Docker creates a missing source.
+    """Return True if a bind mount should be passed to Docker in `Binds` instead of `Mounts`.
 
-    The option CreateMountpoint does the same in `Mounts`, but only since Docker 23.
+    With `Binds`, all Docker versions create a missing source folder. `Mounts` supports that only
+    since Docker 23. However, `Binds` can't express paths that contain a colon.
     """
     is_created = mount.type == api.MOUNT_TYPE_BIND and mount.bind_create_source
     return is_created and ":" not in mount.source + mount.target

@@ -1,4 +1,4 @@
-"""The files and processes of a container on the docker runtime."""
+"""Copies files to and from containers, and lists their processes, for the docker runtime."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _CHUNK_BYTES = 256 << 10
 
 @dataclass(frozen=True)
 class DockerContents:
-    """The `Contents` of a container, as its engine reports them."""
+    """Implements `Contents` with the Docker engine's `archive` and `top` endpoints."""
 
     docker: Docker
     container_id: str
@@ -60,7 +60,8 @@ class DockerContents:
         ):
             if response.status == 404:
                 raise PathNotFound(path)
-            if method == "HEAD" and not response.ok:  # This response has no message.
+            # A HEAD response has no body, so there is no error message to read.
+            if method == "HEAD" and not response.ok:
                 raise RuntimeFailed(f"cannot copy {path}: {response.reason}")
             await raise_for_status(response)
             yield response

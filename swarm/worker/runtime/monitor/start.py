@@ -44,7 +44,10 @@ def start_task(directory: Directory, launch: dict[str, Any]) -> tuple[int, Stdio
 
 
 def end_leftovers(launch: dict[str, Any]) -> None:
-    """Kill the processes that a container left behind, if the kernel doesn't do it."""
+    """Kill any processes that remain after a container's main process has exited.
+
+    This is needed only in the host's PID namespace. Otherwise the kernel kills them.
+    """
     if argv := launch.get("cleanup_argv"):
         try:
             subprocess.run(argv, env=_parse_env(launch), check=False)
@@ -133,7 +136,7 @@ def _start_container(directory: Directory, launch: dict[str, Any]) -> tuple[int,
         stdin=child[0],
         stdout=child[1],
         stderr=child[2],
-        # Without CAP_SYS_RESOURCE, runc can set a container's ulimits only from root's own group.
+        # If runc lacks CAP_SYS_RESOURCE, it must run with GID 0 to set the container's ulimits.
         group=0,
         preexec_fn=lambda: die_with_parent(monitor),
     )

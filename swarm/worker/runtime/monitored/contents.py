@@ -1,4 +1,4 @@
-"""The files and processes of a task on the process and oci runtimes."""
+"""Copies files to and from tasks, and lists their processes, for the process and oci runtimes."""
 
 from __future__ import annotations
 
@@ -20,9 +20,10 @@ _CHUNK_BYTES = 256 << 10
 
 @dataclass(frozen=True)
 class LocalContents:
-    """The `Contents` of a task whose files and processes are on this machine.
+    """Implements `Contents` by running copier.py and ps(1) on this machine.
 
-    `file_system` has the keys `root`, `read_only` and `binds` of the copier's argument.
+    `file_system` describes the container's root and bind mounts, with the keys `root`, `read_only`
+    and `binds` that copier.py documents. If it is empty, paths refer to the host's files.
     """
 
     list_pids: Callable[[], Awaitable[Collection[int]]]
@@ -41,7 +42,8 @@ class LocalContents:
     async def write_files(self, path: str, archive: AsyncIterator[bytes]) -> None:
         async with self._run_copier("write", path) as process:
             assert process.stdin is not None
-            with suppress(ConnectionError):  # The copier has ended, and its exit code says why.
+            # If the copier exits early, `_run_copier` reports the error from its exit code.
+            with suppress(ConnectionError):
                 async for data in archive:
                     process.stdin.write(data)
                     await process.stdin.drain()

@@ -1,6 +1,6 @@
 """A program that packs or unpacks a tar archive inside a container's file system.
 
-The container may be hostile and may change its files at any time. So the copier first locks itself
+The container may be hostile and may change its files at any time. So the copier first chroots
 into the container's root, and the kernel resolves every path and symbolic link there. It loads no
 code after that (CVE-2019-14271), and it can't open device files.
 
@@ -30,7 +30,8 @@ EXIT_REFUSED = 4
 
 _CLONE_NEWNS = 0x20000
 _MS_REMOUNT, _MS_BIND, _MS_REC, _MS_PRIVATE = 0x20, 0x1000, 0x4000, 0x40000
-# These flags have the same values in statvfs(3) and mount(2). A remount must repeat them.
+# A remount must pass these flags again to preserve them. They have the same values in statvfs(3)
+# and mount(2).
 _KEPT_FLAGS = os.ST_RDONLY | os.ST_NOSUID | os.ST_NOEXEC
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -68,7 +69,8 @@ def _enter_container(root: str, binds: list[list[Any]], *, read_only: bool) -> N
     _check_call(_libc.unshare(_CLONE_NEWNS))
     _mount("", "/", _MS_REC | _MS_PRIVATE)
     opened = [(os.open(path, os.O_PATH), *rest) for path, *rest in binds if Path(path).exists()]
-    # The working directory stays outside the new root, so a descriptor's number is a valid path.
+    # Keep /proc/self/fd as the working directory during the chroot. The bind sources opened above
+    # then stay reachable, with their file descriptor numbers as relative paths.
     os.chdir("/proc/self/fd")
     os.chroot(root)
     for descriptor, target, is_read_only in opened:
@@ -128,7 +130,11 @@ def _unpack(folder: str) -> None:
 
 
 def _make_way(member: tarfile.TarInfo) -> tarfile.TarInfo:
-    """Remove the file that an entry replaces, so that a running program keeps its old content."""
+    """Normalize a tar entry's name, and unlink any existing file at that path.
+
+    Unlinking instead of overwriting leaves the old content intact for processes that have it open.
+    Raise ValueError if the entry would replace a directory with a file.
+    """
     member.name = os.path.normpath(f"/{member.name}").lstrip("/") or "."
     path = Path(member.name)
     if path.is_dir() and not path.is_symlink() and not member.isdir():

@@ -112,8 +112,9 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
         *_bind_mounts(run, inputs, root),
     ]
     if run.keeps_files:
-        # New volumes were filled from the plain image. The container's last task may still run in
-        # the kept root, and could turn a path into a link to the node's files while we copy it.
+        # Switch to the container's persistent root only now, after new volumes have been populated
+        # from the unmodified image. The previous task may still be running in the persistent root,
+        # and could swap a path for a symlink to host files during the copy.
         unmount(root)
         inputs.kept_roots.mount(run.container_id, run.task_id, inputs.layers, root)
     if run.container.init:
@@ -142,7 +143,7 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
 
 
 def read_file_system(directory: Path) -> dict[str, Any]:
-    """Return a bundle's root and bind mounts, in the form that the copier takes."""
+    """Return a bundle's root and bind mounts, in the format that monitored/copier.py expects."""
     config = json.loads((directory / "config.json").read_text())
     binds = [mount for mount in config["mounts"] if mount["type"] == "bind"]
     return {
@@ -180,7 +181,8 @@ def _create_host_folder(path: Path) -> None:
     """Create a missing folder and its parents as Docker does, owned by root and readable by all."""
     for folder in reversed((path, *path.parents)):
         if not folder.exists():
-            # A container that has mounted a parent could swap the new folder for a link.
+            # Use file descriptors and O_NOFOLLOW, because a container that mounts a parent folder
+            # could replace the new folder with a symlink before we change its mode and owner.
             with ExitStack() as opened, suppress(FileExistsError):
                 parent = os.open(folder.parent, os.O_DIRECTORY)
                 opened.callback(os.close, parent)

@@ -134,7 +134,10 @@ def main_command(run: TaskRun, image: Mapping[str, Any]) -> list[str]:
 
 
 def command_line(run: TaskRun, image: Mapping[str, Any]) -> list[str]:
-    """Return the arguments of the first process, or raise RuntimeRefused if there is no command."""
+    """Return the argv of the container's main process, prefixed with docker-init if enabled.
+
+    Raise RuntimeRefused if neither the image nor the service specifies a command.
+    """
     argv = main_command(run, image)
     if not argv:
         raise RuntimeRefused(

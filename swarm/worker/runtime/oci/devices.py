@@ -1,4 +1,4 @@
-"""Finds the host's devices that a container gets, as entries of its OCI configuration.
+"""Looks up the host devices that a container requests, and builds their OCI config entries.
 
 GPUs are described by the Container Device Interface (CDI). A vendor's tool writes a file that lists
 each GPU's device files, libraries and hooks.
@@ -23,7 +23,7 @@ from swarm.worker.runtime.port import RuntimeRefused
 # If two files describe the same device, the file in the later folder wins.
 CDI_FOLDERS = (Path("/etc/cdi"), Path("/var/run/cdi"))
 _GPU_KINDS = {"nvidia": "nvidia.com/gpu", "amd": "amd.com/gpu"}
-# Each container has its own copy of these entries of /dev.
+# These /dev entries are specific to each container, so they are never passed in from the host.
 _PRIVATE = ("pts", "shm", "fd", "mqueue", "console", "ptmx")
 
 Json = dict[str, Any]
@@ -41,7 +41,10 @@ class DeviceEdits:
     groups: list[int] = field(default_factory=list[int])
 
     def add_node(self, source: str, target: str, permissions: str) -> None:
-        """Add a device file. Raise OSError if it is missing, and ValueError if it is no device."""
+        """Expose the host's device file `source` at `target` in the container.
+
+        Raise OSError if `source` doesn't exist, and ValueError if it isn't a device file.
+        """
         found = Path(source).stat()
         if not _is_device(found.st_mode):
             raise ValueError(f"{source} is not a device")
@@ -78,7 +81,10 @@ class DeviceEdits:
 
 
 def find_devices(container: api.ContainerSpec) -> DeviceEdits:
-    """Look up the container's devices on this machine, or raise RuntimeRefused."""
+    """Return the OCI config additions for the devices that the container requests.
+
+    Raise RuntimeRefused if a device isn't available on this machine or a CDI file is invalid.
+    """
     edits = DeviceEdits()
     try:
         if container.privileged:
@@ -126,7 +132,7 @@ def _add_cdi_devices(edits: DeviceEdits, container: api.ContainerSpec) -> None:
                 "`nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml` on it."
             )
         cdi_file, device = known[name]
-        # A file's common edits apply once, however many of its devices are used.
+        # Pop the CDI file's top-level edits, so they apply only once if several devices share them.
         edits.add_cdi_edits(cdi_file.pop("containerEdits", None) or {})
         edits.add_cdi_edits(device.get("containerEdits") or {})
 
@@ -148,7 +154,7 @@ def _name_devices(request: api.DeviceRequest, known_kinds: set[str]) -> list[str
 
 def _read_cdi_devices() -> dict[str, tuple[Json, Json]]:
     """Map the name of each CDI device on this machine to its file and its entry in that file."""
-    # Most nodes have no GPU, so they don't pay for the import.
+    # Import lazily, because most nodes have no GPU and never need the YAML parser.
     from ruamel.yaml import YAML, YAMLError
 
     known: dict[str, tuple[Json, Json]] = {}

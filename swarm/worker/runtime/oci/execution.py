@@ -126,7 +126,7 @@ async def _spawn(
         tty=options.tty,
         open_stdin=options.open_stdin,
         size=options.size,
-        # Without CAP_SYS_RESOURCE, runc can set a command's ulimits only from root's own group.
+        # If runc lacks CAP_SYS_RESOURCE, it must run with GID 0 to set the command's ulimits.
         user=(0, 0, ()) if os.getgid() else None,
         reaper=reaper,
     )

@@ -1,7 +1,7 @@
-"""The root file systems that outlive a task, so that a container keeps its files when it restarts.
+"""Persistent root file systems, which let a standalone container keep its files across restarts.
 
-Each start of a container is a new task. All of its tasks on this node mount the same root, which is
-deleted with the last of them.
+Each start of a container creates a new task. All of the container's tasks on this node mount the
+same root file system, which is deleted when the last of those tasks is removed.
 """
 
 from __future__ import annotations
@@ -15,14 +15,20 @@ from swarm.worker.runtime.oci.root import bind_folder, mount_overlay, unmount
 
 
 class KeptRoots:
-    """Keeps each root in a folder, with one file in `users` for each task. Its methods block."""
+    """Stores persistent root file systems, and reference-counts them by task.
+
+    Each root has a `users` folder with one marker file per task. All methods do blocking I/O.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._lock = threading.Lock()
 
     def mount(self, container_id: str, task_id: str, layers: list[Path], target: Path) -> None:
-        """Mount a container's root at `target`. With another image, the container starts afresh."""
+        """Mount a container's persistent root at `target`, creating it if needed.
+
+        If the image's layers have changed, the container gets a new root without its earlier files.
+        """
         key = "\0".join([container_id, *(layer.name for layer in layers)])
         folder = self._directory / hashlib.sha256(key.encode()).hexdigest()[:32]
         with self._lock:
@@ -36,13 +42,14 @@ class KeptRoots:
             bind_folder(folder / "rootfs", target)
 
     def release(self, task_id: str) -> None:
-        """Delete the task's root, unless another task of its container still has it."""
+        """Drop the task's reference to its root file system, and delete the root if unused."""
         for user in list(self._directory.glob(f"*/users/{task_id}")):
             folder = user.parent.parent
             with self._lock:
                 if list(user.parent.iterdir()) == [user]:
                     unmount(folder / "rootfs")
-                    # Delete the task's entry in `users` last, so cleanup is retried after a crash.
+                    # Delete the data before the task's marker file, so that the cleanup is retried
+                    # after a crash.
                     shutil.rmtree(folder / "upper", ignore_errors=True)
                     shutil.rmtree(folder, ignore_errors=True)
                 else:

@@ -34,7 +34,7 @@ def mount_overlay(target: Path, layers: list[Path], upper: Path, work: Path) -> 
 
 
 def bind_folder(source: Path, target: Path) -> None:
-    """Make the folder `source` appear at `target`, or raise RuntimeFailed."""
+    """Bind-mount the folder `source` at `target`. Raise RuntimeFailed if the mount fails."""
     if _libc.mount(os.fsencode(source), os.fsencode(target), None, MS_BIND, None) != 0:
         raise RuntimeFailed(f"cannot mount {source}: {os.strerror(ctypes.get_errno())}")
 
@@ -80,10 +80,10 @@ def resolve_inside(root: Path, path: str) -> Path:
 
 
 def read_inside(root: Path, path: str) -> str:
-    """Read a small text file from a container's root, or return "" if it doesn't exist.
+    """Read a small text file from a container's root, or return "" if it can't be read.
 
-    The container may be running and swap any part of the path for a link, a pipe or a device. So
-    each part is pinned without following it, and only a regular file is opened.
+    A running container could replace any path component with a symlink, a FIFO or a device. So each
+    component is opened with O_PATH and O_NOFOLLOW, and only a regular file is read.
     """
     try:
         with ExitStack() as pinned:

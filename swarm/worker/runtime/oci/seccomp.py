@@ -72,9 +72,10 @@ def default_profile(capabilities: Collection[str]) -> dict[str, Any]:
 
 
 def convert_profile(text: bytes, capabilities: Collection[str]) -> dict[str, Any]:
-    """Convert a profile in Docker's format, or raise RuntimeRefused if it is invalid.
+    """Convert a seccomp profile from Docker's format to the OCI format.
 
-    Docker's format adds conditions to the rules of the OCI format (moby, profiles/seccomp).
+    Docker's rules can depend on the architecture and on capabilities (moby, profiles/seccomp).
+    Rules that don't apply are dropped. Raise RuntimeRefused if the profile is invalid.
     """
     try:
         profile = json.loads(text)

@@ -194,7 +194,7 @@ class ProcessRuntime(MonitoredRuntime):
         start_detached(options.command, **self._exec_context(task_id, options))
 
     async def contents(self, task_id: str) -> Contents:
-        """Return the task's processes. A plain process sees the files of its machine."""
+        """Return the task's `Contents`. Tasks aren't isolated, so paths refer to host files."""
 
         async def list_pids() -> list[int]:
             pid = self.running_process(task_id).process.pid
