@@ -35,9 +35,8 @@ def _prune_networks(request: Request) -> Json:
 
 
 def _connect_container(request: Request) -> None:
-    network = request.path["id"]
-    joined = network_reference(network, get_object(request.body, "EndpointConfig") or {})
-    connect_container(request.client, network, _name_of_container(request), joined.aliases)
+    joined = network_reference(request.path["id"], get_object(request.body, "EndpointConfig") or {})
+    connect_container(request.client, _name_of_container(request), joined)
 
 
 def _disconnect_container(request: Request) -> None:

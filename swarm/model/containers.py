@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from swarm import api
+from swarm.model.networks import fixed_addresses_of
 from swarm.model.restart import should_restart
 from swarm.model.stacks import RUN_LABEL
 from swarm.model.tasks import container_name_of, is_desired_running, is_terminal
@@ -51,6 +52,15 @@ def is_container(spec: api.ServiceSpec) -> bool:
 def is_stopped(spec: api.ServiceSpec) -> bool:
     """Return True if the service is a container that must not run until it is started again."""
     return is_container(spec) and not spec.replicated.replicas
+
+
+def has_virtual_addresses(spec: api.ServiceSpec) -> bool:
+    """Return False if the service's name resolves to the addresses of its tasks.
+
+    A container with a fixed address has no virtual one, which could be another's fixed address.
+    """
+    is_fixed = is_container(spec) and fixed_addresses_of(spec.task.networks)
+    return spec.endpoint.mode != api.ENDPOINT_MODE_DNSRR and not is_fixed
 
 
 def container_id_of(object_id: str) -> str:

@@ -45,7 +45,7 @@ from swarm.model.containers import REMOVE_AFTER_NS, has_started, new_container_s
         "--cpuset-mems", "--device-cgroup-rule", "--device-read-bps",
         "--device-read-iops", "--device-write-bps", "--device-write-iops",
         "--disable-content-trust", "--domainname", "--expose",
-        "--ip6", "--ip", "--isolation", "--label-file",
+        "--ip6", "--isolation", "--label-file",
         "--link-local-ip", "--link", "--log-driver", "--log-opt",
         "--mac-address", "--memory-reservation", "--memory-swap",
         "--memory-swappiness",
@@ -131,13 +131,19 @@ def _build_spec(image: str, command: Sequence[str], flags: Mapping[str, Any]) ->
     except CliError as error:
         raise CliError(error.message, EXIT_USAGE) from None
     if flags["network_alias"]:
-        if not spec.task.networks:
-            raise CliError("--network-alias needs --network", EXIT_USAGE)
-        spec.task.networks[0].aliases.extend(flags["network_alias"])
+        _first_network(spec, "--network-alias").aliases.extend(flags["network_alias"])
+    if flags["ip"]:
+        _first_network(spec, "--ip").fixed_address = flags["ip"]
     if flags["shm_size"]:
         shared = f"/dev/shm:mode=1777,size={flags['shm_size']}"  # noqa: S108 - a container path
         spec.task.container.mounts.append(parse_tmpfs(shared))
     return spec
+
+
+def _first_network(spec: api.ServiceSpec, flag: str) -> api.NetworkReference:
+    if not spec.task.networks:
+        raise CliError(f"{flag} needs --network", EXIT_USAGE)
+    return spec.task.networks[0]
 
 
 def await_start(client: Client, service_id: str) -> None:

@@ -23,6 +23,7 @@ from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.containers import Runs, list_containers, watch_container
 from swarm.model.containers import Container, has_started, was_cancelled
 from swarm.model.docker.container import published_ports
+from swarm.model.networks import fixed_addresses_of
 from swarm.model.tasks import is_terminal
 
 # A start fails if no node has taken the container after this time.
@@ -79,7 +80,7 @@ def start_container(client: Client, container: Container) -> None:
         spec.unstarted, spec.replicated.replicas = False, 1
         spec.task.force_update += not is_prepared
 
-    _release_ports(client, container)
+    _release_endpoints(client, container)
     with client.clone() as watching, ExitStack() as on_failure:
         # Watch first, because a container of `--rm` may be gone soon after its start.
         changes = watch_container(watching, container)
@@ -130,12 +131,14 @@ def _await_start(
     raise CliError("the container was removed before it started")
 
 
-def _release_ports(client: Client, starting: Container) -> None:
-    """Take the ports that a container needs away from containers that have exited."""
+def _release_endpoints(client: Client, starting: Container) -> None:
+    """Take the ports and addresses that a container needs away from those that have exited."""
     wanted = {(port.protocol, port.published_port) for port in starting.spec.endpoint.ports}
-    for other in list_containers(client) if wanted else ():
+    fixed = set(fixed_addresses_of(starting.spec.task.networks))
+    for other in list_containers(client) if wanted or fixed else ():
         held = {(port.protocol, port.published_port) for port in other.service.ports}
-        if held & wanted and other.stays_stopped and other.id != starting.id:
+        is_in_the_way = held & wanted or fixed.intersection(other.service.reserved_addresses)
+        if is_in_the_way and other.stays_stopped and other.id != starting.id:
             with suppress(NotFoundError):
                 scale_to_zero(client, other.service.id)
 

@@ -13,11 +13,12 @@ from swarm import api
 from swarm.cli.container.list import IsServiceError, find_container
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
-from swarm.cli.framework.flags import LIST, ignored_option
+from swarm.cli.framework.flags import LIST, STRING, ignored_option
 from swarm.cli.framework.session import Session
 from swarm.cli.service.wait import wait_for_service
 from swarm.client import Client
 from swarm.client.containers import watch_container
+from swarm.model.messages import copy_with
 
 _EPILOG = "A running container is restarted."
 
@@ -27,16 +28,18 @@ _EPILOG = "A running container is restarted."
     cls=DockerCommand,
     help="Connect a container to a network",
     epilog=_EPILOG,
-    unsupported=("--driver-opt", "--gw-priority", "--ip", "--ip6", "--link", "--link-local-ip"),
+    unsupported=("--driver-opt", "--gw-priority", "--ip6", "--link", "--link-local-ip"),
 )
 @click.option(
     "--alias", type=LIST, multiple=True, help="Add network-scoped alias for the container"
 )
+@click.option("--ip", type=STRING, default="", help='IPv4 address (e.g., "172.30.100.104")')
 @click.argument("network")
 @click.argument("container")
 @click.pass_obj
-def connect(session: Session, network: str, container: str, alias: Sequence[str]) -> None:
-    connect_container(session.client, network, container, alias)
+def connect(session: Session, network: str, container: str, alias: Sequence[str], ip: str) -> None:
+    reference = api.NetworkReference(network_id=network, aliases=alias, fixed_address=ip)
+    connect_container(session.client, container, reference)
 
 
 @click.command(
@@ -50,14 +53,15 @@ def disconnect(session: Session, network: str, container: str) -> None:
     disconnect_container(session.client, network, container)
 
 
-def connect_container(client: Client, network: str, container: str, aliases: Sequence[str]) -> None:
+def connect_container(client: Client, container: str, reference: api.NetworkReference) -> None:
     """Connect a container to a network. Raise CliError if it is already connected."""
+    network = reference.network_id
     network_id = client.networks.get(network).id
 
     def add_network(spec: api.ServiceSpec) -> None:
         if any(joined.network_id == network_id for joined in spec.task.networks):
             raise CliError(f"container {container} is already attached to network {network}")
-        spec.task.networks.add(network_id=network_id, aliases=aliases)
+        spec.task.networks.append(copy_with(reference, network_id=network_id))
 
     _edit_container(client, container, add_network, f"--network-add {network}")
 

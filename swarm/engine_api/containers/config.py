@@ -82,13 +82,18 @@ def container_spec_from_json(body: Json, image: Json) -> tuple[api.ServiceSpec, 
 
 
 def network_reference(network: str, endpoint: Json) -> api.NetworkReference:
-    """Convert Docker's `EndpointSettings` to a network reference.
-
-    Raise ApiError if the settings include IPAMConfig, DriverOpts or MacAddress.
-    """
-    values.reject_keys(endpoint, ("IPAMConfig", "DriverOpts", "MacAddress"))
-    aliases = dict.fromkeys(values.get_texts(endpoint, "Aliases"))
-    return api.NetworkReference(network_id=network, aliases=aliases)
+    """Parse Docker's `EndpointSettings`, or raise ApiError if they aren't supported."""
+    values.reject_keys(endpoint, ("DriverOpts", "MacAddress"))
+    ipam = values.get_object(endpoint, "IPAMConfig") or {}
+    values.reject_keys(ipam, ("IPv6Address", "LinkLocalIPs"))
+    fixed_address = values.get_text(ipam, "IPv4Address")
+    if fixed_address and network in (*_NO_NETWORK, HOST, NONE):
+        raise ApiError("A fixed address needs a network that you created. Add --network.")
+    return api.NetworkReference(
+        network_id=network,
+        aliases=dict.fromkeys(values.get_texts(endpoint, "Aliases")),
+        fixed_address=fixed_address,
+    )
 
 
 def _check_supported(body: Json, host: Json) -> None:
@@ -242,6 +247,7 @@ def _endpoints_of(body: Json, host: Json) -> dict[str, Json]:
     for name in _NO_NETWORK:
         network_reference(name, endpoints.pop(name, {}))
     if mode in (HOST, NONE):
+        network_reference(mode, endpoints.get(mode, {}))
         return {mode: {}}
     # NetworkMode and EndpointsConfig may refer to the same network, one by id and one by name. To
     # avoid joining it twice, use NetworkMode only if there are no endpoints.

@@ -195,7 +195,7 @@ def _endpoint_to_json(reference: api.NetworkReference, address: str) -> Json:
     ip, _, prefix_length = address.partition("/")
     return {
         "Aliases": list(reference.aliases) or None,
-        "IPAMConfig": None,
+        "IPAMConfig": {"IPv4Address": reference.fixed_address} if reference.fixed_address else None,
         "Links": None,
         "NetworkID": reference.network_id,
         "IPAddress": ip,

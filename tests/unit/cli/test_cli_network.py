@@ -53,6 +53,7 @@ def test_network_create_sends_every_flag(cluster, swarmctl):
         ("service create --network alias=x demo", "name/id is not specified"),
         ("service create --network name=x,ip=10.0.0.9 demo", "invalid field key ip"),
         ("run --network-alias x demo", "needs --network"),
+        ("run --ip 10.0.0.9 demo", "--ip needs --network"),
         ("init --force-new-cluster --data-path-port 5000", "can't be changed"),
     ],
 )
@@ -135,6 +136,13 @@ def test_connect_changes_networks_but_reruns_no_job(cluster, swarmctl, state, re
     assert "already attached" in swarmctl("network", "connect", "spare", job).err
     assert swarmctl("network", "disconnect", "front", job).code == 0
     assert list_joined(cluster.specs[job]) == [("id-spare", "b")]
+
+
+def test_run_and_connect_send_fixed_addresses(cluster, swarmctl):
+    job = swarmctl("run", "-d", "--net=id-front", "--ip=10.0.1.9", "demo").out.strip()
+    assert swarmctl("network", "connect", "--ip=10.0.2.9", "spare", job).code == 0
+    joined = cluster.specs[job].task.networks
+    assert [each.fixed_address for each in joined] == ["10.0.1.9", "10.0.2.9"]
 
 
 def test_init_and_join_send_data_path_and_pools(manager, swarmctl):

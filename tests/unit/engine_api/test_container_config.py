@@ -59,6 +59,23 @@ def test_setting_that_cannot_work_is_refused(host: dict[str, object], said: str)
         spec_of(**host)
 
 
+def join(network: str, **endpoint: object) -> api.NetworkReference:
+    body = {
+        "HostConfig": {"NetworkMode": network},
+        "NetworkingConfig": {"EndpointsConfig": {network: endpoint}},
+    }
+    return container_spec_from_json(body, {})[0].task.networks[0]
+
+
+def test_fixed_address_needs_ipv4_and_a_created_network() -> None:
+    assert join("back", IPAMConfig={"IPv4Address": "10.9.0.5"}).fixed_address == "10.9.0.5"
+    with pytest.raises(ValueError, match="IPv6Address is not supported"):
+        join("back", IPAMConfig={"IPv6Address": "fd00::5"})
+    for network in ("default", "host"):
+        with pytest.raises(ValueError, match="needs a network that you created"):
+            join(network, IPAMConfig={"IPv4Address": "10.9.0.5"})
+
+
 def test_setting_that_only_tunes_is_ignored_with_a_warning() -> None:
     _, warnings = container_spec_from_json({"HostConfig": {"CpuShares": 512}}, {})
     assert warnings == ["CpuShares is not supported, and was ignored."]

@@ -13,6 +13,7 @@ from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.store.address_index import addresses_held_by, parse_subnet
 from swarm.manager.core.store.kinds import by_number
+from swarm.model.containers import has_virtual_addresses
 from swarm.model.networks import NODE_NUMBER_MAX, fixed_addresses_of, ip_of, overlay_networks_of
 
 
@@ -25,7 +26,7 @@ def pick_service_addresses(
 ) -> list[api.NetworkAddress]:
     """Return the service's virtual IP address on each of its networks, reusing existing ones."""
     networks = _require_networks(view, overlay_networks_of(spec.task))
-    if spec.endpoint.mode == api.ENDPOINT_MODE_DNSRR:
+    if not has_virtual_addresses(spec):
         return []
     fixed = fixed_addresses_of(spec.task.networks)
     kept = {each.network_id: each for each in service.addresses if ip_of(each) not in fixed}

@@ -78,15 +78,17 @@ def with_endpoints(view: View, current: api.Service, spec: api.ServiceSpec) -> a
     service = copy_with(current)
     service.ClearField("quarantine")
     start = int(service.id, 36) if service.id.isalnum() else 0
-    # As in Docker, a container's published ports are allocated only while it is started.
-    wanted = () if spec.unstarted or is_stopped(spec) else spec.endpoint.ports
+    # As in Docker, a container's ports and fixed addresses are reserved only while it is started.
+    may_run = not (spec.unstarted or is_stopped(spec))
+    wanted = spec.endpoint.ports if may_run else ()
     filled = ports.allocate_ports(view, wanted, start, current)
     del service.ports[:]
     service.ports.extend(filled)
     service.ClearField("addresses")
     service.ClearField("reserved_addresses")
     if spec.task.networks:
-        service.reserved_addresses.extend(reserve_addresses(view, current, spec))
+        if may_run:
+            service.reserved_addresses.extend(reserve_addresses(view, current, spec))
         service.addresses.extend(pick_service_addresses(view, current, spec))
     return service
 

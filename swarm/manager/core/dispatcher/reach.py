@@ -14,6 +14,7 @@ from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.reverse_index import ReverseIndex
 from swarm.manager.core.store import RowKey, StoreChange, View, is_down
 from swarm.manager.core.store.address_index import addresses_held_by, subnets_overlap
+from swarm.model.containers import has_virtual_addresses
 from swarm.model.messages import copy_with
 from swarm.model.networks import ingress_ports, overlay_networks_of
 
@@ -196,7 +197,7 @@ def _build_service(service_id: str, view: View, network_ids: Container[str]) -> 
         entry.ports.extend(ingress_ports(service.ports))
         entry.addresses.extend(service.addresses)
         entry.networks.extend(overlay_networks_of(spec.task))
-        entry.each_task = spec.endpoint.mode == api.ENDPOINT_MODE_DNSRR
+        entry.each_task = not has_virtual_addresses(spec)
     has_ports = bool(entry.ports)
     for task in view.tasks_of_service(service_id):
         node = view.node(task.node_id) if has_ports or task.addresses else None

@@ -13,7 +13,7 @@ from swarm.manager.core.store import Draft
 from swarm.manager.core.store.snapshot import FEATURE_LEVEL
 from swarm.manager.core.validate import InvalidRequest, networks, service, stack
 from swarm.model.messages import copy_with
-from swarm.model.stacks import STACK_LABEL
+from swarm.model.stacks import RUN_LABEL, STACK_LABEL
 
 FULL = "network back has no free address: 5 of 5 in use"
 DNSRR = api.EndpointSpec(mode=api.ENDPOINT_MODE_DNSRR)
@@ -230,6 +230,25 @@ def test_impossible_fixed_address_is_refused(routed, ip, replicas, error):
     create_fixed(routed, replicas=0)
     with pytest.raises(InvalidRequest, match=error):
         create_fixed(routed, "other", ip, replicas)
+
+
+def test_created_container_waits_for_its_predecessors_address(routed):
+    create_network(routed, "back", subnet="10.9.0.0/24", attachable=True)
+    specs = [service_spec(routed, name, "back", fixed_address="10.9.0.5") for name in "ab"]
+    for spec, unstarted in zip(specs, (False, True), strict=True):
+        spec.annotations.labels[RUN_LABEL], spec.unstarted = "true", unstarted
+        commit(routed, service.create(routed.store, spec, routed.ids, 0, ""))
+        routed.obey()
+    old, new = (routed.store.service_by_name(name).id for name in "ab")
+    specs[1].unstarted = False
+    with pytest.raises(InvalidRequest, match="already in use by service a"):
+        service.update(routed.store, new, 0, specs[1], 0, "")
+    routed.scale(old, 0)
+    routed.obey()
+    commit(routed, service.update(routed.store, new, 0, specs[1], 0, ""))
+    routed.obey()
+    assert addresses_of(routed.running(new)) == ["10.9.0.5/24"]
+    assert not routed.store.service(new).addresses
 
 
 def test_store_gives_a_fixed_address_to_one_of_two_requests(routed):
