@@ -11,7 +11,7 @@ from swarm.compose.names import Names
 from swarm.compose.project import Note, Project
 from swarm.compose.tree import Mapping, Scalar, as_mapping
 from swarm.model.docker.network import ENCRYPTED_OPTION, OVERLAY
-from swarm.model.networks import ALIAS, PREDEFINED
+from swarm.model.networks import ALIAS, PREDEFINED, split_link
 from swarm.model.stacks import DEFAULT_NETWORK, STACK_LABEL
 
 # Single-host Compose files often use the "bridge" driver, which we treat as "overlay".
@@ -38,6 +38,9 @@ def parse_references(
     hostname = fields.node.get("hostname")
     if project.dialect is Dialect.COMPOSE and isinstance(hostname, Scalar):
         own_names += filter(ALIAS.fullmatch, [hostname.text])
+    # A service's own name needs no link, because it is an alias on each of its networks.
+    pairs = map(split_link, fields.text_list("links"))
+    links = [f"{names.scoped(target)}:{alias}" for target, alias in pairs if alias != target]
     joined = as_mapping(fields.pop_node("networks"), fields.path_of("networks")).entries
     mode = fields.text("network_mode")
     if mode in PREDEFINED:
@@ -55,6 +58,7 @@ def parse_references(
         if name not in PREDEFINED:
             reference.aliases.extend(dict.fromkeys([*own_names, *settings.text_list("aliases")]))
             reference.fixed_address = settings.text("ipv4_address")
+            reference.links.extend(links)
         references.append(reference)
         notes += settings.unread_notes(_IGNORED_REASONS)
     return references

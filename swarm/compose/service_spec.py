@@ -71,7 +71,6 @@ def service_spec(
     _apply_log_driver(spec.task, fields)
     _apply_dependencies(spec, fields, names, notes)
     spec.task.networks.extend(parse_references(name, container_name, fields, project, names, notes))
-    notes += _renamed_links(fields)
     _apply_platform(spec.task, fields)
     return spec, [*notes, *fields.unread_notes(_IGNORED_REASONS)]
 
@@ -261,16 +260,6 @@ def _apply_dependencies(
                 condition=condition or api.DEPENDENCY_CONDITION_STARTED,
             )
         )
-
-
-def _renamed_links(fields: Fields) -> list[Note]:
-    """Warn that link aliases are not supported."""
-    renamed = [link for link in fields.text_list("links") if link.partition(":")[2]]
-    return [
-        fields.note("links", f"{link} is ignored: the service can only be reached by its own name")
-        for link in renamed
-        if link.partition(":")[2] != link.partition(":")[0]
-    ]
 
 
 def _apply_platform(task: api.TaskSpec, fields: Fields) -> None:

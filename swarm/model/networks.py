@@ -52,6 +52,12 @@ def fixed_addresses_of(references: Iterable[api.NetworkReference]) -> list[str]:
     return [reference.fixed_address for reference in references if reference.fixed_address]
 
 
+def split_link(link: str) -> tuple[str, str]:
+    """Return the name and the alias of "name:alias". Without an alias, both are the name."""
+    name, _, alias = link.partition(":")
+    return name, alias or name
+
+
 def overlay_networks_of(task: api.TaskSpec) -> list[api.NetworkReference]:
     return [network for network in task.networks if network.network_id not in PREDEFINED]
 

@@ -58,7 +58,6 @@ DOCKER_PY_SWARM = Suite(
 NETWORK_TEST = "api_network_test.py::TestNetworks::test"
 NO_IPV6 = "Networks have no IPv6."
 CHOSEN_ADDRESSES = "The cluster chooses a container's MAC address, and gives it no link-local ones."
-NO_LINKS = "A name belongs to a network, and one container can't have names of its own for others."
 ONE_SCOPE = "Every network spans the cluster, so none has the scope local."
 DOCKER_PY_ENGINE = replace(
     DOCKER_PY_SWARM,
@@ -78,15 +77,13 @@ DOCKER_PY_ENGINE = replace(
         "api_network_test.py",
     ],
     options=[*DOCKER_PY_SWARM.options, "-p", "keep_cluster"],
-    passes_min=78,
+    passes_min=80,
     known_failures={
         f"{NETWORK_TEST}_connect_with_ipv6_address": NO_IPV6,
         f"{NETWORK_TEST}_create_network_ipv6_enabled": NO_IPV6,
         f"{NETWORK_TEST}_create_with_ipv6_address": NO_IPV6,
         f"{NETWORK_TEST}_connect_with_mac_address": CHOSEN_ADDRESSES,
         f"{NETWORK_TEST}_create_with_linklocal_ips": CHOSEN_ADDRESSES,
-        f"{NETWORK_TEST}_connect_with_links": NO_LINKS,
-        f"{NETWORK_TEST}_create_with_links": NO_LINKS,
         f"{NETWORK_TEST}_create_inspect_network_with_scope": ONE_SCOPE,
         f"{NETWORK_TEST}_inspect_network": ONE_SCOPE,
         f"{NETWORK_TEST}_create_with_driveropt": (

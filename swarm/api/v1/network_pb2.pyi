@@ -191,6 +191,7 @@ class NetworkReference(_message.Message):
     IMPLICIT_FIELD_NUMBER: _builtins.int
     ENCRYPTED_FIELD_NUMBER: _builtins.int
     FIXED_ADDRESS_FIELD_NUMBER: _builtins.int
+    LINKS_FIELD_NUMBER: _builtins.int
     network_id: _builtins.str
     """A request may give an id, a prefix of one, or a name. Managers store the full id. The
     predefined networks have the ids "host" and "none".
@@ -211,6 +212,12 @@ class NetworkReference(_message.Message):
     def aliases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """More names by which other tasks on this network find the service."""
 
+    @_builtins.property
+    def links(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Each link is "name:alias". Only this service's tasks can use the alias to look up that name on
+        this network. The name doesn't have to exist yet.
+        """
+
     def __init__(
         self,
         *,
@@ -220,10 +227,11 @@ class NetworkReference(_message.Message):
         implicit: _builtins.bool = ...,
         encrypted: _builtins.bool = ...,
         fixed_address: _builtins.str = ...,
+        links: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["aliases", b"aliases", "encrypted", b"encrypted", "fixed_address", b"fixed_address", "implicit", b"implicit", "network_id", b"network_id", "network_name", b"network_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["aliases", b"aliases", "encrypted", b"encrypted", "fixed_address", b"fixed_address", "implicit", b"implicit", "links", b"links", "network_id", b"network_id", "network_name", b"network_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -46,7 +46,7 @@ from swarm.model.containers import REMOVE_AFTER_NS, has_started, new_container_s
         "--device-read-iops", "--device-write-bps", "--device-write-iops",
         "--disable-content-trust", "--domainname", "--expose",
         "--ip6", "--isolation", "--label-file",
-        "--link-local-ip", "--link", "--log-driver", "--log-opt",
+        "--link-local-ip", "--log-driver", "--log-opt",
         "--mac-address", "--memory-reservation", "--memory-swap",
         "--memory-swappiness",
         "--oom-kill-disable", "--oom-score-adj", "-P",
@@ -134,6 +134,8 @@ def _build_spec(image: str, command: Sequence[str], flags: Mapping[str, Any]) ->
         _first_network(spec, "--network-alias").aliases.extend(flags["network_alias"])
     if flags["ip"]:
         _first_network(spec, "--ip").fixed_address = flags["ip"]
+    if flags["link"]:
+        _first_network(spec, "--link").links.extend(flags["link"])
     if flags["shm_size"]:
         shared = f"/dev/shm:mode=1777,size={flags['shm_size']}"  # noqa: S108 - a container path
         spec.task.container.mounts.append(parse_tmpfs(shared))

@@ -28,17 +28,27 @@ _EPILOG = "A running container is restarted."
     cls=DockerCommand,
     help="Connect a container to a network",
     epilog=_EPILOG,
-    unsupported=("--driver-opt", "--gw-priority", "--ip6", "--link", "--link-local-ip"),
+    unsupported=("--driver-opt", "--gw-priority", "--ip6", "--link-local-ip"),
 )
 @click.option(
     "--alias", type=LIST, multiple=True, help="Add network-scoped alias for the container"
 )
 @click.option("--ip", type=STRING, default="", help='IPv4 address (e.g., "172.30.100.104")')
+@click.option("--link", type=LIST, multiple=True, help="Add link to another container")
 @click.argument("network")
 @click.argument("container")
 @click.pass_obj
-def connect(session: Session, network: str, container: str, alias: Sequence[str], ip: str) -> None:
-    reference = api.NetworkReference(network_id=network, aliases=alias, fixed_address=ip)
+def connect(
+    session: Session,
+    network: str,
+    container: str,
+    alias: Sequence[str],
+    ip: str,
+    link: Sequence[str],
+) -> None:
+    reference = api.NetworkReference(
+        network_id=network, aliases=alias, fixed_address=ip, links=link
+    )
     connect_container(session.client, container, reference)
 
 

@@ -230,6 +230,7 @@ FLAGS: tuple[Flag, ...] = (
     ListFlag("--network --net", "task.networks", _NETWORK, RUN, "Connect a container to a network"),
     ListFlag("--network-alias", "", LIST, RUN, "Add network-scoped alias for the container"),
     Flag("--ip", "", STRING, RUN, "IPv4 address (e.g., 172.30.100.104)"),
+    ListFlag("--link", "", LIST, RUN, "Add link to another container"),
     ListFlag("--publish -p", "endpoint.ports", PORT, ALL, "Publish a port as a node port",
              item="a published port", rm_by="target port", rm_parser=PORT,
              convert=chain[Any].from_iterable, update=merge.ports),

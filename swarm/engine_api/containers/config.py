@@ -16,7 +16,13 @@ from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.restart import parse_restart
 from swarm.model.limits import DURATION_NS_MAX
-from swarm.model.networks import HOST, NONE, parse_host_ip, predefined_network_of
+from swarm.model.networks import (
+    HOST,
+    NONE,
+    overlay_networks_of,
+    parse_host_ip,
+    predefined_network_of,
+)
 from swarm.model.placeholders import escape_container
 from swarm.model.security_options import parse_security_options
 from swarm.model.stacks import ANONYMOUS_LABEL
@@ -25,7 +31,7 @@ from swarm.model.units import NS_PER_SECOND
 # These HostConfig settings are unsupported and rejected. Ignoring them would break the container or
 # make it less secure.
 _REFUSED = (
-    "Links", "VolumesFrom", "VolumeDriver", "Cgroup", "CgroupParent", "DeviceCgroupRules",
+    "VolumesFrom", "VolumeDriver", "Cgroup", "CgroupParent", "DeviceCgroupRules",
     "UTSMode", "StorageOpt", "MaskedPaths", "ReadonlyPaths",
 )  # fmt: skip
 # These unsupported HostConfig settings only tune resource usage, so they are ignored with a
@@ -66,6 +72,11 @@ def container_spec_from_json(body: Json, image: Json) -> tuple[api.ServiceSpec, 
         _name_anonymous_volumes(spec.task.container, image)
     endpoints = _endpoints_of(body, host)
     spec.task.networks.extend(network_reference(*item) for item in endpoints.items())
+    if links := _parse_links(host):
+        # Docker's CLI sends its links here too. Other clients send them only here.
+        if not (joined := overlay_networks_of(spec.task)):
+            raise ApiError("Links need a network that you created. Add --network.")
+        joined[0].links[:] = dict.fromkeys([*joined[0].links, *links])
     warnings = [
         f"{key} is not supported, and was ignored."
         for key in _IGNORED
@@ -76,8 +87,6 @@ def container_spec_from_json(body: Json, image: Json) -> tuple[api.ServiceSpec, 
         warnings.append("Published ports are discarded on the networks host and none.")
     else:
         spec.endpoint.ports.extend(ports)
-    if any(values.get_list(endpoint, "Links") for endpoint in endpoints.values()):
-        warnings.append("Links are ignored. Containers find each other by their names and aliases.")
     return spec, warnings
 
 
@@ -93,7 +102,16 @@ def network_reference(network: str, endpoint: Json) -> api.NetworkReference:
         network_id=network,
         aliases=dict.fromkeys(values.get_texts(endpoint, "Aliases")),
         fixed_address=fixed_address,
+        links=_parse_links(endpoint),
     )
+
+
+def _parse_links(source: Json) -> list[str]:
+    """Read `Links`. Docker also accepts the form "/name:/container/alias"."""
+    return [
+        ":".join(part.rpartition("/")[2] for part in link.split(":"))
+        for link in values.get_texts(source, "Links")
+    ]
 
 
 def _check_supported(body: Json, host: Json) -> None:

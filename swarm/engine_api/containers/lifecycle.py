@@ -153,7 +153,7 @@ def _kill_container(request: Request) -> Response:
 def _remove_container(request: Request) -> Response:
     client, container = request.client, container_of(request)
     if request.get_bool("link"):
-        raise ApiError("links are not supported")
+        raise ApiError("A link can't be removed. Connect the container again without it.")
     if container.state in ALIVE_STATES and not request.get_bool("force"):
         raise ConflictError(
             f'cannot remove container "/{container.service.name}": container is '

@@ -196,7 +196,7 @@ def _endpoint_to_json(reference: api.NetworkReference, address: str) -> Json:
     return {
         "Aliases": list(reference.aliases) or None,
         "IPAMConfig": {"IPv4Address": reference.fixed_address} if reference.fixed_address else None,
-        "Links": None,
+        "Links": list(reference.links) or None,
         "NetworkID": reference.network_id,
         "IPAddress": ip,
         "IPPrefixLen": int(prefix_length or 0),

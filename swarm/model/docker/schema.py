@@ -159,7 +159,7 @@ LAYOUTS: Mapping[type[Message], tuple[str | Field | Constant, ...]] = {
 HIDDEN_FIELDS: Mapping[type[Message], tuple[str, ...]] = {
     api.ServiceSpec: ("depends_on", "aliases", "remove_after_ns", "unstarted", "explicit_defaults"),
     api.ContainerSpec: ("attach_first", "health_is_advisory"),
-    api.NetworkReference: ("network_name", "implicit", "encrypted", "fixed_address"),
+    api.NetworkReference: ("network_name", "implicit", "encrypted", "fixed_address", "links"),
     api.NodeSpec: ("drain",),
     api.NodeDescription: ("images", "volumes", "port_faults"),
     api.EngineDescription: ("runtime", "runtime_reason"),

@@ -187,12 +187,13 @@ class UpdateTopology:
 class SetLocalTask:
     """Register a local task with the DNS server, or unregister it if `addresses` is empty.
 
-    `nameservers` are the task's custom DNS servers for external names.
+    `nameservers` are the task's custom DNS servers for external names. `networks` hold its links.
     """
 
     task_id: str
     addresses: Sequence[api.NetworkAddress]
     nameservers: Sequence[str]
+    networks: Sequence[api.NetworkReference] = ()
 
 
 @dataclass(frozen=True, slots=True)

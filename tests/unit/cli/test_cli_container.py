@@ -34,7 +34,7 @@ FLAGS = {
     "restart": None, "shm_size": 1 << 20, "health_cmd": "true", "health_retries": 2,
     "health_interval": None, "health_timeout": None, "health_start_period": None,
     "health_start_interval": None, "no_healthcheck": None, "network": [], "network_alias": [],
-    "ip": None,
+    "ip": None, "link": [],
     "privileged": None, "device": [], "gpus": None, "pid": None, "ipc": None, "security_opt": [],
 }  # fmt: skip
 

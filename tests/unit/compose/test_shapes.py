@@ -327,15 +327,12 @@ def test_sections_that_nothing_reads_are_named(files):
     ]
 
 
-def test_a_link_by_another_name_is_named(files):
+def test_only_a_link_by_another_name_reaches_the_spec(files):
     stack = files.stack(
         "services:\n  web: {image: x, links: [db, 'db:db', 'db:sql']}\n  db: {image: y}\n"
     )
-    (note,) = stack.notes
-    assert str(note) == (
-        "compose.yml:2: services.web.links db:sql is ignored: the service can only be "
-        "reached by its own name"
-    )
+    links = [link for spec in stack.services for link in spec.task.networks[0].links]
+    assert (links, stack.notes) == (["s_db:sql"], [])
 
 
 def test_build_has_its_secrets_platform_and_pull(files):

@@ -76,6 +76,13 @@ def test_fixed_address_needs_ipv4_and_a_created_network() -> None:
             join(network, IPAMConfig={"IPv4Address": "10.9.0.5"})
 
 
+def test_links_of_the_endpoint_and_the_host_config_count() -> None:
+    assert join("back", Links=["db:sql"]).links == ["db:sql"]
+    assert spec_of(NetworkMode="back", Links=["/db:/web/sql"]).task.networks[0].links == ["db:sql"]
+    with pytest.raises(ValueError, match="Links need a network"):
+        spec_of(Links=["db:sql"])
+
+
 def test_setting_that_only_tunes_is_ignored_with_a_warning() -> None:
     _, warnings = container_spec_from_json({"HostConfig": {"CpuShares": 512}}, {})
     assert warnings == ["CpuShares is not supported, and was ignored."]

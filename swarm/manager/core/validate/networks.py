@@ -286,6 +286,11 @@ def _is_host_address(ip: str, subnet: IPv4Network) -> bool:
 def _check_aliases(reference: api.NetworkReference) -> None:
     if len(reference.aliases) > ALIASES_MAX:
         raise InvalidRequest(f"a service can have at most {ALIASES_MAX} aliases on a network")
+    if len(reference.links) > ALIASES_MAX:
+        raise InvalidRequest(f"a service can have at most {ALIASES_MAX} links on a network")
+    for link in reference.links:
+        if not all(map(networks.ALIAS.fullmatch, networks.split_link(link))):
+            raise InvalidRequest(f"invalid link '{link}'. Give two DNS names, as in db:database.")
     for alias in reference.aliases:
         if not networks.ALIAS.fullmatch(alias):
             raise InvalidRequest(

@@ -5,11 +5,11 @@ Each record belongs to a network and is visible only to the tasks attached to th
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.model.networks import ip_of
+from swarm.model.networks import ip_of, split_link
 from swarm.worker.core.network.facts import DNS_ADDRESS, LOCAL_NETWORK
 
 REVERSE_DOMAIN = ".in-addr.arpa"
@@ -24,6 +24,8 @@ class Asker:
     task_id: str
     network_ids: tuple[str, ...]
     nameservers: tuple[str, ...]
+    # Maps the alias of each of the task's links to the names that it stands for.
+    names_by_alias: Mapping[_Key, Sequence[str]]
 
 
 class NameTable:
@@ -56,7 +58,11 @@ class NameTable:
                 self._add_service(service)
 
     def set_task(
-        self, task_id: str, addresses: Iterable[api.NetworkAddress], nameservers: Sequence[str] = ()
+        self,
+        task_id: str,
+        addresses: Iterable[api.NetworkAddress],
+        nameservers: Sequence[str] = (),
+        networks: Iterable[api.NetworkReference] = (),
     ) -> None:
         """Register a local task as a DNS client, or unregister it if `addresses` is empty."""
         for address in self._addresses_by_task.pop(task_id, ()):
@@ -65,7 +71,9 @@ class NameTable:
                 del self._asker_by_address[address]
         if network_id_by_address := {ip_of(each): each.network_id for each in addresses}:
             servers = tuple(server for server in nameservers if server != DNS_ADDRESS)
-            asker = Asker(task_id, tuple(network_id_by_address.values()), servers)
+            asker = Asker(
+                task_id, tuple(network_id_by_address.values()), servers, _index_links(networks)
+            )
             self._addresses_by_task[task_id] = list(network_id_by_address)
             self._asker_by_address |= dict.fromkeys(network_id_by_address, asker)
 
@@ -82,8 +90,8 @@ class NameTable:
         values: list[str] | None = None
         for network in sorted(self._list_networks(asker), key=_name_network):
             for spelling in (name, name.removesuffix(f".{_name_network(network).lower()}")):
-                if by_service := self._records.get((network.id, spelling)):
-                    values = [value for each in by_service.values() for value in each]
+                if records := self._find_records(asker, (network.id, spelling)):
+                    values = [value for each in records for value in each]
                 if values:
                     return values
         return values
@@ -96,6 +104,15 @@ class NameTable:
         return LOCAL_NETWORK.id in asker.network_ids or any(
             not network.spec.internal for network in self._list_networks(asker)
         )
+
+    def _find_records(self, asker: Asker, key: _Key) -> list[list[str]]:
+        """Return each service's values for a name. As in Docker, a link's alias comes first."""
+        linked = [
+            values
+            for name in asker.names_by_alias.get(key, ())
+            for values in self._records.get((key[0], name), {}).values()
+        ]
+        return linked or list(self._records.get(key, {}).values())
 
     def _list_networks(self, asker: Asker) -> list[api.Network]:
         known = self._networks_by_id
@@ -116,6 +133,14 @@ class NameTable:
 
 def _name_network(network: api.Network) -> str:
     return network.spec.annotations.name
+
+
+def _index_links(networks: Iterable[api.NetworkReference]) -> dict[_Key, list[str]]:
+    names_by_alias: dict[_Key, list[str]] = {}
+    for network in networks:
+        for name, alias in dict.fromkeys(split_link(link.lower()) for link in network.links):
+            names_by_alias.setdefault((network.network_id, alias), []).append(name)
+    return names_by_alias
 
 
 def _build_records(service: api.IngressService) -> dict[_Key, list[str]]:

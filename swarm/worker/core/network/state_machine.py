@@ -175,7 +175,9 @@ class NetworkCore:
         if is_new and task.addresses and spec.task.networks and not self._stored.lists_task(task):
             self._early_task_ids.add(task.id)
         nameservers = tuple(spec.task.container.dns.nameservers)
-        self._out.append(effects.SetLocalTask(task.id, links.addresses, nameservers))
+        self._out.append(
+            effects.SetLocalTask(task.id, links.addresses, nameservers, spec.task.networks)
+        )
         return links
 
     def _choose_links(self, task: api.Task, spec: api.ServiceSpec) -> _Links:

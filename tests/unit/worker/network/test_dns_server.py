@@ -228,3 +228,13 @@ def test_only_addresses_are_asked(tmp_path):
     file = tmp_path / "resolv.conf"
     file.write_text("search x\nnameserver 10.0.0.1\nnameserver dns.example\nnameserver ::1\n")
     assert read_upstreams(file) == ["10.0.0.1", "::1"]
+
+
+async def test_link_is_a_name_only_for_its_own_task(table):
+    links = ["Web:Shop", "db:sql", "web:many", "absent:www"]
+    front = api.NetworkReference(network_id="front", links=links)
+    table.set_task("t251", build_addresses(["front"], 251), networks=[front])
+    for name in ("shop", "many", "www"):
+        assert await look_up(table, FRONT, name) == ["10.0.1.2"]
+    assert await look_up(table, FRONT, "sql") == "NXDOMAIN"  # db is on another network
+    assert await look_up(table, BOTH, "shop") == "NXDOMAIN"

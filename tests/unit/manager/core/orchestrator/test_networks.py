@@ -172,6 +172,13 @@ def test_impossible_range_or_aux_address_is_refused(routed, fields, error):
         create_network(routed, "back", **{"subnet": "10.9.0.0/24"} | fields)
 
 
+@pytest.mark.parametrize("links", [["a:b:c"], [":b"], ["a:b"] * 101])
+def test_invalid_links_are_refused(routed, links):
+    create_network(routed, "back")
+    with pytest.raises(InvalidRequest, match="link"):
+        create_service(routed, "web", "back", links=links)
+
+
 def create_fixed(cluster, name="db", ip="10.9.0.5", replicas=1):
     return create_service(cluster, name, "back", replicas, fixed_address=ip)
 
