@@ -22,7 +22,9 @@ if _CAUGHT is signal.default_int_handler:
 os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
 
 
-_ALLOCATIONS_PER_COLLECTION = 100_000  # more than a command's imports, which leave no garbage
+# Importing modules leaves no garbage, so this threshold is high enough that the garbage collector
+# doesn't run during imports.
+_ALLOCATIONS_PER_COLLECTION = 100_000
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -34,7 +36,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
     signal.signal(signal.SIGINT, _CAUGHT)
     exit_code = swarmctl(argv)
-    gc.freeze()  # Otherwise Python would search all objects for garbage several times at exit.
+    gc.freeze()  # Freezing avoids several full garbage collections when the interpreter exits.
     return exit_code
 
 

@@ -29,7 +29,7 @@ DOCKER_KINDS = (
 )  # fmt: skip
 KINDS = tuple(sorted((*DOCKER_KINDS, "task")))
 FILTERS = (*KINDS, "event", "label", "scope", "type")
-# In Docker, these events belong to one engine and not to the swarm.
+# Docker reports these event types and actions with the scope "local" instead of "swarm".
 _LOCAL_KINDS = ("container", "image", "volume")
 _LOCAL_ACTIONS = ("connect", "disconnect")
 
@@ -102,7 +102,8 @@ def _scope_of(event: api.ClusterEvent) -> str:
 def _is_about(event: api.ClusterEvent, kind: str, reference: str) -> bool:
     """Return True if the event is about the given object.
 
-    A task's events also match its service and its node, and a container's match its image.
+    A task's events also match its service and its node, and a container's events also match its
+    image.
     """
     attributes = event.attributes
     if event.kind == "task" and kind in ("service", "node"):

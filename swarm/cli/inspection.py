@@ -100,7 +100,7 @@ def _container_json(client: Client, reference: str) -> Json:
     """
     container = find_container(client, reference)
     service_id = container.service.id
-    # swarmctl knows a container by the id of its service.
+    # swarmctl uses the ID of a container's service as the container ID.
     shown = container_to_json(container) | {"Id": service_id}
     if container.task is None:
         spec = codec.to_json(container.spec.task)

@@ -108,7 +108,8 @@ def env(folder: str | None) -> None:
     # Docker's clients take only one address, so choose a manager that is running.
     manager = next(filter(processes.find_daemon, cluster.managers), cluster.managers[0])
     click.echo(f"export DOCKER_HOST={shlex.quote(f'unix://{manager.docker_socket}')}")
-    # Without this, `docker build` uses buildx if it is installed, and not the cluster.
+    # With BuildKit enabled, `docker build` would use the buildx plugin, if installed, instead of
+    # the cluster's builder.
     click.echo("export DOCKER_BUILDKIT=0")
     option = f" --dir {shlex.quote(folder)}" if folder else ""
     click.echo(f'# Run this: eval "$(swarmctl local env{option})"')

@@ -188,7 +188,7 @@ def remove_volumes(
 def prune_volumes(
     client: Client, should_prune: Callable[[int, Mapping[str, str]], bool], *, every: bool
 ) -> tuple[list[tuple[api.Volume, int]], list[str]]:
-    """Remove unused anonymous volumes, or `every` unused one.
+    """Remove unused anonymous volumes. If `every` is True, also remove unused named volumes.
 
     Return each removed volume with the bytes freed, and an error line for each failure.
     """

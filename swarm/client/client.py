@@ -179,12 +179,12 @@ class Tasks(_Calls):
         return self._connection.exchange(lambda s: s.control.Attach, inputs)
 
     def stat_path(self, task_id: str, path: str) -> api.PathStat:
-        """Describe a path in a task's container. Raise NotFoundError if it doesn't exist."""
+        """Return file metadata for a path in a task's container. Raise NotFoundError if missing."""
         [only] = self._read_files(api.ReadFilesRequest(task_id=task_id, path=path, stat_only=True))
         return only.stat
 
     def read_files(self, task_id: str, path: str) -> tuple[api.PathStat, Iterator[bytes]]:
-        """Describe a path in a task's container, and return the chunks of a tar archive of it."""
+        """Return the metadata of a path in a task's container, and its content as tar chunks."""
         pieces = self._read_files(api.ReadFilesRequest(task_id=task_id, path=path))
         return next(pieces).stat, (piece.data for piece in pieces)
 
@@ -217,7 +217,7 @@ class Images(_Calls):
         return self._connection.call(lambda s: s.control.GetImage, request)
 
     def fetch(self, reference: str) -> api.Image:
-        """Return an image once the node of the connected manager has a complete copy."""
+        """Wait until the connected manager's node has a full copy of the image, and return it."""
         request = api.GetImageRequest(reference=reference, fetch=True)
         return self._connection.call_once(
             lambda s: s.control.GetImage(request, _LOAD_TIMEOUT_S), current=True
@@ -243,7 +243,7 @@ class Images(_Calls):
         return self._connection.follow(lambda s: s.control.PullImage, request, resume=False)
 
     def push(self, reference: str, *, registry_auth: str = "") -> Iterator[api.ImageProgress]:
-        """Upload an image to the registry in its name, and yield the progress."""
+        """Push an image to the registry that `reference` names, and yield progress messages."""
         request = api.PushImageRequest(reference=reference, registry_auth=registry_auth)
         return self._connection.follow(lambda s: s.control.PushImage, request, resume=False)
 
@@ -274,7 +274,10 @@ class Registry(_Calls):
         self._connection.call(lambda s: s.control.UpdateRegistry, request)
 
     def create_certificate(self, csr_pem: bytes) -> bytes:
-        """Return a server certificate for the registry. This works only on a manager's socket."""
+        """Have a server certificate issued for the registry, and return it as PEM.
+
+        This call works only over a manager's unix socket.
+        """
         request = api.CreateRegistryCertificateRequest(csr_pem=csr_pem)
         answer = self._connection.call(lambda s: s.control.CreateRegistryCertificate, request)
         return answer.certificate_pem

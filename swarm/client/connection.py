@@ -84,8 +84,8 @@ class Stubs:
 class Connection:
     """A connection to the managers with automatic failover. Use it as a context manager.
 
-    Set `short_lived` in a process that makes a few calls and exits. On unix sockets, it then avoids
-    importing the gRPC library.
+    Set `short_lived` in a process that makes a few calls and exits. Calls over a unix socket then
+    avoid the slow import of the gRPC library.
     """
 
     def __init__(
@@ -170,7 +170,10 @@ class Connection:
             raise from_rpc_error(error) from error
 
     def call_once(self, call: Callable[[Stubs], Response], *, current: bool = False) -> Response:
-        """Run `call` without retries, against the first endpoint or else the `current` one."""
+        """Run `call` once against the first endpoint, without retries.
+
+        If `current` is True, use the endpoint that the connection is currently using instead.
+        """
         try:
             return call(self._get_stubs(None if current else 0))
         except CallError as error:

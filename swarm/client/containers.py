@@ -1,4 +1,4 @@
-"""Find and watch the cluster's containers. `swarm.model.containers` says what a container is."""
+"""Find and watch the cluster's containers, as defined in `swarm.model.containers`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ _SHORT_ID_LENGTH = 12
 
 
 def list_containers(client: Client, *, with_tasks: bool = False) -> list[Container]:
-    """Return the containers, newest first. `with_tasks` adds the started tasks of services."""
+    """Return the standalone containers, newest first.
+
+    With `with_tasks`, also return a container for each started task of an ordinary service.
+    """
     services = [view for view in client.services.list() if is_container(view.spec)]
     service_ids = None if with_tasks else [view.service.id for view in services]
     tasks = client.tasks.list(service_ids=service_ids) if with_tasks or services else ()
@@ -42,14 +45,15 @@ def _has_own_container(view: api.TaskView) -> bool:
 
 
 def read_container(client: Client, view: api.ServiceView) -> Container:
-    """Return the container that a service of `run` stands for."""
+    """Fetch the tasks of a service that `run` created, and return it as a Container."""
     return Container.of_service(view, client.tasks.list(service_ids=[view.service.id]))
 
 
 def get_container(client: Client, reference: str) -> Container:
-    """Find a container by its name, its id or the start of its id, or raise NotFoundError.
+    """Find a container by name, ID or ID prefix.
 
-    The id of a task is not the id of its container, as in Docker.
+    As in Docker, a task's ID doesn't identify its container. Raise NotFoundError if nothing
+    matches, or AmbiguousError if a prefix matches several containers.
     """
     reference = reference.removeprefix("/")
     object_id = object_id_of(reference)
@@ -76,7 +80,7 @@ def get_container(client: Client, reference: str) -> Container:
 def get_by_container_name(client: Client, name: str) -> api.ServiceView:
     """Find the service that has this `container_name` in its Compose file.
 
-    Raise NotFoundError, or AmbiguousError if several stacks use the name.
+    Raise NotFoundError if there is none, or AmbiguousError if several stacks use the name.
     """
     services = client.services.list()
     found = [v for v in services if v.spec.annotations.labels.get(CONTAINER_NAME_LABEL) == name]
@@ -92,16 +96,16 @@ def get_by_container_name(client: Client, name: str) -> api.ServiceView:
 
 @dataclass
 class Runs:
-    """A container's tasks by id, as a watch has reported them. Tasks that have ended are kept."""
+    """The watched state of a container's tasks. Finished tasks are kept even after deletion."""
 
     tasks: dict[str, api.Task] = field(default_factory=dict[str, api.Task])
-    # The ids of the tasks that the cluster still has.
+    # The IDs of the tasks that haven't been deleted from the cluster's store.
     stored_ids: set[str] = field(default_factory=set[str])
     has_service: bool = False
 
 
 def watch_briefly(client: Client, container: Container, timeout_s: float) -> Iterator[Runs]:
-    """Yield what `watch_container` yields, but end after `timeout_s` seconds at the latest."""
+    """Like `watch_container`, but stop after at most `timeout_s` seconds."""
     watching, deadline = client.clone(), time.monotonic() + timeout_s
     timer = threading.Timer(timeout_s, watching.close)
     timer.daemon = True
@@ -117,7 +121,7 @@ def watch_briefly(client: Client, container: Container, timeout_s: float) -> Ite
 
 
 def watch_container(client: Client, container: Container) -> Iterator[Runs]:
-    """Yield a container's runs now and after each change, until the container is removed."""
+    """Yield a container's tasks now and after each change, until the container is removed."""
     only = None if container.is_standalone or container.task is None else container.task.task
     runs, is_listed = Runs(), False
 

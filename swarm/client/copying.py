@@ -33,7 +33,7 @@ def copy_to_task(
     follow_link: bool = False,
     keep_owner: bool = False,
 ) -> None:
-    """Copy a local file or folder into a task's container, or raise SwarmError.
+    """Copy a local file or folder into a task's container. Raise SwarmError if the copy fails.
 
     With `follow_link`, copy the file that `source` links to. The copies belong to root, unless
     `keep_owner` is set.
@@ -64,7 +64,7 @@ def copy_from_task(
     follow_link: bool = False,
     keep_owner: bool = False,
 ) -> None:
-    """Copy a file or folder out of a task's container, or raise SwarmError.
+    """Copy a file or folder out of a task's container. Raise SwarmError if the copy fails.
 
     With `follow_link`, copy the file that `source` links to. The copies belong to the calling user,
     unless `keep_owner` is set.
@@ -76,10 +76,13 @@ def copy_from_task(
         folder, name = _choose_place(source, found.mode, target, target_mode)
         top = Path(folder).resolve(strict=True) / name
         with tarfile.open(fileobj=io.BufferedReader(_Chunks(chunks)), mode="r|") as archive:
-            archive.extraction_filter = lambda member, _: member  # `_relocate` is stricter.
+            # Disable tarfile's own safety filter, because `_relocate` applies stricter checks.
+            archive.extraction_filter = lambda member, _: member
             members = (_relocate(m, found.name, top, keep_owner=keep_owner) for m in archive)
             archive.extractall("/", _make_links(members), numeric_owner=True)  # noqa: S202
-        for _ in chunks:  # The stream's end says whether the archive was complete.
+        # Drain the stream, because an incomplete archive is only reported by the call's final
+        # status.
+        for _ in chunks:
             pass
     except (OSError, tarfile.TarError) as error:
         why = getattr(error, "strerror", None) or error
@@ -96,7 +99,10 @@ def _find_path(client: Client, task_id: str, path: str) -> api.PathStat | None:
 def _choose_place(
     source: str, source_mode: int, target: str, target_mode: int | None
 ) -> tuple[str, str]:
-    """Return the folder and the name of the copy. `target_mode` is None for a new target."""
+    """Return the destination folder and file name for a copy.
+
+    `target_mode` is the target's `st_mode`, or None if the target doesn't exist.
+    """
     is_folder = stat.S_ISDIR(source_mode)
     if target_mode is not None and stat.S_ISDIR(target_mode):
         name = posixpath.basename(source.rstrip("/"))
@@ -122,7 +128,8 @@ def _relocate(
 
     def place(name: str) -> Path:
         relative = posixpath.relpath(f"/{name.lstrip('/')}", f"/{top_name}")
-        # Even a link that stays inside is refused, because a later entry can point it elsewhere.
+        # Reject any path that passes through a symlink, even one that points inside `top`. A later
+        # archive entry could redirect that symlink.
         folders = (top / parent for parent in Path(relative).parents)
         if relative.split("/")[0] == ".." or any(folder.is_symlink() for folder in folders):
             raise SwarmError(f"The container sent the file {name}, which is outside of {top}.")
@@ -143,9 +150,10 @@ def _relocate(
 
 
 def _make_links(members: Iterator[tarfile.TarInfo]) -> Iterator[tarfile.TarInfo]:
-    """Create the links among the relocated entries, and yield the other entries.
+    """Create the archive's hard links and symlinks directly, and yield all other entries.
 
-    If tarfile fails to create a link, it extracts an earlier entry in its place and follows that.
+    Leaving links to tarfile is unsafe. If it fails to create a link, it extracts the entry that the
+    link refers to instead, which can make it follow a symlink.
     """
     for member in members:
         path = Path("/", member.name)

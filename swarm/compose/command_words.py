@@ -1,7 +1,7 @@
 """Split a command that is written as one string into its words.
 
-Neither of Docker's tools uses a shell for this, and neither follows POSIX. `docker compose` has the
-rules of mattn/go-shellwords, and `docker stack deploy` those of google/shlex.
+`docker compose` follows the rules of mattn/go-shellwords, and `docker stack deploy` follows
+google/shlex. Neither runs a shell, and both differ from POSIX word splitting.
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ from swarm.compose.dialect import Dialect
 _QUOTED = r"""'(?P<single>[^']*)'|"(?P<double>(?:[^"\\]|\\.)*)"|(?P<escape>\\.)"""
 _SPACE = r"(?P<space>[ \t\r\n]+)"
 _PIECE_BY_DIALECT = {
-    # A substitution stays one word. An operator ends the command, and so does the 2 of "2>".
+    # A command substitution such as $(a b) is not split. A shell operator ends the command, and a
+    # file descriptor number such as the 2 in "2>" counts as part of the operator.
     Dialect.COMPOSE: re.compile(
         rf"{_SPACE}|{_QUOTED}|(?P<operator>[;&|<>]|(?<!\S)[0-9]+>)"
         r"""|(?P<plain>\$\([^)]*\)|`[^`]*`|[^'"\\])""",

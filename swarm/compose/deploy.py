@@ -31,9 +31,9 @@ _MODES = {m: m for m in ("replicated", "global", "replicated-job", "global-job")
 
 
 def apply_restart(task: api.TaskSpec, fields: Fields, default: str) -> None:
-    """Set a task's restart policy from the `restart` key, or raise ComposeError.
+    """Set a task's restart policy from the `restart` key. Raise ComposeError if it is invalid.
 
-    If the key is missing and `default` is empty, the cluster's default applies.
+    If the key is missing, use `default`. If that is empty too, the cluster's default applies.
     """
     written = fields.text("restart") or default
     if not written:

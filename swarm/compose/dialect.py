@@ -1,13 +1,13 @@
-"""The two ways in which Docker reads the same file."""
+"""The two dialects of the Compose format: `docker compose` and `docker stack deploy`."""
 
 from enum import Enum, auto
 
 
 class Dialect(Enum):
-    """Says whose rules apply if `docker compose` and `docker stack deploy` disagree.
+    """Selects whether a file is interpreted as by `docker compose` or by `docker stack deploy`.
 
-    They differ in the default restart policy, in `depends_on`, in a `$` within a variable's
-    default, and in how they split a command into words.
+    The two differ in the default restart policy, in whether `depends_on` is enforced, in whether a
+    variable's default value may contain variables, and in how a command is split into words.
     """
 
     COMPOSE = auto()

@@ -111,7 +111,7 @@ class Environment:
         return found, left_out
 
     def read_seccomp_profiles(self, services: Iterable[Mapping], folder: str) -> Contents:
-        """Read the files that the services name in `security_opt`, or raise ComposeError."""
+        """Read the seccomp profiles named in `security_opt`. Raise ComposeError if a read fails."""
         found: Contents = {}
         for service in services:
             for option in as_listing(service.get("security_opt"), "security_opt"):

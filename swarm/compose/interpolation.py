@@ -18,7 +18,8 @@ from swarm.compose.tree import Listing, Mapping, Node, Scalar
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _OPERATORS = (":-", ":?", ":+", "-", "?", "+")
-# In a stack file, a default or an error message is plain text that ends at the first brace.
+# For `docker stack deploy`, the text in ${X:-text} or ${X:?text} is literal and ends at the first
+# closing brace.
 _PLAIN_OPERAND = re.compile(rf"\{{({_NAME.pattern}:?[-?])([^}}]*)\}}")
 _DEPTH_MAX = 30
 # Cap the size of interpolated text, since nested variables could otherwise exhaust memory.

@@ -292,7 +292,7 @@ class Loader:
             dialect=self._dialect,
             contents=contents,
             notes=(*unset, *unused, *chosen.notes, *left_out),
-            # `compose run -v` may name a volume that none of the chosen services uses.
+            # Keep all volumes, because `compose run -v` may name one that no selected service uses.
             **sections | {"volumes": _section_entries(tree, "volumes")},
         )
         if self._dialect is Dialect.STACK:

@@ -67,7 +67,7 @@ def _parse_mount(volume: Fields, project: Project, names: Names, notes: list[Not
 
 
 def apply_volume(mount: api.Mount, project: Project, names: Names, notes: list[Note]) -> None:
-    """Replace the name of a declared volume with its name in the cluster and its settings."""
+    """Give a mount the cluster-wide name and the settings of the declared volume it refers to."""
     name = mount.source
     fields = Fields(project.volumes[name], f"volumes.{name}")
     mount.source, is_external = names.of_resource(name, fields)

@@ -32,7 +32,7 @@ def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> Non
             continue
         for published in _published_ports(port):
             config.published_port = published
-            # Files often list a port twice, for "0.0.0.0" and for "::".
+            # Skip duplicates. Compose files often list a port twice, for "0.0.0.0" and for "::".
             if config not in spec.endpoint.ports or not published:
                 spec.endpoint.ports.append(config)
 

@@ -28,9 +28,10 @@ def check_references(project: Project, all_services: dict[str, Mapping]) -> Proj
 def without_start_order(project: Project, every: dict[str, Mapping]) -> Project:
     """Drop the dependencies that only require a service to have started.
 
-    `docker stack deploy` ignores these, and existing stack files rely on that. It rejects the other
-    conditions, so we assume that a file that uses one wants it enforced. `every` holds the services
-    as they were written.
+    `docker stack deploy` ignores these, and existing stack files rely on that. Docker rejects
+    conditions such as `service_healthy` in a stack file, so we assume that they are meant to be
+    enforced. `every` holds all services as written in the file, and decides which dropped
+    dependencies get a warning.
     """
     services: dict[str, Mapping] = {}
     notes = list(project.notes)

@@ -69,7 +69,10 @@ def owned_specs(
 
 
 def build_secrets(build: Fields, project: Project) -> dict[str, bytes]:
-    """Return the content of the secrets in a `build` section by id, or raise ComposeError."""
+    """Return the contents of the secrets that a `build` section uses, keyed by secret ID.
+
+    Raise ComposeError if a secret doesn't come from a file or from a variable that is set.
+    """
     found: dict[str, bytes] = {}
     for entry in build.section_list("secrets"):
         source = entry.text("source")

@@ -92,14 +92,15 @@ def image_of(name: str, node: Mapping, stack: str) -> str:
 def _default_restart(
     node: Mapping, container: api.ContainerSpec, dialect: Dialect, completes: bool
 ) -> str:
-    """Return the policy of a service without `restart`, or "" for Swarm's default.
+    """Return the restart policy for a service with no `restart` key, or "" for Swarm's default.
 
-    With every policy, a task is replaced if its node goes down.
+    Whatever the policy, a task is replaced if its node goes down.
     """
     mode = at_path(node, ("deploy", "mode"))
     if dialect is Dialect.STACK or (isinstance(mode, Scalar) and mode.text != "replicated"):
         return "on-failure" if completes else ""
-    # Docker Compose lets an unhealthy container recover. We stop it, so it needs another try.
+    # Docker Compose leaves an unhealthy container running, so it can recover. We stop unhealthy
+    # containers, so a service with a health check must be restarted on failure.
     is_checked = container.HasField("health_check") and "NONE" not in container.health_check.test
     return "on-failure" if is_checked else "no"
 

@@ -71,7 +71,7 @@ class Stack:
         return [spec.annotations.name for spec in self.services]
 
     def only(self, names: Collection[str]) -> Stack:
-        """Return the stack with just these services, which no longer wait for the others."""
+        """Return a copy with only the named services, and no dependencies on other services."""
         services = [copy_with(spec) for spec in self.services if spec.annotations.name in names]
         for spec in services:
             kept = [needed for needed in spec.depends_on if needed.service_name in names]

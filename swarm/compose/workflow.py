@@ -1,4 +1,4 @@
-"""The keys of a service that only `compose` commands use, and that never reach the cluster."""
+"""Parses the service keys that only `swarmctl compose` uses. They aren't sent to the cluster."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class WatchRule:
 
     path: str
     action: str
-    # The place of `path` in the container, for the actions that sync.
+    # The path in the container that the sync actions copy `path` to.
     target: str
     # Patterns as in .dockerignore, relative to `path`.
     include: list[str]
@@ -44,7 +44,7 @@ class Workflow:
 
 
 def parse_workflow(name: str, service: Mapping, notes: list[Note]) -> Workflow:
-    """Read a service's KEYS, or raise ComposeError."""
+    """Parse a service's `attach`, `pull_policy` and `develop`. Raise ComposeError if invalid."""
     fields = Fields(service.without(*(service.entries.keys() - KEYS)), f"services.{name}")
     pull_policy = fields.text("pull_policy")
     if pull_policy not in _PULL_POLICIES:

@@ -1,7 +1,7 @@
-"""Read two fields of a certificate for display. Nothing here verifies it.
+"""Extract a certificate's subject and public key for display, without verifying it.
 
-The cryptography package could do this, but importing it would add half to the time of `swarmctl
-node inspect`. Source: RFC 5280, section 4.1.
+The cryptography package could do this, but importing it would make `swarmctl node inspect` take
+about 50% longer. Source: RFC 5280, section 4.1.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Docker's containers, as the cluster models them.
+"""Represents services and tasks as Docker containers.
 
-A container of `swarmctl run` or `docker run` is a service with one replica. Each start of it is a
-new task. The tasks of all other services count as containers too, one for each task.
+A standalone container, created by `swarmctl run` or `docker run`, is stored as a service with one
+replica. Each time it starts, it gets a new task. Each task of an ordinary service is also presented
+as a container.
 """
 
 from __future__ import annotations
@@ -21,21 +22,22 @@ STATES = ("created", "dead", "exited", "paused", "removing", "restarting", "runn
 ALIVE_STATES = ("running", "restarting")
 # Docker's client exits with this code if a container could not be started.
 EXIT_NOT_STARTED = 125
-# With `run --rm`, an attached client has the container removed once it has all output. In case the
-# client dies, the cluster also removes the exited container after this delay.
+# With `run --rm`, an attached client removes the container after it has received all output. In
+# case the client dies, the cluster also removes the exited container after this delay.
 REMOVE_AFTER_NS = 30 * NS_PER_SECOND
 
 _DIGITS = "0123456789abcdefghijklmnopqrstuvwxyz"
 _OBJECT_ID_LENGTH = 25
-# A container id is a hash of an object's id, followed by that id as a number. The hash makes short
-# ids differ, and the number lets a full id be looked up directly.
+# A container ID is 31 hex digits of a hash of the service or task ID, followed by that ID encoded
+# in hex. The hash keeps short ID prefixes distinct. The encoded part lets us recover the service or
+# task ID from a full container ID without a search.
 _HASH_DIGITS = 31
 _CONTAINER_ID = re.compile("[0-9a-f]{64}")
 _OBJECT_ID = re.compile("[0-9a-z]{1,25}")
 
 
 def new_container_spec() -> api.ServiceSpec:
-    """Return the spec of a container without a name and an image. It isn't restarted."""
+    """Return the base spec of a standalone container: one replica that is never restarted."""
     spec = api.ServiceSpec(annotations=api.Annotations(labels={RUN_LABEL: "true"}))
     spec.replicated.replicas = 1
     spec.task.restart.condition = api.RESTART_CONDITION_NONE
@@ -57,7 +59,8 @@ def is_stopped(spec: api.ServiceSpec) -> bool:
 def has_virtual_addresses(spec: api.ServiceSpec) -> bool:
     """Return False if the service's name resolves to the addresses of its tasks.
 
-    A container with a fixed address has no virtual one, which could be another's fixed address.
+    A container with a fixed IP gets no virtual IP, because the allocated address could collide with
+    the fixed IP of another container.
     """
     is_fixed = is_container(spec) and fixed_addresses_of(spec.task.networks)
     return spec.endpoint.mode != api.ENDPOINT_MODE_DNSRR and not is_fixed
@@ -76,7 +79,7 @@ def container_id_of_task(task: api.Task, spec: api.ServiceSpec) -> str:
 
 
 def object_id_of(container_id: str) -> str:
-    """Return the service or task id behind a full container id, or "" for any other text."""
+    """Return the service or task ID encoded in a full container ID, or "" if it isn't one."""
     if not _CONTAINER_ID.fullmatch(container_id):
         return ""
     number = int(container_id[_HASH_DIGITS:], 16)
@@ -105,7 +108,7 @@ def has_started(task: api.Task) -> bool:
 
 
 def latest_run(tasks: Iterable[api.TaskView]) -> api.TaskView | None:
-    """Return a container's newest task. A task that was cancelled before it ran comes last."""
+    """Return a container's newest task, preferring tasks that weren't cancelled before starting."""
 
     def rank(view: api.TaskView) -> tuple[bool, int]:
         return not was_cancelled(view.task), view.task.meta.created_at_ns
@@ -123,7 +126,7 @@ def was_cancelled(task: api.Task) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Container:
-    """One container. `task` is its latest run, or None if it has none."""
+    """A Docker-style view of a container. `task` is its most recent task, if it has one."""
 
     service: api.Service
     spec: api.ServiceSpec
@@ -152,7 +155,7 @@ class Container:
 
     @property
     def is_standalone(self) -> bool:
-        """False for a task of an ordinary service."""
+        """True if `run` or `create` made this container, False for an ordinary service's task."""
         return is_container(self.spec)
 
     @property
@@ -166,13 +169,13 @@ class Container:
 
     @property
     def command(self) -> list[str]:
-        """The command line. The part that comes from the image is known once the task has run."""
+        """The full command line. The image's default part is missing until the task has started."""
         own = self.spec.task.container
         return [*(own.command or self.status.container.image_command), *own.args]
 
     @property
     def ports(self) -> Sequence[api.PortConfig]:
-        """The published ports, which a container has only while it runs."""
+        """The published ports. This is empty unless the container is running or restarting."""
         return self.service.ports if self.state in ALIVE_STATES else ()
 
     @property
@@ -210,12 +213,13 @@ class Container:
 
     @property
     def health(self) -> str:
-        """Docker's word for the result of the health check, or "none" if there is no check."""
+        """The health status: "starting", "healthy", "unhealthy", or "none" if there is no check."""
         if self.status.container.health:
             return self.status.container.health if self.state == "running" else "unhealthy"
         if list(self.spec.task.container.health_check.test[:1]) in ([], ["NONE"]):
             return "none"
-        # Agents of older versions don't report health, but run a task only while it is healthy.
+        # Older agents don't report health. Infer it from the task's state, which is RUNNING only
+        # while the task is healthy.
         is_up = self.status.state == api.TASK_STATE_RUNNING
         return "healthy" if is_up else "unhealthy" if self.state == "exited" else "starting"
 

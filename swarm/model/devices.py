@@ -9,7 +9,7 @@ import re
 from swarm import api
 
 ALL_DEVICES = -1
-# A name of the Container Device Interface is VENDOR/CLASS=NAME, such as "nvidia.com/gpu=all".
+# A Container Device Interface (CDI) name is VENDOR/CLASS=NAME, such as "nvidia.com/gpu=all".
 _CDI_NAME = re.compile(r"[A-Za-z][\w.-]*/[A-Za-z][\w.-]*=\w[\w.:-]*")
 _PERMISSIONS = re.compile(r"[rwm]{1,3}")
 

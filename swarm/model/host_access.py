@@ -1,7 +1,8 @@
-"""The kinds of access to its machine that a task gets only if the node allows them.
+"""Host access, such as privileged mode or devices, which a node must explicitly allow.
 
-A node lists them in `swarmd --allow`. The scheduler and the agent both compare that list with what
-a task needs. This prevents accidents only, because a task may still mount any folder of the node.
+`swarmd --allow` lists the kinds of access that a node allows. The scheduler and the agent both
+check a task against that list. This prevents accidents but is not a security boundary, because a
+task can still bind-mount any folder of the node.
 """
 
 from collections.abc import Collection, Iterable
@@ -11,7 +12,8 @@ from swarm.model.networks import HOST, predefined_network_of
 
 KINDS = ("privileged", "devices", "host-network", "host-pid", "host-ipc")
 ALLOW_HELP = f"Allow host access: {', '.join(KINDS)} or all"
-# "privileged" also allows the namespaces, because a privileged container can enter them anyway.
+# "privileged" implies "host-pid" and "host-ipc", because a privileged container can enter those
+# namespaces anyway.
 _GROUPS = {"all": KINDS, "privileged": ("privileged", "host-pid", "host-ipc")}
 
 
@@ -39,5 +41,5 @@ def needed_access(task: api.TaskSpec) -> tuple[str, ...]:
 
 
 def missing_access(needed: Iterable[str], allowed: Collection[str]) -> str:
-    """Return the needed kinds that a node doesn't allow, as a value for `--allow`, or ""."""
+    """Return the `needed` kinds of access that aren't `allowed`, as a comma-separated list."""
     return ",".join(kind for kind in needed if kind not in allowed)

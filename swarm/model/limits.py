@@ -62,24 +62,25 @@ AUX_ADDRESSES_MAX = 64
 NETWORKS_PER_SERVICE_MAX = 128
 # A service's aliases are capped because they are resent to agents whenever a task starts or stops.
 ALIASES_MAX = 100
-# The addresses on which a service publishes one port are capped because each pair is compared.
+# The host IPs per published port are capped because the overlap check compares every pair.
 ADDRESSES_PER_PORT_MAX = 16
-# A node reports only this many ports that it can't listen on, to keep its description small.
+# A node reports at most this many ports that it failed to bind, to keep its description small.
 PORT_FAULTS_MAX = 20
 
-# A Dockerfile is read into memory by whoever parses it.
+# A Dockerfile's size is capped because the whole file is parsed in memory.
 DOCKERFILE_BYTES_MAX = 8 << 20
-# The Engine API keeps a build context in a temporary file until the build ends.
+# A build context is capped because the Engine API stores it in a temporary file during the build.
 BUILD_CONTEXT_BYTES_MAX = 16 << 30
-# buildah receives a build secret in a variable, and Linux limits each variable to 128 KiB.
+# Build secrets are passed to buildah in environment variables, which Linux limits to 128 KiB each.
 BUILD_SECRET_BYTES_MAX = 100 << 10
-# The limit for one uploaded image archive or layer. Large machine learning images have 30 GiB.
+# The limit for one uploaded image archive or layer. Large machine learning images reach 30 GiB.
 IMAGE_BYTES_MAX = 128 << 30
 # The limit on a pushed image's blobs leaves room for Docker's 127 layers on 16 platforms.
 IMAGE_BLOBS_MAX = 2_100
-# Unfinished uploads to one manager's registry. Docker uploads five layers at a time.
+# The limit on unfinished uploads to one manager's registry. A Docker client runs five at a time.
 REGISTRY_UPLOADS_MAX = 1_000
-# The registry's tokens and added hosts are capped because they are part of the cluster's row.
+# The registry's tokens and extra host names are capped because they are stored in the Cluster
+# object.
 REGISTRY_TOKENS_MAX = 200
 REGISTRY_HOSTS_MAX = 16
 

@@ -19,7 +19,10 @@ class Login:
 
     @classmethod
     def from_json(cls, fields: Mapping[str, Any]) -> Login | None:
-        """Read Docker's AuthConfig, with keys in any case. Return None if it has no secret."""
+        """Parse Docker's AuthConfig JSON, ignoring the case of keys.
+
+        Return None if it has neither a password nor an identity token.
+        """
         names = ("username", "password", "identitytoken")
         login = cls(*(_text(fields, name) for name in names))
         return login if login.password or login.identity_token else None

@@ -16,7 +16,7 @@ CONFIG_TYPES = (CONFIG_TYPE, "application/vnd.docker.container.image.v1+json")
 
 
 def media_type_of(manifest: Mapping[str, Any]) -> str:
-    """Return the media type of a manifest or index. OCI's formats may leave it out."""
+    """Return the media type of a manifest or index. If `mediaType` is missing, assume OCI."""
     implied = INDEX_TYPES[0] if "manifests" in manifest else MANIFEST_TYPE
     return str(manifest.get("mediaType") or implied)
 

@@ -70,8 +70,8 @@ def ingress_ports(ports: Iterable[api.PortConfig]) -> list[api.PortConfig]:
 def parse_host_ip(text: str) -> str:
     """Return the value of `PortConfig.host_ip` for an address such as "127.0.0.1" or "[::1]".
 
-    "0.0.0.0" and "::" mean every address and become "". Raise ValueError for anything else that
-    a node can't listen on.
+    "0.0.0.0" and "::" mean every address and become "". Raise ValueError if the address is invalid,
+    is multicast, or has an IPv6 zone.
     """
     if not text:
         return ""
@@ -87,7 +87,7 @@ def parse_host_ip(text: str) -> str:
 
 
 def format_host_port(host_ip: str, port: int | str) -> str:
-    """Return "80", "127.0.0.1:80" or "[::1]:80"."""
+    """Format a port and optional host IP, as in "80", "127.0.0.1:80" or "[::1]:80"."""
     if not host_ip:
         return str(port)
     return f"[{host_ip}]:{port}" if ":" in host_ip else f"{host_ip}:{port}"
@@ -109,5 +109,5 @@ def primary_ip_of(addresses: Iterable[api.NetworkAddress]) -> str:
 
 
 def registry_port(join_port: int) -> int:
-    """Return the TCP port of a manager's registry. By default it is 2381, just above etcd's."""
+    """Return the TCP port of a manager's registry. The default, 2381, avoids etcd's 2379-2380."""
     return join_port + 4

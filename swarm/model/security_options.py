@@ -17,8 +17,9 @@ def parse_security_options(
 ) -> api.Privileges:
     """Parse options such as "no-new-privileges" and "seccomp=unconfined".
 
-    `read_profile` turns the value of "seccomp=" into the profile's JSON. The default suits Docker's
-    Engine API, whose clients have already read the file. Raise ValueError for an unknown option.
+    `read_profile` turns the value of "seccomp=" into the profile's JSON. By default the value
+    itself is the JSON, because Engine API clients send the file's content. Raise ValueError for an
+    unknown option.
     """
     privileges = api.Privileges()
     for option in options:

@@ -15,7 +15,7 @@ ANONYMOUS_LABEL = "com.docker.volume.anonymous"
 RUN_LABEL = "swarm.run"
 # This label holds the `container_name` of a service in a Compose file.
 CONTAINER_NAME_LABEL = "swarm.container-name"
-# On a container of `compose run`, this label holds the name of the service that it was made of.
+# On a one-off container from `compose run`, this label names the service that it is based on.
 ONE_OFF_OF_LABEL = "swarm.one-off-of"
 # The network that a stack's services join if they don't list any networks.
 DEFAULT_NETWORK = "default"

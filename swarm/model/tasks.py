@@ -43,5 +43,6 @@ def container_name_of(task: api.Task) -> str:
 
 def has_exited(task: api.Task) -> bool:
     """Return True if the task's program was started and has ended with an exit code."""
-    # A program that can't be started gets an exit code too, such as 127 if it doesn't exist.
+    # Check the message too, because a program that fails to start also gets an exit code, such as
+    # 127.
     return task.status.container.HasField("exit_code") and task.status.message != "starting"

@@ -39,15 +39,20 @@ class AttachedUp:
     aborts_on: Callable[[int], bool]
     exit_code_from: str
     timeout_s: int | None
-    # While files are watched, a change can bring a stopped service back.
+    # With `--watch`, the run continues after all services stop, because a file change can restart
+    # them.
     is_watching: bool
     _abort_code: int | None = None
     _selected_code: int | None = None
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def run(self) -> int:
-        """Return Docker Compose's exit code. Raise CliError if a service can't start."""
-        # A script's background job starts with SIGINT ignored. Docker Compose stops on it anyway.
+        """Stream the services' output until the run ends, and return the command's exit code.
+
+        Raise CliError if a service can't start.
+        """
+        # A shell script starts background jobs with SIGINT ignored. Install the handler explicitly,
+        # so that SIGINT still stops the services, as it does in Docker Compose.
         stopping = (signal.SIGINT, signal.SIGTERM)
         previous = {n: signal.signal(n, signal.default_int_handler) for n in stopping}
         try:

@@ -1,4 +1,4 @@
-"""The `cp` and `top` subcommands of `swarmctl compose`, which reach into a service's containers."""
+"""`swarmctl compose cp` and `top`: copy files and list processes in a service's containers."""
 
 from __future__ import annotations
 

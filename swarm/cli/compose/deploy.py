@@ -74,7 +74,10 @@ def locate_errors(stack: Stack) -> Generator[None]:
 def resolve_images(
     client: Client, stack: Stack, when: str, login: Callable[[str], str] | None = None
 ) -> None:
-    """Pin the images that the stack doesn't build. `when` is the value of `--resolve-image`."""
+    """Pin the services' image tags to digests, except for images that the stack builds.
+
+    `when` is the value of `--resolve-image`: "always", "changed" or "never".
+    """
     running = services_of(client, stack.name)
     specs = _pulling_services(stack) if when == "always" else keep_images(stack, running)
     if when != "never":
@@ -86,8 +89,8 @@ def resolve_images(
 def keep_images(stack: Stack, running: Iterable[api.ServiceView]) -> list[api.ServiceSpec]:
     """Reuse the deployed image for services whose `image` setting hasn't changed.
 
-    The image is kept even if its tag now points to a newer one. Return the services whose setting
-    is new. Services that build their own image are skipped.
+    The image is kept even if its tag now points to a newer one. Return the specs of the services
+    that are new or whose `image` has changed. Services that build their own image are skipped.
     """
     before = {view.service.name: view.spec for view in running}
     changed: list[api.ServiceSpec] = []

@@ -91,7 +91,10 @@ def _remove_services(client: Client, services: Sequence[api.ServiceView]) -> Non
 
 
 def _remove_images(client: Client, stack: Stack, *, only_local: bool) -> None:
-    """Remove the images that the cluster stores. As in Docker, one that is in use stays."""
+    """Remove the stack's images from the cluster. Print a warning for an image that is in use.
+
+    With `only_local`, remove only the images that the stack builds under their default name.
+    """
     local = [one.image for one in stack.builds if one.image == f"{stack.name}-{one.service}"]
     images = local if only_local else [spec.task.container.image for spec in stack.services]
     for image in dict.fromkeys(images):
@@ -124,7 +127,10 @@ def _wait_for_tasks(client: Client, services: Sequence[api.ServiceView]) -> None
 
 
 def _remove_volumes_of(client: Client, stack: str, names: Collection[str] | None) -> None:
-    """Remove the stack's volumes, or those in `names`. Raise CliError if one is still in use."""
+    """Remove the stack's volumes. If `names` is given, remove only the volumes that it lists.
+
+    Raise CliError if a volume is still in use.
+    """
     copies: dict[str, list[api.Volume]] = {}
     for found in all_volumes(client):
         if stack_of(found.labels) == stack and (names is None or found.name in names):

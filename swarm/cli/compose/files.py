@@ -169,8 +169,9 @@ class ComposeOptions:
         """Return the project's deployed services, optionally filtered by `names`.
 
         If the project name is already known, pass it as `project` to avoid rereading the files.
-        With `one_offs`, include the containers that `compose run` made of these services. Raise
-        CliError for a name that is neither deployed nor in the files.
+        With `one_offs`, also return the one-off containers that `compose run` created from these
+        services. Raise CliError if a named service is neither deployed nor defined in the Compose
+        files.
         """
         project = project or self.name
         found = [
@@ -184,7 +185,7 @@ class ComposeOptions:
         return [view for name, view in found if not wanted or name in wanted]
 
     def require_services(self, names: Sequence[str], project: str = "") -> list[api.ServiceView]:
-        """Like `find_services`, but raise CliError if none of them is deployed."""
+        """Return the deployed services that match `names`. Raise CliError if there are none."""
         found = self.find_services(names, project)
         if names and not found:
             raise CliError(f'service "{names[0]}" is not running')

@@ -59,10 +59,13 @@ image_flags = option_group(
 def provide_images(
     session: Session, stack: Stack, *, build: bool | None, pull: str, quiet: bool
 ) -> None:
-    """Build and pull a stack's images before it is deployed, or raise SwarmError.
+    """Build and pull a stack's images before it is deployed. Raise SwarmError if that fails.
 
-    If `build` is None, only missing images and those with `pull_policy: build` are built. If `pull`
-    is "policy", `pull_policy` decides. Nodes pull missing images themselves.
+    If `build` is True, build all images. If it is False, build none. If it is None, build only
+    missing images and those with `pull_policy: build`.
+
+    `pull` is the value of `--pull`, and "policy" means each service's own `pull_policy`. Only
+    "always" pulls an image here, because nodes pull missing images themselves.
     """
     client = session.client
     policies = {name: flow.pull_policy for name, flow in stack.workflows.items()}
@@ -196,7 +199,7 @@ def images(
 
 
 def _describe_image(client: Client, name: str) -> dict[str, object]:
-    """Return an image's columns. The id and size are known only if the cluster stores it."""
+    """Return the table cells for an image. Its ID and size are known only if the cluster has it."""
     stored = find_image(client, name)
     tagged = reference.parse(name.partition("@")[0]).with_default_tag().familiar
     repository, _, tag = tagged.rpartition(":")

@@ -1,4 +1,4 @@
-"""Print the output and the exits of a project's containers, for `compose up`."""
+"""Print the logs and exit codes of a project's containers, for `compose up`."""
 
 from __future__ import annotations
 
@@ -15,15 +15,16 @@ from swarm.cli.service.logs import LogWriter, follow_logs
 from swarm.client import Client, SwarmError
 from swarm.model.tasks import has_exited, is_terminal
 
-# The last lines of a task that has ended never arrive if its node has just gone down.
+# How long to wait for the rest of a finished task's log. The wait needs a limit, because the lines
+# never arrive if the task's node has just gone down.
 _LAST_LINES_S = 30.0
 
 
 class ProjectOutput:
-    """Streams the log of each task of the `attached` services, except those in `old_task_ids`.
+    """Streams the logs of the `attached` services' tasks, except the tasks in `old_task_ids`.
 
-    Each task has a stream of its own, which ends with the task. This is how an exit is printed
-    after the task's last line.
+    Each task has a separate log stream, which ends when the task does. This lets us print the exit
+    code after the task's last log line.
     """
 
     def __init__(
@@ -47,9 +48,9 @@ class ProjectOutput:
         self._is_pipe_closed = False
 
     def update(self, states: Sequence[ServiceState]) -> list[tuple[ServiceState, api.Task]]:
-        """Follow the tasks that have started. Return those that have exited since the last call.
+        """Stream the logs of newly started tasks. Return the tasks that exited since the last call.
 
-        Raise BrokenPipeError if nobody reads the output any more.
+        Raise BrokenPipeError if stdout is a pipe whose reader has closed it.
         """
         if self._is_pipe_closed:
             raise BrokenPipeError

@@ -1,7 +1,7 @@
 """`swarmctl compose run`: runs a one-off container with the settings of a service.
 
-The container is one more service of the stack, marked like those of `swarmctl run`. It is deployed
-together with its dependencies, networks, secrets and configs.
+The container is deployed as an extra service in the stack, with the label that `swarmctl run` puts
+on its containers. Its dependencies, networks, secrets and configs are deployed with it.
 """
 
 from __future__ import annotations
@@ -40,7 +40,8 @@ from swarm.compose.project import Project
 from swarm.model.containers import REMOVE_AFTER_NS
 from swarm.model.stacks import CONTAINER_NAME_LABEL, ONE_OFF_OF_LABEL, RUN_LABEL
 
-# With the 13 characters of "-run-" and a random suffix, a name stays within its limit of 63.
+# A generated name is the service name plus "-run-" and 8 random characters. The service name is
+# truncated to this length, so that the result fits the limit of 63 characters.
 _NAME_START_MAX = 50
 
 
@@ -102,7 +103,7 @@ def run(options: ComposeOptions, service: str, command: tuple[str, ...], **flags
     _apply_settings(one_off.task.container, project, flags)
     client, name = options.session.client, one_off.annotations.name
     _check_name_free(client, name, stack.names)
-    # Only the container's own output goes to stdout, where scripts read it.
+    # Send build output to stderr, because scripts expect only the container's output on stdout.
     with redirect_stdout(sys.stderr):
         deployment = Deployment.prepare(options.session, stack, flags)
     specs = [one_off if spec.annotations.name == original else spec for spec in stack.services]
@@ -123,7 +124,11 @@ def run(options: ComposeOptions, service: str, command: tuple[str, ...], **flags
 
 
 def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.ServiceSpec:
-    """Return the spec of a single container that isn't restarted and takes no traffic."""
+    """Derive the spec of a one-off container from a service's spec.
+
+    The container is never restarted. It gets the service's published ports and network aliases only
+    if the flags ask for them.
+    """
     spec = api.ServiceSpec(
         annotations=original.annotations, task=original.task, depends_on=original.depends_on
     )
@@ -144,7 +149,8 @@ def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.Servi
         if not flags["use_aliases"]:
             network.ClearField("aliases")
     container = spec.task.container
-    # The service's health check would fail for another command, and so stop the container.
+    # Disable the service's health check. It would probably fail while a different command is
+    # running, and the container would then be stopped.
     container.health_check.CopyFrom(api.HealthCheck(test=["NONE"]))
     container.open_stdin = flags["interactive"]
     container.tty = not flags["no_tty"] and sys.stdin.isatty() and sys.stdout.isatty()
@@ -182,7 +188,7 @@ def _apply_settings(container: api.ContainerSpec, project: Project, flags: dict[
 
 
 def _check_name_free(client: Client, name: str, declared: Sequence[str]) -> None:
-    """Raise CliError if the name is taken, because a deployment would update that service."""
+    """Raise CliError if a service has this name, because deploying would overwrite it."""
     try:
         is_taken = name in declared or client.services.get(name).service.name == name
     except NotFoundError:

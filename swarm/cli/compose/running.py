@@ -1,4 +1,4 @@
-"""The subcommands of `swarmctl compose` that start, await or enter deployed services."""
+"""The `swarmctl compose` subcommands start, restart, scale, wait, exec and attach."""
 
 from __future__ import annotations
 
@@ -109,7 +109,10 @@ def wait(options: ComposeOptions, services: tuple[str, ...]) -> int:
 
 
 def _start_changes(stack: Stack, states: Sequence[ServiceState]) -> dict[str, Change]:
-    """Return the changes that start the stopped services, with the replicas of the file."""
+    """Return a spec change that starts each stopped service, keyed by service name.
+
+    A service that was scaled to zero gets the replica count from the Compose file.
+    """
     replicas = {spec.annotations.name: spec.replicated.replicas for spec in stack.services}
     return {
         state.name: _force_update if state.is_finished else _scale_to(replicas[state.name])
@@ -212,7 +215,8 @@ def attach(
 def find_task(state: ServiceState, index: int, *, may_have_exited: bool = False) -> api.Task:
     """Return the running task of replica `index`, or of the first replica if `index` is 0.
 
-    Raise CliError if there is no such task.
+    With `may_have_exited`, fall back to exited tasks if none is running. Raise CliError if there is
+    no such task.
     """
     tasks = state.running_tasks or (state.last_tasks if may_have_exited else [])
     slot = index or min((task.slot for task in tasks), default=0)

@@ -25,11 +25,13 @@ from swarm.model.units import NS_PER_SECOND
 
 
 class Startup:
-    """Follows services from the command that starts them until all of them have started.
+    """Tracks the startup of a project's services and prints their progress.
 
-    As in Docker Compose, a container that starts and then exits has started. A service that was
-    running already has to complete its rolling update. With `must_run`, every failure is an error.
-    `before` holds the project's services as they were before the command changed anything.
+    As in Docker Compose, a container counts as started even if it exits right away. A service that
+    was already running must complete its rolling update. With `must_run`, any failed task is an
+    error.
+
+    `before` holds the state of the project's services before the command changed anything.
     """
 
     def __init__(
@@ -43,9 +45,9 @@ class Startup:
         self._message_by_service: dict[str, str] = {}
 
     def wait(self, client: Client, names: Collection[str], timeout_ns: int | None = None) -> None:
-        """Wait until the services have started, or raise CliError.
+        """Wait until the services have started. Raise CliError if one can't start or time runs out.
 
-        Outside a terminal, a default timeout applies.
+        If `timeout_ns` is None and stdout is not a terminal, a default timeout applies.
         """
         timeout_s = None if sys.stdout.isatty() else DEFAULT_TIMEOUT_S
         timeout_s = timeout_s if timeout_ns is None else timeout_ns / NS_PER_SECOND
@@ -77,7 +79,7 @@ class Startup:
                     self._print_progress(state, _progress(state))
 
     def check(self, states: Sequence[ServiceState]) -> list[ServiceState]:
-        """Print what has changed, and return the services that have yet to start.
+        """Print new progress messages, and return the services that have yet to start.
 
         Raise CliError if a service or one of its dependencies can't start.
         """

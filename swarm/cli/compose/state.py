@@ -52,12 +52,12 @@ class ServiceState:
 
     @property
     def is_finished(self) -> bool:
-        """True if the service should have tasks, and all have exited and won't be restarted."""
+        """True if all tasks have exited and won't restart. False for a service scaled to zero."""
         return not self.is_scaled_to_zero and self.is_stopped
 
     @property
     def is_stopped(self) -> bool:
-        """True if no task runs and none will start, because of an exit or a scale of zero."""
+        """True if the service is finished or scaled to zero, and no task is still running."""
         return has_run(self.view.service, self.view.spec, self.tasks)
 
     def label_of(self, task: api.Task) -> str:
@@ -66,7 +66,7 @@ class ServiceState:
 
 
 def read_states(client: Client, services: Sequence[api.ServiceView]) -> list[ServiceState]:
-    """Fetch the tasks of the services."""
+    """Fetch the services' tasks, and return each service together with its tasks."""
     by_service: dict[str, list[api.TaskView]] = {view.service.id: [] for view in services}
     # An empty filter would match all tasks.
     for view in client.tasks.list(service_ids=by_service) if services else ():
@@ -100,7 +100,8 @@ def in_start_order(states: Sequence[ServiceState]) -> list[list[ServiceState]]:
             for state in left.values()
             if not any(needed.service_name in left for needed in state.view.spec.depends_on)
         ]
-        # Managers refuse a cycle in a stack, but services can also be changed one by one.
+        # If no service is free, there is a dependency cycle, so put the rest in one group. Managers
+        # reject cycles in a stack, but updates to single services can still create one.
         groups.append([left.pop(state.name) for state in free or list(left.values())])
     return groups
 

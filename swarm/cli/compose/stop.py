@@ -27,9 +27,10 @@ from swarm.model.units import NS_PER_SECOND
 _Item = TypeVar("_Item")
 _Result = TypeVar("_Result")
 
-# Each signal occupies a thread until its container has exited.
+# Stopping a container blocks one thread until the container has exited.
 _THREADS_MAX = 64
-# With a shorter restart delay, a signalled task would be replaced before we scale its service down.
+# The time allowed for scaling a service to zero after its tasks exit. If a service's restart delay
+# is shorter, signalling its tasks first would let replacements start.
 _SCALE_WITHIN_NS = 2 * NS_PER_SECOND
 
 timeout_option = click.option(
@@ -111,9 +112,10 @@ def stop_services(
             now = end_tasks(client, now, timeout_s, signal)
             on_exit(now)
         if not all(ended.is_stopped for ended in now):
-            with suppress(NotFoundError):  # `run --rm` removes itself.
+            with suppress(NotFoundError):  # A `run --rm` container may be gone already.
                 scale_to_zero(client, state.view.service.id)
-            # Somebody may start the service again meanwhile, so don't wait for newer tasks.
+            # Wait only for the tasks known now, because another client may restart the service in
+            # the meantime.
             known_ids = {task.id for ended in now for task in ended.tasks}
             _wait_until(client, now, lambda task: task.id not in known_ids)
 
@@ -127,7 +129,8 @@ def end_tasks(
 ) -> list[ServiceState]:
     """Signal the running tasks, kill them after the timeout, and return the services' new states.
 
-    The default signal and timeout are each service's own. Unreachable tasks are skipped.
+    The signal and timeout default to each service's stop signal and stop grace period. Unreachable
+    tasks are skipped.
     """
 
     def end_task(pair: tuple[api.Task, api.ServiceSpec]) -> str:
@@ -149,13 +152,17 @@ def _map_at_once(act: Callable[[_Item], _Result], items: Sequence[_Item]) -> lis
     try:
         return list(pool.map(act, items))
     finally:
-        pool.shutdown(wait=False, cancel_futures=True)  # A second Ctrl-C must not wait.
+        # Don't wait for the threads, so that a second Ctrl-C takes effect immediately.
+        pool.shutdown(wait=False, cancel_futures=True)
 
 
 def _wait_until(
     client: Client, states: Sequence[ServiceState], may_run: Callable[[api.Task], bool]
 ) -> list[ServiceState]:
-    """Wait until only the tasks that `may_run` allows are left, and return the new states."""
+    """Wait for all tasks to end, except those for which `may_run` returns True.
+
+    Return the services' new states.
+    """
     with closing(follow_states(client, [state.view.service.id for state in states])) as changes:
         return next(
             now
@@ -170,6 +177,6 @@ def _print_stopped(states: Sequence[ServiceState]) -> None:
 
 
 def check_stoppable(state: ServiceState) -> None:
-    """Raise CliError if the service is global."""
+    """Raise CliError if the service is global and still active, because it can't be stopped."""
     if is_per_node(state.view.spec) and not state.is_stopped:
         raise CliError(f"{state.name} is global and runs on every node until you remove it.")

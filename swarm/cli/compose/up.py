@@ -193,7 +193,10 @@ class Deployment:
 
     @classmethod
     def prepare(cls, session: Session, stack: Stack, flags: dict[str, Any]) -> Deployment:
-        """Build and pull the images as `image_flags` say, or raise CliError."""
+        """Build and pull the stack's images according to `flags`, and read the current state.
+
+        Raise SwarmError if a build or a pull fails.
+        """
         provide_images(
             session,
             stack,
@@ -212,9 +215,9 @@ class Deployment:
         prune: bool = False,
         quiet: bool = False,
     ) -> None:
-        """Deploy the stack. Services that have finished run again, as do those in `recreate`.
+        """Deploy the stack, and restart the services that have finished or are in `recreate`.
 
-        The services in `keep` stay as they are.
+        The services in `keep` retain their deployed spec.
         """
         old_by_name = {state.name: state for state in self.before}
         specs: list[api.ServiceSpec] = []
@@ -230,7 +233,7 @@ class Deployment:
 
 
 def _read_request(options: ComposeOptions, services: Sequence[str], flags: dict[str, Any]) -> Stack:
-    """Check the flags, and return the stack that they and the files ask for."""
+    """Load the stack and apply `--no-deps` and `--scale`. Raise CliError if flags conflict."""
     for pair in _CONFLICTS:
         if all(map(flags.get, pair)):
             one, other = (name.replace("_", "-") for name in pair)
@@ -301,7 +304,7 @@ def _foreground(
 
 
 def _find_names(stack: Stack, services: Iterable[str]) -> list[str]:
-    """Return the cluster's names of the services. Raise CliError if the stack lacks one."""
+    """Return the services' full names, such as "shop_web". Raise CliError if one is unknown."""
     names: list[str] = []
     for service in services:
         if f"{stack.name}_{service}" not in stack.names:

@@ -1,6 +1,7 @@
 """Find out which files under a path of `develop.watch` have changed.
 
-The files are scanned, because this also works on shared folders and on every operating system.
+Changes are detected by polling, because file system notifications aren't available on all shared
+folders and operating systems.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from swarm.cli.image.build import load_ignore
 from swarm.compose.stack import Build
 from swarm.compose.workflow import WatchRule
 
-# Git's and editors' own files never count as a change.
+# Changes to Git's metadata and to editors' settings and temporary files are ignored.
 _ALWAYS_IGNORED = (
     "**/.git",
     "**/.idea",
@@ -29,7 +30,7 @@ _ALWAYS_IGNORED = (
 
 
 class WatchedFiles:
-    """The files of one rule, without those that it or the build's .dockerignore leaves out."""
+    """The files that one watch rule covers, minus those excluded by the rule or .dockerignore."""
 
     def __init__(self, rule: WatchRule, build: Build | None) -> None:
         """Run the initial scan. Raise CliError if a pattern is invalid."""
@@ -53,14 +54,14 @@ class WatchedFiles:
         return {path for path, _ in before.items() ^ self.stamp_by_path.items()}
 
     def target_of(self, path: Path) -> Path:
-        """Return where a file belongs in the container."""
+        """Return the path in the container that a local file is synced to."""
         target = Path("/", self.rule.target)
         if path == self.root:
             return target / path.name if self.rule.target.endswith("/") else target
         return target / path.relative_to(self.root)
 
     def _scan(self, path: Path) -> Iterator[tuple[Path, tuple[int, int, int]]]:
-        with suppress(OSError):  # Files come and go during the scan.
+        with suppress(OSError):  # A file may be deleted during the scan.
             if path.is_dir() and (path == self.root or not path.is_symlink()):
                 for child in path.iterdir():
                     if not self._is_ignored(child):

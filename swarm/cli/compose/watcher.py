@@ -49,7 +49,7 @@ class Watcher:
             )
 
     def run(self) -> NoReturn:
-        """Apply changes forever. If an action fails, print why and wait for the next change."""
+        """Poll for file changes and apply them, forever. If an action fails, print the error."""
         click.echo("Watch enabled", err=True)
         while True:
             for service in self._services:
@@ -94,7 +94,7 @@ class _WatchedService:
             self._replace_tasks(self._build_synced_image())
 
     def _sync_tasks(self, changes: Mapping[WatchedFiles, set[Path]]) -> None:
-        """Copy the changes to the running tasks. A new task gets all earlier changes too."""
+        """Copy changed files to the running tasks. New tasks also get the files synced earlier."""
         for files, paths in changes.items():
             self._synced[files] |= paths
         if not any(self._synced.values()):
@@ -133,7 +133,11 @@ class _WatchedService:
             click.echo(f"{command[0]} exited with code {code} in {self._name}", err=True)
 
     def _build_synced_image(self) -> str:
-        """Return an image that has the synced files, because a restart makes a new container."""
+        """Build an image that includes the synced files, and return its name.
+
+        A restart creates a new container, which would otherwise lose these files. If nothing was
+        synced, return the service's original image.
+        """
         if not any(self._synced.values()):
             return self._image
         name = f"{self._name.lower()}:watch"
@@ -154,7 +158,10 @@ class _WatchedService:
 
 
 def _stage_files(files: WatchedFiles, paths: Collection[Path], folder: Path) -> list[str]:
-    """Copy files into a new folder of a build context, and return the steps that install them."""
+    """Copy files into `folder` in a build context, and return Dockerfile lines that add them.
+
+    The lines also remove the files that have been deleted locally.
+    """
     is_file = files.root in paths
     top = files.target_of(files.root).parent if is_file else Path("/", files.rule.target)
     deleted: list[str] = []
@@ -170,7 +177,7 @@ def _stage_files(files: WatchedFiles, paths: Collection[Path], folder: Path) -> 
 
 
 def _is_mounted(rule: WatchRule, spec: api.ServiceSpec) -> bool:
-    """Return True if a sync would write into a bind mount of the watched files themselves."""
+    """Return True if this is a sync rule whose path is already bind-mounted in the container."""
     return rule.action == "sync" and any(
         mount.type == api.MOUNT_TYPE_BIND and Path(rule.path).is_relative_to(mount.source)
         for mount in spec.task.container.mounts

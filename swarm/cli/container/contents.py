@@ -1,4 +1,4 @@
-"""The `swarmctl cp` and `top` commands, which reach into a container on any node."""
+"""`swarmctl cp` and `top`: copy files and list processes in a container on any node."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def split_container_path(text: str) -> tuple[str, str]:
 
 
 def _task_with_files(client: Client, reference: str) -> api.Task:
-    """Return the task of a container, which may have exited, or a service's running task."""
+    """Return a container's latest task, even if it has exited, or a service's running task."""
     try:
         newest = find_container(client, reference).task
     except IsServiceError:

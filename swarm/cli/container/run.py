@@ -149,7 +149,10 @@ def _first_network(spec: api.ServiceSpec, flag: str) -> api.NetworkReference:
 
 
 def await_start(client: Client, service_id: str) -> None:
-    """Wait until the container starts or has to wait for a node. Raise CliError if it fails."""
+    """Wait until the container starts or has to wait for a node.
+
+    Raise CliError if the container fails to start.
+    """
     tables = [api.TABLE_SERVICE, api.TABLE_TASK]
     with suppress(NotFoundError):  # With --rm, the container may be gone already.
         for _ in client.cluster.watch(api.WatchRequest(tables=tables, service_id=service_id)):

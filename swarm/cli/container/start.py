@@ -26,7 +26,7 @@ from swarm.model.docker.container import published_ports
 from swarm.model.networks import fixed_addresses_of
 from swarm.model.tasks import is_terminal
 
-# A start fails if no node has taken the container after this time.
+# Starting a container fails if the scheduler hasn't assigned it to a node within this time.
 _PLACEMENT_TIMEOUT_S = 10.0
 
 
@@ -73,7 +73,8 @@ def start_container(client: Client, container: Container) -> None:
     Raise SwarmError if it can't start. The container is then stopped, or removed if it has `--rm`.
     """
     service_id = container.service.id
-    # A container that was only created already has a task, maybe with files copied into it.
+    # A container that was created but never started already has a task. Reuse that task, because
+    # the user may have copied files into it.
     is_prepared = container.spec.unstarted and container.status.state <= api.TASK_STATE_READY
 
     def start_spec(spec: api.ServiceSpec) -> None:
@@ -82,7 +83,8 @@ def start_container(client: Client, container: Container) -> None:
 
     _release_endpoints(client, container)
     with client.clone() as watching, ExitStack() as on_failure:
-        # Watch first, because a container of `--rm` may be gone soon after its start.
+        # Open the watch before starting, because a `--rm` container may exit and be removed
+        # quickly.
         changes = watch_container(watching, container)
         earlier = {key for key, task in next(changes).tasks.items() if _is_past(task)}
         if container.spec.HasField("remove_after_ns"):
@@ -103,7 +105,10 @@ def _is_past(task: api.Task) -> bool:
 def _await_start(
     client: Client, watching: Client, service_id: str, changes: Iterator[Runs], earlier: set[str]
 ) -> api.Task:
-    """Return the next task once it has started, has failed, or has found no node for too long."""
+    """Wait for a task that is not in `earlier` to start or fail, and return it.
+
+    If the newest task is still unscheduled after the placement timeout, return that task.
+    """
     unplaced: list[api.Task] = []
 
     def give_up_if_unplaced() -> None:
@@ -132,7 +137,7 @@ def _await_start(
 
 
 def _release_endpoints(client: Client, starting: Container) -> None:
-    """Take the ports and addresses that a container needs away from those that have exited."""
+    """Free the ports and fixed IPs that `starting` needs but stopped containers still reserve."""
     wanted = {(port.protocol, port.published_port) for port in starting.spec.endpoint.ports}
     fixed = set(fixed_addresses_of(starting.spec.task.networks))
     for other in list_containers(client) if wanted or fixed else ():

@@ -55,7 +55,7 @@ def stop(
 def stop_container(
     client: Client, container: Container, signal: str, timeout_s: int | None
 ) -> None:
-    """Stop a container for good, and wait until it has ended."""
+    """Stop a container, prevent it from restarting, and wait until it has exited."""
     service_id, spec = container.service.id, container.spec
     if spec.unstarted:
         return
@@ -64,7 +64,7 @@ def stop_container(
     with suppress(NotFoundError):  # With --rm, the container may be gone already.
         if not stopped or spec.task.restart.condition != api.RESTART_CONDITION_NONE:
             scale_to_zero(client, service_id)
-        if container.state != "dead":  # A node that is down can't confirm anything.
+        if container.state != "dead":  # A node that is down can't report the exit.
             _wait_until_ended(client, service_id)
 
 
@@ -73,7 +73,7 @@ def _stop_task(
 ) -> bool:
     """Stop a task with a signal, and return True on success.
 
-    Unlike scaling the service to zero, this can choose the signal and the grace period.
+    Unlike scaling the service to zero, this lets the caller choose the signal and the grace period.
     """
     grace_ns = grace_of(spec.task.container, timeout_s)
     try:
@@ -107,7 +107,7 @@ def kill(session: Session, references: tuple[str, ...], signal: str) -> None:
 
 
 def kill_task(client: Client, task: api.Task, signal: str) -> None:
-    """Send a signal to a task. A container of `run` isn't restarted if the signal stops it."""
+    """Send a signal to a task. If that stops a `swarmctl run` container, prevent its restart."""
     number = parse_signal(signal)
     send_signal(client, task, api.TaskSignal(name=signal))
     _prevent_restart(client, task, number)

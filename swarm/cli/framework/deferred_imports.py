@@ -1,6 +1,7 @@
-"""Postpones imports that libraries make at once, but that most commands never use.
+"""Defers the import of modules that our dependencies import eagerly but most commands never use.
 
-Python's own LazyLoader can't do this, because an `import` statement already loads its modules.
+`importlib.util.LazyLoader` doesn't help, because an `import` statement for a lazy module is enough
+to load it.
 """
 
 from __future__ import annotations
@@ -19,14 +20,14 @@ _RARELY_USED = (
 
 
 def defer_imports() -> None:
-    """Make `import` return stand-ins for the rarely used modules that aren't imported yet."""
+    """Register a lazy proxy in `sys.modules` for each rarely used module not yet imported."""
     for name in _RARELY_USED:
         if name not in sys.modules:
             sys.modules[name] = _StandIn(name)
 
 
 class _StandIn(ModuleType):
-    """Imports the real module when an attribute is read, and passes on its attributes."""
+    """A proxy that imports the real module on first attribute access and delegates to it."""
 
     def __init__(self, name: str) -> None:
         super().__init__(name)

@@ -21,7 +21,8 @@ class Session:
     certificate_files: Mapping[str, str] = field(default_factory=dict[str, str])
     environment: Mapping[str, str] = field(default_factory=lambda: dict(os.environ))
     context: str = ""
-    # A command that makes many calls for a long time clears this before it uses the client.
+    # If True, the client is optimised for fast startup. A long-running command must set this to
+    # False before it first uses `client`.
     short_lived: bool = True
     _client: Client | None = None
 

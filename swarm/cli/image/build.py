@@ -31,7 +31,7 @@ from swarm.client import Client, SwarmError
 from swarm.client.registry_logins import RegistryLogins
 from swarm.model.reference import InvalidReference, parse, server_of
 
-# The line with which buildah, Docker's classic builder or BuildKit announces a step.
+# Matches the line that buildah, Docker's classic builder or BuildKit prints at the start of a step.
 _STEP = re.compile(
     r"^(?:(?:\[\d+/\d+\] )?STEP \d+/\d+ ?:|#\d+ \[[^]\n]*\d+/\d+\]) (.*)",
     re.IGNORECASE | re.MULTILINE,
@@ -205,7 +205,11 @@ def _run_build(
 
 
 def _find_step(text: str, step: str) -> Instruction | None:
-    """Return the instruction behind a step that the builder printed, maybe in older syntax."""
+    """Return the Dockerfile instruction for a step in the builder's output, or None if unknown.
+
+    The builder may have been given the Dockerfile converted to older syntax, so both forms are
+    searched.
+    """
     written = dockerfile.parse(text)
     line = dockerfile.line_of([*written, *dockerfile.parse(downgrade(text, {}).text)], step)
     return next((one for one in written if one.line == line), None)
@@ -316,9 +320,10 @@ def parse_build_args(pairs: Sequence[str], environment: Mapping[str, str]) -> di
 
 
 def _read_secret(text: str, environment: Mapping[str, str]) -> tuple[str, bytes]:
-    """Return the id and content of a --secret, which comes from `src=FILE` or `env=VARIABLE`.
+    """Parse a --secret value, and return the secret's ID and content.
 
-    With neither, the id names a variable if one is set, and otherwise a file.
+    The content comes from `src=FILE` or `env=VARIABLE`. If neither is given, it comes from the
+    environment variable named after the ID, or else from the file with that name.
     """
     fields = to_map(text.split(","))
     name, kind = fields.pop("id", ""), fields.pop("type", "")

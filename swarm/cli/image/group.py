@@ -114,7 +114,7 @@ def load(session: Session, source: str | None) -> None:
 
 
 def load_lines(client: Client, archive: IO[bytes]) -> Iterator[str]:
-    """Load the images of an archive into the cluster, and yield Docker's line for each."""
+    """Load an archive's images into the cluster, and yield the "Loaded image" lines to print."""
     for loaded in client.images.load(_load_requests(archive)).images:
         yield from (f"Loaded image: {name}" for name in loaded.names)
         if not loaded.names:

@@ -116,7 +116,8 @@ def _edit_container(
 
     edited = client.services.edit(found.service.id, edit_spec).service.service
     if found.spec.unstarted:
-        # Wait for the new task, or a start could still run the old one.
+        # Wait until the updated task exists. Otherwise a following `start` could run the old task,
+        # which has the old networks.
         for runs in watch_container(client, found):
             if any(task.revision == edited.task_revision for task in runs.tasks.values()):
                 return

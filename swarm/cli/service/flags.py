@@ -192,7 +192,7 @@ FLAGS: tuple[Flag, ...] = (
     Flag("--log-driver", "", STRING, SERVICE, "Logging driver for service"),
     ListFlag("--log-opt", "", LIST, SERVICE, "Logging driver options"),
 
-    # Flags for access to the node. Except for --security-opt, they need `swarmd --allow`.
+    # Flags for host access. All except --security-opt require a node started with `swarmd --allow`.
     Flag("--privileged", "task.container.privileged", BOOL, ALL,
          "Give extended privileges to this container"),
     ListFlag("--device", "task.container.devices", Value("list", parse_device), ALL,

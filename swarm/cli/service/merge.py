@@ -126,7 +126,7 @@ def _match_networks(
 def ports(current: _Ports, added: Iterable[_Ports], removed: Iterable[_Ports]) -> _Ports:
     """Add and remove published ports.
 
-    Removals match on protocol, target port and mode, and on the address if they name one.
+    Removals match on protocol, target port and mode, and also on the host IP if one is given.
     """
     gone = {(_target(port), port.host_ip) for port in chain(*removed)}
     kept = (p for p in current if gone.isdisjoint({(_target(p), ""), (_target(p), p.host_ip)}))

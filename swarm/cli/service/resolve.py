@@ -18,7 +18,7 @@ def pin_images(
     """Add the registry's digest and platforms to each spec. Return warnings for the user.
 
     `deployed` maps service names to their current specs. `login` returns the credentials for an
-    image. Images of the cluster are left as they are, because the managers pin them.
+    image. Images stored in the cluster are skipped, because the managers pin them.
     """
     specs = [spec for spec in specs if needs_digest(spec.task.container.image)]
     queries = [
@@ -39,7 +39,10 @@ def pin_images(
 
 
 def needs_digest(image: str) -> bool:
-    """Return True for a valid reference without a digest. The manager reports invalid ones."""
+    """Return True if `image` has no digest and is not the built-in demo image.
+
+    Return False for an invalid reference, which the manager will reject later.
+    """
     try:
         return not parse(image).digest and not is_demo(image)
     except InvalidReference:
@@ -53,7 +56,7 @@ def is_pinned_to(spec: api.ServiceSpec | None, image: str) -> bool:
 
 
 def keep_image(spec: api.ServiceSpec, deployed: api.ServiceSpec) -> None:
-    """Give `spec` the deployed image, and the platforms that came with its digest."""
+    """Copy the deployed image to `spec`. If it is pinned, also copy its platform constraints."""
     spec.task.container.image = deployed.task.container.image
     if "@" in spec.task.container.image and not spec.task.placement.platforms:
         spec.task.placement.platforms.extend(deployed.task.placement.platforms)
@@ -62,10 +65,10 @@ def keep_image(spec: api.ServiceSpec, deployed: api.ServiceSpec) -> None:
 def fall_back(
     spec: api.ServiceSpec, deployed: api.ServiceSpec | None, found: api.ResolvedImage
 ) -> str:
-    """Choose the image after a failed look-up, and return the warning.
+    """Choose the image to use when its digest lookup has failed, and return a warning.
 
-    A service keeps the digest that it has for this tag. Dropping it would replace working tasks by
-    tasks whose image can't be pulled.
+    If the deployed service has a digest for the same tag, keep it. Dropping the digest would
+    replace working tasks with tasks whose image may be impossible to pull.
     """
     name, image = spec.annotations.name, spec.task.container.image
     failed = f"The digest of image {image} is unknown. {found.error}"
@@ -81,8 +84,8 @@ def _pin_image(spec: api.ServiceSpec, found: api.ResolvedImage) -> None:
     container = spec.task.container
     container.image = f"{short_name(container.image)}@{found.digest}"
     if not spec.task.placement.platforms:
-        # Images say "arm" for all 32-bit versions, but nodes say "armv7l". As in Docker, such an
-        # image may run on any architecture.
+        # Images report "arm" for all 32-bit ARM variants, but nodes report names such as "armv7l".
+        # As in Docker, omit the architecture constraint for these platforms.
         spec.task.placement.platforms.extend(
             api.Platform(os=one.os) if one.architecture == "arm" else one for one in found.platforms
         )

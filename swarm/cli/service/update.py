@@ -116,7 +116,8 @@ def update(session: Session, service: str, **flags: Any) -> int | None:
         ]
         if flags["image"] and not flags["no_resolve_image"]:
             if new.task.placement.platforms and "@" in spec.task.container.image:
-                new.task.placement.ClearField("platforms")  # They came with the old digest.
+                # These platform constraints were derived from the old image's digest.
+                new.task.placement.ClearField("platforms")
             warnings.extend(pin_images(session.client, [new], {spec.annotations.name: spec}, login))
         return new
 

@@ -87,7 +87,7 @@ def parse_namespace_mode(text: str) -> bool:
 
 
 def parse_gpu_requests(text: str) -> list[api.DeviceRequest]:
-    """Parse the value of --gpus. "none" lets `service update` take the GPUs away again."""
+    """Parse the value of --gpus. "none" gives an empty list, which removes a service's GPUs."""
     return [] if text in ("", "none") else [parse_gpus(text)]
 
 

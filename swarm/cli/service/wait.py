@@ -343,7 +343,7 @@ def wait_for_service(
 
 
 def warn_of_port_faults(name: str, seen: Convergence) -> None:
-    """Name the nodes on which another program has one of the service's published ports."""
+    """Print a warning for each node that can't listen on one of the service's published ports."""
     for fault in seen.port_faults:
         click.echo(
             f"WARNING: service {name}: {fault}. Stop that program, or publish another port.",

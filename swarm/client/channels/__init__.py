@@ -1,7 +1,8 @@
 """The channels that carry a client's calls to one swarmd.
 
 `full.py` uses the gRPC library. `light.py` speaks the same protocol on a unix socket without that
-library, which takes longer to import than a whole `swarmctl service ls` may take (decision 28).
+library, because importing it would exceed the time budget of a command such as `swarmctl service
+ls`. See docs/decisions/0028-swarmctl-starts-without-grpc.md.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from swarm import api
 
 
 class StatusCode(enum.Enum):
-    """The outcomes of a call. Source: github.com/grpc/grpc, doc/statuscodes.md."""
+    """gRPC status codes. Source: github.com/grpc/grpc, doc/statuscodes.md."""
 
     OK = 0
     CANCELLED = 1
@@ -47,7 +48,7 @@ class CallError(Exception):
 
 
 class Channel(Protocol):
-    """Carries calls to one swarmd. Several threads may use it at the same time."""
+    """A thread-safe RPC channel to one swarmd."""
 
     def call(self, method: MethodDescriptor, request: Any, timeout: float | None = None) -> Any:
         """Call `method`, and give up after `timeout` seconds. Raise CallError if the call fails.
@@ -60,7 +61,7 @@ class Channel(Protocol):
 
 
 class Stub:
-    """Offers a service's methods as attributes. Unlike a generated stub, it doesn't import gRPC."""
+    """Exposes a gRPC service's methods like a generated stub, but without importing `grpc`."""
 
     def __init__(self, channel: Channel, service: ServiceDescriptor) -> None:
         self._channel = channel

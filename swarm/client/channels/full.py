@@ -1,4 +1,4 @@
-"""A channel that uses the gRPC library. It can make every kind of call, also with TLS."""
+"""A channel that uses the gRPC library. It supports TLS and both unary and streaming calls."""
 
 from __future__ import annotations
 

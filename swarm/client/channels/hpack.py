@@ -11,7 +11,8 @@ from collections import deque
 from collections.abc import Mapping
 
 _STATIC_ENTRIES = 61
-_DYNAMIC_ENTRIES_MAX = 4096 // 32  # the default size of the table, and of its smallest entry
+# The default dynamic table size is 4096 bytes, and each entry takes at least 32 bytes.
+_DYNAMIC_ENTRIES_MAX = 4096 // 32
 
 
 def encode(headers: Mapping[str, str]) -> bytes:
@@ -31,12 +32,12 @@ class Decoder:
         headers: list[tuple[str, str]] = []
         source = io.BytesIO(block)
         for (first,) in iter(lambda: source.read(1), b""):
-            if first & 0x80:  # an entry of the table
+            if first & 0x80:  # indexed header field
                 headers.append(self._look_up(_read_integer(source, first, 7)))
-            elif first & 0x40:  # a literal that is added to the table
+            elif first & 0x40:  # literal header field with incremental indexing
                 headers.append(self._read_literal(source, _read_integer(source, first, 6)))
                 self._table.appendleft(headers[-1])
-            elif first & 0x20:  # a new size of the table. Keeping evicted entries does no harm.
+            elif first & 0x20:  # dynamic table size update, which is safe to ignore
                 _read_integer(source, first, 5)
             else:
                 headers.append(self._read_literal(source, _read_integer(source, first, 4)))

@@ -1,7 +1,7 @@
-"""A minimal HTTP/2 client for the light channel. It sends small requests over a unix socket.
+"""A minimal HTTP/2 client for `LightChannel`. It sends small requests over a unix socket.
 
-A thread reads the socket, so that the server's pings are answered while the caller is busy. Source:
-RFC 9113.
+A background thread reads the socket, so that the server's pings are answered while the caller is
+busy. Source: RFC 9113.
 """
 
 from __future__ import annotations
@@ -34,14 +34,14 @@ _INITIAL_WINDOW_SIZE, _MAX_FRAME_SIZE = 4, 5
 _DEFAULT_WINDOW_BYTES, _DEFAULT_FRAME_BYTES = 65_535, 16_384
 
 _WINDOW_BYTES = 4 << 20
-"""The server sends at most this much of a response before the caller reads it."""
+"""The flow-control window, which limits how much unread response data the server may send."""
 _FRAME_BYTES = 1 << 20
-# These match swarm/daemon/keepalive.py.
+# The keepalive interval and timeout match those in swarm/daemon/keepalive.py.
 _PING_AFTER_S, _PING_TIMEOUT_S = 5.0, 20.0
 
 
 class StreamResetError(OSError):
-    """The server aborted one request. `code` is the error code of HTTP/2."""
+    """The server reset or refused a stream. `code` is the HTTP/2 error code."""
 
     def __init__(self, code: int) -> None:
         super().__init__(f"Received RST_STREAM with error code {code}")
@@ -49,7 +49,7 @@ class StreamResetError(OSError):
 
 
 class Stream:
-    """The response to one request. `headers` is complete, with trailers, once `read` has ended."""
+    """The response to one request. After `read` finishes, `headers` also contains the trailers."""
 
     def __init__(self, connection: Connection, stream_id: int) -> None:
         self.headers: dict[str, str] = {}
@@ -59,7 +59,7 @@ class Stream:
         self._id = stream_id
 
     def read(self, deadline: float) -> Iterator[bytes]:
-        """Yield the body in chunks. Raise OSError if it breaks off or `deadline` passes."""
+        """Yield the body in chunks. Raise OSError if the stream fails or `deadline` passes."""
         while True:
             left_s = min(max(deadline - time.monotonic(), 0), threading.TIMEOUT_MAX / 2)
             try:
@@ -74,7 +74,7 @@ class Stream:
             yield chunk
 
     def cancel(self) -> None:
-        """Tell the server to stop, unless the response has ended."""
+        """Reset the stream, unless the response is already complete."""
         self._connection.cancel(self._id)
 
 
@@ -87,8 +87,8 @@ class Connection:
 
     def __init__(self, path: str, deadline: float) -> None:
         self.accepts_requests = True
-        # The lock guards the socket's writing end and the fields below it. It is reentrant because
-        # the garbage collector may cancel an abandoned stream at any moment.
+        # The lock guards writes to the socket and the fields below. It is reentrant because the
+        # garbage collector may cancel an abandoned stream at any moment.
         self._lock = threading.RLock()
         self._streams: dict[int, Stream] = {}
         self._next_id = 1
@@ -124,19 +124,21 @@ class Connection:
             return stream
 
     def acknowledge(self, stream_id: int, size: int) -> None:
-        """Let the server send `size` more bytes on a stream."""
+        """Grow a stream's flow-control window by `size` bytes."""
         if stream_id in self._streams:
             self._send(_window_update(stream_id, size))
 
     def cancel(self, stream_id: int) -> None:
         if sys.is_finalizing():
-            return  # Python has stopped the reading thread, which may have held the lock.
+            # At interpreter shutdown, the reader thread may have been stopped while holding the
+            # lock.
+            return
         with self._lock:
             if self._streams.pop(stream_id, None):
                 self._send(_frame(_RST_STREAM, 0, stream_id, CANCEL.to_bytes(4)))
 
     def close(self) -> None:
-        """Wake up the reading thread, which fails all streams and closes the socket."""
+        """Shut down the socket. The reader thread then fails all open streams and closes it."""
         with self._lock, suppress(OSError):
             self.accepts_requests = False
             self._socket.shutdown(_socket.SHUT_RDWR)
@@ -176,7 +178,10 @@ class Connection:
                     self._end_stream(stream_id, ConnectionError(reason))
 
     def _read_frame(self) -> tuple[int, int, int, bytes]:
-        """Return the next frame's type, flags, stream id and payload. Join split headers."""
+        """Return the next frame's type, flags, stream ID and payload.
+
+        CONTINUATION frames are merged into the HEADERS frame that precedes them.
+        """
         length, kind, flags, stream_id = _FRAME_HEAD.unpack(self._read(_FRAME_HEAD.size))
         payload = self._read(int.from_bytes(length))
         if kind in (_HEADERS, _CONTINUATION) and not flags & _END_HEADERS:
@@ -184,7 +189,10 @@ class Connection:
         return kind, flags, stream_id, payload
 
     def _read(self, size: int) -> bytes:
-        """Read `size` bytes. Ping a silent server, and raise OSError if it doesn't answer."""
+        """Read exactly `size` bytes, and send a keepalive ping if the connection is idle.
+
+        Raise OSError if the ping times out or the socket is closed.
+        """
         data = bytearray()
         silent_s = 0.0
         while len(data) < size:
@@ -224,7 +232,8 @@ class Connection:
                     self._end_stream(refused, StreamResetError(REFUSED_STREAM))
 
     def _handle_stream_frame(self, kind: int, flags: int, stream_id: int, payload: bytes) -> None:
-        # The frames of a cancelled stream still count for flow control and header compression.
+        # Frames of a cancelled stream must still be processed, because they affect the connection's
+        # flow-control window and HPACK table.
         stream = self._streams.get(stream_id) or Stream(self, stream_id)
         if kind == _HEADERS:
             stream.headers |= self._decoder.decode(payload)

@@ -18,7 +18,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from swarm.client.channels import CallError, Channel, StatusCode, http2, parse_response, path_of
 
 _CONNECT_TIMEOUT_S = 1.0  # the same as FullChannel's
-_PREFIX_BYTES = 5  # before each message: one byte that says "not compressed", and its length
+_PREFIX_BYTES = 5  # gRPC prefixes each message with a 1-byte compression flag and a 4-byte length.
 _STATUS_BY_RESET = {
     http2.REFUSED_STREAM: StatusCode.UNAVAILABLE,
     http2.CANCEL: StatusCode.CANCELLED,
@@ -27,7 +27,7 @@ _STATUS_BY_RESET = {
 
 
 class LightChannel:
-    """A Channel to the unix socket at `path`. It connects on first use, and again after a loss."""
+    """A Channel to the unix socket at `path`. It connects lazily and reconnects if necessary."""
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -127,6 +127,6 @@ class LightChannel:
 
 
 def _format_timeout(seconds: float) -> str:
-    """Format a timeout, rounded up. The protocol allows eight digits and a unit."""
+    """Format a grpc-timeout header value, rounding up. It may have at most eight digits."""
     milliseconds = max(math.ceil(seconds * 1000), 1)
     return f"{milliseconds}m" if milliseconds < 10**8 else f"{math.ceil(seconds / 60)}M"

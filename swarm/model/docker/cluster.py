@@ -12,7 +12,8 @@ from swarm.model.docker.enum_names import AVAILABILITY, LOCAL_NODE_STATE
 from swarm.model.docker.json_values import Json, meta_to_json, to_base64
 from swarm.model.networks import fill_settings
 
-# Docker's clients send this listen address by default, so swarmd's own setting takes precedence.
+# Docker's clients send this listen address if the user gave none. We treat it as unset, so that
+# swarmd's own setting applies.
 _DEFAULT_LISTEN_ADDRESS = "0.0.0.0:2377"
 
 

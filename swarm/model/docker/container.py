@@ -145,7 +145,7 @@ def _state_to_json(container: Container) -> Json:
 
 
 def _config_to_json(container: Container, image: Json) -> Json:
-    """Return the container's `Config`. As in Docker, its image's settings fill the gaps."""
+    """Return the container's `Config`. As in Docker, unset fields take the image's values."""
     spec = container.spec.task.container
     variables = (entry.partition("=") for entry in (*(image.get("Env") or ()), *spec.env))
     env = {name: f"{name}={value}" if equals else "" for name, equals, value in variables}

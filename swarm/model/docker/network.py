@@ -47,7 +47,8 @@ def check_driver(driver: str, scope: str) -> None:
 def network_spec_from_json(source: Json) -> api.NetworkSpec:
     """Parse the body of POST /networks/create. Raise ApiError for unsupported options.
 
-    A bridge network, which is Docker's default, becomes a network that containers may join.
+    A bridge network, which is Docker's default, becomes a cluster network that standalone
+    containers can join.
     """
     driver, scope = get_text(source, "Driver"), get_text(source, "Scope")
     is_bridge = driver in ("", BRIDGE) and not get_bool(source, "Ingress")

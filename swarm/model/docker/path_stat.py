@@ -1,4 +1,4 @@
-"""Convert the description of a container's file to and from Docker's HTTP header."""
+"""Convert file metadata to and from Docker's X-Docker-Container-Path-Stat HTTP header."""
 
 from __future__ import annotations
 

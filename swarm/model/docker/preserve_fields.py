@@ -84,7 +84,10 @@ def _preserve_host_access(container: api.ContainerSpec, before: api.ContainerSpe
 def _preserve_port_addresses(
     ports: Sequence[api.PortConfig], before: Sequence[api.PortConfig]
 ) -> None:
-    """Give each port its address back, so that an update doesn't open it on every address."""
+    """Restore each port's `host_ip`, which Docker's clients drop.
+
+    Otherwise an update would publish the port on all of the node's addresses.
+    """
     unmatched: dict[tuple[int, int, int], list[str]] = {}
     for port in before:
         unmatched.setdefault(_identify_port(port), []).append(port.host_ip)

@@ -15,7 +15,7 @@ from swarm.model.defaults import with_defaults
 from swarm.model.docker.codec import find_parent, to_json
 from swarm.model.docker.json_values import Json, get_value
 
-# The keys that managers fill in. An object comes before its own keys.
+# The JSON paths for which managers fill in defaults. A parent must be listed before its children.
 _DEFAULTED_KEYS = (
     "TaskTemplate.ContainerSpec.StopGracePeriod",
     "TaskTemplate.RestartPolicy",
@@ -25,12 +25,15 @@ _DEFAULTED_KEYS = (
     "RollbackConfig",
     "RollbackConfig.Monitor",
 )
-# Our JSON omits a window of 0, but Docker returns it if it was sent.
+# Our JSON omits a restart window of 0, but Docker returns the 0 if the client sent it explicitly.
 _WINDOW = "TaskTemplate.RestartPolicy.Window"
 
 
 def find_explicit_defaults(sent: Json, spec: api.ServiceSpec) -> list[str]:
-    """Return the keys that have their default value in `sent`, which was parsed into `spec`."""
+    """Return the JSON paths that the client explicitly set to their default value.
+
+    `sent` is the client's JSON, and `spec` is the result of parsing it.
+    """
     stored = to_json(with_defaults(spec))
     return [
         key
@@ -40,7 +43,7 @@ def find_explicit_defaults(sent: Json, spec: api.ServiceSpec) -> list[str]:
 
 
 def hide_defaults(shown: Json, spec: api.ServiceSpec) -> None:
-    """Remove the defaults that no client has sent from `shown`, which is the JSON of `spec`."""
+    """Remove default values from `shown`, the JSON of `spec`, unless the client set them."""
     for key in _DEFAULTED_KEYS:
         if key not in spec.explicit_defaults and _is_default(shown, key):
             parent, name = find_parent(shown, key)

@@ -1,4 +1,4 @@
-"""The versions and names with which the Engine API introduces itself to Docker's clients."""
+"""The version numbers and platform name that the Engine API reports to Docker's clients."""
 
 from swarm.version import VERSION
 
@@ -9,5 +9,8 @@ PLATFORM_NAME = "Swarm"
 
 
 def engine_version(our_version: str = VERSION) -> str:
-    """Return our version as a build of Docker 29, because tools choose their features by it."""
+    """Return a version string that looks like Docker 29, with ours as the build metadata.
+
+    Tools check the engine version to decide which features they can use.
+    """
     return f"29.0.0+swarm.{our_version}"
