@@ -93,7 +93,11 @@ def find_daemon(node: LocalNode) -> ProcessId | None:
 def describe_exit(node: LocalNode) -> str:
     """Describe how the node's daemon exited, including the last lines of its log."""
     child = _children.get(node.state_dir)
-    code = child.process.poll() if child else None
+    code = None
+    if child:
+        # The exit code is available only after the daemon's last thread has ended.
+        with suppress(subprocess.TimeoutExpired):
+            code = child.process.wait(_GONE_TIMEOUT_S)
     if code is None:
         how = "ended"
     elif code < 0:

@@ -301,9 +301,8 @@ async def test_a_worker_is_no_user_and_no_manager(manager: OneManager, asks: Ask
         metadata = ((FORWARDED_FOR, "uid 0"),)
         code, _ = await refused(asks(channel).CreateService(a_service("evil"), metadata=metadata))
         assert code is grpc.StatusCode.PERMISSION_DENIED
-        stream = RaftStub(channel).Stream()
-        await stream.wait_for_connection()
-        code, _ = await refused(_write_and_finish(stream))
+        # Don't write to the stream. gRPC reports INTERNAL if a write crosses the refusal.
+        code, _ = await refused(RaftStub(channel).Stream())  # type: ignore[arg-type]
         assert code is grpc.StatusCode.PERMISSION_DENIED
     assert manager.store.service_by_name("evil") is None
 
