@@ -162,11 +162,12 @@ class Connection:
         requests: Iterator[Request],
     ) -> Iterator[Response]:
         """Open a bidirectional stream to the current manager, without retries."""
+        index = self._current
         try:
-            yield from method(self._get_stubs())(requests)
+            yield from method(self._get_stubs(index))(requests)
         except CallError as error:
             if _is_unreachable(error):
-                raise self._connection_error(self.endpoints[:1], error) from error
+                raise self._connection_error([self.endpoints[index]], error) from error
             raise from_rpc_error(error) from error
 
     def call_once(self, call: Callable[[Stubs], Response], *, current: bool = False) -> Response:
@@ -174,11 +175,12 @@ class Connection:
 
         If `current` is True, use the endpoint that the connection is currently using instead.
         """
+        index = self._current if current else 0
         try:
-            return call(self._get_stubs(None if current else 0))
+            return call(self._get_stubs(index))
         except CallError as error:
             if _is_unreachable(error):
-                raise self._connection_error(self.endpoints[:1], error) from error
+                raise self._connection_error([self.endpoints[index]], error) from error
             raise from_rpc_error(error) from error
 
     def follow(

@@ -45,9 +45,9 @@ def _pull_image(request: Request) -> Stream | Response:
 
 
 def _push_image(request: Request) -> Stream:
-    client, auth = request.client.clone(), request.headers.get(LOGIN_HEADER, "")
     wanted = parse(_with_tag(request.path["id"], request.query.get("tag", "")))
     names = [wanted.familiar] if wanted.tag else _tags_of(request, wanted.familiar_name)
+    client, auth = request.client.clone(), request.headers.get(LOGIN_HEADER, "")
 
     def lines() -> Iterator[Json]:
         yield {"status": f"The push refers to repository [{wanted.name}]"}

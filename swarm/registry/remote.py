@@ -165,9 +165,10 @@ class RemoteRegistry:
         return self._check_status(answer)
 
     def _is_own(self, url: str) -> bool:
-        """Return True if the URL points to the registry's host and doesn't downgrade to HTTP."""
+        """Return True if the URL has the registry's host and port, and doesn't give up TLS."""
         given, own = urlsplit(url), urlsplit(self._root)
-        return given.hostname == own.hostname and given.scheme in (own.scheme, "https")
+        addresses = {part.netloc.lower().removesuffix(":443") for part in (given, own)}
+        return len(addresses) == 1 and given.scheme in (own.scheme, "https")
 
     def _authorize(self, challenge: str) -> str:
         """Return the Authorization header that answers a WWW-Authenticate challenge."""

@@ -224,7 +224,7 @@ def _write_registries(path: Path, used: Sequence[str]) -> None:
     if not re.search(f"^{_SEARCHED}", known, re.MULTILINE):
         known = f'{_SEARCHED} = ["docker.io"]\n{known}'
     for registry in filter(is_loopback, used):
-        if registry not in known:
+        if f'"{registry}"' not in known:
             known += f'\n[[registry]]\nlocation = "{registry}"\ninsecure = true\n'
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(known)

@@ -2,7 +2,8 @@
 
 The container may be hostile and may change its files at any time. So the copier first chroots
 into the container's root, and the kernel resolves every path and symbolic link there. It loads no
-code after that (CVE-2019-14271), and it can't open device files.
+code after that (CVE-2019-14271). It can't open device files, except on a file system that is
+mounted below the source of a bind mount.
 
 Its one argument is a JSON object with these keys:
 
