@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.networks.cluster import WAIT_S, Cluster, Machine
+from tests.e2e.networks.cluster import WAIT_S, Cluster, Machine, Task
 from tests.e2e.networks.settings import runs_on
 from tests.local_clusters import until
 
@@ -53,6 +53,11 @@ def manager(cluster: Cluster) -> Iterator[Machine]:
     until(lambda: not node.path(SOCKET).exists(), WAIT_S, "the Engine API has stopped")
 
 
+def find_container(manager: Machine, task: Task) -> str:
+    template = "{{.Status.ContainerStatus.ContainerID}}"
+    return manager.shell(f"{DOCKER} inspect -f {template} {task.id}").strip()
+
+
 def list_custom_networks(cluster: Cluster) -> set[str]:
     names = {network.spec.annotations.name for network in cluster.client.networks.list()}
     return names - {"host", "ingress", "none"}
@@ -80,7 +85,7 @@ def test_docker_cli_manages_networks(cluster: Cluster, manager: Machine) -> None
     address = task.address_by_network["front"]
     assert f'"EndpointIP": "{address}"' in docker("network inspect -v front")
     template = "{{.NetworkSettings.Networks.front.IPAddress}}"
-    assert docker(f"container inspect -f {template} {task.id}") == address
+    assert docker(f"container inspect -f {template} {find_container(manager, task)}") == address
     assert "web" in docker("network rm front 2>&1 || true")
 
     docker("service update -d --network-add back --network-rm front web")
@@ -92,9 +97,9 @@ def test_docker_cli_manages_networks(cluster: Cluster, manager: Machine) -> None
 
     cluster.swarmctl("run -d --name tools swarm/demo")
     docker("network connect back tools")
-    assert "tools.1" in docker("network inspect back")
+    assert '"Name": "tools"' in docker("network inspect back")
     docker("network disconnect back tools")
-    assert "tools.1" not in docker("network inspect back")
+    assert '"Name": "tools"' not in docker("network inspect back")
     docker("network rm back")
     assert not list_custom_networks(cluster)
 
@@ -111,7 +116,8 @@ def test_docker_cli_deploys_the_voting_app(cluster: Cluster, manager: Machine) -
     manager.shell(deploy)
     assert list_custom_networks(cluster) == {"voting_frontend", "voting_backend"}
     (worker,) = cluster.wait_for_tasks("voting_worker", 1)
-    fetch = f"{DOCKER} exec {worker.id} wget -qO- http://redis:6379/ http://db:5432/ || true"
+    container = find_container(manager, worker)
+    fetch = f"{DOCKER} exec {container} wget -qO- http://redis:6379/ http://db:5432/ || true"
     until(lambda: "service: voting_db" in manager.shell(fetch), WAIT_S, "the worker reaches both")
     manager.shell(deploy)
     assert cluster.client.services.get("voting_worker").service.task_revision == 1
