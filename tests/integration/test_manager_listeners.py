@@ -149,8 +149,30 @@ def a_service(name: str) -> api.CreateServiceRequest:
 Asks = Callable[[grpc.aio.Channel], "ControlAsyncStub"]
 
 
+class ReopeningCallStream(CallStream):
+    """Repeats a call whose stream broke, as a manager that forwards requests does.
+
+    If the first write crosses the server's refusal, gRPC drops the refusal's status code.
+    """
+
+    def unary_unary(self, *args, **kwargs):
+        send = super().unary_unary(*args, **kwargs)
+
+        async def call(request, **options):
+            for _ in range(10):
+                try:
+                    return await send(request, **options)
+                except grpc.aio.AioRpcError as error:
+                    has_broken = self._stream is not None and self._stream.has_ended
+                    if error.code() is not grpc.StatusCode.UNAVAILABLE or not has_broken:
+                        raise
+            return await send(request, **options)
+
+        return call
+
+
 def on_a_stream(channel: grpc.aio.Channel) -> "ControlAsyncStub":
-    return ControlStub(CallStream(channel))  # type: ignore[arg-type]
+    return ControlStub(ReopeningCallStream(channel))  # type: ignore[arg-type]
 
 
 @pytest.fixture(params=[ControlStub, on_a_stream], ids=["each a call", "on a stream"])
