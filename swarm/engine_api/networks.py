@@ -6,6 +6,7 @@ from swarm.cli.network.connect import connect_container, disconnect_container
 from swarm.cli.network.group import prune_networks
 from swarm.cli.network.list import FILTERS, find_networks, inspect_network
 from swarm.client.containers import get_container
+from swarm.client.errors import NotFoundError
 from swarm.engine_api.containers.config import network_reference
 from swarm.engine_api.protocol import Request, Response, Route
 from swarm.model.docker.json_values import Json, get_object, get_text
@@ -17,7 +18,11 @@ def _list_networks(request: Request) -> list[Json]:
 
 
 def _inspect_network(request: Request) -> Json:
-    return inspect_network(request.client, request.path["id"], verbose=request.get_bool("verbose"))
+    reference, verbose = request.path["id"], request.get_bool("verbose")
+    network = inspect_network(request.client, reference, verbose=verbose)
+    if request.query.get("scope", "") not in ("", network["Scope"]):
+        raise NotFoundError(f"network {reference} not found")
+    return network
 
 
 def _create_network(request: Request) -> Response:

@@ -39,16 +39,13 @@ DOCKER_PY_SWARM = Suite(
     # Some tests leave a connection open, which their conftest.py turns into an error.
     options=["-p", "no:unraisableexception"],
     # Two more usually pass, but are marked as expected failures.
-    passes_min=108,
+    passes_min=109,
     known_failures={
         f"{SERVICE_TEST}_create_service_with_custom_networks": OLD_NETWORKS,
         f"{SERVICE_TEST}_update_service_with_defaults_networks": OLD_NETWORKS,
         f"{SERVICE_TEST}_update_service_with_network_change": OLD_NETWORKS,
         f"{SERVICE_TEST}_create_service_with_generic_resources": (
             "A service asks for a number of resources, and can't ask for one by name."
-        ),
-        f"{SERVICE_TEST}_create_service_with_network_attachment_config": (
-            "Networks have no drivers, so options for a driver are refused."
         ),
         "api_swarm_test.py::SwarmTest::test_init_swarm_with_ca_config": (
             "The root certificate can't be rotated, so ForceRotate is refused."
@@ -58,7 +55,6 @@ DOCKER_PY_SWARM = Suite(
 NETWORK_TEST = "api_network_test.py::TestNetworks::test"
 NO_IPV6 = "Networks have no IPv6."
 CHOSEN_ADDRESSES = "The cluster chooses a container's MAC address, and gives it no link-local ones."
-ONE_SCOPE = "Every network spans the cluster, so none has the scope local."
 DOCKER_PY_ENGINE = replace(
     DOCKER_PY_SWARM,
     files=[
@@ -77,18 +73,13 @@ DOCKER_PY_ENGINE = replace(
         "api_network_test.py",
     ],
     options=[*DOCKER_PY_SWARM.options, "-p", "keep_cluster"],
-    passes_min=80,
+    passes_min=83,
     known_failures={
         f"{NETWORK_TEST}_connect_with_ipv6_address": NO_IPV6,
         f"{NETWORK_TEST}_create_network_ipv6_enabled": NO_IPV6,
         f"{NETWORK_TEST}_create_with_ipv6_address": NO_IPV6,
         f"{NETWORK_TEST}_connect_with_mac_address": CHOSEN_ADDRESSES,
         f"{NETWORK_TEST}_create_with_linklocal_ips": CHOSEN_ADDRESSES,
-        f"{NETWORK_TEST}_create_inspect_network_with_scope": ONE_SCOPE,
-        f"{NETWORK_TEST}_inspect_network": ONE_SCOPE,
-        f"{NETWORK_TEST}_create_with_driveropt": (
-            "Networks have no drivers, so options for a driver are refused."
-        ),
         f"{NETWORK_TEST}_create_remove_network_with_space_in_name": (
             "A network's name is part of DNS names, so it can't contain a space."
         ),

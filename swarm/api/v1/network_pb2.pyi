@@ -94,6 +94,7 @@ class NetworkSpec(_message.Message):
     BRIDGE_FIELD_NUMBER: _builtins.int
     IP_RANGE_FIELD_NUMBER: _builtins.int
     AUX_ADDRESSES_FIELD_NUMBER: _builtins.int
+    LOCAL_SCOPE_FIELD_NUMBER: _builtins.int
     subnet: _builtins.str
     """An IPv4 subnet such as "10.0.1.0/24". If empty, one is taken from the cluster's address pool."""
     gateway: _builtins.str
@@ -111,6 +112,10 @@ class NetworkSpec(_message.Message):
     ip_range: _builtins.str
     """The part of the subnet, such as "10.0.1.128/25", from which the cluster chooses addresses. If
     empty, it is the whole subnet. A fixed address may lie outside it.
+    """
+    local_scope: _builtins.bool
+    """The network is shown with the scope `local`, which is Docker's default for a bridge network.
+    To Docker's clients the cluster is one engine, so the network still spans all nodes.
     """
     @_builtins.property
     def annotations(self) -> _types_pb2.Annotations: ...
@@ -136,10 +141,11 @@ class NetworkSpec(_message.Message):
         bridge: _builtins.bool = ...,
         ip_range: _builtins.str = ...,
         aux_addresses: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        local_scope: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations", "attachable", b"attachable", "aux_addresses", b"aux_addresses", "bridge", b"bridge", "encrypted", b"encrypted", "gateway", b"gateway", "ingress", b"ingress", "internal", b"internal", "ip_range", b"ip_range", "options", b"options", "subnet", b"subnet"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations", "attachable", b"attachable", "aux_addresses", b"aux_addresses", "bridge", b"bridge", "encrypted", b"encrypted", "gateway", b"gateway", "ingress", b"ingress", "internal", b"internal", "ip_range", b"ip_range", "local_scope", b"local_scope", "options", b"options", "subnet", b"subnet"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -185,6 +191,26 @@ class NetworkReference(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class DriverOptionsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NETWORK_ID_FIELD_NUMBER: _builtins.int
     NETWORK_NAME_FIELD_NUMBER: _builtins.int
     ALIASES_FIELD_NUMBER: _builtins.int
@@ -192,6 +218,7 @@ class NetworkReference(_message.Message):
     ENCRYPTED_FIELD_NUMBER: _builtins.int
     FIXED_ADDRESS_FIELD_NUMBER: _builtins.int
     LINKS_FIELD_NUMBER: _builtins.int
+    DRIVER_OPTIONS_FIELD_NUMBER: _builtins.int
     network_id: _builtins.str
     """A request may give an id, a prefix of one, or a name. Managers store the full id. The
     predefined networks have the ids "host" and "none".
@@ -218,6 +245,12 @@ class NetworkReference(_message.Message):
         this network. The name doesn't have to exist yet.
         """
 
+    @_builtins.property
+    def driver_options(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Docker's driver options for this attachment. They are stored and shown, and have no effect.
+        Docker's own drivers treat options that they don't know in the same way.
+        """
+
     def __init__(
         self,
         *,
@@ -228,10 +261,11 @@ class NetworkReference(_message.Message):
         encrypted: _builtins.bool = ...,
         fixed_address: _builtins.str = ...,
         links: _abc.Iterable[_builtins.str] | None = ...,
+        driver_options: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["aliases", b"aliases", "encrypted", b"encrypted", "fixed_address", b"fixed_address", "implicit", b"implicit", "links", b"links", "network_id", b"network_id", "network_name", b"network_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["aliases", b"aliases", "driver_options", b"driver_options", "encrypted", b"encrypted", "fixed_address", b"fixed_address", "implicit", b"implicit", "links", b"links", "network_id", b"network_id", "network_name", b"network_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

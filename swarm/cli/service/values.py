@@ -139,8 +139,11 @@ def parse_network(text: str) -> api.NetworkReference:
             reference.network_id = value
         elif key.lower() == "alias":
             reference.aliases.append(value)
+        elif key.lower() == "driver-opt":
+            name, _, setting = value.partition("=")
+            reference.driver_options[name] = setting
         else:
-            raise ValueError(f"invalid field key {key}: only name and alias are supported")
+            raise ValueError(f"invalid field key {key}: use name, alias or driver-opt")
     if not reference.network_id:
         raise ValueError("network name/id is not specified")
     return reference

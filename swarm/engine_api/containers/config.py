@@ -92,7 +92,7 @@ def container_spec_from_json(body: Json, image: Json) -> tuple[api.ServiceSpec, 
 
 def network_reference(network: str, endpoint: Json) -> api.NetworkReference:
     """Parse Docker's `EndpointSettings`, or raise ApiError if they aren't supported."""
-    values.reject_keys(endpoint, ("DriverOpts", "MacAddress"))
+    values.reject_keys(endpoint, ("MacAddress",))
     ipam = values.get_object(endpoint, "IPAMConfig") or {}
     values.reject_keys(ipam, ("IPv6Address", "LinkLocalIPs"))
     fixed_address = values.get_text(ipam, "IPv4Address")
@@ -103,6 +103,7 @@ def network_reference(network: str, endpoint: Json) -> api.NetworkReference:
         aliases=dict.fromkeys(values.get_texts(endpoint, "Aliases")),
         fixed_address=fixed_address,
         links=_parse_links(endpoint),
+        driver_options=values.get_map(endpoint, "DriverOpts"),
     )
 
 

@@ -33,7 +33,7 @@ def driver_of(network: api.Network) -> str:
 
 
 def scope_of(network: api.Network) -> str:
-    return "local" if network.id in PREDEFINED else "swarm"
+    return "local" if network.id in PREDEFINED or network.spec.local_scope else "swarm"
 
 
 def check_driver(driver: str, scope: str) -> None:
@@ -76,6 +76,7 @@ def network_spec_from_json(source: Json) -> api.NetworkSpec:
         encrypted=ENCRYPTED_OPTION in options,
         options=options,
         bridge=is_bridge,
+        local_scope=is_bridge and scope != "swarm",
     )
 
 
@@ -198,6 +199,7 @@ def _endpoint_to_json(reference: api.NetworkReference, address: str) -> Json:
         "Aliases": list(reference.aliases) or None,
         "IPAMConfig": {"IPv4Address": reference.fixed_address} if reference.fixed_address else None,
         "Links": list(reference.links) or None,
+        "DriverOpts": map_to_json(reference.driver_options) or None,
         "NetworkID": reference.network_id,
         "IPAddress": ip,
         "IPPrefixLen": int(prefix_length or 0),

@@ -71,7 +71,9 @@ LAYOUTS: Mapping[type[Message], tuple[str | Field | Constant, ...]] = {
         "placement", "networks", "log_driver",
         Field("force_update", always=True),
     ),
-    api.NetworkReference: (Field("network_id", "Target"),),
+    api.NetworkReference: (
+        Field("network_id", "Target"), "aliases", Field("driver_options", "DriverOpts"),
+    ),
     api.ResourceRequirements: (
         "limits",
         Field("pids_limit", "Limits.Pids"),
@@ -169,7 +171,6 @@ HIDDEN_FIELDS: Mapping[type[Message], tuple[str, ...]] = {
 
 # Requests that set these unsupported keys are rejected. Ignoring them would change how tasks run.
 UNSUPPORTED_KEYS: Mapping[type[Message], tuple[str, ...]] = {
-    api.NetworkReference: ("DriverOpts",),
     api.TaskSpec: ("PluginSpec", "NetworkAttachmentSpec"),
     api.Privileges: ("CredentialSpec",),
     api.Mount: (

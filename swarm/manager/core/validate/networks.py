@@ -26,6 +26,8 @@ from swarm.model.stacks import ONE_OFF_OF_LABEL, RUN_LABEL
 # A /30 is the smallest subnet that has room for a task.
 _PREFIX_LENGTH_MAX = 30
 _DATA_PATH_PORT_MIN = 1024
+# Driver options with this prefix have an effect in Docker, so ignoring them would mislead users.
+_DOCKER_OPTION_PREFIX = "com.docker.network."
 
 
 def create(
@@ -97,6 +99,7 @@ def resolve_references(view: View, spec: api.ServiceSpec) -> None:
         joined.add(network.id)
         _check_joinable(network, spec)
         _check_aliases(reference)
+        _check_driver_options(reference)
         if reference.fixed_address:
             _check_fixed_address(network, reference.fixed_address, spec)
 
@@ -295,4 +298,13 @@ def _check_aliases(reference: api.NetworkReference) -> None:
         if not networks.ALIAS.fullmatch(alias):
             raise InvalidRequest(
                 f"alias '{alias}' is not a valid DNS name. Use letters, digits, '_', '-' and '.'."
+            )
+
+
+def _check_driver_options(reference: api.NetworkReference) -> None:
+    for key in sorted(reference.driver_options):
+        if key.startswith(_DOCKER_OPTION_PREFIX):
+            raise InvalidRequest(
+                f"The driver option {key} is not supported. "
+                f"Remove it from the settings for network {reference.network_name}."
             )

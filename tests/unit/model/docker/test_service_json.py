@@ -94,7 +94,6 @@ def test_status_comes_only_with_a_list_that_asks() -> None:
             {"TaskTemplate": {"ContainerSpec": {"Privileges": {"CredentialSpec": {"File": "x"}}}}},
             "CredentialSpec is not supported yet",
         ),
-        ({"TaskTemplate": {"Networks": [{"DriverOpts": {"a": "b"}}]}}, "DriverOpts is not"),
         ({"Mode": {"Replicated": {}, "Global": {}}}, "Mode must be one of Replicated, Global"),
         ({"Name": 3}, "Name must be a string"),
         ({"Labels": {"a": 1}}, "Labels must map strings to strings"),

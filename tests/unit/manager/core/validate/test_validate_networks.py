@@ -34,11 +34,11 @@ def create(store, name="back", **fields):
     return store.get_by_name(api.Network, name)
 
 
-def service_creation(store, on="", aliases=(), labels=None, port=0):
+def service_creation(store, on="", aliases=(), labels=None, port=0, options=None):
     spec = api.ServiceSpec(annotations=api.Annotations(name="web", labels=labels))
     spec.task.container.image = "nginx"
     for name in on.split():
-        spec.task.networks.add(network_id=name, aliases=aliases)
+        spec.task.networks.add(network_id=name, aliases=aliases, driver_options=options)
     if port:
         spec.endpoint.ports.add(target_port=port)
     return service.create(store, spec, IDS, 0, "")
@@ -125,6 +125,7 @@ def test_invalid_network_is_refused(store, fields, message):
         ({"on": "ingress"}, "cannot be explicitly attached"),
         ({"on": "none", "port": 80}, "can't publish ports"),
         ({"on": "back", "aliases": ["a b"]}, "not a valid DNS name"),
+        ({"on": "back", "options": {"com.docker.network.endpoint.ifname": "a"}}, "not supported"),
         ({"on": "back", "labels": {RUN_LABEL: "true"}}, "not manually attachable"),
     ],
 )
