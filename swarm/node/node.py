@@ -39,8 +39,8 @@ _RENEWAL_PAUSE_MIN_S = 1.0
 _RENEWAL_RETRY_S = 60.0
 _CLOCK_CHECK_S = 60.0
 _MAINTENANCE_S = 5.0
-# `join` waits this long for a new manager to start. After that, the node keeps trying in the
-# background.
+# `join` waits this long for a new manager to start, and again for the agent to connect. After that,
+# the node keeps trying in the background.
 _JOIN_TIMEOUT_S = 15.0
 
 
@@ -58,6 +58,7 @@ class Node:
             self.identity, self._changing, self._background, self._on_removed
         )
         self._agent: AgentProcess | None = None
+        self._agent_connected_or_failed = asyncio.Event()
         self._requests: set[asyncio.Task[None]] = set()
         self._is_stopping = False
 
@@ -217,6 +218,7 @@ class Node:
                 raise
         if identity.is_manager:
             await self._wait_until_manager()
+        await self._wait_for_agent()
 
     def _addresses_to_join_with(self, request: api.JoinRequest) -> tuple[Addresses, str]:
         """Return this node's addresses for joining, and the advertise address to save.
@@ -253,6 +255,15 @@ class Node:
                 f"{self.identity.problem or 'no manager has let it in'}. It keeps trying. "
                 "See `swarmctl info`."
             ) from None
+
+    async def _wait_for_agent(self) -> None:
+        """Wait until the node can take tasks, so that the user's next service is spread over it.
+
+        The node has joined even if its agent can't work. `swarmctl info` then shows the reason.
+        """
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_JOIN_TIMEOUT_S):
+                await self._agent_connected_or_failed.wait()
 
     async def _unlock_keys(self, unlock_key: str) -> None:
         identity = self.identity
@@ -381,6 +392,7 @@ class Node:
             "data_path_host": self.identity.resolve_data_path(state.data_path_addr),
             **_settings_of_agent(config),
         }
+        self._agent_connected_or_failed.clear()
         self._agent = AgentProcess(settings, self._on_agent_event)
         self._agent.start()
 
@@ -414,12 +426,14 @@ class Node:
             case "failed":
                 self.runtime, self.runtime_reason = "", str(event.get("reason", ""))
                 problems["agent"] = self.runtime_reason
+                self._agent_connected_or_failed.set()
             case "role":
                 self._background.spawn(self._change_role(str(event.get("role", ""))))
             case "no_session":
                 problems["agent"] = str(event.get("reason", ""))
             case "session":
                 problems.pop("agent", None)
+                self._agent_connected_or_failed.set()
                 if self.manager_server is None:
                     self.identity.remember_manager(str(event.get("manager", "")))
             case "warning":
