@@ -176,6 +176,16 @@ table {host_table(mark)} {{
   set machines6 {{ type ipv6_addr; }}
   set subnets {{ type ipv4_addr; flags interval; }}
 
+  # Each connection between tasks gets its own VXLAN source port. Tracking these packets would cost
+  # time, and would fill the machine's connection table with two entries for each connection.
+  chain untrack_received {{
+    type filter hook prerouting priority raw;
+    udp dport {vxlan_port} ip saddr @machines iifname != "{device}" fib daddr type local notrack
+  }}
+  chain untrack_sent {{
+    type filter hook output priority raw;
+    udp dport {vxlan_port} ip daddr @machines notrack
+  }}
   chain in {{
     type nat hook prerouting priority dstnat;
     # A neighbour could forge packets for a port that is published only on loopback.
