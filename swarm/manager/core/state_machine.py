@@ -137,7 +137,7 @@ class ManagerCore:
             if self.store is not self._known_store:
                 self._known_store = self.store
                 self.sessions.store_restored(self.store, now)
-                self._forwarder.store_replaced(self.store)
+                self._forwarder.store_replaced(self.store, self.sessions.list_reporting_ids())
             for entry in entries:
                 self._on_applied(entry, now, out)
             self._forward_reports(now, out)

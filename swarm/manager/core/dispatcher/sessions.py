@@ -172,6 +172,11 @@ class Sessions:
                 session.reports.caught_up(view)
             self._schedule_flush(session, now)
 
+    def list_reporting_ids(self) -> set[str]:
+        """Return the ids of connected nodes, and of their tasks with an unacknowledged status."""
+        waiting = (session.reports.waiting for session in self._sessions.values())
+        return set(self._session_by_node).union(*waiting)
+
     def ingest_statuses(
         self, session_id: str, updates: Iterable[api.TaskStatusUpdate], view: View, now: float
     ) -> list[api.TaskStatusUpdate]:

@@ -4,7 +4,7 @@ Heartbeats are sent once. Task statuses and node descriptions are resent until t
 store. Only the latest status of each task is kept.
 """
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from dataclasses import dataclass
 
 from swarm import api
@@ -86,12 +86,18 @@ class StatusForwarder:
             self._statuses.pop(task_id, None)
             self._sent.pop(task_id, None)
 
-    def store_replaced(self, view: View) -> None:
-        """Recheck all pending reports after a snapshot has replaced the store."""
+    def store_replaced(self, view: View, reporting_ids: Container[str]) -> None:
+        """Recheck all pending reports after a snapshot has replaced the store.
+
+        `reporting_ids` names the nodes and tasks that connected agents report on. If the snapshot
+        lacks one of them, it may be newer than the snapshot, so its report is kept.
+        """
         for task_id in [*self._statuses, *self._sent]:
-            self.task_stored(task_id, view.task(task_id))
+            if (task := view.task(task_id)) is not None or task_id not in reporting_ids:
+                self.task_stored(task_id, task)
         for node_id in list(self._described):
-            self.node_stored(node_id, view.node(node_id))
+            if (node := view.node(node_id)) is not None or node_id not in reporting_ids:
+                self.node_stored(node_id, node)
 
     def next_batch(self, now: float) -> api.RelayBatch | None:
         """Return the reports that are due to be sent to the leader, or None if there are none."""

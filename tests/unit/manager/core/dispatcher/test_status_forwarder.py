@@ -1,7 +1,10 @@
 """The latest agent reports are resent to the leader until they are stored."""
 
+import pytest
+
 from swarm import api
 from swarm.manager.core.dispatcher.status_forwarder import REPEAT_S, StatusForwarder
+from swarm.manager.core.store import Store
 
 
 def a_status(task: str, state: int) -> api.TaskStatusUpdate:
@@ -84,6 +87,20 @@ def test_a_description_that_the_store_has_is_not_told() -> None:
     batch = outgoing.next_batch(0.0)
     assert batch is not None
     assert not batch.nodes[0].HasField("description")
+
+
+@pytest.mark.parametrize(("reporting_ids", "is_kept"), [({"n", "t"}, True), (set[str](), False)])
+def test_old_snapshot_keeps_reports_of_connected_agents(
+    reporting_ids: set[str], is_kept: bool
+) -> None:
+    outgoing = StatusForwarder()
+    outgoing.add_description("n", api.NodeDescription(hostname="h"), "a", None)
+    outgoing.add_statuses([a_status("t", api.TASK_STATE_RUNNING)])
+    outgoing.store_replaced(Store(), reporting_ids)
+    outgoing.add_heartbeat("n", 0.0)
+    batch = outgoing.next_batch(0.0)
+    assert batch is not None
+    assert (batch.nodes[0].HasField("description"), bool(batch.statuses)) == (is_kept, is_kept)
 
 
 def test_a_goodbye_travels() -> None:
