@@ -73,13 +73,14 @@ DOCKER_PY_ENGINE = replace(
         "api_network_test.py",
     ],
     options=[*DOCKER_PY_SWARM.options, "-p", "keep_cluster"],
-    passes_min=83,
+    passes_min=82,
     known_failures={
         f"{NETWORK_TEST}_connect_with_ipv6_address": NO_IPV6,
         f"{NETWORK_TEST}_create_network_ipv6_enabled": NO_IPV6,
         f"{NETWORK_TEST}_create_with_ipv6_address": NO_IPV6,
         f"{NETWORK_TEST}_connect_with_mac_address": CHOSEN_ADDRESSES,
         f"{NETWORK_TEST}_create_with_linklocal_ips": CHOSEN_ADDRESSES,
+        f"{NETWORK_TEST}_create_with_driveropt": "There is no default network named bridge.",
         f"{NETWORK_TEST}_create_remove_network_with_space_in_name": (
             "A network's name is part of DNS names, so it can't contain a space."
         ),
@@ -123,6 +124,7 @@ SUITES = {
 def test_only_known_tests_of_a_client_fail(suite: Suite) -> None:
     with installed_nodes("n1") as [node]:
         results = run_suite(suite, node)
+    print(f"{len(results.passed)} passed, {len(results.failures)} failed")
     unexpected = sorted(results.failures.keys() - suite.known_failures.keys())
     assert not unexpected, "\n\n".join(f"{test}\n{results.failures[test]}" for test in unexpected)
     assert len(results.passed) >= suite.passes_min
