@@ -19,6 +19,8 @@ from swarm.model.tasks import is_terminal
 _HEX_DIGITS = frozenset("0123456789abcdef")
 # swarmctl shows this many characters of a service's id.
 _SHORT_ID_LENGTH = 12
+# Wait this long for a node to report that a container has ended or is gone.
+REPORT_TIMEOUT_S = 10.0
 
 
 def list_containers(client: Client, *, with_tasks: bool = False) -> list[Container]:
@@ -102,6 +104,18 @@ class Runs:
     # The IDs of the tasks that haven't been deleted from the cluster's store.
     stored_ids: set[str] = field(default_factory=set[str])
     has_service: bool = False
+
+
+def await_end(client: Client, container: Container, task_id: str) -> api.Task | None:
+    """Wait for a task to reach a terminal state, and return the task.
+
+    Return None if the task is deleted, or if it hasn't ended within REPORT_TIMEOUT_S.
+    """
+    for runs in watch_briefly(client, container, REPORT_TIMEOUT_S):
+        task = runs.tasks.get(task_id)
+        if task is None or is_terminal(task):
+            return task
+    return None
 
 
 def watch_briefly(client: Client, container: Container, timeout_s: float) -> Iterator[Runs]:

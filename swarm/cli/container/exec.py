@@ -18,6 +18,7 @@ from swarm.cli.service.flags import ENV
 from swarm.cli.service.values import merge_env
 from swarm.client import Client, NotFoundError
 from swarm.client.containers import get_by_container_name
+from swarm.model.tasks import is_desired_running
 
 _DISCONNECT_HINT = "If the container's node is up, the command was stopped."
 
@@ -100,13 +101,14 @@ def _find_tasks(client: Client, reference: str) -> list[api.Task]:
 
 
 def _single_task(tasks: Sequence[api.Task], reference: str) -> api.Task:
-    """Return the newest task.
+    """Return the newest task, preferring tasks that aren't being stopped.
 
     Raise CliError if the tasks belong to different replicas. A single replica can briefly have two
     tasks during an update.
     """
     if not tasks:
         raise CliError(f"container {reference} is not running")
+    tasks = [task for task in tasks if is_desired_running(task)] or tasks
     if len({(task.slot, task.node_id if not task.slot else "") for task in tasks}) > 1:
         raise CliError(
             f"Service {reference} has several containers. Choose one from `swarmctl service "

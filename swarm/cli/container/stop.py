@@ -17,6 +17,7 @@ from swarm.cli.framework.errors import CliError, act_on_each
 from swarm.cli.framework.flags import INT, STRING
 from swarm.cli.framework.session import Session
 from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client.containers import await_end
 from swarm.model import defaults
 from swarm.model.containers import Container
 from swarm.model.signals import signal_number
@@ -107,10 +108,15 @@ def kill(session: Session, references: tuple[str, ...], signal: str) -> None:
 
 
 def kill_task(client: Client, task: api.Task, signal: str) -> None:
-    """Send a signal to a task. If that stops a `swarmctl run` container, prevent its restart."""
+    """Send a signal to a task. If that stops a `swarmctl run` container, prevent its restart.
+
+    As in Docker, wait for the task to end if the signal is SIGKILL.
+    """
     number = parse_signal(signal)
     send_signal(client, task, api.TaskSignal(name=signal))
     _prevent_restart(client, task, number)
+    if number == SIGKILL:
+        await_end(client, Container.of_task(api.TaskView(task=task)), task.id)
 
 
 def send_signal(client: Client, task: api.Task, signal: api.TaskSignal) -> None:

@@ -9,9 +9,9 @@ from swarm import api
 from swarm.cli.container.list import remove_if_exists
 from swarm.cli.service.logs import follow_logs
 from swarm.client import Client
-from swarm.client.containers import watch_container
+from swarm.client.containers import await_end, watch_container
 from swarm.engine_api import protocol
-from swarm.engine_api.containers.lookup import await_end, container_of, running_task
+from swarm.engine_api.containers.lookup import container_of, running_task
 from swarm.engine_api.containers.stdio import Relay, Streams, detach_keys
 from swarm.model.containers import Container
 from swarm.model.tasks import is_terminal

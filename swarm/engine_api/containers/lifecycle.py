@@ -12,15 +12,16 @@ from swarm.cli.container.start import start_container
 from swarm.cli.container.stop import grace_of, kill_task, parse_signal, send_signal, stop_container
 from swarm.cli.output.names import random_name
 from swarm.client import Client, NotFoundError, SwarmError
-from swarm.client.containers import Runs, get_container, watch_briefly, watch_container
-from swarm.engine_api.containers.config import container_spec_from_json
-from swarm.engine_api.containers.lookup import (
+from swarm.client.containers import (
     REPORT_TIMEOUT_S,
+    Runs,
     await_end,
-    container_of,
-    require_standalone,
-    running_task,
+    get_container,
+    watch_briefly,
+    watch_container,
 )
+from swarm.engine_api.containers.config import container_spec_from_json
+from swarm.engine_api.containers.lookup import container_of, require_standalone, running_task
 from swarm.engine_api.protocol import ConflictError, Request, Response, Route, Stream
 from swarm.engine_api.volumes import remove_anonymous_volumes
 from swarm.model.containers import ALIVE_STATES, EXIT_NOT_STARTED, container_id_of
@@ -143,10 +144,7 @@ def _restart_container(request: Request) -> Response:
 
 def _kill_container(request: Request) -> Response:
     container, signal = container_of(request), request.query.get("signal") or "KILL"
-    task = running_task(container)
-    kill_task(request.client, task, signal)
-    if parse_signal(signal) == parse_signal("KILL"):
-        await_end(request.client, container, task.id)
+    kill_task(request.client, running_task(container), signal)
     return _DONE
 
 

@@ -28,6 +28,13 @@ def test_which_container_is_meant() -> None:
         _single_task([first, second], "web")
 
 
+def test_exec_passes_over_a_replica_that_is_being_removed() -> None:
+    kept = api.Task(id="t1", slot=1, desired_state=api.TASK_STATE_RUNNING)
+    leaving = api.Task(id="t2", slot=2, desired_state=api.TASK_STATE_REMOVE)
+    assert _single_task([kept, leaving], "web") == kept
+    assert _single_task([leaving], "web") == leaving
+
+
 def test_exec_starts_after_client_is_attached() -> None:
     asked: list[api.AttachInput] = []
 
