@@ -12,6 +12,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -166,6 +167,17 @@ def processes_of(folder: Path) -> list[str]:
             continue
         if mark in words or any(link.startswith(mark) for link in links):
             found.append(f"{entry.name} {words.decode(errors='replace')}")
+    return found
+
+
+def files_containing(folder: Path, content: bytes) -> list[Path]:
+    """Search the folder of a running cluster, whose files come and go during the search."""
+    found: list[Path] = []
+    for path in (Path(parent, name) for parent, _, names in os.walk(folder) for name in names):
+        if path.is_file() and not path.is_symlink() and "proc" not in path.parts:
+            with suppress(FileNotFoundError):
+                if content in path.read_bytes():
+                    found.append(path)
     return found
 
 

@@ -15,7 +15,7 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from local_clusters import Local, Locals
+from local_clusters import Local, Locals, until
 
 PATIENCE_S = 20.0
 
@@ -147,13 +147,10 @@ def test_a_command_in_a_container_through_any_manager(locals_: Locals) -> None:
     marker = f"10{os.getpid()}"
     at = Terminal(local, "exec", "web.1", "sh", "-c", f"echo up; sleep {marker}", host=others[1])
     at.until(b"up")
-    assert is_running(marker)
+    until(lambda: is_running(marker), saying="the command sleeps")
     at.process.send_signal(signal.SIGINT)
     assert at.end()[0] == 130
-    deadline = time.monotonic() + PATIENCE_S
-    while is_running(marker):
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
+    until(lambda: not is_running(marker), saying="the command's end")
 
     env = {**os.environ, "SWARM_HOST": others[0]}
     done = subprocess.run(
@@ -202,7 +199,8 @@ def test_containers_are_told_by_signals(locals_: Locals) -> None:
     assert "busy keeps running" in goes_on.stderr
     assert local.do("exec", "busy", "echo", "here") == "here\n"
     local.do("kill", "-s", "TERM", "busy")
-    assert local.do("ps", "-q") != "", "it is begun again"
+    # The container counts as exited until the leader has created its next task.
+    until(lambda: local.do("ps", "-q"), saying="the container restarts")
 
 
 def until_it_says(local: Local, name: str, said: str) -> None:

@@ -46,8 +46,13 @@ def call(docker: DockerCli, method: str, path: str, body: str = "") -> tuple[int
 
 
 def swarm_header(docker: DockerCli) -> str:
-    with docker.get("/_ping") as response:
-        return response.headers["Swarm"]
+    """Return the header Swarm of /_ping, which is missing if swarmd takes over a second."""
+
+    def ping() -> str:
+        with docker.get("/_ping") as response:
+            return response.headers.get("Swarm", "")
+
+    return until(ping, saying="a ping with the header Swarm")
 
 
 def test_docker_creates_joins_and_leaves_a_cluster(daemons: Daemons) -> None:

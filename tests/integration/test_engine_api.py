@@ -80,8 +80,9 @@ def test_service_create_scale_update_rollback_remove(docker: Docker) -> None:
 
     until(lambda: is_listed_with("2/2"), saying="two of two")
     assert len(docker.lines("service", "ps", "-q", "web")) == 2
-    logs = docker.lines("service", "logs", "--raw", "web")
-    assert [line[:20] for line in logs] == ["demo listens on port"] * 2
+    logs = ("service", "logs", "--raw", "web")
+    until(lambda: len(docker.lines(*logs)) >= 2, saying="a line of each task")
+    assert [line[:20] for line in docker.lines(*logs)] == ["demo listens on port"] * 2
     docker.do("service", "scale", "--detach", "web=3")
     until(lambda: is_listed_with("3/3"), saying="three of three")
     docker.do("service", "update", "--detach", "--no-resolve-image", "--env-add=A=2", "web")
@@ -159,12 +160,15 @@ def test_the_running_tasks_of_all_nodes_are_its_containers(docker: Docker) -> No
     docker.do("service", "create", *options, "swarm/demo")
     containers = ("ps", "--no-trunc", "--filter=name=^all", "--format={{.ID}} {{.Names}}")
     until(lambda: len(docker.lines(*containers)) == 2, saying="one on each node")
+    # `docker ps` also lists tasks that are starting, and these have no process id yet.
+    until(lambda: len(docker.swarm.running("all")) == 2, saying="both run")
     container_id, name = docker.lines(*containers)[0].split()
     assert name.startswith("all.")
     task_id = name.rpartition(".")[2]
     of_task = docker.do("inspect", "--format={{.Status.ContainerStatus.ContainerID}}", task_id)
     assert (of_task, len(container_id)) == (container_id, 64)
-    assert docker.do("logs", container_id[:12]).startswith("demo listens on port")
+    logs = until(lambda: docker.do("logs", container_id[:12]), saying="its line")
+    assert logs.startswith("demo listens on port")
     state = json.loads(docker.do("inspect", "--format={{json .State}}", name))
     assert state["Running"]
     assert state["Pid"]
@@ -254,7 +258,7 @@ def test_logs_of_a_terminal_are_as_it_showed_them(docker: Docker) -> None:
     logs = until(lambda: docker.lines("service", "logs", "--raw", "screen"), saying="its line")
     assert len(logs) == 1
     assert logs[0].startswith("demo listens on port")
-    [container] = docker.lines("ps", "-q", "--filter=name=^screen")
+    [container] = until(lambda: docker.lines("ps", "-q", "--filter=name=^screen"))
     assert docker.lines("logs", container) == logs
     docker.do("service", "rm", "screen")
 

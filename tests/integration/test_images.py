@@ -9,11 +9,10 @@ import os
 import shutil
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from local_clusters import Local, Locals, until
+from local_clusters import Local, Locals, files_containing, until
 from registry import serve_registry
 
 from swarm.client.registry_logins import registry_auth
@@ -96,18 +95,7 @@ def the_image_of_a_registry_runs_with_a_login(
     local.do("service", "rm", "refused", "pulled")
     assert unpacked(local)
     until(lambda: bool(local.do("image", "prune", "-af")) and not unpacked(local))
-    assert not list(local.folder.glob("*/worker/images/blobs/sha256/*"))
-
-
-def files_containing(folder: Path, content: bytes) -> list[Path]:
-    """Search the folder of a running cluster, whose files come and go during the search."""
-    found: list[Path] = []
-    for path in (Path(parent, name) for parent, _, names in os.walk(folder) for name in names):
-        if path.is_file() and not path.is_symlink() and "proc" not in path.parts:
-            with suppress(FileNotFoundError):
-                if content in path.read_bytes():
-                    found.append(path)
-    return found
+    until(lambda: not list(local.folder.glob("*/worker/images/blobs/sha256/*")))
 
 
 def unpacked(local: Local) -> set[Path]:

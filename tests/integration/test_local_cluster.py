@@ -84,8 +84,8 @@ def test_kill_stops_tasks_and_start_restores_node(locals_: Locals) -> None:
     assert "is not running" in again.stderr
     assert local.do("local", "start", "worker-1").split() == ["worker-1"]
     assert local.do("local", "start", "--all").split() == []
+    until(lambda: lost not in local.running("web"), saying="the node reports its lost task")
     until(lambda: sorted(local.running("web").values()) == ["manager-1", "worker-1"])
-    assert lost not in local.running("web")
 
 
 def test_a_paused_leader_is_replaced_and_comes_back(locals_: Locals) -> None:

@@ -1,6 +1,7 @@
 """Tests for authorization on a real manager's TLS listeners."""
 
 import asyncio
+import os
 import secrets
 import ssl
 from collections.abc import AsyncIterator, Callable
@@ -124,8 +125,9 @@ class OneManager:
 
 @pytest.fixture
 async def manager(tmp_path: Path) -> AsyncIterator[OneManager]:
-    number = secrets.randbelow(200) + 20
-    one = OneManager(tmp_path, Addresses(f"127.9.{number}.1", f"127.9.{number}.1", 2377))
+    # The process id keeps apart the pytest workers that run this file at the same time.
+    address = f"127.9.{secrets.randbelow(200) + 20}.{os.getpid() % 250 + 1}"
+    one = OneManager(tmp_path, Addresses(address, address, 2377))
     await one.role.start()
     await one.role.manager.read(10)
     yield one

@@ -7,6 +7,7 @@ import errno
 import os
 import re
 import secrets
+import select
 import signal
 import socket
 import subprocess
@@ -513,7 +514,12 @@ def destroy_wireguard(node: Node) -> None:
         node.machine.run(f"ip -n {node.names.namespace} link delete wg")
         return
     (pid,) = subprocess.check_output(["pgrep", "-f", f"^wireguard-go {control.stem}$"]).split()
+    # A dying wireguard-go may lose its device before it frees the sockets that the next one needs.
+    descriptor, exited = os.pidfd_open(int(pid)), select.poll()
+    exited.register(descriptor, select.POLLIN)
     os.kill(int(pid), signal.SIGKILL)
+    assert exited.poll(TIMEOUT_S * 1000)
+    os.close(descriptor)
 
 
 def deliver_datagram(caller: Task, server: Task) -> bool:

@@ -428,13 +428,14 @@ async def test_every_field_of_a_container_spec_reaches_the_container(
     runtime: Runtime, tmp_path: Path
 ):
     (tmp_path / "bound").write_text("bound")
-    task = api.Task(id="t1", service_id="s1", service_name="web", slot=3, node_id="n1")
+    task_id = f"t{os.getpid()}"  # `laid_secrets` also sees the secrets of other tests.
+    task = api.Task(id=task_id, service_id="s1", service_name="web", slot=3, node_id="n1")
     run = task_run(task, whole_spec(tmp_path / "bound"), NodeFacts("n1", hostname="host"))
     secret = TaskFile("/run/secrets/key", b"hidden", mode=0o440, uid=65534, gid=65534)
     await runtime.prepare(dataclasses.replace(run, files=(secret,)))
-    await runtime.start("t1")
-    assert (await runtime.wait("t1")).exit_code == 0
-    text = b"".join(data for _, data in await output(runtime, "t1")).decode()
+    await runtime.start(task_id)
+    assert (await runtime.wait(task_id)).exit_code == 0
+    text = b"".join(data for _, data in await output(runtime, task_id)).decode()
     shown = dict(line.strip().split("=", 1) for line in text.splitlines())
     assert shown == {
         "args": "first,second",
@@ -464,8 +465,8 @@ async def test_every_field_of_a_container_spec_reaches_the_container(
         "cpu": "50000",
         "pids": "50",
     }
-    await runtime.remove("t1")
-    assert laid_secrets("t1") == []
+    await runtime.remove(task_id)
+    assert laid_secrets(task_id) == []
 
 
 NAMESPACES = [str(Path("/proc/self/ns", kind).readlink()) for kind in ("pid", "ipc")]

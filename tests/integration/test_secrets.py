@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+import glob
 import hashlib
-import os
 import secrets
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from local_clusters import Local, Locals, until
+from local_clusters import Local, Locals, files_containing, until
 
 from swarm.local import processes, record
 from swarm.worker.runtime.task_files import memory_folders
@@ -60,13 +60,13 @@ def test_a_secret_is_in_memory_for_its_tasks_and_nowhere_else(
 
     for shown in (("inspect", "key"), ("inspect", "--pretty", "key"), ("ls", "--format", "json")):
         assert key not in local.do("secret", *shown)
-    assert files_with(local.folder, key) == []
+    assert files_containing(local.folder, key.encode()) == []
     refused = local.run("secret", "rm", "key")
     assert refused.returncode == 1
     assert "secret 'key' is in use by the following service: web" in refused.stderr
 
     the_agent_is_killed_and_adopts(local, digest)
-    assert files_with(local.folder, key) == []
+    assert files_containing(local.folder, key.encode()) == []
 
     local.do("service", "update", "--secret-rm", "key", "--config-rm", "motd", "web")
     assert local.do("secret", "rm", "key") == "key\n"
@@ -117,17 +117,8 @@ def test_what_is_not_there_or_in_the_way_is_said(locals_: Locals, tmp_path: Path
     assert local.rows("service", "ls") == []
 
 
-def files_with(folder: Path, text: str) -> list[str]:
-    """Return the files below the folder that contain the text."""
-    found: list[str] = []
-    for path, _, names in os.walk(folder):
-        for name in names:
-            file = Path(path, name)
-            if file.is_file() and not file.is_symlink() and text.encode() in file.read_bytes():
-                found.append(str(file))
-    return found
-
-
 def in_memory() -> set[str]:
     """Return the IDs of the tasks that have secrets or configs on this machine's tmpfs."""
-    return {path.name for root in memory_folders() for path in root.glob("swarm-*/*")}
+    # Other tests remove their folders meanwhile, which makes Path.glob raise an error.
+    paths = (path for root in memory_folders() for path in glob.glob(f"{root}/swarm-*/*"))  # noqa: PTH207
+    return {Path(path).name for path in paths}

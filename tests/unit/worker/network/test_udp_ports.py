@@ -89,13 +89,19 @@ class Client:
         self.sock.close()
 
     async def ask(self, text: str) -> str:
-        """Send a request until a reply arrives, because datagrams can be lost."""
+        """Send a request until a reply arrives, because datagrams can be lost.
+
+        Skip replies to earlier requests, which arrive twice if the first reply was only late.
+        """
         loop = asyncio.get_running_loop()
         for _ in range(50):
             self.sock.send(text.encode())
             try:
                 async with asyncio.timeout(0.2):
-                    return (await loop.sock_recv(self.sock, 65_535)).decode()
+                    reply = ""
+                    while not reply.endswith(f" {text}"):
+                        reply = (await loop.sock_recv(self.sock, 65_535)).decode()
+                    return reply
             except TimeoutError:
                 pass
         raise AssertionError("nobody answers")
