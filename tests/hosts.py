@@ -16,6 +16,10 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
+from swarm.local.tasks import identity_of
+from swarm.worker.core.network.facts import router_mark
+from swarm.worker.runtime.oci import cgroup
+
 _NEEDED = shlex.join(
     sorted({str(Path(__file__).resolve().parents[1]), sys.prefix, sys.base_prefix})
 )
@@ -113,6 +117,15 @@ class Host:
         assert self._unshare.stdout is not None
         self._unshare.stdout.close()
         self._errors.close()
+        self._remove_cgroups()
+
+    def _remove_cgroups(self) -> None:
+        """Remove the cgroups of this host's containers, which belong to the real machine."""
+        state = self._folder / "state"
+        for identity in filter(None, map(identity_of, [state, *state.glob("*")])):
+            pattern = f"swarm-sw{router_mark(identity.cluster_id, identity.node_id)}-*"
+            for path in [*cgroup.ROOT.glob(pattern), *cgroup.ROOT.glob(f"pids/{pattern}")]:
+                cgroup.remove_group(f"/{path.name}")
 
 
 class Hosts:
