@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TypeVar
@@ -24,6 +25,8 @@ log = logging.getLogger(__name__)
 
 _CONCURRENT_CALLS = 32
 _ERROR_LENGTH_MAX = 500
+# A node reports its own address. gRPC would read other texts as a URI, such as "unix:/run/x.sock".
+_HOST_AND_PORT = re.compile(r"(\[[\w:.%-]+\]|[\w.-]+):\d+", re.ASCII)
 
 Answer = TypeVar("Answer")
 OpenChannel = Callable[[str, str], grpc.aio.Channel]
@@ -48,11 +51,12 @@ class Agents:
         self._asking = Background()
 
     def addresses(self) -> dict[str, str]:
-        """Return the agent addresses of all ready nodes, keyed by node id."""
+        """Return the agent address of each ready node that has a valid one, keyed by node id."""
         return {
             node.id: node.description.images.address
             for node in self._manager.store.nodes()
-            if node.status.state == api.NODE_STATE_READY and node.description.images.address
+            if node.status.state == api.NODE_STATE_READY
+            and _HOST_AND_PORT.fullmatch(node.description.images.address)
         }
 
     async def ask(
