@@ -254,5 +254,6 @@ def unpack_context(archive: Path, folder: Path) -> None:
 
 def _buildah_env() -> Mapping[str, str]:
     proxies = ("http_proxy", "https_proxy", "no_proxy")
-    kept = ("PATH", "HOME", "TMPDIR", *proxies, *(name.upper() for name in proxies))
+    certificates = ("SSL_CERT_FILE", "SSL_CERT_DIR")  # so that builds trust what pulls trust
+    kept = ("PATH", "HOME", "TMPDIR", *certificates, *proxies, *(name.upper() for name in proxies))
     return {name: os.environ[name] for name in kept if name in os.environ}

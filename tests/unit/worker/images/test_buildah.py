@@ -75,6 +75,17 @@ async def test_a_build_has_the_nodes_proxies_however_they_are_written(
     await lines.aclose()
 
 
+async def test_build_trusts_the_certificates_of_swarmd(
+    tmp_path: Path, context: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SSL_CERT_FILE", "/company/ca.pem")
+    monkeypatch.setenv("SSL_CERT_DIR", "/company/certs")
+    builder = pretend(monkeypatch, tmp_path, 'echo "$SSL_CERT_FILE $SSL_CERT_DIR"; exit 1')
+    lines = builder.build(api.BuildSettings(), context, tmp_path / "result")
+    assert await anext(lines) == "/company/ca.pem /company/certs\n"
+    await lines.aclose()
+
+
 async def test_a_build_may_write_a_line_without_an_end(
     tmp_path: Path, context: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
