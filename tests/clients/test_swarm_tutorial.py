@@ -1,10 +1,14 @@
 """Type Docker's "Getting started with Swarm mode" with the real `docker`, on three machines.
 
 The commands are those of https://docs.docker.com/engine/swarm/swarm-tutorial/, page by page.
+The page about the routing mesh comes last, and only its example `my-web` is typed. One step
+differs. The tutorial types `docker ps` on the task's node, but a worker refuses that command. We
+type it on the manager, which lists the containers of all nodes.
 """
 
 from __future__ import annotations
 
+import json
 import re
 
 import pytest
@@ -16,6 +20,7 @@ from tests.local_clusters import until
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 WAIT_S = 90.0
+NODES = {"manager1", "worker1", "worker2"}
 # The tutorial pings docker.com. This DNS server answers every query for an IPv4 address with the
 # address of manager1.
 DNS_SERVER = r"""
@@ -41,41 +46,65 @@ def running_tasks(manager: Host, service: str) -> list[tuple[str, str]]:
     return re.findall(r"(\S+) +(\S+) +Running +Running ", table)
 
 
-def create_a_swarm(manager: Host, workers: list[Host]) -> None:
+def active_nodes(manager: Host) -> set[str]:
+    """Return the hostnames that `docker node ls` shows as ready and active."""
+    return set(re.findall(r"(\S+) +Ready +Active", type_on(manager, "docker node ls")))
+
+
+def create_a_swarm(manager: Host) -> str:
+    """Create the swarm, and return the printed command with which workers join."""
     created = type_on(manager, f"docker swarm init --advertise-addr {manager.address}")
     assert "is now a manager" in created
     assert "Swarm: active" in type_on(manager, "docker info")
+    leader = re.compile(r"\* +manager1 +Ready +Active +Leader")
+    until(lambda: leader.search(type_on(manager, "docker node ls")), WAIT_S, "a ready leader")
+    [join] = re.findall("docker swarm join --token .*", created)
+    return join
+
+
+def add_nodes(manager: Host, workers: list[Host], join: str) -> None:
     for worker in workers:
-        instructions = type_on(manager, "docker swarm join-token worker")
-        [join] = re.findall("docker swarm join --token .*", instructions)
         assert type_on(worker, join) == "This node joined a swarm as a worker.\n"
-    until(lambda: type_on(manager, "docker node ls").count(" Ready ") == 3, WAIT_S, "three nodes")
-    assert re.search(r"\* +manager1 +Ready +Active +Leader", type_on(manager, "docker node ls"))
+    assert join in type_on(manager, "docker swarm join-token worker")
+    until(lambda: active_nodes(manager) == NODES, WAIT_S, "three nodes")
 
 
-def deploy_scale_and_delete_a_service(manager: Host) -> None:
+def deploy_a_service(manager: Host) -> None:
     type_on(manager, "docker service create --replicas 1 --name helloworld alpine ping docker.com")
     assert re.search("helloworld +replicated +1/1 +alpine", type_on(manager, "docker service ls"))
+
+
+def inspect_the_service(manager: Host) -> None:
     pretty = type_on(manager, "docker service inspect --pretty helloworld")
     assert re.search(r"Args:\s+ping docker.com", pretty)
     assert '"Name": "helloworld"' in type_on(manager, "docker service inspect helloworld")
+    assert len(running_tasks(manager, "helloworld")) == 1
     assert "helloworld.1." in type_on(manager, "docker ps")
 
+
+def scale_the_service(manager: Host) -> None:
     assert "helloworld scaled to 5" in type_on(manager, "docker service scale helloworld=5")
     tasks = running_tasks(manager, "helloworld")
     assert len(tasks) == 5
-    assert {node for _, node in tasks} == {"manager1", "worker1", "worker2"}
+    assert {node for _, node in tasks} == NODES
+    assert type_on(manager, "docker ps").count(" helloworld.") == 5
 
+
+def delete_the_service(manager: Host) -> None:
     assert type_on(manager, "docker service rm helloworld") == "helloworld\n"
     assert "no such service" in type_on(manager, "! docker service inspect helloworld 2>&1")
+    until(lambda: "helloworld" not in type_on(manager, "docker ps"), WAIT_S, "no containers")
 
 
 def apply_a_rolling_update(manager: Host) -> None:
+    inspect = "docker service inspect --pretty redis"
     type_on(
         manager, "docker service create --replicas 3 --name redis --update-delay 10s redis:7.4.0"
     )
-    assert re.search(r"Delay:\s+10s", type_on(manager, "docker service inspect --pretty redis"))
+    assert re.search(r"Delay:\s+10s", type_on(manager, inspect))
     type_on(manager, "docker service update --image redis:7.4.1 redis")
+    assert re.search(r"Image:\s+redis:7.4.1", type_on(manager, inspect))
+    type_on(manager, "docker service update redis")
     assert [image for image, _ in running_tasks(manager, "redis")] == ["redis:7.4.1"] * 3
 
 
@@ -85,10 +114,12 @@ def drain_a_node(manager: Host) -> None:
         return len(nodes) == 3 and "worker1" not in nodes
 
     inspect = "docker node inspect --pretty worker1"
-    type_on(manager, "docker node update --availability drain worker1")
+    assert active_nodes(manager) == NODES
+    assert len(running_tasks(manager, "redis")) == 3
+    assert type_on(manager, "docker node update --availability drain worker1") == "worker1\n"
     assert re.search(r"Availability:\s+Drain", type_on(manager, inspect))
     until(has_moved, WAIT_S, "three tasks on the other nodes")
-    type_on(manager, "docker node update --availability active worker1")
+    assert type_on(manager, "docker node update --availability active worker1") == "worker1\n"
     assert re.search(r"Availability:\s+Active", type_on(manager, inspect))
 
 
@@ -98,6 +129,9 @@ def use_the_routing_mesh(manager: Host, nodes: list[Host]) -> None:
     for node in nodes:
         get = f"curl -s --max-time 5 --retry 10 --retry-all-errors {node.address}:8080"
         assert manager.shell(get) == "Welcome to nginx!"
+    inspect = 'docker service inspect --format="{{json .Endpoint.Spec.Ports}}" my-web'
+    [port] = json.loads(type_on(manager, inspect))
+    assert (port["Protocol"], port["TargetPort"], port["PublishedPort"]) == ("tcp", 80, 8080)
 
 
 def test_dockers_tutorial_works_as_it_stands() -> None:
@@ -107,8 +141,12 @@ def test_dockers_tutorial_works_as_it_stands() -> None:
         manager.shell("python3 /root/dns.py >/dev/null 2>&1 &")
         for node in nodes:
             node.shell(f"echo nameserver {manager.address} >/etc/resolv.conf")
-        create_a_swarm(manager, workers)
-        deploy_scale_and_delete_a_service(manager)
+        join = create_a_swarm(manager)
+        add_nodes(manager, workers, join)
+        deploy_a_service(manager)
+        inspect_the_service(manager)
+        scale_the_service(manager)
+        delete_the_service(manager)
         apply_a_rolling_update(manager)
         drain_a_node(manager)
         use_the_routing_mesh(manager, nodes)
