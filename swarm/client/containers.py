@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections import defaultdict
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
 from swarm import api
@@ -16,11 +15,11 @@ from swarm.model.containers import Container, is_container, object_id_of
 from swarm.model.stacks import CONTAINER_NAME_LABEL
 from swarm.model.tasks import is_terminal
 
+# Wait this long for a node to report that a container has ended or is gone.
+REPORT_TIMEOUT_S = 10.0
 _HEX_DIGITS = frozenset("0123456789abcdef")
 # swarmctl shows this many characters of a service's id.
 _SHORT_ID_LENGTH = 12
-# Wait this long for a node to report that a container has ended or is gone.
-REPORT_TIMEOUT_S = 10.0
 
 
 def list_containers(client: Client, *, with_tasks: bool = False) -> list[Container]:
@@ -106,12 +105,41 @@ class Runs:
     has_service: bool = False
 
 
-def await_end(client: Client, container: Container, task_id: str) -> api.Task | None:
+@contextmanager
+def time_limit(
+    watching: Client, timeout_s: float, only_if: Callable[[], bool] = lambda: True
+) -> Generator[None]:
+    """End the block without an error after `timeout_s` seconds, by closing the client it waits on.
+
+    If `only_if` returns False at that time, the block keeps running without a limit.
+    """
+    expired = threading.Event()
+
+    def expire() -> None:
+        if only_if():
+            expired.set()
+            watching.close()
+
+    timer = threading.Timer(timeout_s, expire)
+    timer.daemon = True
+    timer.start()
+    try:
+        yield
+    except (SwarmError, ValueError):  # A closed channel raises ValueError.
+        if not expired.is_set():
+            raise
+    finally:
+        timer.cancel()
+
+
+def await_end(
+    client: Client, container: Container, task_id: str, timeout_s: float = REPORT_TIMEOUT_S
+) -> api.Task | None:
     """Wait for a task to reach a terminal state, and return the task.
 
-    Return None if the task is deleted, or if it hasn't ended within REPORT_TIMEOUT_S.
+    Return None if the task is deleted, or if it hasn't ended within `timeout_s` seconds.
     """
-    for runs in watch_briefly(client, container, REPORT_TIMEOUT_S):
+    for runs in watch_briefly(client, container, timeout_s):
         task = runs.tasks.get(task_id)
         if task is None or is_terminal(task):
             return task
@@ -120,18 +148,8 @@ def await_end(client: Client, container: Container, task_id: str) -> api.Task | 
 
 def watch_briefly(client: Client, container: Container, timeout_s: float) -> Iterator[Runs]:
     """Like `watch_container`, but stop after at most `timeout_s` seconds."""
-    watching, deadline = client.clone(), time.monotonic() + timeout_s
-    timer = threading.Timer(timeout_s, watching.close)
-    timer.daemon = True
-    timer.start()
-    try:
+    with client.clone() as watching, time_limit(watching, timeout_s):
         yield from watch_container(watching, container)
-    except (SwarmError, ValueError):  # A closed channel raises ValueError.
-        if time.monotonic() < deadline:
-            raise
-    finally:
-        timer.cancel()
-        watching.close()
 
 
 def watch_container(client: Client, container: Container) -> Iterator[Runs]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 
@@ -20,7 +19,7 @@ from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError, act_on_each
 from swarm.cli.framework.session import Session
 from swarm.client import Client, NotFoundError, SwarmError
-from swarm.client.containers import Runs, list_containers, watch_container
+from swarm.client.containers import Runs, list_containers, time_limit, watch_container
 from swarm.model.containers import Container, has_started, was_cancelled
 from swarm.model.docker.container import published_ports
 from swarm.model.networks import fixed_addresses_of
@@ -111,29 +110,21 @@ def _await_start(
     """
     unplaced: list[api.Task] = []
 
-    def give_up_if_unplaced() -> None:
+    def is_unplaced() -> bool:
         with suppress(SwarmError):
             newest = newest_task(client, service_id)
             if newest is not None and newest.task.status.state == api.TASK_STATE_PENDING:
                 unplaced.append(newest.task)
-                watching.close()
+        return bool(unplaced)
 
-    timer = threading.Timer(_PLACEMENT_TIMEOUT_S, give_up_if_unplaced)
-    timer.daemon = True
-    timer.start()
-    try:
+    with time_limit(watching, _PLACEMENT_TIMEOUT_S, only_if=is_unplaced):
         for runs in changes:
             for task in runs.tasks.values():
                 is_decided = has_started(task) or (is_terminal(task) and not was_cancelled(task))
                 if is_decided and task.id not in earlier:
                     return task
-    except (SwarmError, ValueError):  # A closed channel raises ValueError.
-        if not unplaced:
-            raise
-        return unplaced[0]
-    finally:
-        timer.cancel()
-    raise CliError("the container was removed before it started")
+        raise CliError("the container was removed before it started")
+    return unplaced[0]
 
 
 def _release_endpoints(client: Client, starting: Container) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from contextlib import suppress
 from signal import SIGKILL
 
@@ -11,7 +10,7 @@ import click
 from swarm import api
 from swarm.cli.container.attach import Attachment
 from swarm.cli.container.exec import container_task, running_tasks
-from swarm.cli.container.list import find_container, scale_to_zero, watch_tasks
+from swarm.cli.container.list import find_container, scale_to_zero
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError, act_on_each
 from swarm.cli.framework.flags import INT, STRING
@@ -142,14 +141,14 @@ def _prevent_restart(client: Client, task: api.Task, number: int) -> None:
     keeps running.
     """
     with suppress(NotFoundError):  # With --rm, the container may be gone already.
-        spec = client.services.get(task.service_id).spec
+        container = Container.of_service(client.services.get(task.service_id), ())
+        spec = container.spec
         is_end = number in (SIGKILL, signal_number(spec.task.container.stop_signal or "SIGTERM"))
         is_restarted = spec.task.restart.condition != api.RESTART_CONDITION_NONE
         if not (RUN_LABEL in spec.annotations.labels and is_end and is_restarted):
             return
-        if number == SIGKILL or _has_ended_within(
-            client, task, grace_of(spec.task.container, None)
-        ):
+        grace_s = grace_of(spec.task.container, None) / NS_PER_SECOND
+        if number == SIGKILL or await_end(client, container, task.id, grace_s) is not None:
             scale_to_zero(client, task.service_id)
         else:
             name = spec.annotations.name
@@ -158,21 +157,6 @@ def _prevent_restart(client: Client, task: api.Task, number: int) -> None:
                 f"stop {name}`.",
                 err=True,
             )
-
-
-def _has_ended_within(client: Client, task: api.Task, most_ns: int) -> bool:
-    watching = client.clone()
-    timer = threading.Timer(min(most_ns, _FOREVER_NS) / NS_PER_SECOND, watching.close)
-    timer.daemon = True
-    timer.start()
-    try:
-        tasks = watch_tasks(watching, task.service_id)
-        return any(found.id == task.id and is_terminal(found) for found in tasks)
-    except (SwarmError, ValueError):
-        return False
-    finally:
-        timer.cancel()
-        watching.close()
 
 
 def _wait_until_ended(client: Client, service_id: str) -> None:

@@ -5,6 +5,7 @@ import time
 import pytest
 
 from swarm import api
+from swarm.client.containers import Runs
 
 
 @pytest.fixture
@@ -38,6 +39,25 @@ def test_start_and_restart(one, cluster, swarmctl) -> None:
     assert swarmctl("container", "start", "one").out == "one\n"
     (spec,) = cluster.specs.values()
     assert (spec.replicated.replicas, spec.task.force_update) == (1, 2)
+
+
+def test_start_fails_if_no_node_takes_the_container(manager, cluster, swarmctl, monkeypatch):
+    def leave_pending(_cluster, service_id):
+        service = cluster.services[service_id]
+        cluster.add_task(service, 1, state=api.TASK_STATE_PENDING, err="no suitable node")
+
+    def watch_without_news(client, _container):
+        """Report no tasks, and wait until the client is closed."""
+        for _ in client.cluster.watch(api.WatchRequest()):
+            yield Runs()
+
+    swarmctl("run", "-d", "--name", "one", "demo:1")
+    cluster.place = leave_pending
+    monkeypatch.setattr("swarm.cli.container.start.watch_container", watch_without_news)
+    monkeypatch.setattr("swarm.cli.container.start._PLACEMENT_TIMEOUT_S", 0.01)
+    done = swarmctl("restart", "one")
+    assert done.code == 1
+    assert "cannot start container one: no suitable node" in done.err
 
 
 def test_wait_prints_the_exit_code(one, cluster, swarmctl) -> None:
