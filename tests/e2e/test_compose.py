@@ -14,6 +14,8 @@ from pathlib import Path
 import pytest
 from local_clusters import Local, Locals, until
 
+from swarm.cli.framework.help import example_of
+
 pytestmark = [
     pytest.mark.long,
     pytest.mark.timeout(300),
@@ -260,3 +262,24 @@ def test_watch_syncs_restarts_and_rebuilds(project: Project):
     assert process.wait(60) == 130
     assert project.do("images --format {{.Repository}}:{{.Tag}}") == "shop-web:latest\n"
     assert "Removing image shop-web" in project.do("down --rmi local")
+
+
+def test_help_examples_of_watch_and_attach_work(project: Project):
+    def start_example(verb: str) -> None:
+        _comment, command = example_of(f"swarmctl compose {verb}").splitlines()
+        project.start(command.removeprefix("swarmctl compose "))
+
+    (project.folder / "page").write_text("first")
+    project.write("""
+        services:
+          web:
+            <<: *demo
+            command: sh -c 'while sleep 0.2; do cat /tmp/page; done 2>/dev/null'
+            develop: {watch: [{path: page, action: sync, target: /tmp/page}]}
+        """)
+    start_example("watch")
+    project.await_output("Watch enabled")
+    project.replace_file("page", "edited\n")
+    project.await_output("Syncing service shop_web")
+    start_example("attach")
+    project.await_output("edited\n")

@@ -11,6 +11,8 @@ from hosts import Hosts
 
 SCRIPT = ROOT / "swarm" / "cli" / "framework" / "examples.sh"
 _PLACE = re.compile(r"# On (n\d)")
+# These examples never end by themselves, so test_compose.py runs them.
+_ENDLESS = re.compile(r"^# .*End it with Ctrl-C\n.*\n", re.MULTILINE)
 
 # This script stands in for `systemctl restart swarmd` on machines without systemd.
 _SYSTEMCTL = """\
@@ -72,7 +74,7 @@ def test_examples_of_help_run_as_one_story(machines: Hosts) -> None:
     shells = {name: Shell(host) for name, host in machines.all.items()}
     said = ""
     try:
-        for paragraph in SCRIPT.read_text().split("\n\n"):
+        for paragraph in _ENDLESS.sub("", SCRIPT.read_text()).split("\n\n"):
             place = _PLACE.match(paragraph)
             token = (said.split() or [""])[-1]
             said = shells[place[1] if place else "n1"].run(paragraph, token)

@@ -2,7 +2,8 @@
 #
 # All lines together are one story, which tests/e2e/test_examples.py runs from top to bottom. Lines
 # below a comment such as "On n2: ..." run on that machine, up to the next empty line. All others run
-# on n1. $TOKEN is the last word that the lines before printed.
+# on n1. $TOKEN is the last word that the lines before printed. The story skips the commands whose
+# comment says "End it with Ctrl-C". tests/e2e/test_compose.py runs those.
 
 # Check if this machine can run swarm
 swarmd check
@@ -297,10 +298,10 @@ swarmctl compose events --since 10m --until 0s
 swarmctl compose images
 # List the volumes of this project
 swarmctl compose volumes
-# See what a service prints. Without timeout, end it with Ctrl-C
-timeout 1 swarmctl compose attach web || true
-# Apply your edits as they happen. Without timeout, end it with Ctrl-C
-timeout 1 swarmctl compose watch --no-up || true
+# See what a service prints. End it with Ctrl-C
+swarmctl compose attach web
+# Start the services, and apply your edits as they happen. End it with Ctrl-C
+swarmctl compose watch
 # Run two copies of a service
 swarmctl compose scale web=2
 
