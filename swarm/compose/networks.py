@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from ipaddress import IPv4Address, IPv4Network
 
 from swarm import api
 from swarm.compose.dialect import Dialect
@@ -11,11 +12,16 @@ from swarm.compose.names import Names
 from swarm.compose.project import Note, Project
 from swarm.compose.tree import Mapping, Scalar, as_mapping
 from swarm.model.docker.network import ENCRYPTED_OPTION, OVERLAY
+from swarm.model.limits import AUX_ADDRESSES_MAX
 from swarm.model.networks import ALIAS, PREDEFINED, split_link
 from swarm.model.stacks import DEFAULT_NETWORK, STACK_LABEL
 
 # Single-host Compose files often use the "bridge" driver, which we treat as "overlay".
 _DRIVERS = ("", OVERLAY, "bridge")
+# Managers refuse a service's driver options that have this prefix.
+_DOCKER_OPTION_PREFIX = "com.docker.network."
+# Managers refuse ranges that are smaller than a /30.
+_PREFIX_LENGTH_MAX = 30
 _IGNORED_REASONS = {
     "ipv6_address": "networks have only IPv4",
 }
@@ -59,24 +65,37 @@ def parse_references(
             reference.aliases.extend(dict.fromkeys([*own_names, *settings.text_list("aliases")]))
             reference.fixed_address = settings.text("ipv4_address")
             reference.links.extend(links)
+            _apply_driver_options(reference, settings, notes)
         references.append(reference)
         notes += settings.unread_notes(_IGNORED_REASONS)
     return references
+
+
+def _apply_driver_options(
+    reference: api.NetworkReference, settings: Fields, notes: list[Note]
+) -> None:
+    for key, value in settings.text_map("driver_opts").items():
+        if key.startswith(_DOCKER_OPTION_PREFIX):
+            notes.append(settings.note("driver_opts", f"{key} is ignored: it is not supported"))
+        else:
+            reference.driver_options[key] = value
 
 
 def parse_networks(
     services: Iterable[api.ServiceSpec], project: Project, names: Names, notes: list[Note]
 ) -> list[api.NetworkSpec]:
     """Return the networks to create. As in Docker, external and unused ones are left out."""
-    used = {joined.network_id for spec in services for joined in spec.task.networks}
+    references = [joined for spec in services for joined in spec.task.networks]
     spec_by_name: dict[str, api.NetworkSpec] = {}
     for key in dict.fromkeys([*project.networks, DEFAULT_NETWORK]):
         fields = _read_definition(project, key)
         name, is_external = names.of_resource(key, fields)
-        if name not in used:
+        members = [joined for joined in references if joined.network_id == name]
+        if not members:
             continue
         if not is_external:
-            spec_by_name.setdefault(name, _parse_spec(name, fields, names.stack, notes))
+            fixed = {joined.fixed_address for joined in members}
+            spec_by_name.setdefault(name, _parse_spec(name, fields, names.stack, fixed, notes))
         notes += fields.unread_notes({})
     return list(spec_by_name.values())
 
@@ -89,7 +108,9 @@ def _read_definition(project: Project, key: str) -> Fields:
     return Fields(project.networks.get(key, Mapping({}, project.tree.place)), f"networks.{key}")
 
 
-def _parse_spec(name: str, fields: Fields, stack: str, notes: list[Note]) -> api.NetworkSpec:
+def _parse_spec(
+    name: str, fields: Fields, stack: str, fixed: Collection[str], notes: list[Note]
+) -> api.NetworkSpec:
     if fields.text("driver") not in _DRIVERS:
         notes.append(fields.note("driver", "is ignored: every network is an overlay network"))
     if fields.boolean("enable_ipv6"):
@@ -109,11 +130,14 @@ def _parse_spec(name: str, fields: Fields, stack: str, notes: list[Note]) -> api
         options=options,
     )
     if ipam := fields.section("ipam"):
-        _apply_ipam(spec, ipam, notes)
+        _apply_ipam(spec, ipam, fixed, notes)
     return spec
 
 
-def _apply_ipam(spec: api.NetworkSpec, ipam: Fields, notes: list[Note]) -> None:
+def _apply_ipam(
+    spec: api.NetworkSpec, ipam: Fields, fixed: Collection[str], notes: list[Note]
+) -> None:
+    """Set the addresses of a network. `fixed` holds the fixed addresses of its services."""
     if ipam.text("driver") not in ("", "default"):
         notes.append(ipam.note("driver", "is ignored: only the default driver is supported"))
     for config in ipam.section_list("config"):
@@ -122,3 +146,56 @@ def _apply_ipam(spec: api.NetworkSpec, ipam: Fields, notes: list[Note]) -> None:
             notes.append(config.note("subnet", "is ignored: a network has one IPv4 subnet"))
         else:
             spec.subnet, spec.gateway = subnet, gateway
+            if (parsed := _parse_range(subnet)) is not None:
+                _apply_ip_range(spec, parsed, config, notes)
+                _apply_aux_addresses(spec, parsed, config, fixed, notes)
+
+
+def _apply_ip_range(
+    spec: api.NetworkSpec, subnet: IPv4Network, config: Fields, notes: list[Note]
+) -> None:
+    """Set the range from which addresses are chosen. Warn if managers would refuse it."""
+    written = config.text("ip_range")
+    ip_range = _parse_range(written)
+    if ip_range is not None and ip_range.subnet_of(subnet):
+        spec.ip_range = str(ip_range)
+    elif written:
+        reason = f"it must be a part of {subnet} with at least four addresses"
+        notes.append(config.note("ip_range", f"is ignored: {reason}"))
+
+
+def _apply_aux_addresses(
+    spec: api.NetworkSpec,
+    subnet: IPv4Network,
+    config: Fields,
+    fixed: Collection[str],
+    notes: list[Note],
+) -> None:
+    """Reserve the auxiliary addresses. Warn about each one that managers would refuse."""
+    for name, ip in config.text_map("aux_addresses").items():
+        if not (ALIAS.fullmatch(name) and _is_host_address(ip, subnet)):
+            reason = f"it needs a host name and an address from {subnet[1]} to {subnet[-2]}"
+        elif ip in fixed:
+            reason = f"a service has the address {ip}"
+        elif len(spec.aux_addresses) == AUX_ADDRESSES_MAX:
+            reason = f"a network has at most {AUX_ADDRESSES_MAX} auxiliary addresses"
+        else:
+            spec.aux_addresses[name] = ip
+            continue
+        notes.append(config.note("aux_addresses", f"{name} is ignored: {reason}"))
+
+
+def _parse_range(text: str) -> IPv4Network | None:
+    """Parse a range such as "10.0.9.0/24". Return None if it is invalid or too small for a task."""
+    try:
+        parsed = IPv4Network(text, strict=False)
+    except ValueError:
+        return None
+    return parsed if parsed.prefixlen <= _PREFIX_LENGTH_MAX else None
+
+
+def _is_host_address(ip: str, subnet: IPv4Network) -> bool:
+    try:
+        return subnet[0] < IPv4Address(ip) < subnet[-1]
+    except ValueError:
+        return False

@@ -15,6 +15,7 @@ from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import LIST, STRING, ignored_option
 from swarm.cli.framework.session import Session
+from swarm.cli.service.values import to_map
 from swarm.cli.service.wait import wait_for_service
 from swarm.client import Client
 from swarm.client.containers import watch_container
@@ -28,11 +29,12 @@ _EPILOG = "A running container is restarted."
     cls=DockerCommand,
     help="Connect a container to a network",
     epilog=_EPILOG,
-    unsupported=("--driver-opt", "--gw-priority", "--ip6", "--link-local-ip"),
+    unsupported=("--gw-priority", "--ip6", "--link-local-ip"),
 )
 @click.option(
     "--alias", type=LIST, multiple=True, help="Add network-scoped alias for the container"
 )
+@click.option("--driver-opt", type=LIST, multiple=True, help="Driver options for the network")
 @click.option("--ip", type=STRING, default="", help='IPv4 address (e.g., "172.30.100.104")')
 @click.option("--link", type=LIST, multiple=True, help="Add link to another container")
 @click.argument("network")
@@ -43,11 +45,16 @@ def connect(
     network: str,
     container: str,
     alias: Sequence[str],
+    driver_opt: Sequence[str],
     ip: str,
     link: Sequence[str],
 ) -> None:
     reference = api.NetworkReference(
-        network_id=network, aliases=alias, fixed_address=ip, links=link
+        network_id=network,
+        aliases=alias,
+        fixed_address=ip,
+        links=link,
+        driver_options=to_map(driver_opt),
     )
     connect_container(session.client, container, reference)
 

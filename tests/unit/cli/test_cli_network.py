@@ -145,6 +145,12 @@ def test_run_and_connect_send_fixed_addresses(cluster, swarmctl):
     assert [each.fixed_address for each in joined] == ["10.0.1.9", "10.0.2.9"]
 
 
+def test_connect_sends_driver_options(cluster, swarmctl):
+    job = swarmctl("run", "-d", "demo").out.strip()
+    assert swarmctl("network", "connect", "--driver-opt=a=b=c", "spare", job).code == 0
+    assert cluster.specs[job].task.networks[0].driver_options == {"a": "b=c"}
+
+
 def test_init_and_join_send_data_path_and_pools(manager, swarmctl):
     pools = ("--default-addr-pool=10.8.0.0/16,10.9.0.0/16", "--default-addr-pool-mask-length=26")
     swarmctl("init", "--data-path-addr=eth1", "--data-path-port=4790", *pools)

@@ -1,9 +1,14 @@
 """Tests for the networks of a Compose file."""
 
+import random
+
 import pytest
 
 from swarm import api
 from swarm.compose.errors import ComposeError
+from swarm.manager.core.store import RandomIds, Store
+from swarm.manager.core.validate.stack import deploy
+from swarm.model.limits import AUX_ADDRESSES_MAX
 from swarm.model.stacks import STACK_LABEL
 
 
@@ -59,6 +64,52 @@ def test_network_keys_reach_the_spec(files):
 def test_fixed_address_reaches_the_spec(files):
     stack = read_stack(files, "networks: {a: {ipv4_address: 10.9.0.5}}", "a: {}")
     assert (stack.services[0].task.networks[0].fixed_address, stack.notes) == ("10.9.0.5", [])
+
+
+def assert_managers_accept(stack):
+    request = api.DeployStackRequest(name="shop", services=stack.services, networks=stack.networks)
+    deploy(Store(), request, RandomIds(random.Random(1).getrandbits), 0, "")
+
+
+MOST_AUX_ADDRESSES = {f"h{n}": f"10.9.0.{100 + n}" for n in range(AUX_ADDRESSES_MAX)}
+
+
+@pytest.mark.parametrize(
+    ("keys", "ip_range", "aux_addresses", "is_noted"),
+    [
+        ("ip_range: 10.9.0.128/25", "10.9.0.128/25", {}, False),
+        ("ip_range: 10.9.0.129/30", "10.9.0.128/30", {}, False),
+        ("ip_range: 10.9.0.128/31", "", {}, True),
+        ("ip_range: 10.8.0.0/25", "", {}, True),
+        ("aux_addresses: {nas: 10.9.0.7}", "", {"nas": "10.9.0.7"}, False),
+        ("aux_addresses: {nas: 10.9.0.7, far: 10.8.0.7}", "", {"nas": "10.9.0.7"}, True),
+        ("aux_addresses: {my nas: 10.9.0.7}", "", {}, True),
+        ("aux_addresses: {web: 10.9.0.5}", "", {}, True),
+        pytest.param(
+            f"aux_addresses: {MOST_AUX_ADDRESSES | {'nas': '10.9.0.7'}}",
+            "",
+            MOST_AUX_ADDRESSES,
+            True,
+            id="too many",
+        ),
+    ],
+)
+def test_ipam_is_used_unless_managers_refuse_it(files, keys, ip_range, aux_addresses, is_noted):
+    network = f"a: {{ipam: {{config: [{{subnet: 10.9.0.0/24, {keys}}}]}}}}"
+    stack = read_stack(files, "networks: {a: {ipv4_address: 10.9.0.5}}", network)
+    (spec,) = stack.networks
+    assert (spec.ip_range, spec.aux_addresses) == (ip_range, aux_addresses)
+    assert len(stack.notes) == is_noted
+    assert_managers_accept(stack)
+
+
+def test_driver_options_of_docker_become_a_note(files):
+    options = "{speed: 1, com.docker.network.endpoint.ifname: lan}"
+    stack = read_stack(files, f"networks: {{a: {{driver_opts: {options}}}}}", "a: {}")
+    assert stack.services[0].task.networks[0].driver_options == {"speed": "1"}
+    (note,) = stack.notes
+    assert "com.docker.network.endpoint.ifname is ignored" in str(note)
+    assert_managers_accept(stack)
 
 
 def test_network_mode_with_networks_is_refused(files):
