@@ -77,7 +77,9 @@ class _WatchedService:
             for files in self._watched
             if files.rule.action.startswith("sync")
         }
-        self._synced_task_ids: set[str] = set()
+        # For each running task, the files of each rule that it has yet to receive.
+        self._missing_by_task_id: dict[str, dict[WatchedFiles, set[Path]]] = {}
+        self._printed_errors: set[str] = set()
 
     def apply_changes(self) -> None:
         changes = {files: paths for files in self._watched if (paths := files.find_changes())}
@@ -86,6 +88,7 @@ class _WatchedService:
             click.echo(f"Rebuilding service {self._name} after changes were detected", err=True)
             build_images(self._client, self._builds, quiet=self._quiet)
             self._synced = {files: set[Path]() for files in self._synced}
+            self._missing_by_task_id.clear()
             self._replace_tasks(self._image)
             return
         self._sync_tasks({files: changes[files] for files in changes if files in self._synced})
@@ -94,22 +97,44 @@ class _WatchedService:
             self._replace_tasks(self._build_synced_image())
 
     def _sync_tasks(self, changes: Mapping[WatchedFiles, set[Path]]) -> None:
-        """Copy changed files to the running tasks. New tasks also get the files synced earlier."""
+        """Copy changed files to the running tasks. New tasks also get the files synced earlier.
+
+        If a copy fails, print the error once. The next call tries again.
+        """
         for files, paths in changes.items():
             self._synced[files] |= paths
+            for missing in self._missing_by_task_id.values():
+                missing.setdefault(files, set()).update(paths)
         if not any(self._synced.values()):
             return
         if changes:
             click.echo(f"Syncing service {self._name} after changes were detected", err=True)
+            self._printed_errors.clear()
         (state,) = read_states(self._client, [self._client.services.get(self._name)])
-        for task in state.running_tasks:
-            if task.status.state != api.TASK_STATE_RUNNING:
-                self._synced_task_ids.discard(task.id)  # It may not have a container yet.
-                continue
-            is_new = task.id not in self._synced_task_ids
-            self._synced_task_ids.add(task.id)
-            for files, paths in (self._synced if is_new else changes).items():
-                self._sync_files(task, files, sorted(paths))
+        # A task that is still starting may not have a container yet.
+        tasks = [task for task in state.tasks if task.status.state == api.TASK_STATE_RUNNING]
+        known = self._missing_by_task_id
+        self._missing_by_task_id = {
+            task.id: known[task.id] if task.id in known else self._copy_synced() for task in tasks
+        }
+        for task in tasks:
+            try:
+                self._sync_task(task)
+            except SwarmError as error:
+                if error.message not in self._printed_errors:
+                    click.echo(error.message, err=True)
+                self._printed_errors.add(error.message)
+
+    def _copy_synced(self) -> dict[WatchedFiles, set[Path]]:
+        return {files: set(paths) for files, paths in self._synced.items() if paths}
+
+    def _sync_task(self, task: api.Task) -> None:
+        missing = self._missing_by_task_id[task.id]
+        for files in list(missing):
+            self._sync_files(task, files, sorted(missing[files]))
+            del missing[files]
+            if files.rule.command:
+                self._exec(task, files.rule.command, files.rule)
 
     def _sync_files(self, task: api.Task, files: WatchedFiles, paths: Sequence[Path]) -> None:
         present = [path for path in paths if path in files.stamp_by_path]
@@ -123,8 +148,6 @@ class _WatchedService:
                             archive.add(path, str(files.target_of(path)), recursive=False)
                 packed.seek(0)
                 self._client.tasks.write_files(task.id, "/", read_chunks(packed))
-        if paths and files.rule.command:
-            self._exec(task, files.rule.command, files.rule)
 
     def _exec(self, task: api.Task, command: Sequence[str], rule: WatchRule) -> None:
         flags = {"env": rule.env, "user": rule.user, "workdir": rule.working_dir}
