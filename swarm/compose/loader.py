@@ -18,7 +18,7 @@ from swarm.compose.names import project_name_of
 from swarm.compose.project import Note, Project
 from swarm.compose.reading import Files
 from swarm.compose.references import check_references, without_start_order
-from swarm.compose.selection import Selection, select_services
+from swarm.compose.selection import Selection, inactive_services, select_services
 from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_mapping, as_text, to_plain
 
 DEFAULT_FILES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
@@ -76,16 +76,36 @@ class Loader:
         `name` defaults to COMPOSE_PROJECT_NAME, then the `name` key, then the folder's name. If
         `services` is given, only those and their dependencies are loaded.
         """
+        tree, folder, variables = self._read_tree(files, name, env_files, project_folder)
+        selection = Selection(_active_profiles(profiles, variables), tuple(services))
+        return self._build_project(tree, variables[_NAME_VARIABLE], folder, variables, selection)
+
+    def find_inactive_services(
+        self,
+        files: Sequence[str],
+        *,
+        name: str,
+        env_files: Sequence[str],
+        project_folder: str,
+        profiles: Iterable[str],
+    ) -> list[str]:
+        """Return the services whose profiles aren't active, or raise ComposeError.
+
+        Unlike `load`, this works even if the files of secrets or of `env_file` are missing.
+        """
+        tree, _, variables = self._read_tree(files, name, env_files, project_folder)
+        every = _section_entries(tree, "services")
+        return inactive_services(every, _active_profiles(profiles, variables))
+
+    def _read_tree(
+        self, files: Sequence[str], name: str, env_files: Sequence[str], project_folder: str
+    ) -> tuple[Mapping, str, dict[str, str]]:
+        """Return the merged files, the project's folder and its variables."""
         paths, folder, variables = self._resolve_inputs(files, env_files, project_folder)
-        name = name or self._find_name(paths, folder, variables)
-        variables = {**variables, _NAME_VARIABLE: name}
-        tree = self._merge_files(paths, folder, variables, ())
-        tree = strip_tags(tree)
+        variables = {**variables, _NAME_VARIABLE: name or self._find_name(paths, folder, variables)}
+        tree = strip_tags(self._merge_files(paths, folder, variables, ()))
         assert isinstance(tree, Mapping), "a file is a mapping"
-        profiles = {*profiles} or {*filter(None, variables.get("COMPOSE_PROFILES", "").split(","))}
-        return self._build_project(
-            tree, name, folder, variables, Selection(profiles, tuple(services))
-        )
+        return tree, folder, variables
 
     def project_name(
         self, files: Sequence[str], *, env_files: Sequence[str] = (), project_folder: str = ""
@@ -318,6 +338,10 @@ def _reject_version_1(tree: Mapping) -> None:
             tree.place,
             "version 1 files are not supported. Put the services under a key `services`.",
         )
+
+
+def _active_profiles(given: Iterable[str], variables: Variables[str, str]) -> set[str]:
+    return {*given} or {*filter(None, variables.get("COMPOSE_PROFILES", "").split(","))}
 
 
 def _section_entries(tree: Mapping, section: str) -> dict[str, Mapping]:

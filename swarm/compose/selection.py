@@ -62,6 +62,11 @@ def select_services(every: dict[str, Mapping], selection: Selection) -> Chosen:
     return _without_providers(enabled, partly=bool(selection.services))
 
 
+def inactive_services(every: dict[str, Mapping], profiles: set[str]) -> list[str]:
+    """Return the names of the services that none of the active `profiles` enables."""
+    return [name for name, service in every.items() if not _is_enabled(service, profiles)]
+
+
 def _profiles_of(service: Mapping) -> set[str]:
     profiles = as_listing(service.get("profiles"), "profiles")
     return {item.text for item in profiles if isinstance(item, Scalar)}

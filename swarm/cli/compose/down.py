@@ -12,11 +12,11 @@ from swarm import api
 from swarm.cli.compose.files import ComposeOptions
 from swarm.cli.compose.stack import remove_stack
 from swarm.cli.compose.state import read_states
-from swarm.cli.compose.stop import end_tasks, stop_services, timeout_option
-from swarm.cli.container.list import remove_if_exists
+from swarm.cli.compose.stop import end_tasks, remove_services, stop_services, timeout_option
 from swarm.cli.framework.command import DockerCommand
-from swarm.cli.framework.errors import try_each
+from swarm.cli.framework.errors import CliError, try_each
 from swarm.cli.framework.flags import docker_bool_option, ignored_option
+from swarm.cli.service.wait import await_change, watch_changes
 from swarm.cli.volume import all_volumes, remove_volumes
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.model import defaults
@@ -67,27 +67,45 @@ def down(
     stack = options.load_stack(services) if rmi else None
     name = stack.name if stack else options.name
     found = options.find_services(services, name, one_offs=True)
+    kept = [] if services else _find_inactive(options, name, found)
+    found = [view for view in found if view not in kept]
     if timeout is not None:
         states = read_states(client, found)
         stop_services(client, states, timeout)
         end_tasks(client, [state for state in states if is_per_node(state.view.spec)], timeout)
-    if services:
-        _remove_services(client, found)
+    if services or kept:
+        remove_services(client, found)
     else:
         remove_stack(options.session, name)
+    for view in kept:
+        click.echo(f"Keeping service {view.service.name}, whose profile isn't active", err=True)
     _wait_for_tasks(client, found)
     if volumes:
-        mounted = {mount.source for view in found for mount in view.spec.task.container.mounts}
-        _remove_volumes_of(client, name, mounted if services else None)
+        mounted = _mount_sources(found) - _mount_sources(kept)
+        _remove_volumes_of(client, name, mounted if services or kept else None)
     if stack is not None:
         chosen = stack.only([f"{name}_{service}" for service in services]) if services else stack
         _remove_images(client, chosen, only_local=rmi == "local")
 
 
-def _remove_services(client: Client, services: Sequence[api.ServiceView]) -> None:
-    for view in services:
-        click.echo(f"Removing service {view.service.name}")
-        remove_if_exists(client, view.service.id)
+def _find_inactive(
+    options: ComposeOptions, project: str, services: Sequence[api.ServiceView]
+) -> list[api.ServiceView]:
+    """Return the services of inactive profiles, which Docker Compose keeps.
+
+    As in Docker, -p without -f means the whole project. This folder's file may be unrelated.
+    """
+    if options.project_name and not options.files:
+        return []
+    try:
+        inactive = options.find_inactive_names(project)
+    except CliError:  # A project can be removed even if its file is gone or invalid.
+        return []
+    return [view for view in services if view.service.name in inactive]
+
+
+def _mount_sources(services: Sequence[api.ServiceView]) -> set[str]:
+    return {mount.source for view in services for mount in view.spec.task.container.mounts}
 
 
 def _remove_images(client: Client, stack: Stack, *, only_local: bool) -> None:
@@ -108,7 +126,10 @@ def _remove_images(client: Client, stack: Stack, *, only_local: bool) -> None:
 
 
 def _wait_for_tasks(client: Client, services: Sequence[api.ServiceView]) -> None:
-    """Wait for the services' tasks to be removed, except on nodes that are down."""
+    """Wait for the services' tasks to be removed, except on nodes that are down.
+
+    Print a warning if they are still there after the time limit.
+    """
     if not services:  # an empty filter would match all tasks
         return
     containers = [view.spec.task.container for view in services]
@@ -120,10 +141,17 @@ def _wait_for_tasks(client: Client, services: Sequence[api.ServiceView]) -> None
     )
     deadline = time.monotonic() + grace_ns / NS_PER_SECOND + _TASKS_GONE_S
     service_ids = [view.service.id for view in services]
-    while not all(view.node_down for view in client.tasks.list(service_ids=service_ids)):
-        if time.monotonic() > deadline:
-            return
-        time.sleep(_POLL_S)
+    with watch_changes(client, *service_ids) as changes:
+        while left := [v for v in client.tasks.list(service_ids=service_ids) if not v.node_down]:
+            if time.monotonic() >= deadline:
+                names = ", ".join(sorted({view.task.service_name for view in left}))
+                click.echo(
+                    f"warning: Timed out waiting for the containers of {names} to stop. Their "
+                    "nodes keep trying. Check the nodes with `swarmctl node ls`.",
+                    err=True,
+                )
+                return
+            await_change(changes)
 
 
 def _remove_volumes_of(client: Client, stack: str, names: Collection[str] | None) -> None:

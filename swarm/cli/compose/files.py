@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cache, cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from swarm.compose.stack import Stack
 
 Command = Callable[..., Any]
+Reader = Callable[[str], bytes]
 
 
 def file_flags(*names: str) -> Callable[[Command], Command]:
@@ -56,11 +57,12 @@ def read_project(
     files: Sequence[str],
     environment: Mapping[str, str],
     dialect: Dialect = Dialect.COMPOSE,
+    read: Reader | None = None,
     **options: Any,
 ) -> Project:
     """Load a Compose project from this machine's files. `options` are passed to `Loader.load`."""
     with _as_cli_error():
-        return _new_loader(environment, dialect).load(files, **options)
+        return _new_loader(environment, dialect, read).load(files, **options)
 
 
 def read_stack(project: Project, name: str) -> Stack:
@@ -98,10 +100,12 @@ def find_files(environment: Mapping[str, str], env_files: Sequence[str]) -> list
     raise CliError("No Compose file in this folder. Choose one with -f.")
 
 
-def _new_loader(environment: Mapping[str, str], dialect: Dialect = Dialect.COMPOSE) -> Loader:
+def _new_loader(
+    environment: Mapping[str, str], dialect: Dialect = Dialect.COMPOSE, read: Reader | None = None
+) -> Loader:
     from swarm.compose.loader import Loader
 
-    return Loader(_read_file, environment, str(Path.cwd()), str(Path.home()), dialect)
+    return Loader(read or _read_file, environment, str(Path.cwd()), str(Path.home()), dialect)
 
 
 @contextmanager
@@ -135,6 +139,7 @@ class ComposeOptions:
         project = read_project(
             self._file_paths(),
             self.session.environment,
+            read=self._read,
             env_files=self.env_files,
             profiles=self.profiles,
             project_folder=self.project_directory or "",
@@ -150,18 +155,31 @@ class ComposeOptions:
 
     @cached_property
     def name(self) -> str:
-        """The project name, from -p, COMPOSE_PROJECT_NAME, the Compose file or the folder.
-
-        The result is cached, because a piped Compose file can be read only once.
-        """
+        """The project name, from -p, COMPOSE_PROJECT_NAME, the Compose file or the folder."""
         named = self.project_name or self.session.environment.get("COMPOSE_PROJECT_NAME", "")
         if named:
             return named
-        loader, folder = _new_loader(self.session.environment), self.project_directory or ""
+        loader = _new_loader(self.session.environment, read=self._read)
+        folder = self.project_directory or ""
         with _as_cli_error():
             files = self._file_paths()
             named = loader.project_name(files, env_files=self.env_files, project_folder=folder)
         return _check_named(named)
+
+    def find_inactive_names(self, project: str) -> set[str]:
+        """Return the full names, such as "shop_web", of the services of inactive profiles.
+
+        Raise CliError if the Compose files are missing or invalid.
+        """
+        with _as_cli_error():
+            found = _new_loader(self.session.environment, read=self._read).find_inactive_services(
+                self._file_paths(),
+                name=project,
+                env_files=self.env_files,
+                project_folder=self.project_directory or "",
+                profiles=self.profiles,
+            )
+        return {f"{project}_{service}" for service in found}
 
     def find_services(
         self, names: Sequence[str], project: str = "", *, one_offs: bool = False
@@ -201,6 +219,11 @@ class ComposeOptions:
             self.load_project([service])
         except CliError:
             raise CliError(f"no such service: {service}") from None
+
+    @cached_property
+    def _read(self) -> Reader:
+        """A file reader with a cache, because a piped Compose file can be read only once."""
+        return cache(_read_file)
 
     def _file_paths(self) -> Sequence[str]:
         return self.files or find_files(self.session.environment, self.env_files)

@@ -91,6 +91,15 @@ def rm(options: ComposeOptions, services: tuple[str, ...], force: bool, stop: bo
         act_on_each(chosen, lambda name: remove_if_exists(client, chosen[name].view.service.id))
 
 
+def remove_services(
+    client: Client, services: Sequence[api.ServiceView], *, quiet: bool = False
+) -> None:
+    for view in services:
+        if not quiet:
+            click.echo(f"Removing service {view.service.name}")
+        remove_if_exists(client, view.service.id)
+
+
 def stop_services(
     client: Client,
     states: Sequence[ServiceState],

@@ -19,7 +19,7 @@ from swarm.cli.compose.output import ProjectOutput
 from swarm.cli.compose.running import parse_scale
 from swarm.cli.compose.startup import Startup
 from swarm.cli.compose.state import ServiceState, read_states
-from swarm.cli.compose.stop import timeout_option
+from swarm.cli.compose.stop import remove_services, timeout_option
 from swarm.cli.compose.watcher import Watcher
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
@@ -34,6 +34,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.service.change_flags import wait_timeout_flag
 from swarm.client.registry_logins import registry_auth
 from swarm.compose.stack import Stack
+from swarm.model.stacks import ONE_OFF_OF_LABEL
 
 _FOREGROUND_FLAGS = (
     "abort_on_container_exit", "abort_on_container_failure", "exit_code_from", "attach",
@@ -138,7 +139,7 @@ def up(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> int:
     startup = Startup(deployment.before, must_run=flags["wait"], quiet=flags["quiet"])
     is_attached = not (flags["detach"] or flags["wait"] or flags["no_start"])
     foreground = _foreground(options.session, stack, named, startup, flags) if is_attached else None
-    _submit(deployment, named, flags)
+    _submit(options, deployment, named, flags)
     if watcher is not None:
         threading.Thread(target=watcher.run, daemon=True).start()
     if foreground is not None:
@@ -155,7 +156,7 @@ def create(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> 
     flags |= {"no_start": True, "no_deps": False, "always_recreate_deps": False, "quiet": False}
     stack = _read_request(options, services, flags)
     deployment = Deployment.prepare(options.session, stack, flags)
-    _submit(deployment, _find_names(stack, services) or stack.names, flags)
+    _submit(options, deployment, _find_names(stack, services) or stack.names, flags)
 
 
 @click.command(
@@ -254,7 +255,9 @@ def _read_request(options: ComposeOptions, services: Sequence[str], flags: dict[
     return stack
 
 
-def _submit(deployment: Deployment, named: Sequence[str], flags: dict[str, Any]) -> None:
+def _submit(
+    options: ComposeOptions, deployment: Deployment, named: Sequence[str], flags: dict[str, Any]
+) -> None:
     stack = deployment.stack
     active = {state.name for state in deployment.before if not state.is_stopped}
     for spec in stack.services if flags["no_start"] else ():
@@ -265,12 +268,31 @@ def _submit(deployment: Deployment, named: Sequence[str], flags: dict[str, Any])
             spec.replicated.replicas = 0
     recreate = set(named if flags["force_recreate"] else ())
     recreate |= set(stack.names) - set(named) if flags["always_recreate_deps"] else set[str]()
+    prune = flags["remove_orphans"]
+    inactive = options.find_inactive_names(stack.name) if prune else set[str]()
+    if any(state.name in inactive for state in deployment.before):
+        # Managers would also prune the services of inactive profiles, which Docker Compose keeps.
+        orphans = _find_orphans(deployment.before, {*stack.names, *inactive})
+        remove_services(options.session.client, orphans, quiet=flags["quiet"])
+        prune = False
     deployment.submit(
         recreate=recreate,
         keep=active if flags["no_recreate"] else (),
-        prune=flags["remove_orphans"],
+        prune=prune,
         quiet=flags["quiet"],
     )
+
+
+def _find_orphans(
+    states: Iterable[ServiceState], declared: Collection[str]
+) -> list[api.ServiceView]:
+    """Return the services that aren't declared, except unfinished `compose run` containers."""
+    return [
+        state.view
+        for state in states
+        if state.name not in declared
+        and (state.is_stopped or ONE_OFF_OF_LABEL not in state.view.spec.annotations.labels)
+    ]
 
 
 def _foreground(

@@ -226,6 +226,7 @@ def test_down_removes_volumes_after_tasks_are_gone(
 
     def list_tasks(*_):
         done.append("looked for tasks")
+        cluster.bump(api.Meta())  # This wakes the watch, as the removal of a task does.
         return api.ListTasksResponse(tasks=[tasks.pop()] if tasks else [])
 
     def remove(_self, request, context):
@@ -254,6 +255,35 @@ def test_down_removes_volumes_after_tasks_are_gone(
         "Error response from daemon: remove shop_shared: volume is in use - [t9]\n",
     )
     assert done[:6] == [*["looked for tasks"] * 3, *["shop_rows"] * 2, "shop_shared"]
+
+
+def test_down_warns_if_tasks_do_not_stop_in_time(shop, swarmctl, monkeypatch):
+    _specs(shop)["shop_web"].task.container.stop_grace_period_ns = 0
+    monkeypatch.setattr(compose_down, "_TASKS_GONE_S", 0)
+    done = swarmctl("compose", "down", "web")
+    assert (done.code, done.out) == (0, "Removing service shop_web\n")
+    assert done.err.startswith("warning: Timed out waiting for the containers of shop_web to stop.")
+
+
+@pytest.mark.parametrize(
+    ("words", "removed"),
+    [
+        ("down", "service shop_web"),
+        ("-f - down", "service shop_web"),
+        ("down db", "service shop_db"),
+        ("--profile data down", "stack"),
+        ("-p shop down", "stack"),
+    ],
+)
+def test_down_keeps_services_of_inactive_profiles(shop, swarmctl, monkeypatch, words, removed):
+    text = SHOP.replace("image: db:1", "image: db:1\n    profiles: [data]")
+    Path("compose.yaml").write_text(text)
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
+    monkeypatch.setattr(compose_down, "remove_stack", lambda *_: print("Removing stack"))
+    shop.tasks.clear()
+    done = swarmctl("compose", *words.split())
+    assert (done.code, done.out) == (0, f"Removing {removed}\n")
+    assert ("Keeping service shop_db" in done.err) == (removed == "service shop_web")
 
 
 def test_only_changed_images_are_resolved_again(folder):

@@ -1,13 +1,19 @@
 """What `compose up` and `compose run` deploy, and when they end."""
 
 import base64
+import io
 import json
+import tarfile
 from pathlib import Path
 
 import grpc
 import pytest
 
 from swarm import api
+from swarm.cli.compose.files import read_project, read_stack
+from swarm.cli.compose.watcher import _WatchedService
+from swarm.client import Client, SwarmError
+from swarm.client.endpoints import parse_endpoints
 
 SHOP = """\
 name: shop
@@ -95,6 +101,18 @@ def test_no_recreate_keeps_a_running_service(deployed, swarmctl):
     Path("compose.yaml").write_text(SHOP.replace("image: db", "image: other"))
     assert swarmctl("compose", "up", "-d", "--no-recreate").code == 0
     assert deployed[-1].services[0].task.container.image == "db"
+
+
+def test_services_of_inactive_profiles_are_no_orphans(deployed, cluster, swarmctl):
+    text = SHOP + "  debug: {image: debug, profiles: [tools]}\n"
+    Path("compose.yaml").write_text(text + "  old: {image: old}\n")
+    assert swarmctl("compose", "--profile", "tools", "up", "-d", "--remove-orphans").code == 0
+    one_off = swarmctl("compose", "run", "-d", "web").out.strip()
+    Path("compose.yaml").write_text(text)
+    assert swarmctl("compose", "up", "-d", "--remove-orphans").code == 0
+    assert (deployed[0].prune, deployed[-1].prune) == (True, False)
+    left = {service.name for service in cluster.services.values()}
+    assert left == {"shop_db", "shop_web", "shop_debug", one_off}
 
 
 def test_create_starts_nothing_and_stops_nothing(deployed, swarmctl):
@@ -209,3 +227,36 @@ def test_run_deploys_a_copy_of_the_service(deployed, swarmctl, words, command, p
     assert once.task.networks[0].aliases == aliases
     assert container.health_check.test == ["NONE"]
     assert swarmctl("compose", "ps", "--services").out == "db\n"
+
+
+def test_watch_repeats_only_the_copies_that_failed(
+    deployed, cluster, manager, swarmctl, monkeypatch, capfd
+):
+    def write_files(task_id, _folder, chunks):
+        if task_id in failing_ids:
+            raise SwarmError("the node is busy")
+        with tarfile.open(fileobj=io.BytesIO(b"".join(chunks))) as archive:
+            copied.append((task_id, *archive.getnames()))
+
+    Path("compose.yaml").write_text(
+        "services: {web: {image: web, scale: 2, develop: {watch: "
+        "[{path: src, action: sync, target: /app}]}}}"
+    )
+    Path("src").mkdir()
+    assert swarmctl("compose", "-p", "shop", "up", "-d").code == 0
+    first, second = cluster.tasks
+    stack = read_stack(read_project(["compose.yaml"], {}), "shop")
+    with Client(parse_endpoints([manager.host])) as client:
+        monkeypatch.setattr(client.tasks, "write_files", write_files)
+        service = _WatchedService(client, stack, quiet=True)
+        for name in ("one", "two"):
+            Path("src", name).touch()
+            failing_ids, copied = {first}, []
+            service.apply_changes()
+            service.apply_changes()
+            assert copied == [(second, f"app/{name}")]
+            assert capfd.readouterr().err.count("the node is busy") == 1
+            failing_ids = set()
+            service.apply_changes()
+            service.apply_changes()
+            assert copied == [(second, f"app/{name}"), (first, f"app/{name}")]
