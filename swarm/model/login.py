@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from swarm.model.reference import server_of
+from swarm.model.reference import parse, server_of
 
 
 @dataclass(frozen=True)
@@ -31,19 +31,11 @@ class Login:
     def from_header(cls, header: str, registry: str) -> Login | None:
         """Decode an X-Registry-Auth header. Raise ValueError if it is malformed.
 
-        Return None if it is empty or names another registry, so that credentials don't leak.
+        Return None if it is empty or names another registry, so that credentials don't leak. As in
+        Docker, a header that names no registry is accepted for any. See `restrict_to_registry`.
         """
-        padded = header + "=" * (-len(header) % 4)
-        try:
-            fields: dict[str, Any] = json.loads(base64.urlsafe_b64decode(padded) or "{}") or {}
-            server = _text(fields, "serveraddress")
-        except (ValueError, AttributeError, RecursionError):
-            raise ValueError(
-                "The registry login can't be read. Run `swarmctl login` again."
-            ) from None
-        if server and server_of(server) != server_of(registry):
-            return None
-        return cls.from_json(fields)
+        login, server = _decode_header(header)
+        return None if server and server_of(server) != server_of(registry) else login
 
     def to_json(self) -> dict[str, str]:
         shown = {
@@ -61,6 +53,30 @@ class Login:
     def to_basic(self) -> str:
         """Encode the username and password as HTTP's basic authentication does."""
         return base64.b64encode(f"{self.username}:{self.password}".encode()).decode()
+
+
+def restrict_to_registry(header: str, image: str) -> str:
+    """Add the image's registry to an X-Registry-Auth header that names no registry.
+
+    Call this before a login is stored with a service. The service may later get an image from
+    another registry, which must not receive the login. docker-py and Ansible, for example, send
+    identity tokens without a server address.
+    """
+    try:
+        login, server = _decode_header(header)
+        return login.to_header(server_of(parse(image).domain)) if login and not server else header
+    except ValueError:
+        return header  # The manager rejects an invalid image, and the node an invalid login.
+
+
+def _decode_header(header: str) -> tuple[Login | None, str]:
+    """Return the header's login and server address, or raise ValueError if it is malformed."""
+    padded = header + "=" * (-len(header) % 4)
+    try:
+        fields: dict[str, Any] = json.loads(base64.urlsafe_b64decode(padded) or "{}") or {}
+        return Login.from_json(fields), _text(fields, "serveraddress")
+    except (ValueError, AttributeError, RecursionError):
+        raise ValueError("The registry login can't be read. Run `swarmctl login` again.") from None
 
 
 def _text(fields: Mapping[str, Any], name: str) -> str:

@@ -1,6 +1,7 @@
 """Tests for authorization on a real manager's TLS listeners."""
 
 import asyncio
+import base64
 import os
 import secrets
 import ssl
@@ -29,6 +30,7 @@ from swarm.manager.api.calls import CallStream
 from swarm.manager.core.store.snapshot import FORMAT
 from swarm.manager.manager import Unavailable
 from swarm.manager.transport import RAFT_ID_METADATA
+from swarm.model.login import Login
 from swarm.node import listeners
 from swarm.node.addresses import Addresses
 from swarm.node.bootstrap import create_cluster
@@ -634,6 +636,36 @@ async def test_no_secret_in_what_users_and_nodes_see(manager: OneManager) -> Non
         assert root_key not in answer
         assert secret not in answer
         assert stored.registry_auth.encode() not in answer
+
+
+async def test_stored_login_is_only_for_the_images_registry(manager: OneManager) -> None:
+    # docker-py and Ansible send an identity token like this, without a server address.
+    header = base64.urlsafe_b64encode(b'{"IdentityToken": "secret"}').decode()
+    created, updated, deployed = map(a_service, ("created", "updated", "shop_deployed"))
+    for request in (created, updated, deployed):
+        request.spec.task.container.image = "ours.example/app:1"
+    created.registry_auth = header
+    async with manager.admin() as channel:
+        stub = ControlStub(channel)
+        await stub.CreateService(created)
+        update = api.UpdateServiceRequest(
+            request_id=secrets.token_hex(8),
+            service_id=(await stub.CreateService(updated)).service.service.id,
+            spec=updated.spec,
+            registry_auth=header,
+        )
+        await stub.UpdateService(update)
+        stack = api.DeployStackRequest(
+            request_id=deployed.request_id,
+            name="shop",
+            services=[deployed.spec],
+            registry_auths={"shop_deployed": header},
+        )
+        await stub.DeployStack(stack)
+    stored = [service.registry_auth for service in manager.store.services()]
+    login = Login(identity_token="secret")
+    assert [Login.from_header(one, "ours.example") for one in stored] == [login] * 3
+    assert [Login.from_header(one, "theirs.example") for one in stored] == [None] * 3
 
 
 async def test_an_agent_speaks_for_its_own_node_alone(manager: OneManager) -> None:

@@ -12,6 +12,7 @@ from swarm.manager.core.scheduler.explain import describe_port_faults, why_no_no
 from swarm.manager.core.store import Ids, redacted
 from swarm.manager.core.validate import resolve, service
 from swarm.manager.core.validate.service_spec import warnings_about
+from swarm.model.login import restrict_to_registry
 from swarm.model.modes import is_per_node
 
 # Services are listed in smaller batches than other objects, because each one contains both its
@@ -27,7 +28,7 @@ class ServiceMethods(ControlRequests):
         def build(ids: Ids) -> api.Transaction:
             store, now_ns = self.store, time.time_ns()
             transaction = service.create(store, request.spec, ids, now_ns, who)
-            service.attach_login(transaction, request.registry_auth)
+            service.attach_login(transaction, _login_to_store(request))
             return transaction
 
         created = self._current_view(await self.create_object(request.request_id, build))
@@ -82,7 +83,7 @@ class ServiceMethods(ControlRequests):
                 to = request.rollback_to
                 return service.rollback(store, key, version, now_ns, who, to, index)
             transaction = service.update(store, key, version, request.spec, now_ns, who, index)
-            service.attach_login(transaction, request.registry_auth)
+            service.attach_login(transaction, _login_to_store(request))
             return transaction
 
         await self.commit(request.request_id, build)
@@ -102,3 +103,7 @@ class ServiceMethods(ControlRequests):
         """Return the service's API representation, which is empty if the service was removed."""
         found = self.store.service(service_id)
         return api.ServiceView() if found is None else service_view(found, self.store)
+
+
+def _login_to_store(request: api.CreateServiceRequest | api.UpdateServiceRequest) -> str:
+    return restrict_to_registry(request.registry_auth, request.spec.task.container.image)

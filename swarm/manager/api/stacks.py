@@ -8,12 +8,14 @@ from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.requests import RequestIds
 from swarm.manager.core.validate import stack
 from swarm.manager.core.validate.service_spec import warnings_about
+from swarm.model.login import restrict_to_registry
 
 
 class StackMethods(ControlRequests):
     async def DeployStack(
         self, request: api.DeployStackRequest, context: Context
     ) -> api.DeployStackResponse:
+        _restrict_logins(request)
         if request.plan:
             await self.read(context)
             store, ids = self.store, RequestIds(request.request_id)
@@ -67,3 +69,11 @@ class StackMethods(ControlRequests):
             api.StackChange(table=api.TABLE_SERVICE, id=row.id, name=row.name)
             for row in stack.services_of(self.store, name)
         ]
+
+
+def _restrict_logins(request: api.DeployStackRequest) -> None:
+    """Restrict each service's login to the registry of its image."""
+    for spec in request.services:
+        name, image = spec.annotations.name, spec.task.container.image
+        if header := request.registry_auths.get(name):
+            request.registry_auths[name] = restrict_to_registry(header, image)
