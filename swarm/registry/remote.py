@@ -9,14 +9,15 @@ import hashlib
 import http.client
 import json
 import ssl
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from email.message import Message
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import IO, Any, NamedTuple
 from urllib.error import HTTPError, URLError
 from urllib.parse import urlencode, urljoin, urlsplit
 from urllib.request import (
+    HTTPRedirectHandler,
     HTTPSHandler,
     OpenerDirector,
     ProxyHandler,
@@ -57,6 +58,10 @@ class MissingError(RegistryError):
     """The registry doesn't have the requested manifest or blob."""
 
 
+class UnencryptedError(RegistryError):
+    """The registry has named or redirected to a URL without TLS."""
+
+
 class _Response(NamedTuple):
     status: int
     headers: Message
@@ -80,7 +85,7 @@ class RemoteRegistry:
     def connect(self) -> None:
         """Check that the registry answers. As in Docker, plain HTTP is allowed on loopback."""
         try:
-            self._opener = _make_opener(self._host)
+            self._opener = _make_opener(self._host, _RedirectHandler(self._checked_url))
         except OSError as error:
             raise RegistryError(
                 f"The certificates for registry {self._name} can't be read ({_describe(error)})."
@@ -131,14 +136,11 @@ class RemoteRegistry:
         """Upload a blob. Return False if the registry had it already."""
         try:
             self._call("HEAD", f"{repository}/blobs/{digest}")
-        except (MissingError, DeniedError):
+        # Some registries redirect downloads to storage without TLS, but accept uploads with TLS.
+        except (MissingError, DeniedError, UnencryptedError):
             started = self._call("POST", f"{repository}/blobs/uploads/", body=b"")
             target = _with_query(started.headers.get("Location", ""), {"digest": digest})
-            headers = {
-                "Content-Type": "application/octet-stream",
-                "Content-Length": str(file.stat().st_size),
-            }
-            self._call("PUT", target, headers, file)
+            self._call("PUT", target, {"Content-Type": "application/octet-stream"}, file)
             return True
         return False
 
@@ -197,7 +199,7 @@ class RemoteRegistry:
         return self._send(Request(_with_query(realm, query)), basic)  # noqa: S310 - checked
 
     def _checked_url(self, url: str) -> str:
-        """Return `url` if it is safe to send credentials to it. Otherwise raise RegistryError.
+        """Return `url` if it is safe to send a request to it. Otherwise raise UnencryptedError.
 
         HTTPS is required, unless both the registry and the URL are on a loopback address.
         """
@@ -205,7 +207,7 @@ class RemoteRegistry:
         stays_local = is_loopback(self._host) and is_loopback(parts.netloc)
         if parts.scheme == "https" or (parts.scheme == "http" and stays_local):
             return url
-        raise RegistryError(
+        raise UnencryptedError(
             f"Registry {self._name} asks for a request to {parts.netloc or 'nobody'} without "
             "encryption."
         )
@@ -220,6 +222,9 @@ class RemoteRegistry:
             if not isinstance(body, Path):
                 return self._open(request, body, _TIMEOUT_S)
             with body.open("rb") as file:
+                # Set the body first, because urllib drops Content-Length when the body changes.
+                request.data = file
+                request.add_header("Content-Length", str(body.stat().st_size))
                 return self._open(request, file, _UPLOAD_TIMEOUT_S)
         except (OSError, http.client.HTTPException, ValueError, OverflowError) as error:
             raise UnreachableError(
@@ -269,7 +274,7 @@ def _with_query(url: str, query: Mapping[str, str]) -> str:
     return f"{url}{'&' if '?' in url else '?'}{urlencode(query)}"
 
 
-def _make_opener(host: str) -> OpenerDirector:
+def _make_opener(host: str, redirects: HTTPRedirectHandler) -> OpenerDirector:
     """Return an opener that uses Docker's certificates for the host.
 
     As in Docker, the certificate of a registry on loopback isn't verified.
@@ -282,8 +287,34 @@ def _make_opener(host: str) -> OpenerDirector:
             trust.load_cert_chain(file, file.with_suffix(".key"))
     if not is_loopback(host):
         trust.load_default_certs()
-        return build_opener(HTTPSHandler(context=trust))
-    return build_opener(_LoopbackHandler(trust), ProxyHandler({}))
+        return build_opener(HTTPSHandler(context=trust), redirects)
+    return build_opener(_LoopbackHandler(trust), ProxyHandler({}), redirects)
+
+
+class _RedirectHandler(HTTPRedirectHandler):
+    """Follows a redirect only if `check_url` doesn't raise UnencryptedError for its target.
+
+    Without TLS, anyone on the network could forge a manifest and so choose the image that runs.
+    """
+
+    def __init__(self, check_url: Callable[[str], str]) -> None:
+        self._check_url = check_url
+
+    def redirect_request(
+        self,
+        req: Request,
+        fp: IO[bytes],
+        code: int,
+        msg: str,
+        headers: http.client.HTTPMessage,
+        newurl: str,
+    ) -> Request | None:
+        try:
+            self._check_url(newurl)
+        except UnencryptedError:
+            fp.close()
+            raise
+        return super().redirect_request(req, fp, code, msg, headers, newurl)
 
 
 class _LoopbackHandler(HTTPSHandler):
