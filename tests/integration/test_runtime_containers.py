@@ -804,3 +804,38 @@ async def test_files_and_processes_of_a_container(runtime: Runtime, tmp_path: Pa
         await read("/shared/escape/outside")
     with pytest.raises(PathNotFound):
         await contents.write_files("/missing", note())
+
+
+@pytest.mark.parametrize("node", ["oci"], indirect=True)
+async def test_copy_follows_no_new_link_in_a_bind_source(runtime: Runtime, tmp_path: Path) -> None:
+    for name in ("shared", "private"):
+        (tmp_path / name / "data").mkdir(parents=True)
+        (tmp_path / name / "data" / "file").write_text(f"{name} text")
+    link = tmp_path / "link"
+    link.symlink_to("shared")
+    bind = api.Mount(type=api.MOUNT_TYPE_BIND, source=str(link / "data"), target="/data")
+    await runtime.prepare(sh("t1", "true", mounts=(bind,)))
+
+    async def read() -> bytes:
+        pieces = (await runtime.contents("t1")).read_files("/data/file", stat_only=False)
+        return b"".join([piece.data async for piece in pieces])
+
+    link.unlink()
+    link.symlink_to("private")
+    assert b"shared text" in await read()
+    for replaced in ("shared/data", "shared"):
+        (tmp_path / replaced).rename(tmp_path / f"{replaced}.old")
+        (tmp_path / replaced).symlink_to(tmp_path / replaced.replace("shared", "private"))
+        with pytest.raises(RuntimeRefused, match="now contains a symbolic link"):
+            await read()
+
+
+@pytest.mark.parametrize("node", ["oci"], indirect=True)
+@pytest.mark.parametrize("source", ["/", "/proc"])
+async def test_copy_cannot_leave_through_a_mounted_proc(runtime: Runtime, source: str) -> None:
+    bind = api.Mount(type=api.MOUNT_TYPE_BIND, source=source, target=f"/host{source}")
+    await runtime.prepare(sh("t1", "true", mounts=(bind,)))
+    contents = await runtime.contents("t1")
+    assert [piece async for piece in contents.read_files("/host/proc", stat_only=True)]
+    with pytest.raises(PathNotFound):
+        await anext(contents.read_files(f"/host/proc/{os.getpid()}/root/etc", stat_only=True))

@@ -10,7 +10,8 @@ Its one argument is a JSON object with these keys:
 - `action`: "stat" prints a line of JSON about `path`. "read" prints an archive after that line.
   "write" unpacks the archive on stdin into the folder `path`.
 - `root`, `read_only` and `binds`: the container's root and its [source, target, read_only] bind
-  mounts. Without `root`, the copier works on the machine's own files.
+  mounts. A source must not contain symbolic links. Without `root`, the copier works on the
+  machine's own files.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ import ctypes
 import importlib
 import json
 import os
+import re
 import stat
 import sys
 import tarfile
@@ -69,10 +71,14 @@ def _enter_container(root: str, binds: list[list[Any]], *, read_only: bool) -> N
     """Chroot into the container and recreate its bind mounts in a private mount namespace."""
     _check_call(_libc.unshare(_CLONE_NEWNS))
     _mount("", "/", _MS_REC | _MS_PRIVATE)
-    opened = [(os.open(path, os.O_PATH), *rest) for path, *rest in binds if Path(path).exists()]
-    # Keep /proc/self/fd as the working directory during the chroot. The bind sources opened above
+    # Keep /proc/self/fd as the working directory during the chroot. The bind sources opened below
     # then stay reachable, with their file descriptor numbers as relative paths.
     os.chdir("/proc/self/fd")
+    _hide_proc([Path(source) for source, *_ in binds])
+    opened: list[tuple[int, str, bool]] = []
+    for source, target, is_read_only in binds:
+        with suppress(FileNotFoundError, NotADirectoryError):
+            opened.append((_open_bind_source(source), target, is_read_only))
     os.chroot(root)
     for descriptor, target, is_read_only in opened:
         inside = Path("/", target)
@@ -81,6 +87,44 @@ def _enter_container(root: str, binds: list[list[Any]], *, read_only: bool) -> N
         _forbid_devices(str(inside), read_only=is_read_only)
         os.close(descriptor)
     _forbid_devices("/", read_only=read_only)
+
+
+def _hide_proc(sources: list[Path]) -> None:
+    """Mount an empty folder over each proc file system that the bind sources would expose.
+
+    Links such as /proc/1/root lead out of the chroot. A container isn't allowed to follow them, but
+    it could make the copier do so.
+    """
+    for line in Path("/proc/self/mounts").read_bytes().splitlines():
+        _, escaped, kind, *_ = line.split(b" ")
+        if kind != b"proc":
+            continue
+        # The kernel writes spaces and other special characters in paths as octal escapes.
+        raw = re.sub(rb"\\([0-7]{3})", lambda code: bytes([int(code[1], 8)]), escaped)
+        proc = Path(os.fsdecode(raw))
+        is_exposed = any(proc.is_relative_to(one) or one.is_relative_to(proc) for one in sources)
+        if is_exposed and proc.is_dir():
+            _check_call(_libc.mount(b"tmpfs", raw, b"tmpfs", os.ST_RDONLY, None))
+
+
+def _open_bind_source(source: str) -> int:
+    """Return an O_PATH descriptor, or raise ValueError if the path contains a symbolic link.
+
+    A container that mounts a parent of the source could replace any part of the path with a link to
+    the host's files. So each part is opened relative to the previous one, and no link is followed.
+    """
+    descriptor = os.open("/", os.O_PATH)
+    for part in Path(source).parts[1:]:
+        parent = descriptor
+        try:
+            descriptor = os.open(part, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
+        finally:
+            os.close(parent)
+        if stat.S_ISLNK(os.fstat(descriptor).st_mode):
+            raise ValueError(
+                f"the mounted path {source} now contains a symbolic link. Check it on the node."
+            )
+    return descriptor
 
 
 def _make_mount_point(path: Path, *, is_folder: bool) -> None:

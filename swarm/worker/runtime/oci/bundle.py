@@ -42,6 +42,8 @@ VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
 # With systemd-resolved, /etc/resolv.conf lists only a loopback server that containers can't reach.
 # The real DNS servers are then listed under /run/systemd.
 RESOLV_CONFS = (Path("/etc/resolv.conf"), Path("/run/systemd/resolve/resolv.conf"))
+# This file in a bundle maps the source of each bind mount to its path without symlinks.
+_REAL_PATHS_FILE = "real_paths.json"
 _making_volume = threading.Lock()
 
 
@@ -140,17 +142,30 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
     )
     config = runtime_config(run, inputs.image, account, place)
     (directory / "config.json").write_text(json.dumps(config))
+    # Resolve symlinks now, because the container may add its own before a later `cp`.
+    real_paths = {bind["source"]: os.path.realpath(bind["source"]) for bind in _binds_in(config)}
+    (directory / _REAL_PATHS_FILE).write_text(json.dumps(real_paths))
 
 
 def read_file_system(directory: Path) -> dict[str, Any]:
     """Return a bundle's root and bind mounts, in the format that monitored/copier.py expects."""
     config = json.loads((directory / "config.json").read_text())
-    binds = [mount for mount in config["mounts"] if mount["type"] == "bind"]
-    return {
-        "root": config["root"]["path"],
-        "read_only": config["root"]["readonly"],
-        "binds": [[bind["source"], bind["destination"], "ro" in bind["options"]] for bind in binds],
-    }
+    real_paths: dict[str, str] = {}
+    with suppress(FileNotFoundError):  # Older versions of swarmd didn't write this file.
+        real_paths = json.loads((directory / _REAL_PATHS_FILE).read_text())
+    binds = [
+        [
+            real_paths.get(bind["source"], bind["source"]),
+            bind["destination"],
+            "ro" in bind["options"],
+        ]
+        for bind in _binds_in(config)
+    ]
+    return {"root": config["root"]["path"], "read_only": config["root"]["readonly"], "binds": binds}
+
+
+def _binds_in(config: Mapping[str, Any]) -> list[dict[str, Any]]:
+    return [mount for mount in config["mounts"] if mount["type"] == "bind"]
 
 
 def _bind_mounts(run: TaskRun, inputs: BundleInputs, root: Path) -> list[BindMount]:
