@@ -68,6 +68,8 @@ _ALLOWED: Final = {
     **{f"/swarm.api.v1.VolumeNode/{n}": frozenset({Role.MANAGER}) for n in ("List", "Remove")},
 }
 # Managers on other nodes may call these RPCs. Other management RPCs must come from this node.
+# A former manager's certificate is accepted too. Checking a list of current managers wouldn't keep
+# it out, because it knows the root key and can sign a certificate for any node. See SECURITY.md.
 _OF_ANY_MANAGER: Final = frozenset(
     {"Prune", "Measure", "Examine", "List", "Remove", *_CONTAINER_METHODS}
 )
