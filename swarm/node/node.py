@@ -42,6 +42,9 @@ _MAINTENANCE_S = 5.0
 # `join` waits this long for a new manager to start, and again for the agent to connect. After that,
 # the node keeps trying in the background.
 _JOIN_TIMEOUT_S = 15.0
+# `leave` waits this long for a demotion. The agent repeats a failed change of role after 10 s.
+_DEMOTION_TIMEOUT_S = 15.0
+_DEMOTION_POLL_S = 0.1
 
 
 class Node:
@@ -288,6 +291,8 @@ class Node:
                 raise
 
     async def _leave_cluster(self, *, force: bool) -> None:
+        if not force:
+            await self._wait_for_demotion()
         self._check_leave(force=force)
         await self._background.cancel()
         async with self._changing:
@@ -300,6 +305,22 @@ class Node:
             await self._tear_down()
             self.identity.keys.remove()
             log.info("left the swarm")
+
+    async def _wait_for_demotion(self) -> None:
+        """Let a demotion finish, so that a script can run `leave` right after `node demote`."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_DEMOTION_TIMEOUT_S):
+                while self._may_become_worker():  # noqa: ASYNC110 - no single event covers this
+                    await asyncio.sleep(_DEMOTION_POLL_S)
+
+    def _may_become_worker(self) -> bool:
+        """Return True if this node has a manager's certificate but may have been demoted."""
+        if not self.identity.is_manager or self.identity.is_locked or self.needs_help:
+            return False
+        # A demoted manager stops its server before it gets a worker's certificate.
+        server = self.manager_server
+        own = server.manager.store.node(self.identity.state.node_id) if server else None
+        return own is None or own.spec.role == api.NODE_ROLE_WORKER
 
     def _check_leave(self, *, force: bool) -> None:
         if not self.identity.exists:

@@ -396,6 +396,7 @@ swarmctl swarm leave
 # Create a cluster. Other nodes reach this one at its address on eth0
 swarmctl swarm init --advertise-addr eth0
 
+until [ "$(swarmctl node inspect --format '{{.Status.State}}' n2)" = down ]; do sleep 1; done
 # Remove a node that has left
 swarmctl node rm n2
 swarmctl leave --force
