@@ -59,9 +59,11 @@ def test_five_machines_and_one_of_them_less(hosts: Hosts) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
     took = re.search(r"^(\S+) is the new leader, (\d+) ms after", done.stdout, re.MULTILINE)
     assert took is not None, done.stdout
-    assert took[1] in MANAGERS[1:]
+    # On a busy machine, the first manager may have lost its leadership before the demo began.
+    (halted,) = re.findall(r"^(\S+) is the leader\. ", done.stdout, re.MULTILINE)
+    assert took[1] in set(MANAGERS) - {halted}
     assert int(took[2]) < TAKEOVER_MS_MAX
-    assert re.search(r"manager-1 +Down +Active +Unreachable", done.stdout)
+    assert re.search(rf"{halted} +Down +Active +Unreachable", done.stdout)
     assert "service: web" in done.stdout
     assert done.stdout.endswith("web still answers. Its 3 tasks run on the other machines.\n")
 
