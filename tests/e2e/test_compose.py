@@ -249,7 +249,8 @@ def test_watch_syncs_restarts_and_rebuilds(project: Project):
     (project.folder / "src/gone").unlink()
     (project.folder / "src/a.log").write_text("ignored")
     project.replace_file("src/page", "2")
-    until(lambda: project.do("exec web sh -c", "cat /app/*") == "2", saying="the sync")
+    # `cat` fails if the sync deletes a file that the shell has just listed.
+    until(lambda: project.run("exec web sh -c", "cat /app/* 2>&1").stdout == "2", saying="the sync")
     project.replace_file("settings", "3")
     project.await_output("started 132\n")
     (project.folder / "src/a.log").unlink()

@@ -24,7 +24,8 @@ from hosts import Host, Hosts
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 PAGES = [ROOT / "README.md", *(p for p in sorted(DOCS.rglob("*.md")) if "decisions" not in p.parts)]
-BLOCK_TIMEOUT_S = 90.0
+# This limit only catches hangs. A block with several rolling updates is slow on a busy machine.
+BLOCK_TIMEOUT_S = 240.0
 # At most one in this many command blocks may be marked as not tested.
 BLOCKS_PER_LEFT_OUT = 8
 _FENCE = re.compile(r"^```(\S*)[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -127,7 +128,7 @@ def machines(request: pytest.FixtureRequest) -> Iterator[Hosts]:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(240)
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "page", [page for page in PAGES if any(b.is_run for b in blocks_of(page))], ids=lambda p: p.name
 )

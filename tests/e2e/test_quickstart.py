@@ -126,6 +126,8 @@ def test_containers_survive_daemons_but_not_power_loss(locals_: Locals, runtime:
         "service", "create", "--name", "web", "--replicas", "4", "-p", "8088:8000", "swarm/demo"
     )
     before = local.running("web")
+    # The demo's script runs short-lived processes until it prints this line.
+    until(lambda: local.do("service", "logs", "web").count("demo listens") == 4, saying="4 servers")
     started = {task: processes_with(task) for task in before}
     assert all(started.values())
     local.do("local", "kill", "--daemon-only", "--all")

@@ -97,6 +97,9 @@ def from_its_files(local: Local, folder: Path) -> None:
     assert "Creating service shop_api" in said
     rows = {row["Name"]: row["Replicas"] for row in local.rows("stack", "services", "shop")}
     assert rows == {"shop_api": "2/2", "shop_web": "1/1"}
+    # The front end may answer before its node can reach the API.
+    first_address = local.address("manager-1")
+    until(lambda: "api of" in page(first_address, 8080), saying="an answer of the API")
     for node, row in local.nodes().items():
         answers = {until(lambda a=row["Address"]: page(a, 8080), saying=node) for _ in range(24)}
         assert all(answer.startswith("shop\napi of production on ") for answer in answers), answers

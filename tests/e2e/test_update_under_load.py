@@ -107,6 +107,8 @@ def test_an_update_that_fails_is_rolled_back_and_nobody_notices(locals_: Locals)
     words = ("--name=web", "--replicas=2", f"-p={PORT}:8000", *UPDATE, "swarm/demo")
     local.do("service", "create", "--update-failure-action=rollback", *words)
     before = set(local.running("web"))
+    # Without a health check, a task counts as running before its program listens.
+    local.answer("worker-1", PORT)
     with load([local.address("worker-1")]) as seen:
         update = local.run("service", "update", "--image=swarm/none", "web")
         until(lambda: before <= set(seen.answered_by), saying="every task answers")

@@ -168,7 +168,8 @@ def test_encrypted_task_runs_only_on_node_with_wireguard(cluster: Cluster) -> No
 
 
 def assert_refused(caller: Caller, address: str, port: int = 80) -> None:
-    with pytest.raises(ConnectionRefusedError), caller.connect(address, port):
+    # If a task of the previous test had this address, its node drops connections for 10 seconds.
+    with pytest.raises(ConnectionRefusedError), caller.connect(address, port, timeout_s=WAIT_S):
         pass
 
 

@@ -80,7 +80,8 @@ def test_two_services_share_a_port_on_two_addresses(cluster: Cluster, node: Mach
 
     cluster.swarmctl("service rm second")
     wait_for_answer(outside, node.address, 8080, Answer(first.id, outside.address))
-    assert outside.try_asking(SECOND_ADDRESS, 8080) is None
+    # The proxy is a process of its own, and may close the port later than the router changes.
+    until(lambda: outside.try_asking(SECOND_ADDRESS, 8080) is None, WAIT_S, "the port is closed")
 
 
 @runs_on("local")

@@ -24,6 +24,16 @@ PORTS = "-p 8080:80 -p 8080:80/udp"
 IDLE_S = 16 * 60 if FULL_SIZE else 1
 
 
+def wait_for_kernel_path(cluster: Cluster) -> None:
+    """Wait until all routers have taken over port 8080 from the proxy, which hides the client."""
+    outside = cluster.outside
+
+    def is_client_seen() -> bool:
+        return all(outside.ask(n.address, 8080).client == outside.address for n in cluster.nodes)
+
+    until(is_client_seen, WAIT_S, "the task sees the client's address through all nodes")
+
+
 @runs_on("oci", "docker", "local")
 def test_published_ports_balance_and_keep_client_address(cluster: Cluster) -> None:
     cluster.swarmctl("network create -d overlay front")
@@ -45,6 +55,7 @@ def test_published_ports_balance_and_keep_client_address(cluster: Cluster) -> No
 def test_one_client_port_reaches_a_task_through_all_nodes(cluster: Cluster) -> None:
     cluster.create_service("web", PORTS)
     wait_until_balanced(list_published(cluster), cluster.wait_for_tasks("web", 1))
+    wait_for_kernel_path(cluster)
 
     with ExitStack() as stack, cluster.outside.entered():
         connections = []
