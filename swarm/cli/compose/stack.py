@@ -92,7 +92,7 @@ def deploy(
     resolve_image: str,
     wait_timeout: int | None,
     with_registry_auth: bool,
-    **sources: Sequence[str],
+    **sources: Any,
 ) -> None:
     if resolve_image not in ("always", "changed", "never"):
         raise CliError(f"Invalid option {resolve_image} for flag --resolve-image")
@@ -119,7 +119,7 @@ def deploy(
 @docker_bool_option("--prune", help="Include services that are no longer referenced")
 @click.argument("name", metavar="STACK")
 @click.pass_obj
-def diff(session: Session, name: str, prune: bool, **sources: Sequence[str]) -> None:
+def diff(session: Session, name: str, prune: bool, **sources: Any) -> None:
     read = _load_stack(session, name, **sources)
     resolve_images(session.client, read, "always")
     differs = show_diff(session.client, read, prune=prune)
@@ -133,7 +133,7 @@ def diff(session: Session, name: str, prune: bool, **sources: Sequence[str]) -> 
 )
 @file_flags("--compose-file", "-c")
 @click.pass_obj
-def config(session: Session, files: tuple[str, ...], **sources: Sequence[str]) -> None:
+def config(session: Session, files: tuple[str, ...], **sources: Any) -> None:
     from swarm.compose.yaml_text import dump
 
     named = _split_paths(files)
@@ -229,9 +229,7 @@ def _split_paths(files: Sequence[str]) -> list[str]:
     return named
 
 
-def _load_stack(
-    session: Session, name: str, files: Sequence[str], **sources: Sequence[str]
-) -> Stack:
+def _load_stack(session: Session, name: str, files: Sequence[str], **sources: Any) -> Stack:
     named = _split_paths(files)
     project = read_project(named, session.environment, Dialect.STACK, name=name, **sources)
     read = read_stack(project, name)
