@@ -133,6 +133,9 @@ class Nemesis:
             ):
                 yield 0.2
         if drained:
+            # A forged description hides the node's real volumes, which must be abandoned.
+            while self._has_forged_description(drained):
+                yield 0.2
             yield from self._operator.abandon_volumes_on(drained)
         others = [name for name in machines if name != drained]
         # Take resources away from the busiest node, so that some of its tasks must be evicted.
@@ -146,6 +149,13 @@ class Nemesis:
         for machine in machines.values():
             machine.known_managers = addresses
             machine.agent.submit(agent_events.ManagersGiven(addresses))
+
+    def _has_forged_description(self, name: str) -> bool:
+        """Return True if the leader's store still has a description from a hostile worker."""
+        leader = self._cluster.leader()
+        node = leader.store.node(name) if leader is not None else None
+        real_hostname = self._cluster.machines[name].description.hostname
+        return node is not None and node.description.hostname != real_hostname
 
     def _set_resources(self, machine: Machine, *, less: bool) -> None:
         resources = quarter_of(machine.whole) if less else machine.whole
