@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Network
 
 from swarm import api
 from swarm.compose.dialect import Dialect
@@ -13,15 +13,18 @@ from swarm.compose.project import Note, Project
 from swarm.compose.tree import Mapping, Scalar, as_mapping
 from swarm.model.docker.network import ENCRYPTED_OPTION, OVERLAY
 from swarm.model.limits import AUX_ADDRESSES_MAX
-from swarm.model.networks import ALIAS, PREDEFINED, split_link
+from swarm.model.networks import (
+    ALIAS,
+    DOCKER_OPTION_PREFIX,
+    PREDEFINED,
+    PREFIX_LENGTH_MAX,
+    is_host_address,
+    split_link,
+)
 from swarm.model.stacks import DEFAULT_NETWORK, STACK_LABEL
 
 # Single-host Compose files often use the "bridge" driver, which we treat as "overlay".
 _DRIVERS = ("", OVERLAY, "bridge")
-# Managers refuse a service's driver options that have this prefix.
-_DOCKER_OPTION_PREFIX = "com.docker.network."
-# Managers refuse ranges that are smaller than a /30.
-_PREFIX_LENGTH_MAX = 30
 _IGNORED_REASONS = {
     "ipv6_address": "networks have only IPv4",
 }
@@ -75,7 +78,7 @@ def _apply_driver_options(
     reference: api.NetworkReference, settings: Fields, notes: list[Note]
 ) -> None:
     for key, value in settings.text_map("driver_opts").items():
-        if key.startswith(_DOCKER_OPTION_PREFIX):
+        if key.startswith(DOCKER_OPTION_PREFIX):
             notes.append(settings.note("driver_opts", f"{key} is ignored: it is not supported"))
         else:
             reference.driver_options[key] = value
@@ -173,7 +176,7 @@ def _apply_aux_addresses(
 ) -> None:
     """Reserve the auxiliary addresses. Warn about each one that managers would refuse."""
     for name, ip in config.text_map("aux_addresses").items():
-        if not (ALIAS.fullmatch(name) and _is_host_address(ip, subnet)):
+        if not (ALIAS.fullmatch(name) and is_host_address(ip, subnet)):
             reason = f"it needs a host name and an address from {subnet[1]} to {subnet[-2]}"
         elif ip in fixed:
             reason = f"a service has the address {ip}"
@@ -191,11 +194,4 @@ def _parse_range(text: str) -> IPv4Network | None:
         parsed = IPv4Network(text, strict=False)
     except ValueError:
         return None
-    return parsed if parsed.prefixlen <= _PREFIX_LENGTH_MAX else None
-
-
-def _is_host_address(ip: str, subnet: IPv4Network) -> bool:
-    try:
-        return subnet[0] < IPv4Address(ip) < subnet[-1]
-    except ValueError:
-        return False
+    return parsed if parsed.prefixlen <= PREFIX_LENGTH_MAX else None

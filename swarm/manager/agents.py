@@ -25,7 +25,8 @@ log = logging.getLogger(__name__)
 
 _CONCURRENT_CALLS = 32
 _ERROR_LENGTH_MAX = 500
-# A node reports its own address. gRPC would read other texts as a URI, such as "unix:/run/x.sock".
+# A node reports its own address, so we can't trust it. Only HOST:PORT is accepted, because gRPC
+# would also connect to a URI such as "unix:/run/x.sock".
 _HOST_AND_PORT = re.compile(r"(\[[\w:.%-]+\]|[\w.-]+):\d+", re.ASCII)
 
 Answer = TypeVar("Answer")

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterable
-from ipaddress import IPv6Address, ip_address
+from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 
 from swarm import api
 
@@ -27,6 +27,11 @@ DEFAULT_DATA_PATH_PORT = 2378
 # Each node has a number that determines its IP address in a /17 subnet, so the number must fit in
 # 15 bits.
 NODE_NUMBER_MAX = 32_767
+# A /30 is the smallest subnet that has room for a task.
+PREFIX_LENGTH_MAX = 30
+# Driver options with this prefix have an effect in Docker. Managers refuse them on a service,
+# because ignoring them would mislead users.
+DOCKER_OPTION_PREFIX = "com.docker.network."
 
 
 def fill_settings(settings: api.NetworkSettings) -> api.NetworkSettings:
@@ -111,3 +116,11 @@ def primary_ip_of(addresses: Iterable[api.NetworkAddress]) -> str:
 def registry_port(join_port: int) -> int:
     """Return the TCP port of a manager's registry. The default, 2381, avoids etcd's 2379-2380."""
     return join_port + 4
+
+
+def is_host_address(ip: str, subnet: IPv4Network) -> bool:
+    """Return True if `ip` is an address of the subnet other than its first and its last."""
+    try:
+        return subnet[0] < IPv4Address(ip) < subnet[-1]
+    except ValueError:
+        return False

@@ -260,9 +260,9 @@ class Node:
             ) from None
 
     async def _wait_for_agent(self) -> None:
-        """Wait until the node can take tasks, so that the user's next service is spread over it.
+        """Wait for the agent to connect, so that a service created after `join` can use this node.
 
-        The node has joined even if its agent can't work. `swarmctl info` then shows the reason.
+        If the agent fails or is late, `join` still succeeds. `swarmctl info` shows the problem.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(_JOIN_TIMEOUT_S):

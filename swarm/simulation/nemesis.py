@@ -152,6 +152,8 @@ class Nemesis:
 
     def _has_forged_description(self, name: str) -> bool:
         """Return True if the leader's store still has a description from a hostile worker."""
+        if "hostile_worker" not in self._cluster.scenario.faults:
+            return False
         leader = self._cluster.leader()
         node = leader.store.node(name) if leader is not None else None
         real_hostname = self._cluster.machines[name].description.hostname

@@ -53,7 +53,7 @@ def _deferred_gc() -> Generator[None]:
     try:
         yield
     finally:
-        # All objects of the block are still in the youngest generation, so skip the older ones.
+        # No collection has run meanwhile, so all new garbage is in the youngest generation.
         gc.collect(0)
         gc.enable()
 

@@ -826,7 +826,7 @@ async def test_copy_follows_no_new_link_in_a_bind_source(runtime: Runtime, tmp_p
     for replaced in ("shared/data", "shared"):
         (tmp_path / replaced).rename(tmp_path / f"{replaced}.old")
         (tmp_path / replaced).symlink_to(tmp_path / replaced.replace("shared", "private"))
-        with pytest.raises(RuntimeRefused, match="now contains a symbolic link"):
+        with pytest.raises(RuntimeRefused, match="was replaced by a symbolic link"):
             await read()
 
 

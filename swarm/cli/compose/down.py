@@ -93,7 +93,8 @@ def _find_inactive(
 ) -> list[api.ServiceView]:
     """Return the services of inactive profiles, which Docker Compose keeps.
 
-    As in Docker, -p without -f means the whole project. This folder's file may be unrelated.
+    With -p and without -f, nothing is kept, as in Docker. The Compose file in the current folder
+    may then belong to another project.
     """
     if options.project_name and not options.files:
         return []

@@ -89,8 +89,8 @@ class StatusForwarder:
     def store_replaced(self, view: View, reporting_ids: Container[str]) -> None:
         """Recheck all pending reports after a snapshot has replaced the store.
 
-        `reporting_ids` names the nodes and tasks that connected agents report on. If the snapshot
-        lacks one of them, it may be newer than the snapshot, so its report is kept.
+        `reporting_ids` names the nodes and tasks that connected agents report on. Reports about
+        these are kept even if the snapshot lacks them, because they may have been created later.
         """
         for task_id in [*self._statuses, *self._sent]:
             if (task := view.task(task_id)) is not None or task_id not in reporting_ids:

@@ -1,7 +1,7 @@
 """Create and remove networks, and validate references to them."""
 
 from collections.abc import Iterable
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Network
 
 from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable
@@ -23,11 +23,7 @@ from swarm.model.limits import (
 from swarm.model.messages import copy_with
 from swarm.model.stacks import ONE_OFF_OF_LABEL, RUN_LABEL
 
-# A /30 is the smallest subnet that has room for a task.
-_PREFIX_LENGTH_MAX = 30
 _DATA_PATH_PORT_MIN = 1024
-# Driver options with this prefix have an effect in Docker, so ignoring them would mislead users.
-_DOCKER_OPTION_PREFIX = "com.docker.network."
 
 
 def create(
@@ -146,10 +142,10 @@ def check_settings(settings: api.NetworkSettings) -> None:
     """Raise InvalidRequest if the network settings of a new cluster are invalid."""
     for pool in settings.address_pools:
         shortest = _require_subnet("default-addr-pool", pool).prefixlen
-        if not shortest <= settings.subnet_length <= _PREFIX_LENGTH_MAX:
+        if not shortest <= settings.subnet_length <= networks.PREFIX_LENGTH_MAX:
             raise InvalidRequest(
-                f"default-addr-pool-mask-length must be from {shortest} to {_PREFIX_LENGTH_MAX} "
-                f"for the pool {pool}"
+                f"default-addr-pool-mask-length must be from {shortest} to "
+                f"{networks.PREFIX_LENGTH_MAX} for the pool {pool}"
             )
     if not _DATA_PATH_PORT_MIN <= settings.data_path_port <= PORT_MAX:
         raise InvalidRequest(f"data-path-port must be from {_DATA_PATH_PORT_MIN} to {PORT_MAX}")
@@ -179,14 +175,14 @@ def _check_subnet(spec: api.NetworkSpec) -> None:
                 f"subnet {subnet} overlaps with {reserved}, which is reserved for {purpose}. "
                 "Choose another subnet."
             )
-    if spec.gateway and not _is_host_address(spec.gateway, subnet):
+    if spec.gateway and not networks.is_host_address(spec.gateway, subnet):
         raise InvalidRequest(f"the gateway must be an address from {subnet[1]} to {subnet[-2]}")
     if spec.ip_range and not _require_subnet("ip-range", spec.ip_range).subnet_of(subnet):
         raise InvalidRequest(f"the ip-range {spec.ip_range} must be a part of the subnet {subnet}")
     if len(spec.aux_addresses) > AUX_ADDRESSES_MAX:
         raise InvalidRequest(f"a network can have at most {AUX_ADDRESSES_MAX} auxiliary addresses")
     for name, ip in sorted(spec.aux_addresses.items()):
-        if not (networks.ALIAS.fullmatch(name) and _is_host_address(ip, subnet)):
+        if not (networks.ALIAS.fullmatch(name) and networks.is_host_address(ip, subnet)):
             raise InvalidRequest(
                 f"invalid aux-address '{name}={ip}'. Give a host name and an address from "
                 f"{subnet[1]} to {subnet[-2]}."
@@ -195,10 +191,10 @@ def _check_subnet(spec: api.NetworkSpec) -> None:
 
 def _require_subnet(setting: str, text: str) -> IPv4Network:
     subnet = parse_subnet(text)
-    if subnet is None or subnet.prefixlen > _PREFIX_LENGTH_MAX:
+    if subnet is None or subnet.prefixlen > networks.PREFIX_LENGTH_MAX:
         raise InvalidRequest(
             f"invalid {setting} '{text}'. Give an IPv4 range such as 10.0.9.0/24, with a prefix "
-            f"length of at most {_PREFIX_LENGTH_MAX}."
+            f"length of at most {networks.PREFIX_LENGTH_MAX}."
         )
     if str(subnet) != text:
         raise InvalidRequest(f"invalid {setting} {text}: it should be {subnet}")
@@ -264,7 +260,7 @@ def _check_fixed_address(network: api.Network, ip: str, spec: api.ServiceSpec) -
     name, subnet = network.spec.annotations.name, parse_subnet(network.subnet)
     if subnet is None:
         raise InvalidRequest(f"network {name} has no addresses of its own")
-    if not _is_host_address(ip, subnet) or ip == network.gateway:
+    if not networks.is_host_address(ip, subnet) or ip == network.gateway:
         raise InvalidRequest(
             f"the address on network {name} must be from {subnet[1]} to {subnet[-2]}, and not "
             f"the gateway {network.gateway}"
@@ -277,13 +273,6 @@ def _check_fixed_address(network: api.Network, ip: str, spec: api.ServiceSpec) -
             f"Only one task at a time can have the address {ip}. Use one replica and the update "
             "order stop-first, or leave the address out."
         )
-
-
-def _is_host_address(ip: str, subnet: IPv4Network) -> bool:
-    try:
-        return subnet[0] < IPv4Address(ip) < subnet[-1]
-    except ValueError:
-        return False
 
 
 def _check_aliases(reference: api.NetworkReference) -> None:
@@ -303,7 +292,7 @@ def _check_aliases(reference: api.NetworkReference) -> None:
 
 def _check_driver_options(reference: api.NetworkReference) -> None:
     for key in sorted(reference.driver_options):
-        if key.startswith(_DOCKER_OPTION_PREFIX):
+        if key.startswith(networks.DOCKER_OPTION_PREFIX):
             raise InvalidRequest(
                 f"The driver option {key} is not supported. "
                 f"Remove it from the settings for network {reference.network_name}."

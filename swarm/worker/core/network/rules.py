@@ -176,8 +176,8 @@ table {host_table(mark)} {{
   set machines6 {{ type ipv6_addr; }}
   set subnets {{ type ipv4_addr; flags interval; }}
 
-  # Each connection between tasks gets its own VXLAN source port. Tracking these packets would cost
-  # time, and would fill the machine's connection table with two entries for each connection.
+  # Turn off connection tracking for VXLAN packets. Each connection between tasks has its own VXLAN
+  # source port in each direction, so it would add two entries to the machine's tracking table.
   chain untrack_received {{
     type filter hook prerouting priority raw;
     udp dport {vxlan_port} ip saddr @machines iifname != "{device}" fib daddr type local notrack

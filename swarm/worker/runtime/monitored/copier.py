@@ -122,7 +122,8 @@ def _open_bind_source(source: str) -> int:
             os.close(parent)
         if stat.S_ISLNK(os.fstat(descriptor).st_mode):
             raise ValueError(
-                f"the mounted path {source} now contains a symbolic link. Check it on the node."
+                f"a part of the mounted path {source} was replaced by a symbolic link. Remove the "
+                "link on the container's node, then copy again."
             )
     return descriptor
 
