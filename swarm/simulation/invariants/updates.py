@@ -45,6 +45,10 @@ class UpdateInvariants:
 
     def _check_parallelism(self, changes: Sequence[StoreChange]) -> None:
         made = set(map(slot_key, created_tasks(changes)))
+        # A starting task that is moved to the new revision isn't replaced, so it needs no turn.
+        relabelled = {
+            slot_key(new) for old, new in task_updates(changes) if old.revision != new.revision
+        }
         for service_id, before in self._before.items():
             slots = self._updating_slots(service_id, changes[0].at_ns)
             if not slots:
@@ -57,7 +61,7 @@ class UpdateInvariants:
             # A replica counts as newly updating only if a task was just created for it.
             begun = [slot for slot in slots if slot not in before and slot in made]
             # Skip global services, which may update extra tasks when a down node comes back.
-            counted = [slot for slot in slots if slot.slot]
+            counted = [slot for slot in slots if slot.slot and slot not in relabelled]
             if begun and 0 < config.parallelism < len(counted):
                 raise Violation(
                     "an update respects its parallelism",
