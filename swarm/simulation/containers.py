@@ -102,6 +102,9 @@ class Containers:
                 container.state = ContainerState.EXITED
                 container.exit = Exit(None, 0)
 
+    def unstarted_ids(self) -> list[str]:
+        return [task_id for task_id, container in self.by_task.items() if container.started is None]
+
     def running_ids(self) -> list[str]:
         return [t for t, c in self.by_task.items() if c.state is ContainerState.RUNNING]
 

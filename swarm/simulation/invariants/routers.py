@@ -102,11 +102,15 @@ class _Link(NamedTuple):
         return Outcome(self.node_id, link_device(self.task_id, self.network_id), self.address)
 
 
-def _list_links(cluster: Cluster) -> list[_Link]:
+def _list_links(cluster: Cluster, *, with_unstarted: bool = False) -> list[_Link]:
+    """Return the interfaces of running containers, and optionally of those that wait to start."""
     return [
         _Link(name, task_id, network.network_id, strip_prefix(network.address), network.primary)
         for name, machine in cluster.machines.items()
-        for task_id in machine.containers.running_ids()
+        for task_id in (
+            *machine.containers.running_ids(),
+            *(machine.containers.unstarted_ids() if with_unstarted else ()),
+        )
         for network in machine.containers.by_task[task_id].run.networks
     ]
 
@@ -121,9 +125,8 @@ def find_routing_problems(cluster: Cluster, store: Store) -> Iterator[str]:
         # A container gets its interfaces when it starts, which may be never if it is quarantined.
         future_devices = {
             link_device(task_id, network.network_id)
-            for task_id, container in machine.containers.by_task.items()
-            if container.started is None
-            for network in container.run.networks
+            for task_id in machine.containers.unstarted_ids()
+            for network in machine.containers.by_task[task_id].run.networks
         }
         for fact in sorted(router.facts ^ set(core.network.plan.facts), key=repr):
             if not (isinstance(fact, facts.Port | Route) and fact.device in future_devices):
@@ -132,7 +135,7 @@ def find_routing_problems(cluster: Cluster, store: Store) -> Iterator[str]:
             node_id=name, hostname=name, number=router.node_number, data_path=router.data_path
         )
         routers[name] = RouterFacts(node, router.facts)
-    yield from _find_leftovers(routers, links, store)
+    yield from _find_leftovers(routers, _list_links(cluster, with_unstarted=True), store)
     for link in links:
         yield from _walk_to_tasks(routers, link, links, store)
     for service in store.services():

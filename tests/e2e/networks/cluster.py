@@ -294,7 +294,9 @@ def _start_machines(names: Sequence[str]) -> Generator[list[Machine]]:
         yield machines
     except Exception as error:
         for machine in machines:
-            error.add_note(f"The log of {machine.name}:\n{machine.read_log()[-1500:]}")
+            for name in ("swarmd", "dockerd"):
+                if log := machine.read_log(name):
+                    error.add_note(f"The log of {name} on {machine.name}:\n{log[-1500:]}")
         raise
     finally:
         # Containers' control groups belong to the real machine, so they survive the power cut.
