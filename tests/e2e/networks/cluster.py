@@ -30,6 +30,7 @@ WAIT_S = 90.0
 # These modules appear in the command lines of swarmd and of its agent.
 SWARMD, AGENT = "swarm.node.main", "swarm.worker.main"
 
+_DOCKERD_STARTS = 3
 _NAME_SERVER = SERVER.with_name("name_server.py")
 _SOCKET = "/run/swarm/swarmd.sock"
 _SWARMCTL = f"{sys.executable} -m swarm.cli"
@@ -57,9 +58,9 @@ class Machine(Caller):
         """Run a shell command on this machine, where it sees only this machine's processes."""
         return self.host.run("sh", "-c", command)
 
-    def spawn(self, name: str, command: str) -> None:
-        """Start a program in the background, with its output in a log called `name`."""
-        self.shell(f"setsid {command} </dev/null >>{STATE}/{name}.log 2>&1 &")
+    def spawn(self, name: str, command: str) -> int:
+        """Start a program in the background and return its pid. `name` is the name of its log."""
+        return int(self.shell(f"setsid {command} </dev/null >>{STATE}/{name}.log 2>&1 & echo $!"))
 
     def read_log(self, name: str = "swarmd") -> str:
         path = self.path(f"{STATE}/{name}.log")
@@ -108,10 +109,22 @@ class Machine(Caller):
             self.run("nft delete table ip cut")
 
     def start_dockerd(self) -> None:
-        """Start a Docker Engine with its usual firewall rules, and wait until it answers."""
-        self.spawn("dockerd", f"dockerd --data-root {STATE}/docker --log-level warn")
+        """Start a Docker Engine with its usual firewall rules, and wait until it answers.
+
+        Like Docker's own systemd unit, this starts dockerd up to three times if it exits.
+        """
         ping = "curl -s --unix-socket /run/docker.sock http://docker/_ping || true"
-        until(lambda: self.shell(ping) == "OK", WAIT_S, f"dockerd answers on {self.name}")
+        command = f"dockerd --data-root {STATE}/docker --log-level warn"
+        for _ in range(_DOCKERD_STARTS):
+            process = self.path(f"/proc/{self.spawn('dockerd', command)}")
+            until(
+                lambda process=process: self.shell(ping) == "OK" or not process.exists(),
+                WAIT_S,
+                f"dockerd answers on {self.name}",
+            )
+            if process.exists():
+                return
+        raise AssertionError(f"dockerd keeps exiting on {self.name}")
 
     def break_wireguard(self) -> None:
         """Kill wireguard-go, or delete the device if the kernel has its own WireGuard."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import sys
 import time
+from pathlib import Path
 
 import pytest
 
@@ -31,9 +32,11 @@ def list_task_leftovers(node: Machine, runtime: str) -> str:
 
 
 def restart_engine(node: Machine) -> None:
+    old = [*node.find_processes("dockerd\0"), *node.find_processes("containerd.toml")]
     node.signal_processes("dockerd\0")
-    # A new dockerd would adopt the old containerd, which exits a moment after its parent.
-    until(lambda: not node.find_processes("containerd.toml"), WAIT_S, "containerd has exited")
+    # A new dockerd fails if its pid file names a process that still exists, even as a zombie. It
+    # would also adopt the old containerd, which exits a moment after its parent.
+    until(lambda: not any(map(Path.exists, old)), WAIT_S, "dockerd and containerd have exited")
     node.start_dockerd()
 
 
