@@ -26,12 +26,14 @@ class Reports:
         """Return the statuses to forward to the leader, and acknowledge the others.
 
         Statuses for another node's tasks are ignored. `is_behind` means that the agent has seen a
-        newer state than this manager. Statuses for unknown tasks are then kept, because those tasks
-        may still appear.
+        newer state than this manager. Statuses for unknown and unassigned tasks are then kept,
+        because the log may still assign those tasks to the node.
         """
         unstored: list[api.TaskStatusUpdate] = []
         for update in updates:
             task = view.task(update.task_id)
+            if is_behind and task is not None and not task.node_id:
+                task = None
             if task is not None and task.node_id != self.node_id:
                 self.acks.append(update)
             elif not is_behind if task is None else supersedes(task, update.status):
