@@ -69,9 +69,13 @@ class Isolation:
         return reported
 
     def release_service(self, service_id: str, view: View) -> None:
-        """Queue a service and its tasks again after its quarantine was lifted."""
+        """Queue a service and its tasks again after its quarantine was lifted.
+
+        Every replica is checked, because its node may have been drained or lost in the meantime.
+        """
         self.work_queue.add_service(service_id)
         for task in view.tasks_of_service(service_id):
+            self.work_queue.add_slot(slot_key(task))
             self.scheduler.task_changed(task, view)
 
     def release_node(self, node_id: str, view: View) -> None:

@@ -125,6 +125,24 @@ def test_quarantine_is_said_once_and_lifted_by_a_change(cluster, in_restart_poli
     assert [task.revision for task in cluster.running("bad")] == [3]
 
 
+def test_released_service_leaves_node_drained_meanwhile(cluster, in_restart_policy, monkeypatch):
+    cluster.create_service("bad", cluster.spec(replicas=2))
+    cluster.obey()
+    failed, other = cluster.running("bad")
+    cluster.report(failed, api.TASK_STATE_FAILED)
+
+    def drain(node):
+        node.spec.availability = api.NODE_AVAILABILITY_DRAIN
+
+    cluster.change_node(other.node_id, drain)
+    assert other.id in [task.id for task in cluster.running("bad")]
+    monkeypatch.undo()
+    cluster.update_service("bad", cluster.spec(replicas=3))
+    cluster.pass_time(30)
+    assert len(cluster.running("bad")) == 3
+    assert other.node_id not in [task.node_id for task in cluster.running("bad")]
+
+
 def test_new_leader_tries_a_service_in_quarantine_once(cluster, plant, monkeypatch):
     in_scheduler(plant)
     cluster.create_service("bad", cluster.spec(replicas=2))
