@@ -84,6 +84,8 @@ class ExpiryInvariants:
         self._mirror = mirror
         # Tasks are kept in commit order, because clock skew makes their timestamps unreliable.
         self._tasks: dict[str, dict[str, api.Task]] = {}
+        # Maps a task's id to the time at which its exit was first stored.
+        self._exited_at_ns: dict[str, int] = {}
 
     def check_entry(self, changes: Sequence[StoreChange], asked_for: Collection[int]) -> None:
         """Check a log entry's service removals, except those that clients requested."""
@@ -93,6 +95,8 @@ class ExpiryInvariants:
                 tasks = self._tasks.setdefault(row.service_id, {})
                 if change.new is not None:
                     tasks[row.id] = row
+                    if _has_run(row):
+                        self._exited_at_ns.setdefault(row.id, row.meta.updated_at_ns)
                 else:
                     tasks.pop(row.id, None)
             elif (
@@ -124,7 +128,13 @@ class ExpiryInvariants:
         gave_up = is_paused(service) and any(map(_has_run, tasks))
         if spec.replicated.replicas and not has_run and not gave_up:
             raise Violation(_RULE, f"{service.name} r{service.task_revision} is yet to run")
-        ended_at_ns = [task.meta.updated_at_ns for task in tasks if _has_run(task)]
+        # A node can change a finished task's status while the removal is being committed, so
+        # the leader may have counted from either time.
+        ended_at_ns = [
+            at
+            for task in filter(_has_run, tasks)
+            for at in (self._exited_at_ns[task.id], task.meta.updated_at_ns)
+        ]
         # The service may be removed early if clock skew puts its task's exit time in the future.
         if ended_at_ns and all(at <= at_ns < at + spec.remove_after_ns for at in ended_at_ns):
             raise Violation(
