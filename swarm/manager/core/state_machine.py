@@ -137,7 +137,7 @@ class ManagerCore:
             if self.store is not self._known_store:
                 self._known_store = self.store
                 self.sessions.store_restored(self.store, now)
-                self._forwarder.store_replaced(self.store, self.sessions.list_reporting_ids())
+                self._forwarder.store_replaced(self.store, set(self._node_id_by_session.values()))
             for entry in entries:
                 self._on_applied(entry, now, out)
             self._forward_reports(now, out)
@@ -441,8 +441,9 @@ class ManagerCore:
         flush = self.sessions.flush(self.store, now)
         self._report_failures(out)
         out.extend(flush.messages)
-        for session_id in flush.close:
-            self._close_session(session_id, "the node was removed from the cluster", out)
+        self._forwarder.add_statuses(flush.statuses)
+        for session_id, reason in flush.close.items():
+            self._close_session(session_id, reason, out)
         return flush.more
 
     def _report_failures(self, out: list[fx.Effect]) -> None:

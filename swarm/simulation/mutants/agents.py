@@ -67,10 +67,10 @@ def assigned_anew(
 
 @mutant(Reports.ingest_statuses)
 def acknowledged_on_receipt(
-    real: Real, self: Reports, updates: Iterable[api.TaskStatusUpdate], view: View, **options: bool
+    real: Real, self: Reports, updates: Iterable[api.TaskStatusUpdate], view: View
 ) -> list[api.TaskStatusUpdate]:
     """Plant a bug that acknowledges a task status before it is committed."""
-    reported = real(self, updates, view, **options)
+    reported = real(self, updates, view)
     self.acks.extend(reported)
     return reported
 

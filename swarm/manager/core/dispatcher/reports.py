@@ -19,24 +19,25 @@ class Reports:
     )
     # The task statuses to acknowledge in the next message to the agent.
     acks: list[api.TaskStatusUpdate] = field(default_factory=list[api.TaskStatusUpdate])
+    # The statuses that arrived while this manager was behind the agent, keyed by task id.
+    deferred: dict[str, api.TaskStatusUpdate] = field(
+        default_factory=dict[str, api.TaskStatusUpdate]
+    )
 
     def ingest_statuses(
-        self, updates: Iterable[api.TaskStatusUpdate], view: View, *, is_behind: bool = False
+        self, updates: Iterable[api.TaskStatusUpdate], view: View
     ) -> list[api.TaskStatusUpdate]:
         """Return the statuses to forward to the leader, and acknowledge the others.
 
-        Statuses for another node's tasks are ignored. `is_behind` means that the agent has seen a
-        newer state than this manager. Statuses for unknown and unassigned tasks are then kept,
-        because the log may still assign those tasks to the node.
+        Statuses for another node's tasks are ignored.
         """
         unstored: list[api.TaskStatusUpdate] = []
         for update in updates:
+            self.deferred.pop(update.task_id, None)
             task = view.task(update.task_id)
-            if is_behind and task is not None and not task.node_id:
-                task = None
             if task is not None and task.node_id != self.node_id:
                 self.acks.append(update)
-            elif not is_behind if task is None else supersedes(task, update.status):
+            elif task is None or supersedes(task, update.status):
                 self.waiting.pop(update.task_id, None)
                 self.acks.append(update)
             else:
@@ -44,8 +45,19 @@ class Reports:
                 unstored.append(update)
         return unstored
 
-    def caught_up(self, view: View) -> None:
-        """Recheck the unacknowledged task statuses once this manager's store has caught up."""
+    def defer_statuses(self, updates: Iterable[api.TaskStatusUpdate]) -> None:
+        """Keep statuses until this manager has caught up with the agent.
+
+        Before that, the manager can't tell a forged status from the status of a new task.
+        """
+        self.deferred.update((update.task_id, update) for update in updates)
+
+    def ingest_deferred(self, view: View) -> list[api.TaskStatusUpdate]:
+        """Ingest the deferred statuses, and return those to forward to the leader."""
+        return self.ingest_statuses(list(self.deferred.values()), view)
+
+    def store_replaced(self, view: View) -> None:
+        """Acknowledge the waiting statuses that a new snapshot already contains."""
         for task_id in list(self.waiting):
             self.task_changed(task_id, view.task(task_id))
 

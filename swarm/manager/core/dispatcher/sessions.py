@@ -22,6 +22,7 @@ from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.quarantine import Quarantine, subject_of
 from swarm.manager.core.reverse_index import ReverseIndex
 from swarm.manager.core.store import RowKey, StoreChange, View
+from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.tasks import is_terminal
 
 # Changes for an agent are batched for this many seconds, as in SwarmKit's dispatcher.go.
@@ -41,8 +42,10 @@ class Flush:
     """The messages to send to agents and the sessions to close."""
 
     messages: list[SessionSend] = field(default_factory=list[SessionSend])
-    # The ids of sessions whose node was removed from the cluster.
-    close: list[str] = field(default_factory=list[str])
+    # Maps the id of each session that must be closed to the reason.
+    close: dict[str, str] = field(default_factory=dict[str, str])
+    # The deferred task statuses that can now be forwarded to the leader.
+    statuses: list[api.TaskStatusUpdate] = field(default_factory=list[api.TaskStatusUpdate])
     # True if the size limit was reached and more messages are waiting to be sent.
     more: bool = False
 
@@ -168,14 +171,8 @@ class Sessions:
         self._started = False
         for session in self._sessions.values():
             session.start_over()
-            if not _is_behind(session, view):
-                session.reports.caught_up(view)
+            session.reports.store_replaced(view)
             self._schedule_flush(session, now)
-
-    def list_reporting_ids(self) -> set[str]:
-        """Return the ids of connected nodes, and of their tasks with an unacknowledged status."""
-        waiting = (session.reports.waiting for session in self._sessions.values())
-        return set(self._session_by_node).union(*waiting)
 
     def ingest_statuses(
         self, session_id: str, updates: Iterable[api.TaskStatusUpdate], view: View, now: float
@@ -184,8 +181,11 @@ class Sessions:
         session = self._sessions.get(session_id)
         if session is None:
             return []
-        is_behind = _is_behind(session, view)
-        reported = session.reports.ingest_statuses(updates, view, is_behind=is_behind)
+        if _is_behind(session, view):
+            session.reports.defer_statuses(updates)
+            self._schedule_flush(session, now)
+            return []
+        reported = session.reports.ingest_statuses(updates, view)
         if session.reports.acks:
             self._schedule_flush(session, now)
         return reported
@@ -225,11 +225,13 @@ class Sessions:
         node = view.node(session.node_id)
         if _is_behind(session, view):
             self._behind[session.id] = None
+            if len(session.reports.deferred) > TASKS_PER_NODE_MAX:
+                flush.close[session.id] = "this manager is behind, and too many statuses wait"
             return 0
-        if self._behind.pop(session.id, "") is None:
-            session.reports.caught_up(view)
+        self._behind.pop(session.id, None)
+        flush.statuses += session.reports.ingest_deferred(view)
         if node is None:
-            flush.close.append(session.id)
+            flush.close[session.id] = "the node was removed from the cluster"
             return 0
         if session.owes_complete:
             self._index_slot_volumes(node)

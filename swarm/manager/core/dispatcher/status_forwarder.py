@@ -86,17 +86,16 @@ class StatusForwarder:
             self._statuses.pop(task_id, None)
             self._sent.pop(task_id, None)
 
-    def store_replaced(self, view: View, reporting_ids: Container[str]) -> None:
+    def store_replaced(self, view: View, connected_node_ids: Container[str]) -> None:
         """Recheck all pending reports after a snapshot has replaced the store.
 
-        `reporting_ids` names the nodes and tasks that connected agents report on. Reports about
-        these are kept even if the snapshot lacks them, because they may have been created later.
+        A connected node's description is kept even if the snapshot lacks the node, because the
+        node may have joined later.
         """
         for task_id in [*self._statuses, *self._sent]:
-            if (task := view.task(task_id)) is not None or task_id not in reporting_ids:
-                self.task_stored(task_id, task)
+            self.task_stored(task_id, view.task(task_id))
         for node_id in list(self._described):
-            if (node := view.node(node_id)) is not None or node_id not in reporting_ids:
+            if (node := view.node(node_id)) is not None or node_id not in connected_node_ids:
                 self.node_stored(node_id, node)
 
     def next_batch(self, now: float) -> api.RelayBatch | None:

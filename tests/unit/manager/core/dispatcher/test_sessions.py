@@ -6,6 +6,7 @@ from swarm import api
 from swarm.manager.core.dispatcher import sessions
 from swarm.manager.core.dispatcher.sessions import UNKNOWN_IMAGE_GRACE_S, Sessions
 from swarm.manager.core.store import Draft, Store
+from swarm.model.limits import TASKS_PER_NODE_MAX
 
 
 class Manager:
@@ -217,7 +218,7 @@ def test_info_again_when_something_in_it_changes(opened):
 def test_a_removed_nodes_session_is_to_be_closed(opened):
     opened.now += 1
     opened.write(lambda draft: draft.delete(api.TABLE_NODE, "a"))
-    assert opened.sessions.flush(opened.store, opened.now).close == ["s"]
+    assert opened.sessions.flush(opened.store, opened.now).close.keys() == {"s"}
 
 
 def test_the_ingress_table_follows_tasks_and_is_sent_to_all(opened):
@@ -435,7 +436,7 @@ def test_status_is_kept_while_the_store_may_lack_its_task(manager):
     reported = manager.sessions.ingest_statuses(
         "s", [update("t1", api.TASK_STATE_RUNNING)], manager.store, 10
     )
-    assert [told.task_id for told in reported] == ["t1"]
+    assert reported == []
     assert manager.flush() == {}
     manager.task("t1")
     assert "acknowledged" not in manager.later()
@@ -451,3 +452,24 @@ def test_status_of_removed_task_is_acked_after_catch_up(manager):
     assert manager.flush() == {}
     manager.task("t1")
     assert [done.task_id for done in manager.later()["acknowledged"].updates] == ["gone"]
+
+
+def running(task_id):
+    return update(task_id, api.TASK_STATE_RUNNING)
+
+
+def test_late_manager_forwards_statuses_after_catching_up(manager):
+    manager.open(incarnation=3, revision=manager.store.store_version + 2)
+    updates = [running("own"), running("foreign")]
+    assert manager.sessions.ingest_statuses("s", updates, manager.store, manager.now) == []
+    assert manager.later() == {}
+    manager.task("own")
+    manager.task("foreign", node="b")
+    assert manager.sessions.flush(manager.store, manager.now + 1).statuses == [running("own")]
+
+
+def test_agent_that_claims_to_be_ahead_cannot_fill_memory(manager):
+    manager.open(incarnation=3, revision=2**53)
+    updates = [running(f"t{number}") for number in range(TASKS_PER_NODE_MAX + 1)]
+    assert manager.sessions.ingest_statuses("s", updates, manager.store, manager.now) == []
+    assert manager.sessions.flush(manager.store, manager.now).close.keys() == {"s"}

@@ -89,18 +89,17 @@ def test_a_description_that_the_store_has_is_not_told() -> None:
     assert not batch.nodes[0].HasField("description")
 
 
-@pytest.mark.parametrize(("reporting_ids", "is_kept"), [({"n", "t"}, True), (set[str](), False)])
-def test_old_snapshot_keeps_reports_of_connected_agents(
-    reporting_ids: set[str], is_kept: bool
+@pytest.mark.parametrize(("connected", "is_kept"), [({"n"}, True), (set[str](), False)])
+def test_old_snapshot_keeps_description_of_connected_node(
+    connected: set[str], is_kept: bool
 ) -> None:
     outgoing = StatusForwarder()
     outgoing.add_description("n", api.NodeDescription(hostname="h"), "a", None)
-    outgoing.add_statuses([a_status("t", api.TASK_STATE_RUNNING)])
-    outgoing.store_replaced(Store(), reporting_ids)
+    outgoing.store_replaced(Store(), connected)
     outgoing.add_heartbeat("n", 0.0)
     batch = outgoing.next_batch(0.0)
     assert batch is not None
-    assert (batch.nodes[0].HasField("description"), bool(batch.statuses)) == (is_kept, is_kept)
+    assert batch.nodes[0].HasField("description") == is_kept
 
 
 def test_a_goodbye_travels() -> None:
