@@ -52,18 +52,34 @@ _dir_option = click.option(
 @click.option("--workers", type=flags.UINT, default="2", help="Start this many workers")
 @_runtime_option
 @click.option("--allow", type=_ALLOW, multiple=True, help=ALLOW_HELP)
+@flags.docker_bool_option("--metrics", help="Serve Prometheus metrics on port 9323 of each node")
 @_dir_option
 def up(
-    managers: int, workers: int, runtime: str, allow: tuple[str, ...], folder: str | None
+    managers: int,
+    workers: int,
+    runtime: str,
+    allow: tuple[str, ...],
+    metrics: bool,
+    folder: str | None,
 ) -> None:
     if managers < 1:
         raise CliError("A cluster needs at least one manager. Use --managers 1 or more.")
     with _as_cli_errors(), _sigterm_interrupts():
         made = clusters.up(
-            _cluster_dir(folder), managers, workers, runtime, click.echo, ",".join(allow)
+            _cluster_dir(folder),
+            managers,
+            workers,
+            runtime,
+            click.echo,
+            ",".join(allow),
+            metrics=metrics,
         )
     click.echo(f"The cluster is ready: {len(made.nodes)} nodes, runtime {made.runtime}")
     click.echo(f"Published ports answer on {made.nodes[0].host}, and on localhost if free there")
+    if metrics:
+        click.echo(
+            f"The first node's metrics are at http://{made.nodes[0].metrics_address}/metrics"
+        )
     option = f" --dir {shlex.quote(folder)}" if folder else ""
     click.echo(f'To use it: eval "$(swarmctl local env{option})"')
     click.echo(f"To remove it:  swarmctl local down{option}")

@@ -16,6 +16,7 @@ from pathlib import Path
 from swarm.local import addresses, members, partition, processes, record, tasks
 from swarm.local.errors import LocalError
 from swarm.local.record import MANAGER, WORKER, LocalCluster, LocalNode
+from swarm.node.addresses import METRICS_PORT
 from swarm.worker.runtime.monitored import power_failure
 from swarm.worker.runtime.oci.root import unmount_below
 from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
@@ -43,7 +44,14 @@ def default_folder() -> Path:
 
 
 def up(
-    folder: Path, managers: int, workers: int, runtime: str, say: Say, allow: str = ""
+    folder: Path,
+    managers: int,
+    workers: int,
+    runtime: str,
+    say: Say,
+    allow: str = "",
+    *,
+    metrics: bool = False,
 ) -> LocalCluster:
     """Start a cluster and wait until all its nodes are ready.
 
@@ -53,7 +61,7 @@ def up(
     with record.locked(folder):
         _remove_unfinished(folder)
         try:
-            return _start_cluster(folder, managers, workers, runtime, say, allow)
+            return _start_cluster(folder, managers, workers, runtime, say, allow, metrics=metrics)
         except BaseException:
             _remove_everything(folder)
             raise
@@ -67,12 +75,14 @@ def clear(folder: Path) -> None:
 
 
 def _start_cluster(
-    folder: Path, managers: int, workers: int, runtime: str, say: Say, allow: str
+    folder: Path, managers: int, workers: int, runtime: str, say: Say, allow: str, *, metrics: bool
 ) -> LocalCluster:
     chosen = _choose_runtime(folder, runtime, say)
     claim = addresses.claim(folder, managers + workers)
     try:
         cluster = replace(_plan_cluster(folder, claim, managers, chosen), allow=allow)
+        if metrics:
+            cluster = _with_metrics(cluster)
         record.save(cluster)
         if claim.shared:
             say(_SHARED)
@@ -153,6 +163,17 @@ def _plan_cluster(
         sockets=str(sockets) if sockets else "",
         docker_host=_engine_host(folder),
     )
+
+
+def _with_metrics(cluster: LocalCluster) -> LocalCluster:
+    """Give each node a metrics page. Nodes that share an IP address get consecutive ports."""
+    nodes = (
+        replace(
+            node, metrics_address=f"{node.host}:{METRICS_PORT + (0 if cluster.block else index)}"
+        )
+        for index, node in enumerate(cluster.nodes)
+    )
+    return replace(cluster, nodes=tuple(nodes))
 
 
 def _engine_host(folder: Path) -> str:

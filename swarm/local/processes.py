@@ -58,6 +58,7 @@ def start(node: LocalNode, cluster: LocalCluster) -> None:
                 *("--socket", str(node.socket)),
                 *("--listen-addr", node.listen_address),
                 *("--advertise-addr", node.host),
+                *("--metrics-addr", node.metrics_address),
                 *("--hostname", node.name),
                 *("--runtime", cluster.runtime),
                 *("--allow", cluster.allow),

@@ -38,6 +38,8 @@ class LocalNode:
     state_dir: Path
     socket: Path
     group_id: int = 0
+    # The HOST:PORT of the node's metrics page, or "" if it has none.
+    metrics_address: str = ""
 
     @property
     def listen_address(self) -> str:

@@ -14,6 +14,7 @@ from pathlib import Path
 from swarm.node.errors import AddressError
 
 JOIN_PORT = 2377
+METRICS_PORT = 9323  # Docker's port for metrics, which Prometheus' examples expect
 LOOPBACK = "127.0.0.1"
 # These IPv4 and IPv6 addresses are reserved for documentation. We use them to find the default
 # route.
@@ -59,10 +60,10 @@ def resolve_addresses(listen: str, advertise: str) -> Addresses:
     Each setting is HOST[:PORT] or the name of a network interface.
     """
     listen_host, listen_port = split_host_port(listen, JOIN_PORT)
-    listen_host = _address_of(listen_host)
+    listen_host = resolve_host(listen_host)
     if advertise:
         host, _ = split_host_port(advertise, listen_port)
-        advertise_host = _address_of(host)
+        advertise_host = resolve_host(host)
     elif is_unspecified(listen_host):
         advertise_host = _outgoing_address(listen_host)
     else:
@@ -83,7 +84,7 @@ def resolve_data_path(text: str) -> str:
             f"The data path address '{text}' can't have a port, because all nodes use the same "
             "one. Choose it with `swarmctl init --data-path-port`."
         )
-    address = _address_of(host)
+    address = resolve_host(host)
     if is_unspecified(address):
         raise AddressError(
             f"Other nodes can't reach the address '{text}'. Give this machine's IP "
@@ -129,7 +130,7 @@ def can_listen_on(text: str) -> bool:
     """Return True if the HOST[:PORT] or interface name resolves to a local address."""
     try:
         host, _ = split_host_port(text, JOIN_PORT)
-        return is_local_address(_address_of(host))
+        return is_local_address(resolve_host(host))
     except AddressError:
         return False
 
@@ -146,7 +147,8 @@ def is_local_address(host: str) -> bool:
     return True
 
 
-def _address_of(host: str) -> str:
+def resolve_host(host: str) -> str:
+    """Return the IP address of a host or interface, or raise AddressError. This call may block."""
     try:
         return str(ipaddress.ip_address(host))
     except ValueError:

@@ -48,6 +48,8 @@ class NodeConfig:
     advertise_addr: str = ""
     # Traffic between containers uses this host or interface. The default is the advertised address.
     data_path_addr: str = ""
+    # The node serves Prometheus metrics at this address. If it is empty, metrics are off.
+    metrics_addr: str = ""
     hostname: str = ""
     runtime: str = "auto"
     label: tuple[str, ...] = ()
@@ -147,7 +149,7 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
         parse_generic_resources(generic)
     except ValueError as error:
         raise ConfigError(f"node-generic-resource: {error}") from None
-    for name in ("listen_addr", "advertise_addr", "data_path_addr"):
+    for name in ("listen_addr", "advertise_addr", "data_path_addr", "metrics_addr"):
         try:
             split_host_port(str(values.get(name) or ""), JOIN_PORT)
         except AddressError as error:
@@ -160,6 +162,7 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
         listen_addr=str(values.get("listen_addr") or "0.0.0.0:2377"),
         advertise_addr=str(values.get("advertise_addr") or ""),
         data_path_addr=str(values.get("data_path_addr") or ""),
+        metrics_addr=str(values.get("metrics_addr") or ""),
         hostname=hostname or socket.gethostname(),
         runtime=runtime,
         label=labels,

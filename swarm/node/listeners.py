@@ -1,10 +1,12 @@
-"""A node's gRPC servers and their message size limits.
+"""A node's listening ports, its gRPC servers and their message size limits.
 
 Every node serves a unix socket, and a manager also serves two TCP ports.
 """
 
+import asyncio
 import errno
 import logging
+import socket
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -30,12 +32,13 @@ from swarm.manager.api.join import CertificatesApi, JoinApi
 from swarm.manager.api.managers import ManagersApi
 from swarm.manager.api.raft import RaftApi
 from swarm.model.limits import MESSAGE_BYTES_MAX
-from swarm.node.addresses import Addresses, join_host_port
-from swarm.node.errors import ListenError
+from swarm.node.addresses import Addresses, join_host_port, resolve_host
+from swarm.node.errors import AddressError, ListenError
 from swarm.worker.network.port_holder import holder_of
 
 log = logging.getLogger(__name__)
 
+_BIND_RETRY_S = 2.0
 _JOIN_MESSAGE_BYTES_MAX = 64 << 10
 _JOIN_CALLS_MAX = 32
 # Idle connections to the join port are closed so that they can't use up file descriptors.
@@ -193,3 +196,20 @@ async def _start_server(
         )
     await server.start()
     return server
+
+
+async def bind_when_free(host: str, port: int, server_name: str) -> socket.socket:
+    """Listen on the port of a host or interface, and try again until that succeeds.
+
+    This suits servers that the node can work without. The first failure is logged as a warning,
+    which begins with `server_name`.
+    """
+    has_warned = False
+    while True:
+        try:
+            return bind(await asyncio.to_thread(resolve_host, host), port)
+        except (OSError, OverflowError, AddressError) as error:
+            if not has_warned:
+                log.warning("%s can't listen on port %d yet: %s", server_name, port, error)
+            has_warned = True
+        await asyncio.sleep(_BIND_RETRY_S)

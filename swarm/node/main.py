@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from swarm.daemon.background import Background
 from swarm.daemon.priority import prefer_this_process, prefer_this_session
 from swarm.daemon.sockets.listener import allow_many_connections
 from swarm.model.host_access import ALLOW_HELP
@@ -73,6 +74,11 @@ class _Group(_Command, click.Group):
 )
 @click.option(
     "--data-path-addr", metavar="ADDR", help="Use this address or interface for overlay networks"
+)
+@click.option(
+    "--metrics-addr",
+    metavar="ADDR",
+    help="Serve Prometheus metrics on this HOST[:PORT] (port 9323)",
 )
 @click.option(
     "--hostname", metavar="NAME", help="Set the name of this node (default: the machine's)"
@@ -197,7 +203,7 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
         loop.add_signal_handler(number, on_stop_signal, number)
     loop.add_signal_handler(signal.SIGHUP, on_sighup)
     node, server, front = None, None, None
-    docker_socket = DockerSocket(config)
+    docker_socket, background = DockerSocket(config), Background()
     try:
         front = LocalSocket(config.socket, config.state_dir / "socket", config.group)
         front.check()
@@ -212,6 +218,10 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
         )
         await front.start()
         docker_socket.serve()
+        if config.metrics_addr:
+            from swarm.node.metrics import MetricsPage
+
+            background.spawn(MetricsPage(node).serve())
         log.info("swarmd is ready on %s", config.socket)
         if not stop.is_set():
             supervisor.notify_ready(f"answers on {config.socket}")
@@ -219,7 +229,9 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
     except EXPECTED_ERRORS as error:
         return _print_error(_error_text(error))
     finally:
-        # Stop the node first, so that leadership is transferred before clients are disconnected.
+        await background.cancel()
+        # Stop the node before its sockets, so that leadership is transferred before clients are
+        # disconnected.
         if node is not None:
             await node.stop()
         await docker_socket.close()

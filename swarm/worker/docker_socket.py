@@ -14,7 +14,7 @@ from copy import deepcopy
 from pathlib import Path
 
 from swarm import api
-from swarm.daemon.sockets.unix_path import is_listening, listen_at
+from swarm.daemon.sockets.unix_path import is_listening, listen_at, short_path
 from swarm.worker import socket_relay
 from swarm.worker.runtime.port import RuntimeFailed, TaskRun
 
@@ -55,14 +55,11 @@ class TaskDockerSocket:
 
     def _ensure_relay(self) -> None:
         """Start the relay process unless it is already running, possibly from before a restart."""
-        folder = os.open(self._folder, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            # Go through /proc, because the real path may exceed the length limit for Unix sockets.
-            short_path = Path(f"/proc/self/fd/{folder}/{_RELAY_SOCKET}")
-            if is_listening(short_path):
+        with short_path(self._folder / _RELAY_SOCKET) as path:
+            if is_listening(path):
                 return
-            with listen_at(short_path) as listening:
-                os.chown(short_path, -1, self._node_socket.stat().st_gid)
+            with listen_at(path) as listening:
+                os.chown(path, -1, self._node_socket.stat().st_gid)
                 self._relay = subprocess.Popen(
                     [
                         *(sys.executable, "-I", "-S", socket_relay.__file__),
@@ -74,8 +71,6 @@ class TaskDockerSocket:
                     cwd="/",
                     start_new_session=True,
                 )
-        finally:
-            os.close(folder)
 
 
 def _is_docker_socket(mount: api.Mount) -> bool:

@@ -4,6 +4,8 @@ import grp
 import os
 import socket
 import stat
+from collections.abc import Generator
+from contextlib import contextmanager
 from pathlib import Path
 
 from swarm.daemon.sockets.listener import BACKLOG
@@ -67,6 +69,19 @@ def listen_at(path: Path, group: str = "", *, mode: int = 0o660) -> socket.socke
     finally:
         os.umask(old_mask)
     return listening
+
+
+@contextmanager
+def short_path(path: Path) -> Generator[Path]:
+    """Yield another path to the same file, which is short enough for a socket's address.
+
+    Raise OSError if the file's folder doesn't exist.
+    """
+    folder = os.open(path.parent, os.O_PATH | os.O_DIRECTORY)
+    try:
+        yield Path(f"/proc/self/fd/{folder}/{path.name}")
+    finally:
+        os.close(folder)
 
 
 def is_listening(path: Path) -> bool:

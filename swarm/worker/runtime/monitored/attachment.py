@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
+from swarm.daemon.sockets.unix_path import short_path
 from swarm.worker.runtime.monitor import frames
 from swarm.worker.runtime.port import LogLine, RuntimeFailed
 
@@ -79,9 +79,5 @@ class MonitorAttachment:
 
 
 async def _open_socket(directory: Path) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Connect through /proc/self/fd, because Unix socket paths are limited to 108 bytes."""
-    folder = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        return await asyncio.open_unix_connection(f"/proc/self/fd/{folder}/attach")
-    finally:
-        os.close(folder)
+    with short_path(directory / "attach") as path:
+        return await asyncio.open_unix_connection(path)
