@@ -7,9 +7,13 @@ import re
 from swarm.client import NotFoundError, SwarmError
 from swarm.client.channels import CallError, StatusCode
 from swarm.engine_api.protocol import ConflictError, UnsupportedError
-from swarm.model.docker.json_values import ApiError
+from swarm.model.docker.json_values import ApiError, ForbiddenError
 
-_OWN_STATUSES: dict[type[ApiError], int] = {UnsupportedError: 501, ConflictError: 409}
+_OWN_STATUSES: dict[type[ApiError], int] = {
+    UnsupportedError: 501,
+    ConflictError: 409,
+    ForbiddenError: 403,
+}
 # Maps gRPC error codes to HTTP status codes.
 _STATUSES = {
     StatusCode.NOT_FOUND: 404,

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from urllib.parse import quote_plus
 
 from swarm import api
 from swarm.cli.events import (
     DOCKER_KINDS,
     FILTERS,
+    KINDS,
     event_to_json,
     kinds_of,
     matches_filters,
@@ -97,7 +98,10 @@ def _format_line(line: api.LogLine, service_id: str, timestamps: bool, details: 
     return text.encode() + line.data + (b"" if line.partial else b"\n")
 
 
-def _stream_events(request: protocol.Request) -> protocol.Stream:
+def stream_events(
+    request: protocol.Request, visible_kinds: Collection[str] = KINDS
+) -> protocol.Stream:
+    """Stream the events that pass the request's filters and have one of the visible types."""
     filters, now_ns = request.get_filters(FILTERS), time.time_ns()
     message = api.EventsRequest(
         since_ns=parse_time("since", request.query.get("since"), now_ns),
@@ -110,7 +114,8 @@ def _stream_events(request: protocol.Request) -> protocol.Stream:
         # The first gRPC response has no events, and its empty chunk flushes the HTTP headers.
         # Clients wait for the headers before they trigger the events that they want to observe.
         for answer in client.cluster.events(message):
-            chosen = (event for event in answer.events if matches_filters(event, filters))
+            visible = (event for event in answer.events if event.kind in visible_kinds)
+            chosen = (event for event in visible if matches_filters(event, filters))
             yield b"".join(json.dumps(event_to_json(e)).encode() + b"\n" for e in chosen)
 
     return protocol.Stream(client, "application/json", lines())
@@ -120,5 +125,5 @@ ROUTES = (
     protocol.Route("GET", "/services/{id}/logs", _service_logs),
     protocol.Route("GET", "/tasks/{id}/logs", _task_logs),
     protocol.Route("GET", "/containers/{id}/logs", _container_logs),
-    protocol.Route("GET", "/events", _stream_events),
+    protocol.Route("GET", "/events", stream_events),
 )

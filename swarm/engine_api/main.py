@@ -1,8 +1,8 @@
 """Runs the Engine API's HTTP server on a listening socket.
 
-swarmd starts it as `python -m swarm.engine_api.main DESCRIPTOR SWARMD_SOCKET`. The server sends all
-its calls to that swarmd, so it has no more privileges than the node. It exits when its stdin
-closes. `swarmctl system serve` calls `serve` directly.
+swarmd starts it as `python -m swarm.engine_api.main DESCRIPTOR SWARMD_SOCKET ACCESS`. The server
+sends all its calls to that swarmd, so it has no more privileges than the node. It exits when its
+stdin closes. `swarmctl system serve` calls `serve` directly.
 """
 
 from __future__ import annotations
@@ -20,18 +20,21 @@ from swarm.client import Client
 from swarm.client.endpoints import Endpoint
 from swarm.daemon.sockets.activation import run_activated
 from swarm.engine_api.server import Server
+from swarm.model.docker.access import Access
 
 # Match Docker's generous limits on URL and header length. `docker service ps` puts every service in
 # the URL, and registry credentials make for long headers.
 _HEAD_BYTES_MAX = 1 << 20
 
 
-async def serve(client: Client, listening: socket.socket, stop: asyncio.Event) -> None:
+async def serve(
+    client: Client, listening: socket.socket, stop: asyncio.Event, access: Access = Access.FULL
+) -> None:
     """Answer requests until `stop` is set, or until SIGINT or SIGTERM arrives."""
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     runner = web.AppRunner(
-        Server(client).app,
+        Server(client, access).app,
         access_log=None,
         # Cancel a handler when its client disconnects, so that log streams are closed.
         handler_cancellation=True,
@@ -54,9 +57,9 @@ def _is_safe_to_log(record: logging.LogRecord) -> bool:
 async def _serve_for_swarmd(
     listening: socket.socket, arguments: Sequence[str], stop: asyncio.Event
 ) -> None:
-    (swarmd_socket,) = arguments
+    swarmd_socket, access = arguments
     swarmd = Endpoint(f"unix://{swarmd_socket}", f"unix:{swarmd_socket}", is_unix=True)
-    await serve(Client([swarmd]), listening, stop)
+    await serve(Client([swarmd]), listening, stop, Access(access))
 
 
 if __name__ == "__main__":

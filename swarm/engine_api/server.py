@@ -31,8 +31,10 @@ from swarm.engine_api import (
     volumes,
 )
 from swarm.engine_api.errors import describe_error
+from swarm.engine_api.limited import limit_routes
 from swarm.engine_api.protocol import Hijack, Request, Response, Route, Stream
 from swarm.engine_api.upload import open_upload
+from swarm.model.docker.access import Access
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.versions import API_VERSION, MIN_API_VERSION
 
@@ -40,6 +42,7 @@ _NOUNS = (
     system, cluster, nodes, services, tasks, containers, disk_usage, volumes, secrets_configs,
     networks, images, registries, build, logs,
 )  # fmt: skip
+ROUTES = tuple(route for noun in _NOUNS for route in noun.ROUTES)
 log = logging.getLogger(__name__)
 # The thread pool sizes for ordinary requests and for long-lived streams (logs, events, exec).
 THREADS, FOLLOWERS = 64, 1024
@@ -53,7 +56,7 @@ _FOREVER_S = 1e9
 class Server:
     """The Engine API server. Run `app` with an aiohttp runner. All requests share `client`."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, access: Access) -> None:
         self._client = client
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="engine-api")
         self._followers = ThreadPoolExecutor(FOLLOWERS, thread_name_prefix="engine-api-follower")
@@ -61,14 +64,15 @@ class Server:
         # Clients omit the /vX.Y URL prefix until they have negotiated an API version.
         for version in ("", "/v{version:[0-9]+[.][0-9]+}"):
             self.app.router.add_get(f"{version}/_ping", self._handle_ping)
-            for route in (route for noun in _NOUNS for route in noun.ROUTES):
+            for route in limit_routes(ROUTES, access):
                 self.app.router.add_route(
                     route.method,
                     version + route.path,
                     self._make_handler(route),
                     expect_handler=None,
                 )
-        self.app.router.add_route("*", "/{path:.*}", _handle_unknown)
+        handle_others = _handle_unknown if access is Access.FULL else _handle_forbidden
+        self.app.router.add_route("*", "/{path:.*}", handle_others)
 
     async def _handle_ping(self, request: web.Request) -> web.Response:
         del request
@@ -181,6 +185,15 @@ async def _handle_unknown(request: web.Request) -> web.Response:
         "'docker service', 'docker stack' and 'swarmctl --help'."
     )
     return _json_response({"message": message}, 501)
+
+
+async def _handle_forbidden(request: web.Request) -> web.Response:
+    del request
+    message = (
+        "This limited socket doesn't allow this request. If you trust the program with the whole "
+        "cluster, give it /var/run/docker.sock."
+    )
+    return _json_response({"message": message}, 403)
 
 
 def _check_version(version: str) -> None:

@@ -16,6 +16,7 @@ from pathlib import Path
 from swarm.local import addresses, members, partition, processes, record, tasks
 from swarm.local.errors import LocalError
 from swarm.local.record import MANAGER, WORKER, LocalCluster, LocalNode
+from swarm.model.docker.access import Access
 from swarm.node.addresses import METRICS_PORT
 from swarm.worker.runtime.monitored import power_failure
 from swarm.worker.runtime.oci.root import unmount_below
@@ -187,7 +188,7 @@ def _engine_host(folder: Path) -> str:
 
 def _socket_folder(folder: Path) -> Path | None:
     """Create a temporary folder for sockets if paths under `folder` would be too long."""
-    longest = folder / f"{MANAGER}-{addresses.NODES_MAX}" / _SOCKET
+    longest = folder / f"{MANAGER}-{addresses.NODES_MAX}" / Access.CERTIFICATES.file_name
     if len(os.fsencode(longest)) <= _SOCKET_BYTES_MAX:
         return None
     return Path(tempfile.mkdtemp(prefix="swarm-local-"))

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from swarm.daemon.sockets.unix_path import docker_socket_of
+from swarm.model.docker.access import Access
 from swarm.model.generic_resources import parse_generic_resources
 from swarm.model.host_access import parse_allowed
 from swarm.model.runtimes import RUNTIMES
@@ -70,8 +71,12 @@ class NodeConfig:
     localhost_lock: str = ""
 
     @property
-    def docker_socket_path(self) -> Path:
-        return Path(self.docker_socket or docker_socket_of(self.socket)).absolute()
+    def docker_socket_paths(self) -> dict[Access, Path]:
+        """The paths of the Docker sockets. The setting `docker_socket` moves only the full one."""
+        paths = {access: docker_socket_of(self.socket, access) for access in Access}
+        if self.docker_socket:
+            paths[Access.FULL] = Path(self.docker_socket)
+        return {access: path.absolute() for access, path in paths.items()}
 
     @property
     def labels(self) -> dict[str, str]:

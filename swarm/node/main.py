@@ -178,7 +178,7 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
     from swarm.manager.api.authorization import check_certificates, refuse_nobody
     from swarm.manager.api.interceptor import Interceptor
     from swarm.node.daemon_api import ControlOnSocket, DaemonApi
-    from swarm.node.docker_socket import DockerSocket
+    from swarm.node.docker_socket import DockerSockets
     from swarm.node.listeners import serve_socket
     from swarm.node.local_socket import LocalSocket
     from swarm.node.node import Node
@@ -203,11 +203,11 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
         loop.add_signal_handler(number, on_stop_signal, number)
     loop.add_signal_handler(signal.SIGHUP, on_sighup)
     node, server, front = None, None, None
-    docker_socket, background = DockerSocket(config), Background()
+    docker_sockets, background = DockerSockets(config), Background()
     try:
         front = LocalSocket(config.socket, config.state_dir / "socket", config.group)
         front.check()
-        await docker_socket.open()
+        await docker_sockets.open()
         node = Node(config)
         daemon_api = DaemonApi(node)
         node.set_daemon_api(daemon_api)
@@ -217,7 +217,7 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
             front.behind, local_server_credentials(), interceptor, daemon_api, ControlOnSocket(node)
         )
         await front.start()
-        docker_socket.serve()
+        docker_sockets.serve()
         if config.metrics_addr:
             from swarm.node.metrics import MetricsPage
 
@@ -234,7 +234,7 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
         # disconnected.
         if node is not None:
             await node.stop()
-        await docker_socket.close()
+        await docker_sockets.close()
         if front is not None:
             await front.stop()
         if server is not None:

@@ -407,7 +407,7 @@ class Node:
             "hostname": config.hostname,
             "runtime": config.runtime,
             "localhost_lock": config.localhost_lock,
-            "docker_socket": str(config.docker_socket_path),
+            "docker_sockets": {key: str(path) for key, path in config.docker_socket_paths.items()},
             "listen_host": addresses.listen_host,
             "advertise_host": addresses.advertise_host,
             "data_path_host": self.identity.resolve_data_path(state.data_path_addr),

@@ -1,6 +1,6 @@
-"""Exposes the node's Docker API to tasks that mount /var/run/docker.sock.
+"""Exposes the node's Docker API to tasks that mount /var/run/docker.sock or a limited socket.
 
-swarmd recreates its socket file on every start, but a bind mount would keep pointing to the old
+swarmd recreates its socket files on every start, but a bind mount would keep pointing to the old
 inode. So tasks mount the socket of a relay process instead, which survives swarmd restarts.
 """
 
@@ -10,60 +10,67 @@ import os
 import posixpath
 import subprocess
 import sys
+from collections.abc import Mapping
 from copy import deepcopy
 from pathlib import Path
 
 from swarm import api
 from swarm.daemon.sockets.unix_path import is_listening, listen_at, short_path
+from swarm.model.docker.access import ACCESS_BY_MOUNT_SOURCE, Access
 from swarm.worker import socket_relay
 from swarm.worker.runtime.port import RuntimeFailed, TaskRun
 
-_DOCKERS_PATHS = ("/var/run/docker.sock", "/run/docker.sock")
-_RELAY_SOCKET = "docker.sock"
-
 
 class TaskDockerSocket:
-    """Redirects bind mounts of docker.sock to the relay's socket, which is created in `folder`."""
+    """Redirects bind mounts of Docker sockets to the relays' sockets, which are in `folder`."""
 
-    def __init__(self, folder: Path, node_socket: Path, *, runs_containers: bool) -> None:
+    def __init__(
+        self, folder: Path, node_sockets: Mapping[Access, Path], *, runs_containers: bool
+    ) -> None:
         self._folder = folder
-        self._node_socket = node_socket
+        self._node_sockets = node_sockets
         self._runs_containers = runs_containers
-        self._relay: subprocess.Popen[bytes] | None = None
+        self._relay_by_access: dict[Access, subprocess.Popen[bytes]] = {}
 
     def provide_socket(self, run: TaskRun) -> TaskRun:
-        """Return the task with any docker.sock mounts redirected to this node's Docker API.
+        """Return the task with its mounts of Docker sockets redirected to this node's API.
 
-        The process runtime doesn't support mounts, so its tasks get DOCKER_HOST instead. Raise
-        RuntimeFailed if the relay can't be started.
+        The process runtime doesn't support mounts, so its tasks get the first of these sockets as
+        DOCKER_HOST instead. Raise RuntimeFailed if a relay can't be started.
         """
         mounts = run.container.mounts
-        if not any(map(_is_docker_socket, mounts)):
+        first = next(filter(None, map(_access_of, mounts)), None)
+        if first is None:
             return run
         if not self._runs_containers:
-            run = run.with_mounts([mount for mount in mounts if not _is_docker_socket(mount)])
-            run.container.env.append(f"DOCKER_HOST=unix://{self._node_socket}")
+            run = run.with_mounts([mount for mount in mounts if not _access_of(mount)])
+            run.container.env.append(f"DOCKER_HOST=unix://{self._node_sockets[first]}")
             return run
-        try:
-            self._ensure_relay()
-        except OSError as error:
-            raise RuntimeFailed(f"cannot provide Docker's socket: {error}") from None
         replaced = deepcopy(list(mounts))
-        for mount in filter(_is_docker_socket, replaced):
-            mount.source = str(self._folder / _RELAY_SOCKET)
+        for mount in replaced:
+            if access := _access_of(mount):
+                try:
+                    self._ensure_relay(access)
+                except OSError as error:
+                    raise RuntimeFailed(f"cannot provide {mount.source}: {error}") from None
+                mount.source = str(self._folder / access.file_name)
         return run.with_mounts(replaced)
 
-    def _ensure_relay(self) -> None:
+    def _ensure_relay(self, access: Access) -> None:
         """Start the relay process unless it is already running, possibly from before a restart."""
-        with short_path(self._folder / _RELAY_SOCKET) as path:
+        node_socket = self._node_sockets[access]
+        # Any user in a container may use a limited socket, because most monitors don't run as root.
+        mode = 0o660 if access is Access.FULL else 0o666
+        with short_path(self._folder / access.file_name) as path:
             if is_listening(path):
                 return
-            with listen_at(path) as listening:
-                os.chown(path, -1, self._node_socket.stat().st_gid)
-                self._relay = subprocess.Popen(
+            self._folder.chmod(0o700)  # The folder keeps the node's other users from the socket.
+            with listen_at(path, mode=mode) as listening:
+                os.chown(path, -1, node_socket.stat().st_gid)
+                self._relay_by_access[access] = subprocess.Popen(
                     [
                         *(sys.executable, "-I", "-S", socket_relay.__file__),
-                        *(self._folder / _RELAY_SOCKET, self._node_socket),
+                        *(self._folder / access.file_name, node_socket),
                     ],
                     stdin=listening.fileno(),
                     stdout=subprocess.DEVNULL,
@@ -73,5 +80,8 @@ class TaskDockerSocket:
                 )
 
 
-def _is_docker_socket(mount: api.Mount) -> bool:
-    return mount.type == api.MOUNT_TYPE_BIND and posixpath.normpath(mount.source) in _DOCKERS_PATHS
+def _access_of(mount: api.Mount) -> Access | None:
+    """Return the access of the Docker socket that is mounted, or None for any other mount."""
+    if mount.type != api.MOUNT_TYPE_BIND:
+        return None
+    return ACCESS_BY_MOUNT_SOURCE.get(posixpath.normpath(mount.source))

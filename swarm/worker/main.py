@@ -34,6 +34,7 @@ if __name__ == "__main__":
 from swarm import api
 from swarm.daemon.priority import prefer_this_process
 from swarm.daemon.sockets.listener import allow_many_connections
+from swarm.model.docker.access import Access
 from swarm.model.generic_resources import parse_generic_resources
 from swarm.model.limits import FROM_NODE
 from swarm.model.message_limits import clamp_message
@@ -87,8 +88,8 @@ class Config:
     data_path_host: str = ""
     labels: dict[str, str] = field(default_factory=dict[str, str])
     runtime: str = "auto"
-    # The path of the node's Docker API socket.
-    docker_socket: str = ""
+    # Maps the name of each of the node's Docker sockets (see `Access`) to its path.
+    docker_sockets: dict[str, str] = field(default_factory=dict[str, str])
     cpus: float = 0.0
     memory_bytes: int = 0
     generic_resources: list[str] = field(default_factory=list[str])
@@ -246,7 +247,7 @@ class Process:
             router=self._router,
             docker_socket=TaskDockerSocket(
                 Path(config.state_dir),
-                Path(config.docker_socket),
+                {Access(key): Path(path) for key, path in config.docker_sockets.items()},
                 runs_containers=choice.runtime.capabilities.runs_containers,
             ),
             localhost_lock=config.localhost_lock,

@@ -1,4 +1,4 @@
-"""Forwards connections from the docker.sock that tasks mount to the node's Docker API socket.
+"""Forwards connections from a socket that tasks mount to one of the node's Docker sockets.
 
 Usage: `python socket_relay.py OWN_PATH NODE_SOCKET`, with the listening socket as stdin. The relay
 outlives the agent and swarmd, and exits when its socket file is deleted. It imports only the

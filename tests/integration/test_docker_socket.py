@@ -20,15 +20,16 @@ from swarm.worker.runtime.select import choose_runtime
 pytestmark = pytest.mark.timeout(300)
 
 SOCKET_MOUNT = "--mount=type=bind,src=/var/run/docker.sock,dst=/var/run/docker.sock"
+READ_MOUNT = "--mount=type=bind,src=/var/run/swarm/docker-read.sock,dst=/var/run/docker.sock"
 # The demo image has no client for unix sockets, so containers borrow this machine's curl.
 CURL_MOUNTS = [
     f"--mount=type=bind,src={folder},dst={folder},readonly"
     for folder in ("/usr", "/lib", "/lib64")
     if Path(folder).exists()
 ]
-LIST_NODES = (
+GET = (
     "host=${DOCKER_HOST:-unix:///var/run/docker.sock}; "
-    '/usr/bin/curl -sS --unix-socket "${host#unix://}" http://docker/nodes'
+    '/usr/bin/curl -sS --unix-socket "${host#unix://}" http://docker/'
 )
 
 
@@ -140,22 +141,28 @@ def local(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> It
 @pytest.mark.long
 def test_socket_of_a_task_survives_a_restart_of_swarmd(local: Local) -> None:
     has_containers = local.do("info", "--format={{.DefaultRuntime}}").strip() != "process"
-    mounts = [SOCKET_MOUNT, *(CURL_MOUNTS if has_containers else ())]
+    curl, nobody = (CURL_MOUNTS, ["--user=65534"]) if has_containers else ([], [])
     # A slow restart must not mark the node as down, because that would replace the task.
     local.do("swarm", "update", "--dispatcher-heartbeat=30s")
-    local.do("service", "create", "--name=tool", *mounts, "swarm/demo")
-    [task] = local.running("tool")
+    local.do("service", "create", "--name=tool", SOCKET_MOUNT, *curl, "swarm/demo")
+    local.do("service", "create", "--name=monitor", READ_MOUNT, *curl, *nobody, "swarm/demo")
+    [tool], [monitor] = local.running("tool"), local.running("monitor")
+
+    def get(task: str, path: str) -> str:
+        done = local.run("exec", task, "sh", "-c", GET + path)
+        print(done.returncode, done.stderr)
+        return done.stdout
 
     def sees_manager() -> bool:
-        done = local.run("exec", task, "sh", "-c", LIST_NODES)
-        print(done.returncode, done.stderr)
-        return '"Hostname": "manager-1"' in done.stdout
+        return all('"Hostname": "manager-1"' in get(task, "nodes") for task in (tool, monitor))
 
     assert sees_manager()
+    assert "JoinTokens" in get(tool, "swarm")
+    assert "This limited socket doesn't allow" in get(monitor, "swarm")
     local.do("local", "kill", "--daemon-only", "manager-1")
     local.do("local", "start", "manager-1")
     until(sees_manager, 120, "an answer through the same mount")
 
     [host] = [line for line in local.do("local", "env").splitlines() if "DOCKER_HOST" in line]
     docker = DockerCli(Path(host.removeprefix("export DOCKER_HOST=unix://")))
-    assert docker.do("service", "ls", "--format={{.Name}}") == "tool"
+    assert docker.lines("service", "ls", "--format={{.Name}}") == ["monitor", "tool"]

@@ -9,19 +9,20 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from swarm.daemon.sockets.listener import BACKLOG
+from swarm.model.docker.access import Access
 
 # A socket path is limited to 104 bytes on macOS and 108 on Linux, including the trailing NUL.
 PATH_BYTES_MAX = 100
 
 
-def docker_socket_of(swarmd_socket: Path) -> Path:
-    """Return the default path of the node's Docker API socket, given swarmd's own socket.
+def docker_socket_of(swarmd_socket: Path, access: Access = Access.FULL) -> Path:
+    """Return the default path of one of the node's Docker sockets, given swarmd's own socket.
 
     For example, DIR/swarmd.sock gives DIR/docker.sock, and DIR/other.sock gives DIR/other.docker.
     """
     if swarmd_socket.name == "swarmd.sock":
-        return swarmd_socket.with_name("docker.sock")
-    return swarmd_socket.with_suffix(".docker")
+        return swarmd_socket.with_name(access.file_name)
+    return swarmd_socket.with_suffix(f".{access}")
 
 
 def check_path(path: Path, group: str = "", *, advice: str) -> None:

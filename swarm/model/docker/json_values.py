@@ -24,6 +24,10 @@ class ApiError(ValueError):
     """A request's JSON is invalid or uses an unsupported feature of the Engine API."""
 
 
+class ForbiddenError(ApiError):
+    """A limited socket doesn't allow the request. It maps to HTTP 403."""
+
+
 def rfc3339_nano(unix_ns: int) -> str:
     """Format a time like Go's RFC3339Nano, in UTC and without trailing zeros."""
     seconds, ns = divmod(unix_ns, NS_PER_SECOND)

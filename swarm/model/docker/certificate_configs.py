@@ -1,0 +1,38 @@
+"""The configs that clients of `docker-certificates.sock` may read and change (decision 32)."""
+
+from swarm import api
+from swarm.model.docker.json_values import ForbiddenError
+
+LABEL = "swarm.certificate"
+# The prefix keeps a client from taking a name that one of the user's services is going to mount.
+NAME_PREFIX = "certificates."
+# Together these limits keep a client from filling the managers' memory. A certificate with its
+# chain and its key needs about 8 KiB.
+COUNT_MAX = 1_000
+BYTES_MAX = 64 << 10
+
+
+def is_certificate_config(spec: api.ConfigSpec) -> bool:
+    return LABEL in spec.annotations.labels
+
+
+def check_update(spec: api.ConfigSpec) -> None:
+    """Raise ForbiddenError unless a certificate config may have this spec."""
+    if not is_certificate_config(spec):
+        raise ForbiddenError(f"This socket only accepts configs with the label {LABEL}.")
+    if spec.ByteSize() > BYTES_MAX:
+        raise ForbiddenError(f"This socket only accepts configs of up to {BYTES_MAX >> 10} KiB.")
+    if spec.template_driver:
+        raise ForbiddenError("This socket accepts no templates, because they can read secrets.")
+
+
+def check_create(spec: api.ConfigSpec, count: int) -> None:
+    """Raise ForbiddenError unless the config may be added to `count` certificate configs."""
+    check_update(spec)
+    if not spec.annotations.name.startswith(NAME_PREFIX):
+        raise ForbiddenError(f'This socket only accepts names that begin with "{NAME_PREFIX}".')
+    if count >= COUNT_MAX:
+        raise ForbiddenError(
+            f"The cluster already has {COUNT_MAX} configs with the label {LABEL}. List them with "
+            f"`swarmctl config ls --filter label={LABEL}`, and remove some."
+        )

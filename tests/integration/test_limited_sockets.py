@@ -1,0 +1,171 @@
+"""Tests for the Docker sockets that hide passwords and can't control the cluster."""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+from daemons import Daemons, until
+from docker_cli import DockerCli
+
+from swarm.daemon.sockets.unix_path import docker_socket_of
+from swarm.engine_api.server import ROUTES
+from swarm.model.docker.access import Access
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+
+PASSWORD = "hunter2"
+READABLE = {
+    *("/version", "/info", "/events", "/containers/json", "/containers/{id}/json"),
+    *(f"/{noun}s{end}" for noun in ("node", "service", "task", "network") for end in ("", "/{id}")),
+}
+LIMITED = [Access.READ, Access.CERTIFICATES]
+
+
+@dataclass(frozen=True)
+class Manager:
+    """A manager whose objects have PASSWORD in many fields. `id_by_noun` names one of each kind."""
+
+    docker_by_access: dict[Access, DockerCli]
+    id_by_noun: dict[str, str]
+
+    def call(self, access: Access, method: str, path: str, body: Any = None) -> tuple[int, str]:
+        text = json.dumps(body) if body else ""
+        with self.docker_by_access[access].get(path, method, text) as response:
+            return response.status, response.read().decode()
+
+    def read(self, access: Access, route: str) -> str:
+        """Return the answer to a GET request, with a real id in place of the placeholder."""
+        path = route.format(id=self.id_by_noun.get(route.split("/")[1]))
+        status, text = self.call(access, "GET", f"{path}?all=1&since=1&until={time.time():.3f}")
+        assert status == 200, text
+        return text
+
+
+@pytest.fixture(scope="module")
+def manager() -> Iterator[Manager]:
+    daemons = Daemons()
+    try:
+        [daemon] = daemons.cluster(1)
+        clients = {access: DockerCli(docker_socket_of(daemon.socket, access)) for access in Access}
+        yield Manager(clients, create_objects(clients[Access.FULL]))
+    finally:
+        daemons.close()
+
+
+def create_objects(docker: DockerCli) -> dict[str, str]:
+    create = "service create --detach --no-resolve-image --restart-condition=none"
+    flags = (
+        f"--secret={PASSWORD} --config={PASSWORD} --health-cmd={PASSWORD} --log-driver=splunk "
+        f"--log-opt=splunk-token={PASSWORD} --mount=dst=/data,volume-opt=o={PASSWORD}"
+    )
+    for command in (
+        f"secret create {PASSWORD} -",
+        f"config create {PASSWORD} -",
+        f"network create --driver=overlay --opt=key={PASSWORD} back",
+        f"{create} --name=broken --entrypoint=/{PASSWORD} swarm/demo",
+        f"{create} --name=web --label=traefik.enable=true --env=KEY={PASSWORD} swarm/demo",
+        f"{create} --name=idle --replicas=0 {flags} swarm/demo serve {PASSWORD}",
+        f"container create swarm/demo serve {PASSWORD}",
+        "service update --detach --no-resolve-image --label-add=updated=yes web",
+    ):
+        docker.do(*command.split(), stdin=PASSWORD)
+    until(lambda: docker.do("service", "ps", "--format={{.Error}}", "broken"), saying="an error")
+    return {
+        "containers": until(lambda: docker.do("ps", "-q", "--filter=name=web"), saying="web runs"),
+        "tasks": docker.do("service", "ps", "-q", "broken"),
+        "services": "web",
+        "networks": "back",
+        "nodes": docker.do("node", "ls", "-q"),
+    }
+
+
+def config(name: str, size: int = 1, **fields: Any) -> dict[str, Any]:
+    data = base64.b64encode(b"x" * size).decode()
+    return {"Name": name, "Labels": {"swarm.certificate": ""}, "Data": data} | fields
+
+
+@pytest.mark.parametrize("access", LIMITED)
+def test_all_other_routes_and_methods_are_forbidden(manager: Manager, access: Access) -> None:
+    allowed = {("GET", path) for path in READABLE}
+    if access is Access.CERTIFICATES:
+        allowed |= {(r.method, r.path) for r in ROUTES if r.path.startswith("/configs")}
+    # These paths also match a route with a placeholder, which looks for an object with that name.
+    allowed |= {
+        (method, re.sub(r"{id}$", name, path))
+        for method, path in allowed
+        for name in ("create", "prune")
+    }
+    for path in {route.path for route in ROUTES}:
+        for method in ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"):
+            for version in ("", "/v1.44") if (method, path) not in allowed else ():
+                url = version + re.sub("{.*}", "web", path)
+                assert manager.call(access, method, url)[0] == 403, (method, url)
+
+
+@pytest.mark.parametrize("access", LIMITED)
+def test_no_answer_contains_a_password(manager: Manager, access: Access) -> None:
+    harmless = {route for route in READABLE if PASSWORD not in manager.read(Access.FULL, route)}
+    assert harmless == {"/version", "/info", "/nodes", "/nodes/{id}"}
+    assert [route for route in READABLE if PASSWORD in manager.read(access, route)] == []
+
+
+def test_docker_reads_names_and_labels(manager: Manager) -> None:
+    docker = manager.docker_by_access[Access.READ]
+    [service] = json.loads(docker.do("service", "inspect", "web"))
+    for spec in (service["Spec"], service["PreviousSpec"]):
+        assert spec["Labels"]["traefik.enable"] == "true"
+        assert spec["TaskTemplate"]["ContainerSpec"]["Env"] == ["KEY="]
+    assert "web 1/1" in docker.lines("service", "ls", "--format={{.Name}} {{.Replicas}}")
+    assert docker.do("service", "ps", "--format={{.CurrentState}}", "web").startswith("Running")
+    assert docker.do("ps", "--format={{.Names}}").startswith("web.1.")
+    assert '"Type": "service"' in manager.read(Access.READ, "/events")
+
+
+def test_certificate_config_is_created_updated_and_removed(manager: Manager) -> None:
+    def call(method: str, path: str, body: Any = None) -> tuple[int, str]:
+        return manager.call(Access.CERTIFICATES, method, f"/configs{path}", body)
+
+    spec = config("certificates.lease")
+    assert call("POST", "/create", spec)[0] == 201
+    [listed] = json.loads(call("GET", "")[1])
+    assert listed["Spec"] == spec
+    assert json.loads(call("GET", "/certificates.lease")[1]) == listed
+
+    update = f"/certificates.lease/update?version={listed['Version']['Index']}"
+    assert call("POST", update, spec | {"Labels": {"holder": "a"}})[0] == 403
+    assert call("POST", update, spec | {"Labels": {"swarm.certificate": "a"}})[0] == 200
+    assert "out of sequence" in call("POST", update, spec)[1]
+    assert call("DELETE", "/certificates.lease")[0] == 204
+    assert call("GET", "") == (200, "[]\n")
+
+
+def test_other_configs_appear_to_be_missing(manager: Manager) -> None:
+    for name in (PASSWORD, "missing"):
+        for method, end in (("GET", ""), ("DELETE", ""), ("POST", "/update?version=1")):
+            answer = manager.call(
+                Access.CERTIFICATES, method, f"/configs/{name}{end}", config(name)
+            )
+            assert answer == (404, f'{{"message": "config {name} not found"}}\n')
+
+
+@pytest.mark.parametrize(
+    ("spec", "reason"),
+    [
+        (config("nginx.conf"), "names that begin with"),
+        (config("certificates.a", Labels={}), "with the label"),
+        (config("certificates.a", 64 << 10), "up to 64 KiB"),
+        (config("certificates.a", Templating={"Name": "golang"}), "no templates"),
+    ],
+    ids=["name", "label", "size", "template"],
+)
+def test_unsuitable_config_is_refused(manager: Manager, spec: Any, reason: str) -> None:
+    status, text = manager.call(Access.CERTIFICATES, "POST", "/configs/create", spec)
+    assert status == 403
+    assert reason in text
