@@ -1,8 +1,8 @@
 """The program that the tasks of the network tests run.
 
-Port 80 answers HTTP requests and UDP datagrams with the task's id and the client's address. TCP
-port 7 sends back all that it receives. The program exits immediately on SIGTERM, so requests fail
-if a node stops it without draining.
+Port 80 answers HTTP requests and UDP datagrams with the task's id and the client's address, and
+/metrics has the id for Prometheus. TCP port 7 sends back all that it receives. The program exits
+immediately on SIGTERM, so requests fail if a node stops it without draining.
 """
 
 import os
@@ -24,11 +24,18 @@ def echo_connections(listener: socket.socket) -> None:
                 continue
 
 
+def make_body(request: str, peer: str) -> str:
+    if request.startswith("GET /metrics "):
+        return f'task{{id="{TASK_ID}"}} 1\n'
+    forwarded_for = request.partition("\r\nX-Forwarded-For: ")[2].partition("\r")[0]
+    return f"{TASK_ID} {forwarded_for or peer}"
+
+
 def answer_request(connection: socket.socket) -> bool:
     """Answer one HTTP request, and return True if the connection stays open."""
     try:
         if request := connection.recv(4096):
-            body = f"{TASK_ID} {connection.getpeername()[0]}"
+            body = make_body(request.decode(errors="replace"), connection.getpeername()[0])
             keep_open = b"Connection: close" not in request
             head = f"Content-Length: {len(body)}" + ("" if keep_open else "\r\nConnection: close")
             connection.sendall(f"HTTP/1.1 200 OK\r\n{head}\r\n\r\n{body}".encode())

@@ -1,0 +1,88 @@
+"""The real Traefik and Caddy, set up to run without a registry or the internet."""
+
+from __future__ import annotations
+
+import shutil
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
+from tests.e2e.networks.cluster import OUTSIDE_NAME, STATE, WAIT_S, Machine
+from tests.local_clusters import until
+
+TRAEFIK_IMAGE = "traefik:v3.7"
+DIRECTORY_URL = f"https://{OUTSIDE_NAME}:9443/acme/local/directory"
+
+# As in Traefik's own image, the command can be either Traefik's flags or another program.
+_ENTRYPOINT = b'#!/bin/sh\ncase "$1" in -*) set -- traefik "$@" ;; esac\nexec "$@"\n'
+_CADDYFILE = """{{
+    admin off
+    skip_install_trust
+    auto_https disable_redirects
+    storage file_system {folder}
+}}
+{name}:9443 {{
+    log
+    tls internal
+    acme_server {{
+        lifetime {lifetime}
+    }}
+}}
+"""
+
+
+def find_program(name: str) -> Path:
+    """Return the path of a program, or skip the test if it isn't installed."""
+    path = shutil.which(name)
+    if path is None:
+        pytest.skip(f"{name} is not installed")
+    return Path(path).resolve()
+
+
+def traefik_mount() -> str:
+    """Return the Compose volume that puts this machine's Traefik into `TRAEFIK_IMAGE`."""
+    return f"{find_program('traefik')}:/bin/traefik:ro"
+
+
+def write_traefik_image(archive: Path) -> None:
+    """Write an image that starts like Traefik's own. Its containers need `traefik_mount()`.
+
+    The program has 260 MB, so copying it to each node would take most of a test's time.
+    """
+    entries = [
+        *(Entry(folder) for folder in ("bin", "dev", "etc", "proc", "sys", "tmp")),
+        # Traefik needs no library, but some builds of it need the dynamic loader.
+        *(Entry(str(path)[1:], path.read_bytes()) for path in Path("/").glob("lib*/ld-linux*")),
+        Entry("bin/busybox", find_program("busybox").read_bytes()),
+        *(Entry(f"bin/{name}", link="busybox") for name in ("sh", "cat", "sha256sum", "wget")),
+        Entry("entrypoint.sh", _ENTRYPOINT),
+    ]
+    config = {"Entrypoint": ["/entrypoint.sh"], "Cmd": ["traefik"], "Env": ["PATH=/bin"]}
+    write_archive(archive, TRAEFIK_IMAGE, entries, config)
+
+
+@dataclass(frozen=True)
+class Authority:
+    """Caddy's ACME server at `DIRECTORY_URL`. `machine.read_log("caddy")` shows its requests."""
+
+    machine: Machine
+
+    @property
+    def root(self) -> Path:
+        """The root certificate, which signs the ordered certificates and the server's own."""
+        return self.machine.path(f"{STATE}/caddy/pki/authorities/local/root.crt")
+
+    def start(self, lifetime: str = "12h") -> None:
+        """Start the server, and wait until it answers. `lifetime` applies to new certificates."""
+        settings = _CADDYFILE.format(folder=f"{STATE}/caddy", name=OUTSIDE_NAME, lifetime=lifetime)
+        self.machine.path(f"{STATE}/Caddyfile").write_text(settings)
+        command = f"env HOME={STATE} {find_program('caddy')} run --config {STATE}/Caddyfile"
+        self.machine.spawn("caddy", command)
+        ask = f"curl -sk --connect-to ::127.0.0.1: {DIRECTORY_URL} || true"
+        until(lambda: "newOrder" in self.machine.shell(ask), WAIT_S, "the authority answers")
+
+    def stop(self) -> None:
+        self.machine.signal_processes("Caddyfile")
+        until(lambda: not self.machine.find_processes("Caddyfile"), WAIT_S, "Caddy has ended")

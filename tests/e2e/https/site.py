@@ -1,0 +1,101 @@
+"""Five nodes that are ready for deploy/traefik.yml, and an outside machine with the authority."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Generator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.e2e.https.programs import Authority, traefik_mount, write_traefik_image
+from tests.e2e.https.visitor import Visitor
+from tests.e2e.networks.cluster import IMAGE, Cluster, start_cluster
+from tests.e2e.networks.traffic import Target
+
+STACK_FILE = Path(__file__).resolve().parents[3] / "deploy" / "traefik.yml"
+DOMAIN = "shop.example.com"
+
+
+class Site:
+    """A cluster with Traefik's image. The authority isn't started, and nothing is deployed."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.authority = Authority(cluster.outside)
+
+    def point_domain(self, domain: str) -> None:
+        """Make the domain resolve to all nodes, for the authority and the outside machine."""
+        with self.cluster.outside.path("/etc/hosts").open("a") as hosts:
+            hosts.writelines(f"{node.address} {domain}\n" for node in self.cluster.nodes)
+
+    def write_compose_file(self, name: str, **sections: Any) -> Path:
+        path = self.cluster.outside.path(f"/run/{name}.yml")
+        path.write_text(json.dumps({"version": "3.8", **sections}))
+        return path
+
+    def traefik_files(self) -> list[str]:
+        """Return the flags of `stack deploy` for the stack file with this machine's programs."""
+        programs = self.write_compose_file(
+            "programs", services={"traefik": {"volumes": [traefik_mount()]}}
+        )
+        return ["-c", str(STACK_FILE), "-c", str(programs)]
+
+    def deploy_traefik(self) -> None:
+        self.cluster.swarmctl(f"stack deploy --detach {' '.join(self.traefik_files())} traefik")
+
+    def application_file(self, name: str, domain: str, replicas: int) -> Path:
+        """Write a stack whose service `web` runs the test server, with the documented labels."""
+        web = {
+            "image": IMAGE,
+            "volumes": ["/usr:/usr:ro"],
+            "environment": {"TASK_ID": "{{.Task.ID}}"},
+            "networks": ["traefik-public"],
+            "healthcheck": {
+                "test": "busybox nc 127.0.0.1 80 </dev/null",
+                "interval": "2s",
+                "start_period": "2m",
+            },
+            "deploy": {
+                "replicas": replicas,
+                "restart_policy": {"delay": "100ms"},
+                "labels": [
+                    "traefik.enable=true",
+                    "traefik.swarm.lbswarm=true",
+                    f"traefik.http.routers.{name}.rule=Host(`{domain}`)",
+                    f"traefik.http.routers.{name}.tls.certresolver=le",
+                    f"traefik.http.services.{name}.loadbalancer.server.port=80",
+                ],
+            },
+        }
+        networks = {"traefik-public": {"external": True}}
+        return self.write_compose_file(name, services={"web": web}, networks=networks)
+
+    def deploy_application(
+        self, name: str = "shop", domain: str = DOMAIN, replicas: int = 3
+    ) -> None:
+        """Deploy the service NAME_web without waiting for its tasks."""
+        path = self.application_file(name, domain, replicas)
+        self.cluster.swarmctl(f"stack deploy --detach -c {path} {name}")
+
+    def list_targets(self, visitor: Visitor | None = None) -> list[Target]:
+        """Return port 443 of each node. The default visitor accepts any certificate for DOMAIN."""
+        visitor = visitor or Visitor(self.cluster.outside.process, DOMAIN)
+        return [Target(visitor, node.address, 443) for node in self.cluster.nodes]
+
+
+@contextmanager
+def start_site() -> Generator[Site]:
+    """Yield three managers and two workers on the runtime oci. DOMAIN resolves to all of them."""
+    if os.geteuid() != 0:
+        pytest.skip("network namespaces and mounts need root")
+    with start_cluster() as cluster:
+        archive = cluster.outside.path("/run/traefik.tar")
+        write_traefik_image(archive)
+        cluster.swarmctl(f"image load <{archive}")
+        site = Site(cluster)
+        site.point_domain(DOMAIN)
+        yield site

@@ -1,0 +1,165 @@
+"""Traefik, Prometheus and caddy-docker-proxy find a stack's tasks through Docker's API."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterator
+from typing import Any
+from urllib.parse import quote
+
+import pytest
+
+from tests.docker_cli import DockerCli
+from tests.e2e.https.programs import find_program
+from tests.e2e.https.site import DOMAIN, Site, start_site
+from tests.e2e.networks.cluster import IMAGE, IMAGE_MOUNT, WAIT_S, Cluster
+from tests.e2e.networks.traffic import send_traffic, wait_for_more, wait_until_balanced
+from tests.local_clusters import until
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+
+WEB, NETWORK = "shop_web", "traefik-public"
+PROMETHEUS_SETTINGS = """
+global: {scrape_interval: 1s}
+scrape_configs:
+  - job_name: shop
+    dockerswarm_sd_configs: [{host: "unix:///var/run/docker.sock", role: tasks}]
+    relabel_configs:
+      - {source_labels: [__meta_dockerswarm_service_name], regex: shop_web, action: keep}
+      - {source_labels: [__meta_dockerswarm_task_desired_state], regex: running, action: keep}
+"""
+
+
+def connect_docker(cluster: Cluster) -> DockerCli:
+    return DockerCli(cluster.managers[0].path("/run/swarm/docker.sock"))
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[Site]:
+    """Yield a cluster on which Docker's own client has deployed Traefik and a shop."""
+    with start_site() as started:
+        docker, deploy = (
+            connect_docker(started.cluster),
+            ("stack", "deploy", "--resolve-image=never"),
+        )
+        docker.do(*deploy, *started.traefik_files(), "traefik")
+        docker.do(*deploy, "-c", str(started.application_file("shop", DOMAIN, 3)), "shop")
+        started.cluster.wait_for_tasks("traefik_traefik", 3)
+        yield started
+
+
+def test_all_replicas_answer_through_every_node(site: Site) -> None:
+    wait_until_balanced(site.list_targets(), site.cluster.wait_for_tasks(WEB, 3))
+
+
+def test_http_is_redirected_to_https(site: Site) -> None:
+    for node in site.cluster.nodes:
+        curl = f"curl -s -o /dev/null -w '%{{redirect_url}}' --connect-to ::{node.address}:"
+        assert site.cluster.outside.run(f"{curl} http://{DOMAIN}/a") == f"https://{DOMAIN}/a"
+
+
+def test_application_sees_the_address_of_the_visitor(site: Site) -> None:
+    wait_until_balanced(site.list_targets(), site.cluster.wait_for_tasks(WEB, 3))
+    clients = {visitor.ask(host, port).client for visitor, host, port in site.list_targets()}
+    assert clients == {site.cluster.outside.address}
+
+
+def test_prometheus_scrapes_each_task(site: Site) -> None:
+    cluster, settings = site.cluster, site.cluster.outside.path("/run/prometheus.yml")
+    settings.write_text(PROMETHEUS_SETTINGS)
+    cluster.swarmctl(f"config create prometheus.yml {settings}")
+    cluster.swarmctl(
+        f"service create --detach --name prometheus --constraint node.role==manager {IMAGE_MOUNT} "
+        "--mount type=bind,src=/var/run/swarm/docker-read.sock,dst=/var/run/docker.sock "
+        f"--network {NETWORK} --config prometheus.yml {IMAGE} "
+        f"{find_program('prometheus')} --config.file=/prometheus.yml --storage.tsdb.path=/tmp/data"
+    )
+    [prometheus] = cluster.wait_for_tasks("prometheus", 1)
+    tasks = cluster.wait_for_tasks(WEB, 3)
+
+    def list_scraped() -> dict[str, str]:
+        text = prometheus.run("curl -sf 'http://127.0.0.1:9090/api/v1/query?query=task' || true")
+        series: list[Any] = json.loads(text)["data"]["result"] if text else []
+        return {one["metric"]["id"]: one["metric"]["instance"] for one in series}
+
+    until(lambda: len(list_scraped()) == len(tasks), WAIT_S, "all tasks are scraped")
+    assert list_scraped() == {task.id: f"{task.address_by_network[NETWORK]}:80" for task in tasks}
+    cluster.client.services.remove("prometheus")
+
+
+def test_requests_of_caddy_docker_proxy_succeed(site: Site) -> None:
+    """The plugin can't be installed here. So this replays the requests in its source code.
+
+    They are in loader.go, generator/generator.go and generator/services.go.
+    """
+    docker, tasks = connect_docker(site.cluster), site.cluster.wait_for_tasks(WEB, 3)
+
+    def get(path: str, **filters: list[str]) -> Any:
+        as_sets = {key: dict.fromkeys(values, True) for key, values in filters.items()}
+        query = f"?filters={quote(json.dumps(as_sets))}" if filters else ""
+        with docker.get(f"/v1.51{path}{query}") as response:
+            assert response.status == 200, response.read()
+            return None if path == "/events" else json.load(response)
+
+    with docker.get("/_ping", "HEAD") as response:
+        assert response.status == 200
+    get("/events", scope=["swarm", "local"], type=["service", "container", "config", "network"])
+    assert get("/info")["Swarm"]["LocalNodeState"] == "active"
+    config_id = docker.do("config", "create", "--label=caddy", "Caddyfile", "-", stdin="a")
+    assert config_id in [config["ID"] for config in get("/configs")]
+    assert get(f"/configs/{config_id}")["Spec"]["Data"] == "YQ=="
+
+    # The plugin finds its own container by its hostname, and serves that container's networks.
+    hostname = (tasks[0].process / "root/etc/hostname").read_text().strip()
+    own = get(f"/containers/{hostname}/json")
+    assert own["Id"] in [container["Id"] for container in get("/containers/json")]
+    network_id = own["NetworkSettings"]["Networks"][NETWORK]["NetworkID"]
+    assert get(f"/networks/{network_id}")["Ingress"] is False
+    assert network_id in [network["Id"] for network in get("/networks")]
+
+    [service] = [one for one in get("/services") if one["Spec"]["Name"] == WEB]
+    assert {
+        address.partition("/")[0]
+        for task in get("/tasks", **{"service": [service["ID"]], "desired-state": ["running"]})
+        for attachment in task["NetworksAttachments"]
+        for address in attachment["Addresses"]
+        if attachment["Network"]["ID"] == network_id
+    } == {task.address_by_network[NETWORK] for task in tasks}
+
+
+def test_only_requests_to_a_killed_task_fail(site: Site) -> None:
+    cluster, targets = site.cluster, site.list_targets()
+    cluster.scale_service(WEB, 1)
+    wait_until_balanced(targets, cluster.wait_for_tasks(WEB, 1))
+
+    with send_traffic(targets, 100, WAIT_S) as outcomes:
+        cluster.scale_service(WEB, 5)
+        wait_until_balanced(targets, cluster.wait_for_tasks(WEB, 5))
+        cluster.scale_service(WEB, 2)
+        cluster.find_leader().restart_swarmd(cluster.runtime)
+        cluster.wait_for_tasks(WEB, 2)
+        cluster.swarmctl(f"service update --quiet --force {WEB}")
+        drained = cluster.wait_for_tasks(WEB, 2)[-1].node
+        cluster.swarmctl(f"node update --availability drain {drained.name}")
+        until(lambda: all(t.node != drained for t in cluster.wait_for_tasks(WEB, 2)), WAIT_S)
+        cluster.swarmctl(f"node update --availability active {drained.name}")
+        wait_until_balanced(targets, tasks := cluster.wait_for_tasks(WEB, 2))
+        before_kill = time.time()
+        tasks[0].kill()
+        until(lambda: not tasks[0].process.exists(), WAIT_S, "the task has died")
+        after_kill = time.time()
+        until(lambda: tasks[0] not in cluster.wait_for_tasks(WEB, 2), WAIT_S, "a new task runs")
+        wait_for_more(outcomes, 100)
+
+    failures = [outcome for outcome in outcomes if outcome.error]
+    slowest_s = max(outcome.duration_s for outcome in outcomes)
+    print(
+        f"{len(failures)} of {len(outcomes)} requests failed. The slowest took {slowest_s:.1f} s."
+    )
+    assert not [
+        failure
+        for failure in failures
+        if not before_kill - failure.duration_s <= failure.started_at <= after_kill
+    ]
+    cluster.scale_service(WEB, 3)
