@@ -5,14 +5,14 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 
 from swarm import api
 from swarm.cli.secrets_configs import CONFIG, FILTERS
 from swarm.client import AmbiguousError, NotFoundError
 from swarm.engine_api.logs import stream_events
-from swarm.engine_api.protocol import Request, Response, Route
+from swarm.engine_api.protocol import Handler, Request, Response, Route
+from swarm.engine_api.recent import use_recent_lists
 from swarm.model.docker import certificate_configs, codec
 from swarm.model.docker.access import Access
 from swarm.model.docker.certificate_configs import is_certificate_config
@@ -28,16 +28,18 @@ def limit_routes(routes: Iterable[Route], access: Access) -> list[Route]:
     """Turn the routes of the full socket into those of a socket with the given access."""
     if access is Access.FULL:
         return list(routes)
+    readable = [r for r in routes if r.method == "GET" and r.path in FIELDS_BY_PATH]
+    handler_by_path = use_recent_lists({route.path: _hide_fields(route) for route in readable})
     return [
-        *(_hide_fields(r) for r in routes if r.method == "GET" and r.path in FIELDS_BY_PATH),
+        *(Route("GET", path, handler) for path, handler in handler_by_path.items()),
         Route("GET", "/events", partial(stream_events, visible_kinds=EVENT_KINDS)),
         *(_CONFIG_ROUTES if access is Access.CERTIFICATES else ()),
     ]
 
 
-def _hide_fields(route: Route) -> Route:
+def _hide_fields(route: Route) -> Handler:
     fields = FIELDS_BY_PATH[route.path]
-    return replace(route, handler=lambda request: select_fields(route.handler(request), fields))
+    return lambda request: select_fields(route.handler(request), fields)
 
 
 def _list_configs(request: Request) -> list[Json]:

@@ -89,6 +89,9 @@ class Request:
         return prune_filter(own)
 
 
+Handler = Callable[[Request], Any]
+
+
 def _filter_values(key: str, value: Any) -> list[str]:
     if isinstance(value, dict):
         return [text for text, is_set in cast("Json", value).items() if is_set]
@@ -144,7 +147,7 @@ class Route:
 
     method: str
     path: str
-    handler: Callable[[Request], Any]
+    handler: Handler
     upload_bytes_max: int = 0
 
 

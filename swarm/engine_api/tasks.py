@@ -5,16 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from swarm import api
-from swarm.cli.service.tasks import FILTERS, filter_tasks, node_id
+from swarm.cli.service.tasks import FILTERS as CLI_FILTERS
+from swarm.cli.service.tasks import filter_tasks, node_id
 from swarm.client import NotFoundError
 from swarm.engine_api.protocol import Request, Route
 from swarm.model.containers import container_id_of_task, is_container
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.task import task_to_json
 
+FILTERS = (*CLI_FILTERS, "service", "_up-to-date")
+
 
 def _list_tasks(request: Request) -> list[Json]:
-    client, filters = request.client, request.get_filters((*FILTERS, "service", "_up-to-date"))
+    client, filters = request.client, request.get_filters(FILTERS)
     services, nodes = filters.get("service", ()), filters.get("node", ())
     of_services = _resolve_ids(services, lambda name: client.services.get(name).service.id)
     of_nodes = _resolve_ids(nodes, lambda name: node_id(client, name))

@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
+from urllib.parse import quote
 
 import pytest
 from daemons import Daemons, until
@@ -124,8 +125,27 @@ def test_docker_reads_names_and_labels(manager: Manager) -> None:
         assert spec["TaskTemplate"]["ContainerSpec"]["Env"] == ["KEY="]
     assert "web 1/1" in docker.lines("service", "ls", "--format={{.Name}} {{.Replicas}}")
     assert docker.do("service", "ps", "--format={{.CurrentState}}", "web").startswith("Running")
-    assert docker.do("ps", "--format={{.Names}}").startswith("web.1.")
+    assert docker.do("ps", "--filter=name=web", "--format={{.Names}}").startswith("web.1.")
     assert '"Type": "service"' in manager.read(Access.READ, "/events")
+
+
+def test_proxy_sees_new_tasks_and_changed_nodes(manager: Manager) -> None:
+    docker = manager.docker_by_access[Access.FULL]
+    service_id = docker.do("service", "create", "--detach", "--no-resolve-image", "swarm/demo")
+    filters = quote(json.dumps({"service": [service_id], "desired-state": ["running"]}))
+
+    def list_slots() -> list[int]:
+        _, text = manager.call(Access.READ, "GET", f"/tasks?filters={filters}")
+        return sorted(task["Slot"] for task in json.loads(text))
+
+    until(lambda: list_slots() == [1], saying="the first task")
+    docker.do("service", "scale", "--detach", f"{service_id}=2")
+    until(lambda: list_slots() == [1, 2], saying="the second task")
+    docker.do("service", "rm", service_id)
+
+    assert "rack" not in manager.read(Access.READ, "/nodes/{id}")
+    docker.do("node", "update", "--label-add=rack=1", manager.id_by_noun["nodes"])
+    until(lambda: "rack" in manager.read(Access.READ, "/nodes/{id}"), saying="the new label")
 
 
 def test_certificate_config_is_created_updated_and_removed(manager: Manager) -> None:
