@@ -1,0 +1,12 @@
+# The certificate service of deploy/traefik.yml. Build it in the top folder of the repository:
+#
+#   swarmctl build -f deploy/certificates/Dockerfile -t swarm-certificates .
+ARG BASE=docker.io/library/python:3.13-slim
+
+FROM ${BASE}
+WORKDIR /app
+COPY deploy/certificates/requirements.txt ./
+RUN pip install --no-cache-dir --require-hashes --only-binary=:all: -r requirements.txt
+COPY swarm/certificates swarm/certificates
+EXPOSE 8095
+CMD ["python3", "-m", "swarm.certificates"]
