@@ -1,44 +1,74 @@
 # Serves your services under your own domains, on ports 80 and 443 of every node.
 # docs/how-to/domain-and-https.md shows the labels that a service needs.
 #
+#   openssl rand -hex 32 | swarmctl secret create certificates-key -
+#   swarmctl build -f deploy/certificates/Dockerfile -t swarm-certificates .
 #   swarmctl stack deploy -c deploy/traefik.yml traefik
+#
+# By deploying it, you accept the terms of Let's Encrypt. To use another authority, set ACME_DIRECTORY
+# when you deploy. If the authority wants your address, set DOMAIN_EMAIL.
 version: "3.8"
 
 services:
   traefik:
     image: traefik:v3.7
+    # Traefik's settings contain a token. They are written to a file, because `ps` would show flags.
+    entrypoint: [sh, -ec]
     command:
-      - --providers.swarm.exposedByDefault=false
-      - --providers.swarm.network=traefik-public
-      - --providers.swarm.refreshSeconds=5s
-      - --entryPoints.http.address=:80
-      - --entryPoints.http.http.redirections.entryPoint.to=https
-      - --entryPoints.https.address=:443
-      - --entryPoints.https.asDefault=true
-      - --entryPoints.https.http.tls=true
-      # If a task or its node has just died, the request goes to another task. Traefik never repeats
-      # a request that it has already sent.
-      - --entryPoints.https.http.middlewares=traefik-retry@swarm
-      - --serversTransport.forwardingTimeouts.dialTimeout=2s
-      # A service's virtual address chooses a task for each connection. If Traefik reused its
-      # connections, new tasks would get no requests, and stopping tasks would still get some.
-      - --serversTransport.maxIdleConnsPerHost=-1
-      # This port isn't published. It serves /ping and /metrics.
-      - --entryPoints.traefik.address=:8080
-      - --ping.manualRouting=true
-      - --metrics.prometheus=true
-      - --accessLog=true
+      - |
+        token=$$( (echo token; cat /run/secrets/certificates-key) | sha256sum)
+        cat >/run/traefik/traefik.yml <<END
+        providers:
+          swarm:
+            exposedByDefault: false
+            network: traefik-public
+            refreshSeconds: 5s
+          http:
+            endpoint: http://traefik-certificates:8095/traefik
+            pollInterval: 3s
+            headers:
+              Authorization: Bearer $${token%% *}
+        entryPoints:
+          http:
+            address: ":80"
+            http:
+              redirections:
+                # Only the route for the authority's challenges has a higher priority.
+                entryPoint: {to: https, priority: 1000000}
+          https:
+            address: ":443"
+            asDefault: true
+            http:
+              tls: {}
+              # If a task or its node has just died, the request goes to another task. Traefik never
+              # repeats a request that it has already sent.
+              middlewares: [traefik-retry@swarm]
+          # This port isn't published. It serves /ping and /metrics.
+          traefik:
+            address: ":8080"
+        serversTransport:
+          forwardingTimeouts: {dialTimeout: 2s}
+          # A service's virtual address chooses a task for each connection. If Traefik reused its
+          # connections, new tasks would get no requests, and stopping tasks would still get some.
+          maxIdleConnsPerHost: -1
+        ping: {manualRouting: true}
+        metrics: {prometheus: {}}
+        accessLog: {}
+        END
+        exec traefik --configFile=/run/traefik/traefik.yml
+    secrets: [certificates-key]
     sysctls:
       # Without this setting, Traefik runs out of ports at about 500 requests a second.
       net.ipv4.tcp_tw_reuse: 1
     ports: ["80:80", "443:443"]
-    networks: [public]
+    networks: [public, certificates]
     volumes:
       # This socket can't change the cluster, and it hides passwords.
       - /var/run/swarm/docker-read.sock:/var/run/docker.sock
+      - {type: tmpfs, target: /run/traefik}
     healthcheck:
-      # The route to /ping comes from the labels below. So a new Traefik gets requests only after it
-      # has read the labels of all services.
+      # The route to /ping comes from the labels below, and its middleware comes with the certificates.
+      # So a new Traefik gets requests only after it has all routes and all certificates.
       test: wget -q -O /dev/null http://127.0.0.1:8080/ping
       interval: 5s
       start_period: 1m
@@ -54,10 +84,53 @@ services:
         - traefik.http.routers.traefik-ping.rule=Path(`/ping`)
         - traefik.http.routers.traefik-ping.entryPoints=traefik
         - traefik.http.routers.traefik-ping.service=ping@internal
+        - traefik.http.routers.traefik-ping.middlewares=certificates-loaded@http
         # Traefik ignores the labels of a service that names no port.
         - traefik.http.services.traefik.loadbalancer.server.port=8080
 
+  # This service orders and renews the certificates, and stores them in the cluster.
+  certificates:
+    image: swarm-certificates
+    hostname: "{{.Node.Hostname}}"
+    environment:
+      ACME_DIRECTORY: ${ACME_DIRECTORY:-https://acme-v02.api.letsencrypt.org/directory}
+      DOMAIN_EMAIL: ${DOMAIN_EMAIL:-}
+      DOCKER_HOST: unix:///var/run/docker.sock
+    secrets: [certificates-key]
+    networks:
+      certificates:
+        aliases: [traefik-certificates]
+    volumes:
+      # This socket can change only the configs that hold certificates.
+      - /var/run/swarm/docker-certificates.sock:/var/run/docker.sock
+    user: "65534:65534"
+    read_only: true
+    cap_drop: [ALL]
+    deploy:
+      replicas: 2
+      placement:
+        constraints: [node.role == manager]
+      resources:
+        limits: {memory: 256M}
+      labels:
+        - traefik.enable=true
+        - traefik.swarm.lbswarm=true
+        - traefik.swarm.network=traefik-certificates
+        - traefik.http.routers.traefik-challenges.rule=PathPrefix(`/.well-known/acme-challenge/`)
+        - traefik.http.routers.traefik-challenges.entryPoints=http
+        - traefik.http.routers.traefik-challenges.priority=1000001
+        - traefik.http.routers.traefik-challenges.middlewares=traefik-retry
+        - traefik.http.services.traefik-challenges.loadbalancer.server.port=8095
+
+secrets:
+  certificates-key:
+    external: true
+
 networks:
+  # Private keys travel on this network, so applications don't join it.
+  certificates:
+    name: traefik-certificates
+    driver_opts: {encrypted: "true"}
   public:
     name: traefik-public
     attachable: true

@@ -10,6 +10,8 @@ from swarm.certificates.orders import choose_served
 from swarm.certificates.replica import Store, StoreError
 
 _CHALLENGE_PATH = "/.well-known/acme-challenge/{token:[A-Za-z0-9_-]{1,256}}"
+# Traefik's health check uses this middleware, so it fails until Traefik has the certificates.
+_LOADED = {"http": {"middlewares": {"certificates-loaded": {"retry": {"attempts": 1}}}}}
 
 
 def create_app(store: Store, authority: str, token: str, thumbprint: str) -> web.Application:
@@ -32,7 +34,7 @@ def create_app(store: Store, authority: str, token: str, thumbprint: str) -> web
             {"certFile": each.chain, "keyFile": each.key} for _, each in sorted(served.items())
         ]
         # Traefik rejects a section that is empty.
-        return web.json_response({"tls": {"certificates": files}} if files else {})
+        return web.json_response(_LOADED | ({"tls": {"certificates": files}} if files else {}))
 
     async def answer_challenge(request: web.Request) -> web.Response:
         # The answer is useful only to our own account (RFC 8555, section 8.3). So each replica

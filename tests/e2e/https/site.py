@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Generator
+import secrets
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.e2e.https.programs import Authority, traefik_mount, write_traefik_image
+from swarm import api
+from tests.e2e.https.certificates_image import python_mounts, write_certificates_image
+from tests.e2e.https.programs import DIRECTORY_URL, Authority, traefik_mount, write_traefik_image
 from tests.e2e.https.visitor import Visitor
 from tests.e2e.networks.cluster import IMAGE, Cluster, start_cluster
 from tests.e2e.networks.traffic import Target
@@ -21,11 +24,19 @@ DOMAIN = "shop.example.com"
 
 
 class Site:
-    """A cluster with Traefik's image. The authority isn't started, and nothing is deployed."""
+    """A cluster with the stack's images and secret. No authority runs, and nothing is deployed."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.authority = Authority(cluster.outside)
+        self.secret = secrets.token_hex(32)
+
+    def load_images(self, swarmctl: Callable[[str], str]) -> None:
+        """Load the images of the stack. `swarmctl` runs the program with the given arguments."""
+        archive = self.cluster.outside.path("/run/stack-image.tar")
+        for write_image in (write_traefik_image, write_certificates_image):
+            write_image(archive)
+            swarmctl(f"image load <{archive}")
 
     def point_domain(self, domain: str) -> None:
         """Make the domain resolve to all nodes, for the authority and the outside machine."""
@@ -38,10 +49,19 @@ class Site:
         return path
 
     def traefik_files(self) -> list[str]:
-        """Return the flags of `stack deploy` for the stack file with this machine's programs."""
-        programs = self.write_compose_file(
-            "programs", services={"traefik": {"volumes": [traefik_mount()]}}
-        )
+        """Return the flags of `stack deploy` for the stack file with this machine's programs.
+
+        The stack trusts the authority only if that has been started before.
+        """
+        environment = {"ACME_DIRECTORY": DIRECTORY_URL}
+        certificates = {"volumes": python_mounts(), "environment": environment}
+        services = {"traefik": {"volumes": [traefik_mount()]}, "certificates": certificates}
+        configs = {}
+        if self.authority.root.exists():
+            configs["root.crt"] = {"file": str(self.authority.root)}
+            certificates["configs"] = ["root.crt"]
+            environment["REQUESTS_CA_BUNDLE"] = "/root.crt"
+        programs = self.write_compose_file("programs", services=services, configs=configs)
         return ["-c", str(STACK_FILE), "-c", str(programs)]
 
     def deploy_traefik(self) -> None:
@@ -93,9 +113,9 @@ def start_site() -> Generator[Site]:
     if os.geteuid() != 0:
         pytest.skip("network namespaces and mounts need root")
     with start_cluster() as cluster:
-        archive = cluster.outside.path("/run/traefik.tar")
-        write_traefik_image(archive)
-        cluster.swarmctl(f"image load <{archive}")
         site = Site(cluster)
+        site.load_images(cluster.swarmctl)
+        spec = api.SecretSpec(annotations={"name": "certificates-key"}, data=site.secret.encode())
+        cluster.client.secrets.create(spec)
         site.point_domain(DOMAIN)
         yield site

@@ -1,0 +1,286 @@
+"""The certificate service of deploy/traefik.yml, with the real Traefik and a real authority."""
+
+from __future__ import annotations
+
+import re
+import ssl
+import sys
+import time
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from swarm.certificates.keys import Keys
+from swarm.client import Client, NotFoundError
+from tests.e2e.https.site import DOMAIN, Site, start_site
+from tests.e2e.https.visitor import Visitor
+from tests.e2e.networks.callers import TIMEOUT_S, Answer
+from tests.e2e.networks.cluster import STATE, WAIT_S, Cluster, Machine
+from tests.e2e.networks.settings import FULL_SIZE
+from tests.e2e.networks.traffic import Target, send_traffic, wait_for_more, wait_until_balanced
+from tests.local_clusters import until
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+
+SERVICE = "traefik_certificates"
+HOLD_VALIDATIONS = """table ip hold {
+  chain out { type filter hook output priority raw; tcp dport 80 counter drop; }
+}"""
+
+
+@dataclass(frozen=True)
+class SerialReader(Visitor):
+    """Verifies the certificate, and returns its serial number in place of a task's id."""
+
+    def ask(
+        self, host: str, port: int = 443, *, udp: bool = False, timeout_s: float = TIMEOUT_S
+    ) -> Answer:
+        with self.connect_tls(host, port, timeout_s) as connection:
+            return Answer(connection.getpeercert()["serialNumber"], "")
+
+
+class SharedSite:
+    """Starts the site for the first test, and again after a test has closed it."""
+
+    def __init__(self) -> None:
+        self._stack = ExitStack()
+        self.get = cache(self._start)
+
+    def close(self) -> None:
+        self.get.cache_clear()
+        self._stack.close()
+
+    def _start(self) -> Site:
+        site = self._stack.enter_context(start_site())
+        site.authority.start()
+        started = time.monotonic()
+        site.deploy_traefik()
+        site.cluster.wait_for_tasks("traefik_traefik", 3)
+        site.cluster.wait_for_tasks(SERVICE, 2)
+        print(f"The stack ran after {time.monotonic() - started:.1f} s.")
+        started = time.monotonic()
+        site.deploy_application()
+        wait_for_serial(site, DOMAIN)
+        wait_until_balanced(list_verified(site), site.cluster.wait_for_tasks("shop_web", 3))
+        print(f"All nodes served the shop {time.monotonic() - started:.1f} s after its deployment.")
+        return site
+
+
+@pytest.fixture(scope="module")
+def shared() -> Iterator[SharedSite]:
+    shared = SharedSite()
+    yield shared
+    shared.close()
+
+
+@pytest.fixture
+def site(shared: SharedSite) -> Site:
+    return shared.get()
+
+
+def list_verified(
+    site: Site, domain: str = DOMAIN, kind: type[Visitor] = Visitor, nodes: Sequence[Machine] = ()
+) -> list[Target]:
+    """Return port 443 of the nodes, for a visitor that trusts only the authority."""
+    tls = ssl.create_default_context(cafile=site.authority.root)
+    visitor = kind(site.cluster.outside.process, domain, tls)
+    return [Target(visitor, node.address, 443) for node in nodes or site.cluster.nodes]
+
+
+def wait_for_serial(site: Site, domain: str, nodes: Sequence[Machine] = (), old: str = "") -> str:
+    """Wait until the nodes serve the same valid certificate, and its serial number isn't `old`."""
+    # Each node chooses one of three Traefiks for a connection.
+    targets = 3 * list_verified(site, domain, SerialReader, nodes)
+
+    def find_serial() -> str | None:
+        with suppress(OSError):
+            serials = {reader.ask(host, timeout_s=2).task_id for reader, host, _ in targets}
+            return serials.pop() if len(serials) == 1 and old not in serials else None
+
+    return until(find_serial, 2 * WAIT_S, f"all nodes serve a certificate for {domain}")
+
+
+def count_orders(site: Site) -> int:
+    return site.cluster.outside.read_log("caddy").count('"uri":"/acme/local/new-order"')
+
+
+def read_label(client: Client, name: str, label: str) -> str:
+    try:
+        return client.configs.get(f"certificates.{name}").spec.annotations.labels[label]
+    except NotFoundError:
+        return ""
+
+
+def wait_for_status(cluster: Cluster, domain: str, text: str) -> str:
+    """Wait until the command that the docs show prints `text` for the domain."""
+    until(lambda: text in read_label(cluster.client, domain, "status"), 2 * WAIT_S, text)
+    columns = '{{.Label "swarm.certificate"}} {{.Label "status"}}'
+    lines = cluster.swarmctl(f"config ls --filter label=status --format '{columns}'").splitlines()
+    (line,) = (line for line in lines if line.startswith(f"{domain} "))
+    print(line)
+    return line
+
+
+def add_domain(site: Site, domain: str, node: Machine | None = None) -> None:
+    """Deploy a router without tasks. The domain leads to `node`, or to a worker."""
+    with site.cluster.outside.path("/etc/hosts").open("a") as hosts:
+        hosts.write(f"{(node or site.cluster.nodes[-1]).address} {domain}\n")
+    site.deploy_application(domain.partition(".")[0], domain, replicas=0)
+
+
+def count_configs(cluster: Cluster, domain: str) -> int:
+    labels = (config.spec.annotations.labels for config in cluster.client.configs.list())
+    return sum(each.get("swarm.certificate") == domain for each in labels)
+
+
+def test_all_nodes_and_replicas_serve_one_certificate(site: Site) -> None:
+    wait_until_balanced(list_verified(site), site.cluster.wait_for_tasks("shop_web", 3))
+    wait_for_serial(site, DOMAIN)
+    wait_for_status(site.cluster, DOMAIN, "Valid until")
+    assert count_configs(site.cluster, DOMAIN) == 2
+
+
+def test_keys_need_the_token_and_are_stored_encrypted(site: Site) -> None:
+    cluster, token = site.cluster, Keys(site.secret.encode()).token
+    traefik = cluster.wait_for_tasks("traefik_traefik", 3)[0]
+    application = cluster.wait_for_tasks("shop_web", 3)[0]
+    answers = set()
+    for replica in cluster.wait_for_tasks(SERVICE, 2):
+        address = replica.address_by_network["traefik-certificates"]
+        curl = f"curl -s -w ' %{{http_code}}' http://{address}:8095"
+        assert traefik.run(f"{curl}/traefik").endswith(" 403")
+        assert "PRIVATE KEY" in traefik.run(f"{curl}/traefik -H 'Authorization: Bearer {token}'")
+        assert application.run(f"{curl}/traefik --max-time 1 || true") == " 000"
+        answers.add(traefik.run(f"{curl}/.well-known/acme-challenge/abc"))
+    (answer,) = answers
+    assert re.fullmatch(r"abc\.[\w-]{43} 200", answer)
+    assert not any(node.find_processes(token) for node in cluster.managers)
+    for config in cluster.client.configs.list():
+        assert b"PRIVATE KEY" not in config.SerializeToString()
+
+
+def test_failing_domain_shows_its_error(site: Site) -> None:
+    domain = "typo.example.com"
+    add_domain(site, domain, site.cluster.outside)
+    assert "leads to port 80 of your nodes" in wait_for_status(site.cluster, domain, "follows at")
+    site.cluster.client.services.remove("typo_web")
+
+
+def test_domain_too_long_for_a_config_name_works(site: Site) -> None:
+    domain = f"long.{'x' * 42}.example.com"
+    add_domain(site, domain)
+    wait_for_serial(site, domain)
+
+
+def test_short_certificate_is_renewed_and_survives_an_outage(site: Site) -> None:
+    cluster, domain = site.cluster, "short.example.com"
+    site.authority.stop()
+    site.authority.start(lifetime="60s")
+    add_domain(site, domain)
+    serial = wait_for_serial(site, domain)
+    with send_traffic(list_verified(site, domain, SerialReader), 5) as outcomes:
+        for _ in range(5 if FULL_SIZE else 1):
+            serial = wait_for_serial(site, domain, old=serial)
+        until(lambda: count_configs(cluster, domain) == 2, WAIT_S, "the old one is removed")
+        site.authority.stop()
+        wait_for_status(cluster, domain, "Attempt 2 follows")
+    assert [outcome for outcome in outcomes if outcome.error] == []
+    wait_for_status(cluster, domain, "Attempt 3 follows")
+    assert count_configs(cluster, domain) == 2
+    wait_for_serial(site, DOMAIN)
+
+    site.authority.start()
+    # Removing a domain's status ends its wait.
+    cluster.swarmctl(f"config rm certificates.{domain}")
+    wait_for_serial(site, domain, old=serial)
+    cluster.client.services.remove("short_web")
+
+
+@contextmanager
+def held_validations(site: Site) -> Generator[Callable[[], bool]]:
+    """Drop the authority's requests to port 80. Yield a function that says if it has sent one."""
+    outside = site.cluster.outside
+    outside.run(f"nft '{HOLD_VALIDATIONS}'")
+    yield lambda: "packets 0 " not in outside.run("nft list table ip hold")
+    outside.run("nft delete table ip hold")
+
+
+def cut_power_during_order(site: Site, domain: str) -> list[Machine]:
+    """Cut the power of the node whose replica orders `domain`, and return the other nodes."""
+    cluster, serial, orders = site.cluster, wait_for_serial(site, DOMAIN), count_orders(site)
+    replicas = cluster.wait_for_tasks(SERVICE, 2)
+    with held_validations(site) as is_validating:
+        add_domain(site, domain)
+        until(is_validating, WAIT_S, "the authority validates the order")
+        holder = until(lambda: read_label(cluster.client, "lease", "holder"), WAIT_S)
+        (victim,) = {task.node for task in replicas if holder.startswith(f"{task.node.name}-")}
+        victim.host.cut_power()
+        cut_at = time.time()
+    others = [node for node in cluster.nodes if node != victim]
+    with send_traffic(list_verified(site, DOMAIN, SerialReader, others), 10) as outcomes:
+        wait_for_serial(site, domain, others)
+        ordered_at = time.time()
+        wait_for_more(outcomes, 20)
+
+    failed_at = [outcome.started_at for outcome in outcomes if outcome.error]
+    print(
+        f"The new domain was served {ordered_at - cut_at:.1f} s after the power cut. "
+        f"{len(failed_at)} of {len(outcomes)} connections failed, "
+        f"the last one {max(failed_at, default=cut_at) - cut_at:.1f} s after the cut."
+    )
+    # A connection fails if it is sent to the dead node's Traefik before the node counts as down.
+    assert all(at < ordered_at for at in failed_at)
+    assert not [outcome for outcome in outcomes if "SSL" in outcome.error]
+    assert {outcome.task_id for outcome in outcomes if not outcome.error} == {serial}
+    assert count_orders(site) == orders + 1
+    return others
+
+
+def restore_on_outside_machine(site: Site, backup: Path, passphrase: Path) -> Machine:
+    """Restore the cluster on a machine that has never been a node. A backup has no images."""
+    machine = site.cluster.outside
+    machine.shell(f"cd /etc; rm -f resolv.conf; echo nameserver {machine.address} >resolv.conf")
+    machine.start_swarmd("oci")
+    socket = machine.path("/run/swarm/swarmd.sock")
+    until(socket.exists, WAIT_S, "swarmd listens")
+
+    def swarmctl(arguments: str) -> str:
+        return machine.run(f"SWARM_HOST=unix://{socket} {sys.executable} -m swarm.cli {arguments}")
+
+    swarmctl(f"cluster restore --passphrase-file {passphrase} {backup}")
+    site.load_images(swarmctl)
+    return machine
+
+
+def test_certificates_outlive_a_node_the_quorum_and_the_cluster(shared: SharedSite) -> None:
+    site, domains = shared.get(), (DOMAIN, "new.example.com")
+    cluster = site.cluster
+    try:
+        nodes = cut_power_during_order(site, domains[1])
+        first, second = nodes[:2]
+        serials = [wait_for_serial(site, domain, nodes) for domain in domains]
+        orders = count_orders(site)
+        backup, passphrase = (cluster.outside.path(f"/run/{name}") for name in ("backup", "phrase"))
+        passphrase.write_text("a long passphrase")
+        cluster.swarmctl(f"cluster backup --passphrase-file {passphrase} {backup}")
+
+        def count_refusals() -> int:
+            logs = first.path(STATE).rglob("log")
+            return sum(log.read_bytes().count(b"code: 503") for log in logs if log.is_file())
+
+        refusals = count_refusals()
+        with second.paused():
+            until(lambda: count_refusals() > refusals, WAIT_S, "Traefik is refused without quorum")
+            assert [wait_for_serial(site, domain, nodes) for domain in domains] == serials
+
+        for node in nodes:
+            node.host.cut_power()
+        new = [restore_on_outside_machine(site, backup, passphrase)]
+        assert [wait_for_serial(site, domain, new) for domain in domains] == serials
+        assert count_orders(site) == orders
+    finally:
+        shared.close()
