@@ -24,6 +24,8 @@ from hosts import Host, Hosts
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 PAGES = [ROOT / "README.md", *(p for p in sorted(DOCS.rglob("*.md")) if "decisions" not in p.parts)]
+# This page needs a certificate authority, so https/test_page.py runs it.
+HTTPS_PAGE = DOCS / "how-to" / "domain-and-https.md"
 # This limit only catches hangs. A block with several rolling updates is slow on a busy machine.
 BLOCK_TIMEOUT_S = 240.0
 # At most one in this many command blocks may be marked as not tested.
@@ -130,13 +132,20 @@ def machines(request: pytest.FixtureRequest) -> Iterator[Hosts]:
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
-    "page", [page for page in PAGES if any(b.is_run for b in blocks_of(page))], ids=lambda p: p.name
+    "page",
+    [page for page in PAGES if page != HTTPS_PAGE and any(b.is_run for b in blocks_of(page))],
+    ids=lambda p: p.name,
 )
 def test_a_page_does_what_it_says(page: Path, machines: Hosts) -> None:
+    run_blocks(blocks_of(page), machines)
+
+
+def run_blocks(blocks: Sequence[Block], machines: Hosts) -> None:
+    """Run the blocks that are tested, in one new shell on each machine."""
     shells: dict[str, Shell] = {}
     said = ""
     try:
-        for block in blocks_of(page):
+        for block in blocks:
             if not block.is_run:
                 continue
             if block.host not in shells:

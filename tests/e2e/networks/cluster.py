@@ -259,12 +259,9 @@ def start_cluster(
     """
     names = [f"n{number + 1}" for number in range(managers + workers)]
     with _start_machines([*names, "outside"]) as (*nodes, outside):
-        outside.spawn("dns", f"{sys.executable} {_NAME_SERVER} {OUTSIDE_NAME} {outside.address}")
+        start_name_server(outside, nodes)
         outside.spawn("server", f"env TASK_ID=outside {sys.executable} {SERVER}")
         for node in nodes:
-            node.shell(
-                f"cd /etc; rm -f resolv.conf; echo nameserver {outside.address} >resolv.conf"
-            )
             if runtime == "docker":
                 node.start_dockerd()
                 node.shell("iptables --policy FORWARD DROP")
@@ -283,6 +280,13 @@ def start_local_cluster() -> Generator[Cluster]:
         nodes = [Machine(laptop.process, row["name"], row["host"], laptop.host) for row in rows]
         sockets = [laptop.path(row["socket"]) for row in rows if row["role"] == "manager"]
         yield from _prepare_cluster(Cluster("oci", nodes, laptop, sockets))
+
+
+def start_name_server(outside: Machine, nodes: Sequence[Machine]) -> None:
+    """Start a DNS server that knows `OUTSIDE_NAME`, and make the nodes use it."""
+    outside.spawn("dns", f"{sys.executable} {_NAME_SERVER} {OUTSIDE_NAME} {outside.address}")
+    for node in nodes:
+        node.shell(f"cd /etc; rm -f resolv.conf; echo nameserver {outside.address} >resolv.conf")
 
 
 def write_image(archive: Path) -> None:
