@@ -179,9 +179,8 @@ class FakeRuntime(Runtime):
         finally:
             ended.cancel()
 
-    async def stats(self, task_id: str) -> Stats:
-        self._get_task(task_id)
-        return Stats(1_000_000, 1024, pids=1)
+    async def stats(self, task_ids: Sequence[str]) -> dict[str, Stats]:
+        return dict.fromkeys(self.tasks.keys() & task_ids, Stats(1_000_000, 1024, pids=1))
 
     async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:
         raise RuntimeFailed(f"task {task_id}: the fake runtime cannot run {options.command}")

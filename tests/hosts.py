@@ -124,7 +124,7 @@ class Host:
         state = self._folder / "state"
         for identity in filter(None, map(identity_of, [state, *state.glob("*")])):
             pattern = f"swarm-sw{router_mark(identity.cluster_id, identity.node_id)}-*"
-            for path in [*cgroup.ROOT.glob(pattern), *cgroup.ROOT.glob(f"pids/{pattern}")]:
+            for path in [*cgroup.CGROUPS.glob(pattern), *cgroup.CGROUPS.glob(f"pids/{pattern}")]:
                 cgroup.remove_group(f"/{path.name}")
 
 

@@ -12,7 +12,7 @@ from typing import Literal
 
 import prometheus_client
 from prometheus_client import Counter, Histogram, Metric, Summary
-from prometheus_client.openmetrics import exposition as openmetrics
+from prometheus_client.exposition import choose_encoder
 
 MetricType = Literal["counter", "gauge", "histogram", "summary", "untyped"]
 Format = Literal["text", "openmetrics"]
@@ -20,6 +20,10 @@ Format = Literal["text", "openmetrics"]
 # The agent serves its part of the node's page on a unix socket of this name, in its state folder.
 AGENT_SOCKET = "metrics.sock"
 EOF = b"# EOF\n"
+CONTENT_TYPES: dict[Format, str] = {
+    "text": "text/plain; version=0.0.4; charset=utf-8",
+    "openmetrics": "application/openmetrics-text; version=1.0.0; charset=utf-8",
+}
 # Writing this many samples takes about 2 ms, even with the many labels of a container.
 _SAMPLES_PER_TURN = 100
 
@@ -90,10 +94,7 @@ async def encode_metrics(metrics: Iterable[Metric], text_format: Format) -> byte
     The event loop gets a turn every few milliseconds. A thread would delay the loop more, because
     the loop would wait 5 ms for Python's global lock after each of its system calls.
     """
-    encode = {
-        "text": prometheus_client.generate_latest,
-        "openmetrics": openmetrics.generate_latest,
-    }[text_format]
+    encode, _ = choose_encoder(CONTENT_TYPES[text_format])
     pieces: list[bytes] = []
     for metric in metrics:
         for start in range(0, len(metric.samples), _SAMPLES_PER_TURN):

@@ -15,11 +15,10 @@ from dataclasses import dataclass
 from email.message import Message
 from http import HTTPStatus
 
-from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4, gzip_accepted
-from prometheus_client.openmetrics import exposition as openmetrics
+from prometheus_client.exposition import gzip_accepted
 
 from swarm.daemon.background import Background
-from swarm.daemon.metrics import Format
+from swarm.daemon.metrics import CONTENT_TYPES, Format
 from swarm.daemon.sockets.listener import Listener
 
 CONNECTIONS_MAX = 16
@@ -28,10 +27,6 @@ REQUEST_BYTES_MAX = 8192
 REQUEST_TIMEOUT_S = 15.0
 # Pages are built one at a time with this pause between them, which leaves CPU time for Raft.
 _BUILD_PAUSE_S = 0.05
-_CONTENT_TYPES: dict[Format, str] = {
-    "text": CONTENT_TYPE_PLAIN_0_0_4,
-    "openmetrics": openmetrics.CONTENT_TYPE_LATEST,
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +87,7 @@ class MetricsServer:
             return _NOT_FOUND
         wants_openmetrics = "application/openmetrics-text" in headers.get("Accept", "")
         text_format = "openmetrics" if wants_openmetrics else "text"
-        content_type = f"Content-Type: {_CONTENT_TYPES[text_format]}"
+        content_type = f"Content-Type: {CONTENT_TYPES[text_format]}"
         page = await self._build_in_turn(text_format)
         if not gzip_accepted(headers.get("Accept-Encoding", "")):
             return _Response(HTTPStatus.OK, page, (content_type,))

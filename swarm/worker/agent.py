@@ -19,6 +19,7 @@ from typing import Any
 
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
+from swarm.worker.actions import CONTAINER_ACTIONS
 from swarm.worker.attach import attach, execute
 from swarm.worker.core import effects, events
 from swarm.worker.core.state_machine import AgentCore
@@ -276,7 +277,8 @@ class Agent:
             if self._docker_socket is not None:
                 run = self._docker_socket.provide_socket(run)
             async with self._preparing:
-                names = await self._runtime.prepare(run)
+                with CONTAINER_ACTIONS["create"].measure():
+                    names = await self._runtime.prepare(run)
             volumes = await self._runtime.volumes.on_disk(names) if names else ()
         except Exception as error:
             refused = isinstance(error, RuntimeRefused) and not await self._repair_image(run, error)
@@ -302,7 +304,8 @@ class Agent:
 
     async def _start_task(self, task_id: str) -> None:
         try:
-            started = await self._runtime.start(task_id)
+            with CONTAINER_ACTIONS["start"].measure():
+                started = await self._runtime.start(task_id)
         except Exception as error:
             refused = isinstance(error, RuntimeRefused)
             exit_code = error.exit_code if isinstance(error, RuntimeFailed) else None
@@ -327,7 +330,8 @@ class Agent:
 
     async def _stop_task(self, task_id: str, grace_s: float) -> None:
         try:
-            await self._runtime.stop(task_id, grace_s=grace_s)
+            with CONTAINER_ACTIONS["stop"].measure():
+                await self._runtime.stop(task_id, grace_s=grace_s)
         except Exception as error:
             self.deliver(events.StopFailed(task_id, _error_text(error)))
         else:
@@ -336,7 +340,8 @@ class Agent:
 
     async def _remove_task(self, task_id: str) -> None:
         try:
-            await self._runtime.remove(task_id)
+            with CONTAINER_ACTIONS["delete"].measure():
+                await self._runtime.remove(task_id)
         except Exception as error:
             self.deliver(events.RemoveFailed(task_id, _error_text(error)))
         else:

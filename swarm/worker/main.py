@@ -32,6 +32,7 @@ if __name__ == "__main__":
     gc.disable()
 
 from swarm import api
+from swarm.daemon.background import Background
 from swarm.daemon.priority import prefer_this_process
 from swarm.daemon.sockets.listener import allow_many_connections
 from swarm.model.docker.access import Access
@@ -95,6 +96,7 @@ class Config:
     generic_resources: list[str] = field(default_factory=list[str])
     allowed: list[str] = field(default_factory=list[str])
     localhost_lock: str = ""
+    serves_metrics: bool = False
     parallel_starts: int = 4
     log_level: str = "info"
 
@@ -255,6 +257,11 @@ class Process:
         agent = self._agent = Agent(core, dependencies, self._on_notice)
         description = self._describe_node()
         description.volumes.extend(volumes)
+        background = Background()
+        if config.serves_metrics:
+            from swarm.worker.metrics import AgentMetrics
+
+            background.spawn(AgentMetrics(core.tasks, choice.runtime).serve(Path(config.state_dir)))
         commands = asyncio.create_task(self._read_commands(stdin))
         try:
             agent.deliver(
@@ -271,6 +278,7 @@ class Process:
             await self._end.wait()
         finally:
             commands.cancel()
+            await background.cancel()
             await agent.close()
             await images.close()
 

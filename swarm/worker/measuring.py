@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import time
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
+from itertools import starmap
 from typing import Any
 
 import grpc.aio
 
 from swarm import api
 from swarm.api.v1.usage_pb2_grpc import TaskNodeServicer
-from swarm.worker.runtime.port import ContainerState, Runtime, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.port import ContainerState, Runtime, Stats, Traffic
 
 Context = grpc.aio.ServicerContext[Any, Any]
 # Authorizes a gRPC call, given its context, service name and method name.
@@ -33,15 +33,11 @@ class TaskNode(TaskNodeServicer):
                 for found in await self._runtime.list()
                 if found.state is ContainerState.RUNNING
             ]
-            usages = await asyncio.gather(*map(self._measure_task, task_ids))
-            return api.MeasureResponse(tasks=[usage for usage in usages if usage is not None])
+            measured = await self._runtime.stats(task_ids)
+            return api.MeasureResponse(tasks=starmap(self._to_usage, measured.items()))
 
-    async def _measure_task(self, task_id: str) -> api.TaskUsage | None:
-        """Return a task's resource usage, or None if it is no longer running."""
-        try:
-            stats = await self._runtime.stats(task_id)
-        except (RuntimeFailed, RuntimeRefused):
-            return None
+    def _to_usage(self, task_id: str, stats: Stats) -> api.TaskUsage:
+        traffic = stats.traffic or Traffic()
         return api.TaskUsage(
             task_id=task_id,
             measured_at_ns=time.monotonic_ns(),
@@ -49,4 +45,8 @@ class TaskNode(TaskNodeServicer):
             memory_bytes=stats.memory_bytes,
             memory_limit_bytes=stats.memory_limit_bytes or self._memory_bytes,
             pids=stats.pids,
+            network_received_bytes=traffic.received_bytes,
+            network_sent_bytes=traffic.sent_bytes,
+            disk_read_bytes=stats.disk_read_bytes,
+            disk_written_bytes=stats.disk_written_bytes,
         )

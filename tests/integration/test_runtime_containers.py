@@ -623,6 +623,28 @@ async def test_health(runtime: Runtime):
     assert [health.status async for health in runtime.health("t2")] == [HealthStatus.NONE]
 
 
+async def test_restarted_driver_measures_the_same(runtime: Runtime, node: Node):
+    """A docker driver that hasn't seen the start asks Docker, so this compares us with Docker."""
+    script = "dd if=/dev/zero bs=20000000 count=1 | { head -c 1 >/dev/null; echo; sleep 600; }"
+    await runtime.prepare(sh("t1", script))
+    await runtime.start("t1")
+    await first_line(runtime, "t1")
+    restarted = node.runtime()
+    try:
+        own = (await runtime.stats(["t1"]))["t1"]
+        other = (await restarted.stats(["t1"]))["t1"]
+        assert own.memory_bytes == pytest.approx(other.memory_bytes, rel=0.05)
+        assert own.memory_bytes > 20_000_000
+        assert own.memory_limit_bytes == 0  # Docker would report the machine's memory.
+        assert own.traffic is not None
+        assert other.traffic is not None
+        await runtime.kill("t1")
+        assert await runtime.stats(["t1", "unknown"]) == {}
+        assert await restarted.stats(["t1", "unknown"]) == {}
+    finally:
+        await restarted.close()
+
+
 async def test_exec_stats_and_logs_that_follow(runtime: Runtime):
     await runtime.prepare(sh("t1", "for i in 1 2 3; do echo $i; done; sleep 600"))
     await runtime.start("t1")
@@ -634,7 +656,7 @@ async def test_exec_stats_and_logs_that_follow(runtime: Runtime):
     assert b"".join([line.data async for line in process.output()]) == b"b\ntyped"
     assert await process.wait() == 6
     await process.close()
-    assert (await runtime.stats("t1")).memory_bytes > 0
+    assert (await runtime.stats(["t1"]))["t1"].memory_bytes > 0
     assert await output(runtime, "t1", tail=2) == [("stdout", b"2\n"), ("stdout", b"3\n")]
     following = asyncio.create_task(output(runtime, "t1", follow=True))
     await runtime.kill("t1")

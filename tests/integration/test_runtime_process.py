@@ -278,7 +278,7 @@ async def test_tty_exec_and_stats(runtime: ProcessRuntime):
     assert said == b"b\ntyped"
     assert await process.wait() == 6
     await process.close()
-    stats = await runtime.stats("t1")
+    stats = (await runtime.stats(["t1"]))["t1"]
     assert stats.pids >= 1
     assert stats.memory_bytes > 0
 

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18swarm/api/v1/usage.proto\x12\x0cswarm.api.v1\"\x9b\x01\n\tTaskUsage\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x16\n\x0emeasured_at_ns\x18\x03 \x01(\x03\x12\x14\n\x0c\x63pu_total_ns\x18\x04 \x01(\x04\x12\x14\n\x0cmemory_bytes\x18\x05 \x01(\x04\x12\x1a\n\x12memory_limit_bytes\x18\x06 \x01(\x04\x12\x0c\n\x04pids\x18\x07 \x01(\r\"\"\n\x0eMeasureRequest\x12\x10\n\x08task_ids\x18\x01 \x03(\t\"9\n\x0fMeasureResponse\x12&\n\x05tasks\x18\x01 \x03(\x0b\x32\x17.swarm.api.v1.TaskUsage2R\n\x08TaskNode\x12\x46\n\x07Measure\x12\x1c.swarm.api.v1.MeasureRequest\x1a\x1d.swarm.api.v1.MeasureResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18swarm/api/v1/usage.proto\x12\x0cswarm.api.v1\"\x8c\x02\n\tTaskUsage\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x16\n\x0emeasured_at_ns\x18\x03 \x01(\x03\x12\x14\n\x0c\x63pu_total_ns\x18\x04 \x01(\x04\x12\x14\n\x0cmemory_bytes\x18\x05 \x01(\x04\x12\x1a\n\x12memory_limit_bytes\x18\x06 \x01(\x04\x12\x0c\n\x04pids\x18\x07 \x01(\r\x12\x1e\n\x16network_received_bytes\x18\x08 \x01(\x04\x12\x1a\n\x12network_sent_bytes\x18\t \x01(\x04\x12\x17\n\x0f\x64isk_read_bytes\x18\n \x01(\x04\x12\x1a\n\x12\x64isk_written_bytes\x18\x0b \x01(\x04\"\"\n\x0eMeasureRequest\x12\x10\n\x08task_ids\x18\x01 \x03(\t\"9\n\x0fMeasureResponse\x12&\n\x05tasks\x18\x01 \x03(\x0b\x32\x17.swarm.api.v1.TaskUsage2R\n\x08TaskNode\x12\x46\n\x07Measure\x12\x1c.swarm.api.v1.MeasureRequest\x1a\x1d.swarm.api.v1.MeasureResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,11 +32,11 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarm.api.v1.usage_pb2', _g
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_TASKUSAGE']._serialized_start=43
-  _globals['_TASKUSAGE']._serialized_end=198
-  _globals['_MEASUREREQUEST']._serialized_start=200
-  _globals['_MEASUREREQUEST']._serialized_end=234
-  _globals['_MEASURERESPONSE']._serialized_start=236
-  _globals['_MEASURERESPONSE']._serialized_end=293
-  _globals['_TASKNODE']._serialized_start=295
-  _globals['_TASKNODE']._serialized_end=377
+  _globals['_TASKUSAGE']._serialized_end=311
+  _globals['_MEASUREREQUEST']._serialized_start=313
+  _globals['_MEASUREREQUEST']._serialized_end=347
+  _globals['_MEASURERESPONSE']._serialized_start=349
+  _globals['_MEASURERESPONSE']._serialized_end=406
+  _globals['_TASKNODE']._serialized_start=408
+  _globals['_TASKNODE']._serialized_end=490
 # @@protoc_insertion_point(module_scope)

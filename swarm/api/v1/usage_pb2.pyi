@@ -29,6 +29,10 @@ class TaskUsage(_message.Message):
     MEMORY_BYTES_FIELD_NUMBER: _builtins.int
     MEMORY_LIMIT_BYTES_FIELD_NUMBER: _builtins.int
     PIDS_FIELD_NUMBER: _builtins.int
+    NETWORK_RECEIVED_BYTES_FIELD_NUMBER: _builtins.int
+    NETWORK_SENT_BYTES_FIELD_NUMBER: _builtins.int
+    DISK_READ_BYTES_FIELD_NUMBER: _builtins.int
+    DISK_WRITTEN_BYTES_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     node_id: _builtins.str
     measured_at_ns: _builtins.int
@@ -39,6 +43,11 @@ class TaskUsage(_message.Message):
     memory_limit_bytes: _builtins.int
     """The task's memory limit, or the node's total memory if there is no limit."""
     pids: _builtins.int
+    network_received_bytes: _builtins.int
+    """The traffic on all of the task's networks. It is 0 if the task shares the node's network."""
+    network_sent_bytes: _builtins.int
+    disk_read_bytes: _builtins.int
+    disk_written_bytes: _builtins.int
     def __init__(
         self,
         *,
@@ -49,10 +58,14 @@ class TaskUsage(_message.Message):
         memory_bytes: _builtins.int = ...,
         memory_limit_bytes: _builtins.int = ...,
         pids: _builtins.int = ...,
+        network_received_bytes: _builtins.int = ...,
+        network_sent_bytes: _builtins.int = ...,
+        disk_read_bytes: _builtins.int = ...,
+        disk_written_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cpu_total_ns", b"cpu_total_ns", "measured_at_ns", b"measured_at_ns", "memory_bytes", b"memory_bytes", "memory_limit_bytes", b"memory_limit_bytes", "node_id", b"node_id", "pids", b"pids", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cpu_total_ns", b"cpu_total_ns", "disk_read_bytes", b"disk_read_bytes", "disk_written_bytes", b"disk_written_bytes", "measured_at_ns", b"measured_at_ns", "memory_bytes", b"memory_bytes", "memory_limit_bytes", b"memory_limit_bytes", "network_received_bytes", b"network_received_bytes", "network_sent_bytes", b"network_sent_bytes", "node_id", b"node_id", "pids", b"pids", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -15,7 +15,7 @@ from swarm.cli.output.names import hostnames, natural_key
 from swarm.cli.output.tables import Column, print_list
 from swarm.client import Client, NotFoundError
 from swarm.model.tasks import task_name
-from swarm.model.units import bytes_size, truncate_id
+from swarm.model.units import bytes_size, human_size, truncate_id
 
 # Look up at most this many tasks individually. Beyond that, list all tasks in a single call.
 _ONE_BY_ONE_MAX = 10
@@ -27,6 +27,8 @@ _COLUMNS = (
     Column("CPUPerc", "CPU %"),
     Column("MemUsage", "MEM USAGE / LIMIT"),
     Column("MemPerc", "MEM %"),
+    Column("NetIO", "NET I/O"),
+    Column("BlockIO", "BLOCK I/O"),
     Column("PIDs", "PIDS"),
     Column("Node", "NODE"),
 )
@@ -89,6 +91,8 @@ class _NameCache:
                 "MemUsage": f"{bytes_size(usage.memory_bytes)} / "
                 f"{bytes_size(usage.memory_limit_bytes)}",
                 "MemPerc": f"{100 * usage.memory_bytes / (usage.memory_limit_bytes or 1):.2f}%",
+                "NetIO": _in_and_out(usage.network_received_bytes, usage.network_sent_bytes),
+                "BlockIO": _in_and_out(usage.disk_read_bytes, usage.disk_written_bytes),
                 "PIDs": str(usage.pids),
                 "Node": self._node_name(usage.node_id),
             }
@@ -109,6 +113,10 @@ class _NameCache:
         if node_id not in self._nodes:
             self._nodes |= hostnames(self._client)
         return self._nodes.get(node_id, node_id)
+
+
+def _in_and_out(in_bytes: int, out_bytes: int) -> str:
+    return f"{human_size(in_bytes, 3)} / {human_size(out_bytes, 3)}"
 
 
 def _cpu_share(usage: api.TaskUsage, before: api.TaskUsage | None) -> str:

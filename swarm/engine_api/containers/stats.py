@@ -66,8 +66,16 @@ def _sample_to_json(
             "limit": usage.memory_limit_bytes,
             "stats": {},
         },
-        "blkio_stats": {},
-        "networks": {},
+        # The node adds up all disks and all interfaces, so each appears as a single device.
+        "blkio_stats": {
+            "io_service_bytes_recursive": [
+                {"major": 0, "minor": 0, "op": "read", "value": usage.disk_read_bytes},
+                {"major": 0, "minor": 0, "op": "write", "value": usage.disk_written_bytes},
+            ]
+        },
+        "networks": {
+            "eth0": {"rx_bytes": usage.network_received_bytes, "tx_bytes": usage.network_sent_bytes}
+        },
     }
 
 

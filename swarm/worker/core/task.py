@@ -152,6 +152,11 @@ class TaskStateMachine:
         return self.task.status
 
     @property
+    def running(self) -> Started | None:
+        """The runtime's report about the container's start, or None unless the container runs."""
+        return self._started if self.phase is Phase.UP else None
+
+    @property
     def can_be_attached(self) -> bool:
         """True if the task has started or never will, so attach requests can be answered."""
         return self._touched and self.phase in (Phase.UP, *_OVER)

@@ -13,6 +13,7 @@ import grpc.aio
 
 from swarm import api
 from swarm.api.v1.image_pb2_grpc import ImagePeerStub
+from swarm.worker.actions import CONTAINER_ACTIONS
 from swarm.worker.core import fetch as core
 from swarm.worker.core.fetch import PIECE_BYTES, Fetch, Piece, WantedBlob
 from swarm.worker.images.layout import ImageDamaged, Layout
@@ -90,7 +91,7 @@ class ImageFetcher:
         blobs = {blob.digest: blob for blob in found.image.blobs}
         layout = self._store.layout
         try:
-            with layout.protect_blobs(blobs):
+            with layout.protect_blobs(blobs), CONTAINER_ACTIONS["pull"].measure():
                 while missing := [blob for blob in blobs if not layout.has_blob(blob)]:
                     check_room(layout.directory, _bytes_left(layout, blobs, missing), "the image")
                     await self._fetch_blobs(found, [blobs[blob] for blob in missing])

@@ -15,6 +15,7 @@ from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
 from swarm.model.reference import is_demo
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel, node_channel
+from swarm.worker.actions import CONTAINER_ACTIONS
 from swarm.worker.images.fetcher import ImageFetcher, UnknownImage
 from swarm.worker.images.layout import ImageDamaged, Layout
 from swarm.worker.images.registry import can_pull, pull
@@ -212,7 +213,10 @@ class NodeImages:
                 async with self.store.scratch_dir() as folder:
                     archive = folder / "archive.tar"
                     try:
-                        await pull(self._runtime, run.container.image, run.registry_auth, archive)
+                        with CONTAINER_ACTIONS["pull"].measure():
+                            await pull(
+                                self._runtime, run.container.image, run.registry_auth, archive
+                            )
                     except RuntimeFailed as error:
                         raise RuntimeFailed(
                             f"{str(error).rstrip('.')}. It is not in the cluster either. Add it "

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar, TypeVarTuple
 
 from swarm import api
+from swarm.worker.actions import NETWORK_ACTIONS
 from swarm.worker.core.network.facts import Fact, Step, router_mark
 from swarm.worker.network.kernel.names import RouterNames
 from swarm.worker.network.kernel.namespace import NAMESPACES, namespace_exists
@@ -127,15 +128,18 @@ class Router:
         Tunnel devices are created on demand. Changes to missing task interfaces are skipped, and so
         are removals of entries that no longer exist.
         """
-        await self._run(self._kernel.perform_steps, steps)
+        with NETWORK_ACTIONS["update"].measure():
+            await self._run(self._kernel.perform_steps, steps)
 
     async def create_link(self, device: str, network: TaskNetwork, peer: str, netns: str) -> None:
         """Connect a task to the router with a veth pair. See `TaskLinks.create_link`."""
-        await self._run(self._kernel.create_link, device, network, peer, netns)
+        with NETWORK_ACTIONS["connect"].measure():
+            await self._run(self._kernel.create_link, device, network, peer, netns)
 
     async def delete_link(self, device: str) -> None:
         """Delete a task's veth pair if it exists."""
-        await self._run(self._kernel.delete_link, device)
+        with NETWORK_ACTIONS["disconnect"].measure():
+            await self._run(self._kernel.delete_link, device)
 
     def create_socket(self, kind: int, protocol: int = 0) -> socket.socket:
         """Return a non-blocking IPv4 socket in the router's network namespace."""

@@ -272,13 +272,36 @@ class Health:
 
 
 @dataclass(frozen=True, slots=True)
+class Traffic:
+    """The bytes and dropped packets of some network interfaces, added up."""
+
+    received_bytes: int = 0
+    sent_bytes: int = 0
+    received_drops: int = 0
+    sent_drops: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class Stats:
-    """The resource usage of a running task, with 0 for values that the driver can't measure."""
+    """The resource usage of a running task since its start."""
 
     cpu_total_ns: int
+    # Memory in use, without the cached files that the kernel can drop. `docker stats` shows this.
     memory_bytes: int
-    memory_limit_bytes: int = 0
+    memory_with_cache_bytes: int = 0
+    memory_limit_bytes: int = 0  # The value 0 means that there is no limit.
+    rss_bytes: int = 0
+    cache_bytes: int = 0
+    oom_kills: int = 0
+    cpu_throttled_ns: int = 0
     pids: int = 0
+    disk_read_bytes: int = 0
+    disk_written_bytes: int = 0
+    # The kernel counts requests to disks only for tasks that have a cgroup.
+    disk_reads: int | None = None
+    disk_writes: int | None = None
+    # This is None if the task shares the node's network.
+    traffic: Traffic | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -496,7 +519,9 @@ class Runtime(Protocol):
         """
         ...
 
-    async def stats(self, task_id: str) -> Stats: ...
+    async def stats(self, task_ids: Sequence[str]) -> dict[str, Stats]:
+        """Return the usage of these tasks by task ID. Leave out the tasks that aren't running."""
+        ...
 
     async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:
         """Run a command in the task.

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -74,25 +75,39 @@ async def wait_gone(process: ProcessId) -> None:
         os.close(descriptor)
 
 
+class ProcessTable:
+    """The machine's live processes at one moment."""
+
+    def __init__(self) -> None:
+        self._stat_by_pid: dict[int, list[str]] = {}
+        self._pids_by_parent: defaultdict[int, list[int]] = defaultdict(list)
+        self._pids_by_session: defaultdict[int, list[int]] = defaultdict(list)
+        for pid in (int(entry.name) for entry in os.scandir("/proc") if entry.name.isdigit()):
+            fields = _read_stat(pid)
+            if fields is not None and fields[0] not in "ZX":
+                self._stat_by_pid[pid] = fields
+                self._pids_by_parent[int(fields[1])].append(pid)
+                self._pids_by_session[int(fields[3])].append(pid)
+
+    def find_tree(self, roots: set[int], sessions: set[int]) -> set[int]:
+        """Return the PIDs in `roots` and `sessions`, and those of all their descendants."""
+        members = roots.union(*(self._pids_by_session[session] for session in sessions))
+        added = members
+        while added:
+            added = {pid for parent in added for pid in self._pids_by_parent[parent]} - members
+            members = members | added
+        return {pid for pid in members if pid in self._stat_by_pid}
+
+    def identify(self, pid: int) -> ProcessId:
+        return ProcessId(pid, int(self._stat_by_pid[pid][19]))
+
+    def cpu_total_ns(self, pid: int) -> int:
+        """Return the CPU time of a process and of the ended children that it has waited for."""
+        ticks = sum(map(int, self._stat_by_pid[pid][11:15]))
+        return ticks * 1_000_000_000 // os.sysconf("SC_CLK_TCK")
+
+
 def process_tree(roots: set[int], sessions: set[int]) -> set[ProcessId]:
     """Return the live processes in `roots` and `sessions`, and all their descendants."""
-    parents: dict[int, int] = {}
-    found: dict[int, ProcessId] = {}
-    members = set(roots)
-    for entry in os.scandir("/proc"):
-        if not entry.name.isdigit():
-            continue
-        pid = int(entry.name)
-        fields = _read_stat(pid)
-        if fields is None or fields[0] in "ZX":
-            continue
-        parents[pid] = int(fields[1])
-        found[pid] = ProcessId(pid, int(fields[19]))
-        if int(fields[3]) in sessions:
-            members.add(pid)
-    growing = True
-    while growing:
-        below = {pid for pid, parent in parents.items() if parent in members} - members
-        members |= below
-        growing = bool(below)
-    return {found[pid] for pid in members if pid in found}
+    table = ProcessTable()
+    return set(map(table.identify, table.find_tree(roots, sessions)))

@@ -27,6 +27,22 @@ def test_the_format_that_docker_shows_first_in_its_manual(
     )
 
 
+def test_traffic_and_disk_use_dockers_decimal_units(
+    manager: Any, cluster: Any, swarmctl: Any
+) -> None:
+    usage = api.TaskUsage(
+        task_id="t1",
+        network_received_bytes=10_040_000,
+        network_sent_bytes=1234,
+        disk_written_bytes=5_000_000,
+    )
+    cluster.usage_answers = [api.StatsResponse(tasks=[usage])] * 2
+    form = "table {{.NetIO}}\\t{{.BlockIO}}"
+    assert swarmctl("stats", "--no-stream", "--format", form).out == (
+        "NET I/O         BLOCK I/O\n10MB / 1.23kB   0B / 5MB\n"
+    )
+
+
 def test_names_of_many_tasks_are_asked_for_at_once(
     manager: Any, cluster: Any, swarmctl: Any
 ) -> None:

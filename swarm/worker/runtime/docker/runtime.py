@@ -19,6 +19,7 @@ from aiodocker.execs import Exec
 
 from swarm.model.docker.versions import PLATFORM_NAME
 from swarm.model.reference import is_demo
+from swarm.worker.actions import CONTAINER_ACTIONS, count_health_check
 from swarm.worker.runtime import port
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, ensure_probe_image, run_probe
@@ -36,6 +37,7 @@ from swarm.worker.runtime.docker.logs import EngineLog
 from swarm.worker.runtime.docker.networks import DockerNetworks
 from swarm.worker.runtime.docker.stdio import DockerAttachment, DockerExec
 from swarm.worker.runtime.docker.volumes import DockerVolumes
+from swarm.worker.runtime.measured import find_group, measure_container
 from swarm.worker.runtime.mounts import container_mounts, volume_names
 from swarm.worker.runtime.task_files import MountedFile, TaskFiles
 from swarm.worker.uninterrupted import uninterrupted
@@ -66,6 +68,9 @@ class DockerRuntime(port.Runtime):
         self._client: Docker | None = None
         self._networks = DockerNetworks(lambda: self._docker, identity, scratch / "endpoints")
         self._container_ids: dict[str, str] = {}
+        self._started: dict[str, port.Started] = {}
+        # Maps a task ID to the start times of its latest health checks, which are already counted.
+        self._counted_checks: dict[str, set[str]] = {}
         # For each task that hasn't started yet, records whether a client is expected to attach.
         self._unstarted: dict[str, bool] = {}
         self._demo = asyncio.Lock()
@@ -129,7 +134,8 @@ class DockerRuntime(port.Runtime):
             except DockerError as error:
                 if error.status != 404 or is_demo(image):
                     raise
-            await self.images.pull(image, run.registry_auth)
+            with CONTAINER_ACTIONS["pull"].measure():
+                await self.images.pull(image, run.registry_auth)
             return await uninterrupted(self._ensure_created(run, files, image))
         except DockerError as error:
             raise _creation_error(error) from None
@@ -185,6 +191,7 @@ class DockerRuntime(port.Runtime):
         attach_first = self._unstarted.pop(task_id, None)
         if attach_first is None:
             found = await self._inspect(container)
+            self._counted_checks[task_id] = set(state.parse_check_results(found))
             if found["State"]["Status"] == "created":
                 attach_first = bool(found["Config"].get("AttachStdout"))
         if attach_first is not None:
@@ -196,7 +203,8 @@ class DockerRuntime(port.Runtime):
                 raise port.RuntimeFailed(
                     describe_error(error), await self._exit_code(container)
                 ) from None
-        return state.parse_started(await self._inspect(container))
+        started = self._started[task_id] = state.parse_started(await self._inspect(container))
+        return started
 
     async def _start_once(self, container: DockerContainer) -> None:
         """Start the container exactly once.
@@ -307,6 +315,8 @@ class DockerRuntime(port.Runtime):
                     break
             await self._networks.release_task(task_id)
         self._container_ids.pop(task_id, None)
+        self._started.pop(task_id, None)
+        self._counted_checks.pop(task_id, None)
         self._unstarted.pop(task_id, None)
         await self._release_held(task_id)
         await asyncio.to_thread(self._files.remove, task_id)
@@ -341,7 +351,9 @@ class DockerRuntime(port.Runtime):
     async def health(self, task_id: str) -> AsyncIterator[port.Health]:
         container = await self._get_container(task_id)
         last: port.HealthStatus | None = None
-        filters = {"container": [container.id], "event": ["health_status", "die", "destroy"]}
+        # Docker has no event for a health check that changes nothing, except the end of its exec.
+        events = ["health_status", "exec_die", "die", "destroy"]
+        filters = {"container": [container.id], "event": events}
         while True:
             try:
                 # Subscribe to events before inspecting the container, so that no change is missed.
@@ -349,6 +361,7 @@ class DockerRuntime(port.Runtime):
                     await raise_for_status(response)
                     while True:
                         found = await container.show()
+                        self._count_new_checks(task_id, found)
                         health = state.parse_health(found)
                         if health.status is not last:
                             last = health.status
@@ -364,7 +377,35 @@ class DockerRuntime(port.Runtime):
                 pass
             await asyncio.sleep(RECONNECT_S)
 
-    async def stats(self, task_id: str) -> port.Stats:
+    def _count_new_checks(self, task_id: str, shown: dict[str, Any]) -> None:
+        results = state.parse_check_results(shown)
+        for start in results.keys() - self._counted_checks.get(task_id, ()):
+            count_health_check(results[start])
+        self._counted_checks[task_id] = set(results)
+
+    async def stats(self, task_ids: Sequence[str]) -> dict[str, port.Stats]:
+        # Reading the kernel's files is much faster than asking Docker about every container.
+        measured = await asyncio.to_thread(self._read_kernel_stats, task_ids)
+
+        async def ask(task_id: str) -> None:
+            with suppress(port.RuntimeFailed, port.RuntimeRefused):
+                if stats := await self._ask_for_stats(task_id):
+                    measured[task_id] = stats
+
+        await asyncio.gather(*map(ask, set(task_ids) - measured.keys()))
+        return measured
+
+    def _read_kernel_stats(self, task_ids: Sequence[str]) -> dict[str, port.Stats]:
+        """Return the usage of the tasks whose cgroups swarmd can see. This call may block."""
+        measured: dict[str, port.Stats] = {}
+        for task_id in task_ids:
+            started = self._started.get(task_id)
+            group = find_group(started.pid, started.container_id) if started else ""
+            if started and group and (stats := measure_container(started.pid, group)):
+                measured[task_id] = stats
+        return measured
+
+    async def _ask_for_stats(self, task_id: str) -> port.Stats | None:
         container = await self._get_container(task_id)
         params = {"stream": "0", "one-shot": "1"}
         async with (

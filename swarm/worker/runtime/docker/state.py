@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Any
 
 from swarm.model.networks import HOST
@@ -19,6 +20,7 @@ from swarm.worker.runtime.port import (
     Port,
     Started,
     Stats,
+    Traffic,
 )
 
 OUTPUT_CHARACTERS_MAX = 4096
@@ -91,18 +93,53 @@ def parse_health(shown: dict[str, Any]) -> Health:
     return Health(HealthStatus(status), streak, output[:OUTPUT_CHARACTERS_MAX])
 
 
-def _cache_bytes(memory: dict[str, Any]) -> int:
-    """Return the size of the reclaimable page cache, from cgroup v1 or v2 statistics."""
-    details: dict[str, Any] = memory.get("stats") or {}
-    return int(details.get("total_inactive_file", details.get("inactive_file", 0)))
+def parse_check_results(shown: dict[str, Any]) -> dict[str, int]:
+    """Return the exit codes of the container's latest health checks, by their start time."""
+    state: dict[str, Any] = shown["State"].get("Health") or {}
+    checks: list[dict[str, Any]] = state.get("Log") or []
+    return {str(check.get("Start")): int(check.get("ExitCode", 0)) for check in checks}
 
 
-def parse_stats(measured: dict[str, Any]) -> Stats:
+def parse_stats(measured: dict[str, Any]) -> Stats | None:
+    """Return the usage that Docker reports for cgroup v1 or v2, or None if nothing runs."""
     memory: dict[str, Any] = measured.get("memory_stats") or {}
-    pids: dict[str, Any] = measured.get("pids_stats") or {}
+    pids: dict[str, int] = measured.get("pids_stats") or {}
+    if not memory.get("usage") and not pids.get("current"):
+        return None
+    details = Counter[str](memory.get("stats"))
+    cpu: dict[str, Any] = measured["cpu_stats"]
+    disk: dict[str, Any] = measured.get("blkio_stats") or {}
+    disk_bytes = _sum_by_operation(disk.get("io_service_bytes_recursive") or [])
+    disk_requests = _sum_by_operation(disk.get("io_serviced_recursive") or [])
+    usage = int(memory.get("usage", 0))
     return Stats(
-        cpu_total_ns=int(measured["cpu_stats"]["cpu_usage"]["total_usage"]),
-        memory_bytes=max(int(memory.get("usage", 0)) - _cache_bytes(memory), 0),
+        cpu_total_ns=int(cpu["cpu_usage"]["total_usage"]),
+        cpu_throttled_ns=Counter[str](cpu.get("throttling_data"))["throttled_time"],
+        memory_bytes=max(usage - (details["total_inactive_file"] or details["inactive_file"]), 0),
+        memory_with_cache_bytes=usage,
         memory_limit_bytes=int(memory.get("limit", 0)),
-        pids=int(pids.get("current", 0)),
+        rss_bytes=details["total_rss"] or details["anon"],
+        cache_bytes=details["total_cache"] or details["file"],
+        pids=pids.get("current", 0),
+        disk_read_bytes=disk_bytes["read"],
+        disk_written_bytes=disk_bytes["write"],
+        disk_reads=disk_requests.get("read"),
+        disk_writes=disk_requests.get("write"),
+        traffic=_parse_traffic(measured.get("networks") or {}),
     )
+
+
+def _sum_by_operation(entries: list[dict[str, Any]]) -> Counter[str]:
+    total = Counter[str]()
+    for entry in entries:
+        total[entry["op"].lower()] += entry["value"]
+    return total
+
+
+def _parse_traffic(interfaces: dict[str, dict[str, Any]]) -> Traffic | None:
+    def total(name: str) -> int:
+        return sum(interface.get(name, 0) for interface in interfaces.values())
+
+    if not interfaces:
+        return None
+    return Traffic(total("rx_bytes"), total("tx_bytes"), total("rx_dropped"), total("tx_dropped"))

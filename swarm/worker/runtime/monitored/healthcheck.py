@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 
 from swarm import api
+from swarm.worker.actions import count_health_check
 from swarm.worker.runtime.port import Exit, Health, HealthStatus, RuntimeFailed
 
 DEFAULT_INTERVAL_NS = 30_000_000_000
@@ -104,6 +105,7 @@ async def watch_health(
             exit_code, output = await _run_once(run, argv, timeout_s)
             if end.done():
                 return
+            count_health_check(exit_code)
             state.record_result(exit_code, began_ns)
             if state.status is not before:
                 text = output[:OUTPUT_BYTES_MAX].decode(errors="replace").strip()

@@ -6,7 +6,7 @@ import asyncio
 import os
 import shutil
 from abc import abstractmethod
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from signal import SIGKILL
@@ -34,6 +34,7 @@ from swarm.worker.runtime.port import (
     Runtime,
     RuntimeFailed,
     RuntimeRefused,
+    Stats,
 )
 from swarm.worker.runtime.processes import is_alive, send_signal, wait_gone
 
@@ -58,6 +59,10 @@ class MonitoredRuntime(Runtime):
     @abstractmethod
     async def _end_leftovers(self, task: TaskDir) -> None:
         """Kill any task processes that are still running after the monitor process has died."""
+
+    @abstractmethod
+    def _measure_tasks(self, pid_by_task: Mapping[str, int]) -> dict[str, Stats]:
+        """Return the usage of the tasks that have these main processes. This call may block."""
 
     def task_dir(self, task_id: str) -> TaskDir:
         if not task_id or "/" in task_id or task_id.startswith("."):
@@ -174,6 +179,16 @@ class MonitoredRuntime(Runtime):
         if started is None or not is_alive(started.process):
             raise RuntimeFailed(f"Task {task_id} is not running on this node.")
         return started
+
+    async def stats(self, task_ids: Sequence[str]) -> dict[str, Stats]:
+        def measure() -> dict[str, Stats]:
+            pid_by_task: dict[str, int] = {}
+            for task_id in task_ids:
+                with suppress(RuntimeFailed, RuntimeRefused):
+                    pid_by_task[task_id] = self.running_process(task_id).process.pid
+            return self._measure_tasks(pid_by_task)
+
+        return await asyncio.to_thread(measure)
 
     async def signal(self, task_id: str, signal: str = "") -> None:
         task = self.task_dir(task_id)

@@ -15,6 +15,7 @@ from typing import Any
 
 from swarm import api
 from swarm.worker.runtime.builtin_images.demo import is_static
+from swarm.worker.runtime.measured import is_unified
 from swarm.worker.runtime.oci import cgroup, user
 from swarm.worker.runtime.oci.container import (
     BindMount,
@@ -136,7 +137,7 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
         binds=binds,
         capabilities=capabilities_of(Path("/proc/self/status").read_text()),
         limits_swap=cgroup.can_limit_swap(),
-        unified=cgroup.is_unified(),
+        unified=is_unified(),
         all_groups=Path("/proc/self/gid_map").read_text().split() == ["0", "0", str(2**32 - 1)],
         devices=devices,
     )

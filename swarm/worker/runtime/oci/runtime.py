@@ -7,7 +7,7 @@ import json
 import os
 import shutil
 from asyncio.subprocess import DEVNULL, PIPE
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Self
@@ -19,6 +19,7 @@ from swarm.model.reference import is_demo
 from swarm.worker.images.layout import Layout, StoredImage
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, ensure_probe_image, run_probe
+from swarm.worker.runtime.measured import measure_container
 from swarm.worker.runtime.monitored import healthcheck
 from swarm.worker.runtime.monitored.contents import LocalContents
 from swarm.worker.runtime.monitored.options import launch_options, run_options
@@ -298,9 +299,12 @@ class OciRuntime(MonitoredRuntime):
                 users.setdefault(name, []).append(task.task_id)
         return users
 
-    async def stats(self, task_id: str) -> Stats:
-        self.running_process(task_id)
-        return await asyncio.to_thread(cgroup.read_stats, self._cgroup_path(task_id))
+    def _measure_tasks(self, pid_by_task: Mapping[str, int]) -> dict[str, Stats]:
+        return {
+            task_id: stats
+            for task_id, pid in pid_by_task.items()
+            if (stats := measure_container(pid, self._cgroup_path(task_id)))
+        }
 
     async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:
         return await execution.start_exec(self._exec_target(task_id), options)

@@ -19,7 +19,7 @@ import shutil
 import signal
 import socket
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path, PurePosixPath
 from typing import Any, NamedTuple, Self, TypedDict
 
@@ -29,6 +29,7 @@ from swarm.model.networks import NONE
 from swarm.model.reference import is_demo
 from swarm.model.security_options import format_security_options
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, run_probe
+from swarm.worker.runtime.measured import measure_processes
 from swarm.worker.runtime.monitored.contents import LocalContents
 from swarm.worker.runtime.monitored.options import launch_options, run_options
 from swarm.worker.runtime.monitored.runtime import MonitoredRuntime
@@ -173,9 +174,8 @@ class ProcessRuntime(MonitoredRuntime):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(process, signal.SIGKILL)
 
-    async def stats(self, task_id: str) -> Stats:
-        process = self.running_process(task_id).process
-        return await asyncio.to_thread(_read_stats, process.pid)
+    def _measure_tasks(self, pid_by_task: Mapping[str, int]) -> dict[str, Stats]:
+        return measure_processes(pid_by_task)
 
     async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:
         return await SubprocessExec.start(
@@ -394,16 +394,3 @@ def _session_pids(child: ProcessId) -> list[int]:
     if any(other.pid == child.pid and other != child for other in found):
         return []  # The PID was reused, so none of the task's processes are left.
     return [process.pid for process in found]
-
-
-def _read_stats(pid: int) -> Stats:
-    """Return the total CPU time and memory of all the task's processes."""
-    ticks, pages = os.sysconf("SC_CLK_TCK"), os.sysconf("SC_PAGE_SIZE")
-    cpu_ticks = memory = count = 0
-    for process in process_tree({pid}, {pid}):
-        with contextlib.suppress(OSError):
-            fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
-            cpu_ticks += int(fields[11]) + int(fields[12])
-            memory += int(fields[21]) * pages
-            count += 1
-    return Stats(cpu_ticks * 1_000_000_000 // ticks, memory, pids=count)

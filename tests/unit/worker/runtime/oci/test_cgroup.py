@@ -13,7 +13,7 @@ from swarm.worker.runtime.oci import cgroup
 def test_what_a_killed_oci_runtime_left_is_removed(
     version: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cgroup, "ROOT", tmp_path)
+    monkeypatch.setattr(cgroup, "CGROUPS", tmp_path)
     roots = [tmp_path] if version == 2 else [tmp_path / "memory", tmp_path / "pids"]
     for root in roots:
         (root / "swarm-a-t1").mkdir(parents=True)
