@@ -145,8 +145,9 @@ ACTIONS = MetricGroup("Actions of a node")
 _CONTAINER_ACTIONS = ACTIONS.define(
     "engine_daemon_container_actions_seconds",
     "histogram",
-    "Time taken to `pull` an image, or to `create`, `start`, `stop` or `delete` a container. After "
-    "a restart of swarmd, `start` also counts the containers that were already running.",
+    "Time taken to `pull` an image, or to `create`, `start`, `stop` or `delete` a container. With "
+    "Docker, `create` includes a pull from a registry. After a restart of swarmd, `start` also "
+    "counts the containers that were already running.",
     ("action",),
     BUCKETS_S,
 )
