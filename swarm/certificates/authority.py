@@ -64,9 +64,8 @@ class AcmeAuthority:
             self._client = None
             if isinstance(error, messages.Error) and error.code not in _TEMPORARY_ERRORS:
                 raise OrderError(_describe(error)) from error
-            raise AuthorityUnavailableError(
-                f"The request to {self.url} failed: {error}", self._retry_after_s
-            ) from error
+            message = f"The request to {self.url} failed: {_find_cause(error)}."
+            raise AuthorityUnavailableError(message, self._retry_after_s) from error
 
     def _log_in(self) -> client.ClientV2:
         """Create the account, or find it by its key. This accepts the terms of service."""
@@ -163,6 +162,14 @@ def _to_certificate(domain: str, authority: str, chain: str, key: str) -> Certif
         raise OrderError(f"The authority sent an unusable certificate: {error}.") from error
     not_before, not_after = leaf.not_valid_before_utc, leaf.not_valid_after_utc
     return Certificate(domain, authority, not_before.timestamp(), not_after.timestamp(), chain, key)
+
+
+def _find_cause(error: BaseException) -> BaseException:
+    """Return the short error, such as "Connection refused", that a connection error wraps."""
+    if isinstance(error, requests.ConnectionError):
+        while error.__context__:
+            error = error.__context__
+    return error
 
 
 def _describe(error: messages.Error) -> str:

@@ -1,7 +1,8 @@
-"""The real Traefik and Caddy, set up to run without a registry or the internet."""
+"""The real Traefik, Caddy and Pebble, set up to run without a registry or the internet."""
 
 from __future__ import annotations
 
+import json
 import shutil
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,6 +15,7 @@ from tests.local_clusters import until
 
 TRAEFIK_IMAGE = "traefik:v3.7"
 DIRECTORY_URL = f"https://{OUTSIDE_NAME}:9443/acme/local/directory"
+PEBBLE_URL = f"https://{OUTSIDE_NAME}:14000/dir"
 
 # As in Traefik's own image, the command can be either Traefik's flags or another program.
 _ENTRYPOINT = b'#!/bin/sh\ncase "$1" in -*) set -- traefik "$@" ;; esac\nexec "$@"\n'
@@ -26,9 +28,7 @@ _CADDYFILE = """{{
 {name}:9443 {{
     log
     tls internal
-    acme_server {{
-        lifetime {lifetime}
-    }}
+    acme_server
 }}
 """
 
@@ -74,15 +74,34 @@ class Authority:
         """The root certificate, which signs the ordered certificates and the server's own."""
         return self.machine.path(f"{STATE}/caddy/pki/authorities/local/root.crt")
 
-    def start(self, lifetime: str = "12h") -> None:
-        """Start the server, and wait until it answers. `lifetime` applies to new certificates."""
-        settings = _CADDYFILE.format(folder=f"{STATE}/caddy", name=OUTSIDE_NAME, lifetime=lifetime)
+    def start(self) -> None:
+        """Start the server, and wait until it answers."""
+        settings = _CADDYFILE.format(folder=f"{STATE}/caddy", name=OUTSIDE_NAME)
         self.machine.path(f"{STATE}/Caddyfile").write_text(settings)
         command = f"env HOME={STATE} {find_program('caddy')} run --config {STATE}/Caddyfile"
         self.machine.spawn("caddy", command)
         ask = f"curl -sk --connect-to ::127.0.0.1: {DIRECTORY_URL} || true"
         until(lambda: "newOrder" in self.machine.shell(ask), WAIT_S, "the authority answers")
 
-    def stop(self) -> None:
-        self.machine.signal_processes("Caddyfile")
-        until(lambda: not self.machine.find_processes("Caddyfile"), WAIT_S, "Caddy has ended")
+    def start_pebble(self, lifetime_s: int) -> str:
+        """Start Let's Encrypt's test authority at `PEBBLE_URL`, and return its root certificate.
+
+        Caddy can't issue certificates for less than five minutes. Pebble's own HTTPS uses Caddy's
+        certificate, so call `start` first.
+        """
+        files = f"{STATE}/caddy/certificates/local/{OUTSIDE_NAME}/{OUTSIDE_NAME}"
+        settings = {
+            "listenAddress": ":14000",
+            "managementListenAddress": "127.0.0.1:15000",
+            "certificate": f"{files}.crt",
+            "privateKey": f"{files}.key",
+            "httpPort": 80,
+            "certificateValidityPeriod": lifetime_s,
+        }
+        self.machine.path(f"{STATE}/pebble.json").write_text(json.dumps({"pebble": settings}))
+        # By default, Pebble waits and rejects requests at random.
+        command = f"env PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 {find_program('pebble')}"
+        self.machine.spawn("pebble", f"{command} -config {STATE}/pebble.json")
+        ask = f"curl -sfk -o /dev/null --connect-to ::127.0.0.1: {PEBBLE_URL} && curl -sfk "
+        ask += "https://127.0.0.1:15000/roots/0 || true"
+        return until(lambda: self.machine.shell(ask), WAIT_S, "Pebble answers")

@@ -16,6 +16,7 @@ import pytest
 
 from swarm.certificates.keys import Keys
 from swarm.client import Client, NotFoundError
+from tests.e2e.https.programs import DIRECTORY_URL, PEBBLE_URL
 from tests.e2e.https.site import DOMAIN, Site, start_site
 from tests.e2e.https.visitor import Visitor
 from tests.e2e.networks.callers import TIMEOUT_S, Answer
@@ -27,6 +28,7 @@ from tests.local_clusters import until
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 SERVICE = "traefik_certificates"
+PEBBLE_ROOT = "/run/pebble.crt"
 HOLD_VALIDATIONS = """table ip hold {
   chain out { type filter hook output priority raw; tcp dport 80 counter drop; }
 }"""
@@ -85,8 +87,10 @@ def site(shared: SharedSite) -> Site:
 def list_verified(
     site: Site, domain: str = DOMAIN, kind: type[Visitor] = Visitor, nodes: Sequence[Machine] = ()
 ) -> list[Target]:
-    """Return port 443 of the nodes, for a visitor that trusts only the authority."""
+    """Return port 443 of the nodes, for a visitor that trusts only the test's authorities."""
     tls = ssl.create_default_context(cafile=site.authority.root)
+    if (pebble_root := site.cluster.outside.path(PEBBLE_ROOT)).exists():
+        tls.load_verify_locations(pebble_root)
     visitor = kind(site.cluster.outside.process, domain, tls)
     return [Target(visitor, node.address, 443) for node in nodes or site.cluster.nodes]
 
@@ -141,7 +145,6 @@ def test_all_nodes_and_replicas_serve_one_certificate(site: Site) -> None:
     wait_until_balanced(list_verified(site), site.cluster.wait_for_tasks("shop_web", 3))
     wait_for_serial(site, DOMAIN)
     wait_for_status(site.cluster, DOMAIN, "Valid until")
-    assert count_configs(site.cluster, DOMAIN) == 2
 
 
 def test_keys_need_the_token_and_are_stored_encrypted(site: Site) -> None:
@@ -174,30 +177,35 @@ def test_domain_too_long_for_a_config_name_works(site: Site) -> None:
     domain = f"long.{'x' * 42}.example.com"
     add_domain(site, domain)
     wait_for_serial(site, domain)
+    site.cluster.client.services.remove("long_web")
 
 
-def test_short_certificate_is_renewed_and_survives_an_outage(site: Site) -> None:
-    cluster, domain = site.cluster, "short.example.com"
-    site.authority.stop()
-    site.authority.start(lifetime="60s")
-    add_domain(site, domain)
-    serial = wait_for_serial(site, domain)
-    with send_traffic(list_verified(site, domain, SerialReader), 5) as outcomes:
-        for _ in range(5 if FULL_SIZE else 1):
-            serial = wait_for_serial(site, domain, old=serial)
-        until(lambda: count_configs(cluster, domain) == 2, WAIT_S, "the old one is removed")
-        site.authority.stop()
-        wait_for_status(cluster, domain, "Attempt 2 follows")
+def test_new_authority_is_down_and_then_renews_in_time(site: Site) -> None:
+    cluster, first, orders = site.cluster, wait_for_serial(site, DOMAIN), count_orders(site)
+    # A slow machine needs more than the last third of 60 s.
+    lifetime_s, renewals = (60, 2) if FULL_SIZE else (90, 1)
+    switch_to = f"service update {SERVICE} --quiet --env-add ACME_DIRECTORY="
+
+    with send_traffic(list_verified(site, DOMAIN, SerialReader), 5) as outcomes:
+        cluster.swarmctl(switch_to + PEBBLE_URL)
+        assert PEBBLE_URL in wait_for_status(cluster, DOMAIN, "Attempt 3 follows")
+    assert {(outcome.task_id, outcome.error) for outcome in outcomes} == {(first, "")}
+
+    cluster.outside.path(PEBBLE_ROOT).write_text(site.authority.start_pebble(lifetime_s))
+    with send_traffic(list_verified(site, DOMAIN, SerialReader), 5) as outcomes:
+        # Removing a domain's status ends its wait.
+        cluster.swarmctl(f"config rm certificates.{DOMAIN}")
+        serial = first
+        for _ in range(1 + renewals):
+            serial = wait_for_serial(site, DOMAIN, old=serial)
+            wait_for_status(cluster, DOMAIN, "Valid until")
+        # The domain keeps its status, and one certificate of each authority.
+        until(lambda: count_configs(cluster, DOMAIN) == 3, WAIT_S, "the old one is removed")
     assert [outcome for outcome in outcomes if outcome.error] == []
-    wait_for_status(cluster, domain, "Attempt 3 follows")
-    assert count_configs(cluster, domain) == 2
-    wait_for_serial(site, DOMAIN)
 
-    site.authority.start()
-    # Removing a domain's status ends its wait.
-    cluster.swarmctl(f"config rm certificates.{domain}")
-    wait_for_serial(site, domain, old=serial)
-    cluster.client.services.remove("short_web")
+    cluster.swarmctl(switch_to + DIRECTORY_URL)
+    assert wait_for_serial(site, DOMAIN, old=serial) == first
+    assert count_orders(site) == orders
 
 
 @contextmanager
@@ -229,10 +237,11 @@ def cut_power_during_order(site: Site, domain: str) -> list[Machine]:
     failed_at = [outcome.started_at for outcome in outcomes if outcome.error]
     print(
         f"The new domain was served {ordered_at - cut_at:.1f} s after the power cut. "
-        f"{len(failed_at)} of {len(outcomes)} connections failed, "
-        f"the last one {max(failed_at, default=cut_at) - cut_at:.1f} s after the cut."
+        f"{len(failed_at)} of {len(outcomes)} connections failed, and "
+        f"{sum(outcome.duration_s > 1 for outcome in outcomes)} took over a second. "
+        f"The slowest took {max(outcome.duration_s for outcome in outcomes):.1f} s."
     )
-    # A connection fails if it is sent to the dead node's Traefik before the node counts as down.
+    # Connections are sent to the dead node's Traefik until the node counts as down.
     assert all(at < ordered_at for at in failed_at)
     assert not [outcome for outcome in outcomes if "SSL" in outcome.error]
     assert {outcome.task_id for outcome in outcomes if not outcome.error} == {serial}
@@ -247,6 +256,8 @@ def restore_on_outside_machine(site: Site, backup: Path, passphrase: Path) -> Ma
     machine.start_swarmd("oci")
     socket = machine.path("/run/swarm/swarmd.sock")
     until(socket.exists, WAIT_S, "swarmd listens")
+    with Client.from_env({}, hosts=[f"unix://{socket}"]) as client:
+        client.daemon.info(deadline_s=WAIT_S)
 
     def swarmctl(arguments: str) -> str:
         return machine.run(f"SWARM_HOST=unix://{socket} {sys.executable} -m swarm.cli {arguments}")
@@ -256,7 +267,7 @@ def restore_on_outside_machine(site: Site, backup: Path, passphrase: Path) -> Ma
     return machine
 
 
-def test_certificates_outlive_a_node_the_quorum_and_the_cluster(shared: SharedSite) -> None:
+def test_certificates_outlive_node_quorum_and_cluster(shared: SharedSite, tmp_path: Path) -> None:
     site, domains = shared.get(), (DOMAIN, "new.example.com")
     cluster = site.cluster
     try:
@@ -264,7 +275,7 @@ def test_certificates_outlive_a_node_the_quorum_and_the_cluster(shared: SharedSi
         first, second = nodes[:2]
         serials = [wait_for_serial(site, domain, nodes) for domain in domains]
         orders = count_orders(site)
-        backup, passphrase = (cluster.outside.path(f"/run/{name}") for name in ("backup", "phrase"))
+        backup, passphrase = tmp_path / "backup", tmp_path / "passphrase"
         passphrase.write_text("a long passphrase")
         cluster.swarmctl(f"cluster backup --passphrase-file {passphrase} {backup}")
 

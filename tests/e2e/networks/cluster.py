@@ -318,7 +318,7 @@ def _start_machines(names: Sequence[str]) -> Generator[list[Machine]]:
     finally:
         # Containers' control groups belong to the real machine, so they survive the power cut.
         groups: set[str] = set()
-        for machine in machines:
+        for machine in (machine for machine in machines if machine.process.exists()):
             listed = machine.shell("cat /proc/[0-9]*/cgroup || true")
             groups.update(re.findall(r":(/swarm-\S+|/docker/\S+)", listed))
         hosts.close()
