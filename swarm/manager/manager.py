@@ -10,8 +10,9 @@ import secrets
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import grpc.aio
 
@@ -30,6 +31,9 @@ from swarm.manager.raft_disk import RaftDisk
 from swarm.manager.transport import RelayStream, Transport
 from swarm.manager.watches import Watches
 from swarm.model.messages import copy_with
+
+if TYPE_CHECKING:
+    from swarm.manager.metrics import ManagerMetrics
 
 log = logging.getLogger(__name__)
 
@@ -81,6 +85,8 @@ class Manager:
         self.core = core
         self.watches = Watches()
         self.loop_lag_s = 0.0
+        # This stays None if the node serves no metrics, so that they cost nothing.
+        self.metrics: ManagerMetrics | None = None
         # The sets of reachable Raft members from the last few timer ticks.
         self._reachable_before: deque[frozenset[int]] = deque()
         self.new_rows = NewRows()
@@ -110,7 +116,7 @@ class Manager:
     async def start(self, known_members: Sequence[api.Member] = ()) -> None:
         """Start the manager. Use `known_members` as peers until the Raft log has a member list."""
         self.disk.start(
-            lambda number: self.submit(ev.Persisted(number)),
+            self._on_persisted,
             lambda enough: self.submit(ev.DiskSpace(enough)),
             self._fatal,
         )
@@ -185,6 +191,11 @@ class Manager:
         cluster = self.store.cluster()
         return cluster.incarnation if cluster is not None else 0
 
+    @property
+    def connected_nodes(self) -> int:
+        """The number of nodes whose agent has a session with this manager."""
+        return len(self._sessions_of)
+
     def voters(self) -> list[api.Member]:
         return [m for m in self.store.members() if not m.removed and not m.learner]
 
@@ -194,10 +205,11 @@ class Manager:
 
     async def propose(self, transaction: api.Transaction) -> api.Result:
         """Commit a transaction and return its result once it is applied, or raise Unavailable."""
-        answer: fx.Answer = await self._ask_core(lambda token: ev.Propose(token, transaction))
-        if answer.result is None:
-            raise Unavailable(answer.refused or "leadership changed while it was under way")
-        return answer.result
+        with self.metrics.measure_proposal() if self.metrics is not None else nullcontext():
+            answer: fx.Answer = await self._ask_core(lambda token: ev.Propose(token, transaction))
+            if answer.result is None:
+                raise Unavailable(answer.refused or "leadership changed while it was under way")
+            return answer.result
 
     async def read(self, timeout_s: float) -> None:
         """Wait until the store contains everything that was committed before this call."""
@@ -335,10 +347,7 @@ class Manager:
                 if future is not None and not future.done():
                     future.set_result(effect)
             case fx.Changed():
-                self.watches.publish(effect)
-                self.new_rows.count_rows(len(effect.changes))
-                if any(change.table == api.TABLE_MEMBER for change in effect.changes):
-                    self._transport.set_members(self.store.members())
+                self._on_changed(effect)
             case fx.SessionSend(session_id, message, shared):
                 session = self._sessions.get(session_id)
                 if session is not None:
@@ -366,11 +375,26 @@ class Manager:
             case fx.Stop(reason):
                 self._stopped(RemovedFromCluster(reason))
 
+    def _on_persisted(self, number: int, took_s: float) -> None:
+        self.submit(ev.Persisted(number))
+        if self.metrics is not None:
+            self.metrics.fsync.observe(took_s)
+
+    def _on_changed(self, effect: fx.Changed) -> None:
+        self.watches.publish(effect)
+        self.new_rows.count_rows(len(effect.changes))
+        if any(change.table == api.TABLE_MEMBER for change in effect.changes):
+            self._transport.set_members(self.store.members())
+        if self.metrics is not None:
+            self.metrics.record_changes(effect.changes)
+
     def _on_role_changed(self, effect: fx.RoleChanged) -> None:
         who = "this manager" if effect.leading else f"manager {effect.leader:x}"
         log.info("term %d: %s", effect.term, f"{who} leads" if effect.leader else "no leader")
         self._role_changed.set()
         self._role_changed = asyncio.Event()
+        if self.metrics is not None:
+            self.metrics.record_role(effect)
 
     def _end_session(self, session: AgentSession, reason: str) -> None:
         session.close_reason = reason
@@ -390,6 +414,7 @@ class Manager:
         self.submit(ev.SnapshotSent(message.to, ok))
 
     async def _save_snapshot(self, effect: fx.SaveSnapshot) -> None:
+        started = time.monotonic()
         try:
             await self.disk.save_snapshot(effect)
         except NoSpaceError as error:
@@ -399,6 +424,8 @@ class Manager:
             self._fatal(f"cannot write a snapshot: {error}")
             return
         self.submit(ev.SnapshotSaved(effect.index))
+        if self.metrics is not None:
+            self.metrics.snapshot_latency.observe(time.monotonic() - started)
 
     async def _ask_core(self, make_event: Callable[[int], ev.Event]) -> Any:
         if self._is_stopped:

@@ -54,7 +54,8 @@ class RaftDisk:
     """Runs Raft's disk writes in background threads.
 
     `on_persisted` and `on_room` are called on the event loop. `on_fatal` can be called from any
-    thread and must not return.
+    thread and must not return. `on_persisted` gets the number of the last write, and the seconds
+    that writing and syncing took.
     """
 
     def __init__(self, files: RaftFiles) -> None:
@@ -93,7 +94,7 @@ class RaftDisk:
 
     def start(
         self,
-        on_persisted: Callable[[int], None],
+        on_persisted: Callable[[int, float], None],
         on_room: Callable[[bool], None],
         on_fatal: Callable[[str], None],
     ) -> None:
@@ -161,16 +162,17 @@ class RaftDisk:
     def _write_loop(
         self,
         loop: asyncio.AbstractEventLoop,
-        on_persisted: Callable[[int], None],
+        on_persisted: Callable[[int, float], None],
         on_room: Callable[[bool], None],
         on_fatal: Callable[[str], None],
     ) -> None:
         prefer_this_process()
         try:
             while (work := self._drain_queue()) is not None:
+                started = time.monotonic()
                 number = self.files.write(work)
                 if number:
-                    loop.call_soon_threadsafe(on_persisted, number)
+                    loop.call_soon_threadsafe(on_persisted, number, time.monotonic() - started)
                 enough = self.files.log.reserve_segment()
                 if enough != self._had_room:
                     self._had_room = enough

@@ -104,11 +104,20 @@ class ManagerServer:
             usages=Usages(agents),
             node_volumes=NodeVolumes(agents),
         )
+        if config.metrics_addr:
+            self._enable_metrics()
         self._serve_registry = partial(serve_registry, addresses, config.socket, folder.worker)
         self._background = Background()
         self._servers: list[grpc.aio.Server] = []
         self.has_ended = asyncio.Event()
         self._is_current = False
+
+    def _enable_metrics(self) -> None:
+        # Prometheus' library needs memory, so a node imports it only if it serves metrics.
+        from swarm.manager.metrics import ManagerMetrics
+
+        self.manager.metrics = ManagerMetrics(self.manager)
+        self.manager.metrics.requests.instrument(self.control)
 
     async def start(self, known_members: Sequence[api.Member] = ()) -> None:
         """Start the manager.

@@ -118,9 +118,11 @@ class MetricsPage:
 
     async def _collect(self) -> list[Metric]:
         """Return all metrics that swarmd measures itself."""
-        # On a manager, add `await self._node.manager_server.manager.metrics.collect()` here.
         metrics = [*self._describe_node(), *self._loop_lag.collect()]
         metrics += await asyncio.to_thread(self._measure_machine)
+        server = self._node.manager_server
+        if server is not None and server.manager.metrics is not None:
+            metrics += await server.manager.metrics.collect()
         return metrics
 
     def _describe_node(self) -> list[Metric]:

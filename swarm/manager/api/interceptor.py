@@ -120,6 +120,17 @@ def _truncate_status(said: str) -> str:
 
 
 def status_of(error: Exception, method: str) -> tuple[grpc.StatusCode, str]:
+    """Return the code and message for the client. Log the error if it is unexpected."""
+    status = expected_status(error)
+    if status is not None:
+        return status
+    log.error("%s failed", method, exc_info=error)
+    name = method.rsplit("/", 1)[-1]
+    return grpc.StatusCode.INTERNAL, f"Internal error in {name}. See this manager's log."
+
+
+def expected_status(error: BaseException) -> tuple[grpc.StatusCode, str] | None:
+    """Return the code and message for an error, or None if the error points to a bug."""
     match error:
         case InvalidRequest():
             return _STATUS[error.code], str(error)
@@ -138,13 +149,10 @@ def status_of(error: Exception, method: str) -> tuple[grpc.StatusCode, str]:
                 "the connection was closed, or this manager is stopping",
             )
         case _:
-            log.error("%s failed", method, exc_info=error)
-            name = method.rsplit("/", 1)[-1]
-            why = f"Internal error in {name}. See this manager's log."
-            return grpc.StatusCode.INTERNAL, why
+            return None
 
 
-def _is_grpcs_own(error: Exception) -> bool:
+def _is_grpcs_own(error: BaseException) -> bool:
     """Return True for an internal gRPC exception (or exception group), as seen during shutdown."""
     if isinstance(error, ExceptionGroup):
         return error.split(grpc.aio.BaseError)[1] is None

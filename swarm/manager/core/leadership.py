@@ -85,6 +85,9 @@ class Leadership:
         """True if this manager is still the leader and the Raft term hasn't changed."""
         return self.consensus.leading and self.consensus.term == self.term
 
+    def reserved_resources(self, node_id: str) -> api.Resources | None:
+        return self._reconciler.reserved_resources(node_id)
+
     def extend_deadlines(self, seconds: float) -> None:
         """Extend heartbeat deadlines after this manager's event loop has stalled."""
         with self._catch_failure():

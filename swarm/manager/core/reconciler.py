@@ -180,6 +180,20 @@ class Reconciler:
         for failure in failures:
             self._quarantine.add_failure(failure.row, failure.error)
 
+    def reserved_resources(self, node_id: str) -> api.Resources | None:
+        """Return the CPUs and memory that the node's tasks have reserved.
+
+        Return None if the node is in quarantine, or if a new leader is still counting the tasks.
+        """
+        info = self._scheduler.nodes.get(node_id)
+        if info is None or self._unloaded is not None:
+            return None
+        capacity = info.node.description.resources
+        return api.Resources(
+            nano_cpus=capacity.nano_cpus - info.free_nano_cpus,
+            memory_bytes=capacity.memory_bytes - info.free_memory_bytes,
+        )
+
     def extend_deadlines(self, seconds: float) -> None:
         """Extend all heartbeat deadlines after this manager has stalled."""
         self.liveness.extend_deadlines(seconds)

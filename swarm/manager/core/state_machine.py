@@ -116,6 +116,11 @@ class ManagerCore:
             if raft_id == self.raft_id or peer.recent_active
         )
 
+    def reserved_resources(self, node_id: str) -> api.Resources | None:
+        """Return what the node's tasks have reserved, or None if this manager doesn't know."""
+        leadership = self._leadership
+        return leadership.reserved_resources(node_id) if leadership is not None else None
+
     def handle(self, event: ev.Event, now: float, now_ns: int) -> list[fx.Effect]:
         """Handle one event and return the effects to perform, in order."""
         return self.handle_all((event,), now, now_ns)

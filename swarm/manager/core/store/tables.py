@@ -122,6 +122,14 @@ class Tables(View):
         """Return the service's desired and running task counts, excluding nodes that are down."""
         return self._task_counts.task_count(service_id)
 
+    def count_unscheduled(self, service_id: str) -> int:
+        """Return how many of the service's desired tasks have no node."""
+        return self._task_counts.count_unscheduled(service_id)
+
+    def count_tasks_in(self, state: api.TaskState.ValueType) -> int:
+        """Return how many tasks of the whole cluster are in this state."""
+        return self._task_counts.by_state[state]
+
     def completed_slots(self, service_id: str, revision: int) -> int:
         """Return how many of a job's replicas have completed under the given revision."""
         return self._task_counts.completed_slots(service_id, revision)

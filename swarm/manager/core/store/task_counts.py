@@ -4,6 +4,7 @@ Tasks on a down node don't count, because their state is unknown. Updating a tas
 time. Updating a node's state is linear in the number of services on the node.
 """
 
+from collections import Counter
 from dataclasses import dataclass
 
 from swarm import api
@@ -34,9 +35,14 @@ class TaskCounts:
         self._nodes_up: set[str] = {""}
         # The number of completed tasks per replica, keyed by (service id, revision).
         self._complete: dict[tuple[str, int], dict[SlotKey, int]] = {}
+        # The number of stored tasks in each state. This count includes tasks on down nodes.
+        self.by_state = Counter[int]()
 
     def task_count(self, service_id: str) -> TaskCount:
         return self._by_service.get(service_id, NO_TASKS)
+
+    def count_unscheduled(self, service_id: str) -> int:
+        return self._by_node.get("", {}).get(service_id, NO_TASKS).wanted
 
     def completed_slots(self, service_id: str, revision: int) -> int:
         """Return how many of a job's replicas have completed under the given revision."""
@@ -48,6 +54,7 @@ class TaskCounts:
         for task, sign in ((old, -1), (new, +1)):
             if task is None:
                 continue
+            self.by_state[task.status.state] += sign
             if is_desired_running(task):
                 runs = task.status.state == api.TASK_STATE_RUNNING
                 self._add_task(task, _RUNS if runs else _WAITS, sign)

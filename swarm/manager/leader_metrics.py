@@ -1,0 +1,189 @@
+"""Measures each service, node and manager for Prometheus.
+
+Only the leader publishes these metrics, so that a sum doesn't count a service once per manager.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TypeVar
+
+from prometheus_client import Metric
+
+from swarm import api
+from swarm.daemon.metrics import Definition, MetricGroup
+from swarm.manager.api.requests import cooperative_iter
+from swarm.manager.core.scheduler.nodes import is_available
+from swarm.manager.core.store import Store, is_down
+from swarm.manager.manager import Manager
+from swarm.model.containers import is_container
+from swarm.model.modes import desired_tasks, is_job
+from swarm.model.stacks import stack_of
+from swarm.model.units import NANO_CPUS
+
+_Row = TypeVar("_Row")
+# A metric, the values of its labels, and its value.
+_Series = tuple[Definition, Sequence[str], float]
+
+# Measuring this many services or nodes takes about 2 ms.
+_ROWS_PER_TURN = 100
+_SERVICE_LABELS = ("service", "stack")
+# Two nodes can have the same hostname, for example after a machine was installed again.
+_NODE_LABELS = ("node", "node_id")
+
+LEADER_ONLY = MetricGroup("The leader only")
+_DESIRED = LEADER_ONLY.define(
+    "swarm_service_replicas_desired",
+    "gauge",
+    "Tasks that should run now. Finished jobs, exited containers and tasks that have succeeded "
+    "and won't be restarted don't count.",
+    _SERVICE_LABELS,
+)
+_RUNNING = LEADER_ONLY.define(
+    "swarm_service_replicas_running",
+    "gauge",
+    "Tasks that run on nodes that are up.",
+    _SERVICE_LABELS,
+)
+_UPDATE_STATE = LEADER_ONLY.define(
+    "swarm_service_update_state",
+    "gauge",
+    "Always 1. The state of the last update is none, updating, paused, completed, "
+    "rollback_started, rollback_paused or rollback_completed.",
+    (*_SERVICE_LABELS, "state"),
+)
+_WAITING = LEADER_ONLY.define(
+    "swarm_service_tasks_waiting", "gauge", "Tasks that have no node yet.", _SERVICE_LABELS
+)
+_FAILURES = LEADER_ONLY.define(
+    "swarm_service_task_failures_total",
+    "counter",
+    "Tasks that have failed or were rejected since this manager became the leader.",
+    _SERVICE_LABELS,
+)
+_NODE_UP = LEADER_ONLY.define(
+    "swarm_node_up", "gauge", "0 if the node is down, otherwise 1.", _NODE_LABELS
+)
+_SCHEDULABLE = LEADER_ONLY.define(
+    "swarm_node_schedulable",
+    "gauge",
+    "1 if the node is ready and neither paused nor drained, otherwise 0.",
+    _NODE_LABELS,
+)
+_CPU_CAPACITY = LEADER_ONLY.define(
+    "swarm_node_cpu_capacity", "gauge", "CPUs that tasks can reserve on the node.", _NODE_LABELS
+)
+_CPU_RESERVED = LEADER_ONLY.define(
+    "swarm_node_cpu_reserved", "gauge", "CPUs that the node's tasks have reserved.", _NODE_LABELS
+)
+_MEMORY_CAPACITY = LEADER_ONLY.define(
+    "swarm_node_memory_bytes_capacity",
+    "gauge",
+    "Memory that tasks can reserve on the node.",
+    _NODE_LABELS,
+)
+_MEMORY_RESERVED = LEADER_ONLY.define(
+    "swarm_node_memory_bytes_reserved",
+    "gauge",
+    "Memory that the node's tasks have reserved.",
+    _NODE_LABELS,
+)
+_PEER_REACHABLE = LEADER_ONLY.define(
+    "swarm_raft_peer_reachable",
+    "gauge",
+    "1 if the manager answers the leader, otherwise 0. Each manager that can vote has a series, "
+    "including the leader.",
+    _NODE_LABELS,
+)
+_PEER_BEHIND = LEADER_ONLY.define(
+    "swarm_raft_peer_behind_entries",
+    "gauge",
+    "Log entries that the manager has not confirmed yet.",
+    _NODE_LABELS,
+)
+
+
+class LeaderMetrics:
+    """The metrics of one term in which this manager is the leader."""
+
+    def __init__(self, manager: Manager) -> None:
+        self._manager = manager
+        self._failures_by_service_id = Counter[str]()
+
+    def count_failure(self, service_id: str) -> None:
+        """Count a failed task, unless its service has been removed."""
+        if self._manager.store.service(service_id) is not None:
+            self._failures_by_service_id[service_id] += 1
+
+    def forget_service(self, service_id: str) -> None:
+        self._failures_by_service_id.pop(service_id, None)
+
+    async def collect(self) -> list[Metric]:
+        """Return the current values. The event loop gets a turn every few milliseconds."""
+        store = self._manager.store
+        metrics = {known.name: known.with_series(()) for known in LEADER_ONLY.definitions}
+
+        async def measure(rows: Iterable[_Row], measure_row: Callable[[_Row], Iterator[_Series]]):
+            async for row in cooperative_iter(rows, _ROWS_PER_TURN):
+                for known, label_values, value in measure_row(row):
+                    labels = dict(zip(known.labels, label_values, strict=True))
+                    metrics[known.name].add_sample(known.name, labels, value)
+
+        await measure(store.members(), self._measure_member)
+        await measure(store.services(), self._measure_service)
+        await measure(store.nodes(), self._measure_node)
+        return list(metrics.values())
+
+    def _measure_member(self, member: api.Member) -> Iterator[_Series]:
+        raft = self._manager.core.consensus.node.status()
+        progress = raft.progress.get(member.raft_id)
+        if progress is None:
+            return  # The member was removed, or this manager no longer leads.
+        node = self._manager.store.node(member.node_id) or api.Node()
+        labels = (node.description.hostname, member.node_id)
+        yield _PEER_BEHIND, labels, raft.last_index - progress.match
+        if not member.learner:
+            reachable = self._manager.reachable_members() or frozenset[int]()
+            yield _PEER_REACHABLE, labels, member.raft_id in reachable
+
+    def _measure_service(self, service: api.Service) -> Iterator[_Series]:
+        store = self._manager.store
+        spec = store.spec(service.id, service.revision)
+        if spec is None:
+            return  # The service was removed during this scrape.
+        labels = (service.name, stack_of(spec.annotations.labels))
+        update_state = state_label(api.UpdateState.Name(service.update.state))
+        yield _DESIRED, labels, _count_desired(service, spec, store)
+        yield _RUNNING, labels, store.task_count(service.id).running
+        yield _UPDATE_STATE, (*labels, update_state), 1
+        yield _WAITING, labels, store.count_unscheduled(service.id)
+        yield _FAILURES, labels, self._failures_by_service_id[service.id]
+
+    def _measure_node(self, node: api.Node) -> Iterator[_Series]:
+        labels, capacity = (node.description.hostname, node.id), node.description.resources
+        yield _NODE_UP, labels, not is_down(node)
+        yield _SCHEDULABLE, labels, is_available(node)
+        yield _CPU_CAPACITY, labels, capacity.nano_cpus / NANO_CPUS
+        yield _MEMORY_CAPACITY, labels, capacity.memory_bytes
+        if (reserved := self._manager.core.reserved_resources(node.id)) is not None:
+            yield _CPU_RESERVED, labels, reserved.nano_cpus / NANO_CPUS
+            yield _MEMORY_RESERVED, labels, reserved.memory_bytes
+
+
+def state_label(enum_name: str) -> str:
+    """Return the label for a state's name in our messages, such as "down" for NODE_STATE_DOWN."""
+    return enum_name.partition("_STATE_")[2].lower()
+
+
+def _count_desired(service: api.Service, spec: api.ServiceSpec, store: Store) -> int:
+    """Return the number of tasks that should run now.
+
+    `service ls` keeps showing 0/1 for work that has ended as planned. That must not raise an alert.
+    """
+    wanted = store.task_count(service.id).wanted
+    if is_job(spec) or is_container(spec):
+        return wanted
+    desired = desired_tasks(spec, wanted)
+    if spec.task.restart.condition == api.RESTART_CONDITION_ANY:
+        return desired
+    unfinished = desired - store.completed_slots(service.id, service.task_revision)
+    return max(unfinished, min(wanted, desired))
