@@ -151,6 +151,8 @@ class Cluster:
     init: api.InitRequest = field(default_factory=api.InitRequest)
     # The Python module that the first node, the initial leader, runs as its daemon.
     leader_program: str = "swarm.node.main"
+    # If True, each daemon that is started serves metrics on its address.
+    metrics: bool = False
     folder: Path = field(init=False)
     nodes: list[NodeProcess] = field(init=False)
     # The address and tokens that additional nodes need to join.
@@ -218,6 +220,7 @@ class Cluster:
                 *("--state-dir", node.folder / "state", "--socket", node.socket),
                 *("--listen-addr", node.address, "--hostname", node.name),
                 *("--runtime", self.runtime),
+                *(("--metrics-addr", node.address) if self.metrics else ()),
             ],
             node.log,
             self.environment,

@@ -53,7 +53,7 @@ async def measure_ours(workload: Workload) -> None:
                 for system, stubs in _stubs_by_transport(channels).items():
                     create = partial(_run_creations, stubs)
                     await workload.measure(CREATIONS, clients, system, pids, create)
-                    update = partial(closed_loop, act=await _update_action(stubs))
+                    update = partial(closed_loop, act=await update_action(stubs))
                     await workload.measure(UPDATES, clients, system, pids, update)
             await workload.measure(PROPOSALS, clients, OURS, pids, partial(_run_proposals, leader))
 
@@ -112,7 +112,7 @@ async def _create_service(stub: ControlAsyncStub, name: str) -> api.ServiceView:
     return (await stub.CreateService(request, timeout=30)).service
 
 
-async def _update_action(stubs: list[ControlAsyncStub]) -> Act:
+async def update_action(stubs: list[ControlAsyncStub]) -> Act:
     """Return a function that updates a label on the calling client's own service."""
     run = secrets.token_hex(4)
     views = [await _create_service(stub, f"{run}-{number}") for number, stub in enumerate(stubs)]
