@@ -25,6 +25,7 @@ lint: venv docs  ## format, lint, types, import rules, documentation
 	$(BIN)/pyright --pythonpath $(BIN)/python
 	$(BIN)/lint-imports --no-cache
 	@$(BIN)/python deploy/commands_page.py --check
+	@$(BIN)/python deploy/metrics_page.py --check
 
 .PHONY: docs
 docs: venv  ## build the documentation site into .state/site; a broken link fails
@@ -37,6 +38,10 @@ pictures: venv  ## record the pictures of the README and the docs from real runs
 .PHONY: commands
 commands: venv  ## write docs/reference/commands from the help texts
 	$(BIN)/python deploy/commands_page.py
+
+.PHONY: metrics
+metrics: venv  ## write docs/reference/metrics.md from the definitions in the code
+	$(BIN)/python deploy/metrics_page.py
 
 .PHONY: test-long
 test-long:  ## the tests that take minutes: machines in namespaces, the guide word for word, whole stacks
@@ -99,6 +104,7 @@ bench:  ## measure beside Docker Swarm and etcd, as root: ROUNDS=N [OUT=folder f
 	$(BIN)/python -m benchmarks.failover --silent --rounds $(or $(ROUNDS),3) --worker-rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/silent.json)
 	$(BIN)/python -m benchmarks.restart $(if $(OUT),--json $(OUT)/restart.json)
 	$(BIN)/python -m benchmarks.snapshot --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/snapshot.json)
+	$(BIN)/python -m benchmarks.metrics $(if $(OUT),--json $(OUT)/metrics.json)
 	for part in speed delays scale; do \
 	  $(BIN)/python -m benchmarks.networks $$part --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/networks-$$part.json) || exit; \
 	done
