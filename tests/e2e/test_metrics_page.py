@@ -336,7 +336,7 @@ def test_page_outlives_a_killed_agent(cluster: Cluster) -> None:
         return None if page.value("swarm_agent_up") else page
 
     page = until(kill_and_fetch)
-    assert page.value("swarm_node_manager") == 1
+    assert page.value("swarm_raft_term") >= 1
     assert not page.of_service("plain")
     until(lambda: cluster.page("manager-2").of_service("plain"), 60)
 
