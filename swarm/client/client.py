@@ -129,6 +129,10 @@ class Services(Collection[api.ServiceView]):
 
         return retry_on_conflict(attempt)
 
+    def remove(self, reference: str, *, check_index: int | None = None) -> None:
+        """Remove a service, unless its spec changed after the store version `check_index`."""
+        self._call("RemoveService", reference=reference, check_index=check_index)
+
     def history(self, reference: str) -> api.ServiceHistoryResponse:
         return self._call("ServiceHistory", reference=reference)
 

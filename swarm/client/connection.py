@@ -102,6 +102,7 @@ class Connection:
         self._deadline_s = deadline_s
         self._attempt_s = attempt_s
         self._short_lived = short_lived
+        self._acts_for = ""
         self._stubs: dict[int, Stubs] = {}
         self._current = 0
         self._answered = False
@@ -119,18 +120,20 @@ class Connection:
         for stubs in list(self._stubs.values()):
             stubs.channel.close()
 
-    def clone(self) -> Self:
+    def clone(self, endpoints: Sequence[Endpoint] = (), *, acts_for: str = "") -> Self:
         """Return a copy of this client that can be closed independently.
 
-        The copy opens its own channels, starting with the manager that last responded.
+        The copy opens its own channels, to `endpoints` if they are given. Otherwise it starts with
+        the manager that last responded. Managers record `acts_for` as an author of its changes.
         """
         other = type(self)(
-            self.endpoints,
+            endpoints or self.endpoints,
             self._certificates,
             deadline_s=self._deadline_s,
-            short_lived=self._short_lived,
+            short_lived=self._short_lived and not acts_for,
         )
-        other._current = self._current  # noqa: SLF001 - same class
+        other._current = 0 if endpoints else self._current  # noqa: SLF001 - same class
+        other._acts_for = acts_for or self._acts_for  # noqa: SLF001
         return other
 
     def call(
@@ -260,14 +263,14 @@ class Connection:
         from swarm.client.channels.full import FullChannel
 
         if endpoint.is_unix:
-            return FullChannel(endpoint.target)
+            return FullChannel(endpoint.target, acts_for=self._acts_for)
         if self._certificates is None:
             raise UnusableEndpointError(
                 f"Connecting to {endpoint.name} needs a certificate. Create one on a manager with "
                 "`swarmctl cert create`, copy the folder here, and set SWARM_CERT_PATH to it."
             )
         try:
-            return FullChannel(endpoint.target, self._certificates.read())
+            return FullChannel(endpoint.target, self._certificates.read(), self._acts_for)
         except SwarmError as error:
             raise UnusableEndpointError(error.message) from error
 

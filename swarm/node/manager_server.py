@@ -97,6 +97,7 @@ class ManagerServer:
         self.control = ControlApi(
             self.manager,
             self.forwarding,
+            open_channel=self._open_channel,
             logs=self._logs,
             attached=self._attached,
             image_nodes=self._image_nodes,

@@ -14,6 +14,7 @@ from swarm.api.v1 import cluster_pb2 as _cluster_pb2
 from swarm.api.v1 import config_pb2 as _config_pb2
 from swarm.api.v1 import image_pb2 as _image_pb2
 from swarm.api.v1 import logs_pb2 as _logs_pb2
+from swarm.api.v1 import managers_pb2 as _managers_pb2
 from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import node_pb2 as _node_pb2
 from swarm.api.v1 import secret_pb2 as _secret_pb2
@@ -287,6 +288,85 @@ class GetClusterResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetClusterResponse: _TypeAlias = GetClusterResponse  # noqa: Y015
+
+@_typing.final
+class ManagerHealth(_message.Message):
+    """One manager, as the manager that serves WatchManagers sees it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    HOSTNAME_FIELD_NUMBER: _builtins.int
+    VOTER_FIELD_NUMBER: _builtins.int
+    REACHABLE_FIELD_NUMBER: _builtins.int
+    RAFT_FIELD_NUMBER: _builtins.int
+    SILENT_FOR_NS_FIELD_NUMBER: _builtins.int
+    node_id: _builtins.str
+    hostname: _builtins.str
+    voter: _builtins.bool
+    reachable: _builtins.bool
+    silent_for_ns: _builtins.int
+    """The time since that answer, or else since the stream began."""
+    @_builtins.property
+    def raft(self) -> _managers_pb2.RaftStatus:
+        """The manager's last answer. Unset if it hasn't answered since the stream began."""
+
+    def __init__(
+        self,
+        *,
+        node_id: _builtins.str = ...,
+        hostname: _builtins.str = ...,
+        voter: _builtins.bool = ...,
+        reachable: _builtins.bool = ...,
+        raft: _managers_pb2.RaftStatus | None = ...,
+        silent_for_ns: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["raft", b"raft"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostname", b"hostname", "node_id", b"node_id", "raft", b"raft", "reachable", b"reachable", "silent_for_ns", b"silent_for_ns", "voter", b"voter"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ManagerHealth: _TypeAlias = ManagerHealth  # noqa: Y015
+
+@_typing.final
+class WatchManagersRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WatchManagersRequest: _TypeAlias = WatchManagersRequest  # noqa: Y015
+
+@_typing.final
+class WatchManagersResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MANAGERS_FIELD_NUMBER: _builtins.int
+    LEADER_NODE_ID_FIELD_NUMBER: _builtins.int
+    leader_node_id: _builtins.str
+    """Empty if the manager that serves the stream knows of no leader."""
+    @_builtins.property
+    def managers(self) -> _containers.RepeatedCompositeFieldContainer[Global___ManagerHealth]: ...
+    def __init__(
+        self,
+        *,
+        managers: _abc.Iterable[Global___ManagerHealth] | None = ...,
+        leader_node_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader_node_id", b"leader_node_id", "managers", b"managers"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WatchManagersResponse: _TypeAlias = WatchManagersResponse  # noqa: Y015
 
 @_typing.final
 class JoinTokensRequest(_message.Message):
@@ -961,19 +1041,25 @@ class RemoveServiceRequest(_message.Message):
 
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     REFERENCE_FIELD_NUMBER: _builtins.int
+    CHECK_INDEX_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     reference: _builtins.str
+    check_index: _builtins.int
+    """The removal is rejected if the spec changed after this store version."""
     def __init__(
         self,
         *,
         request_id: _builtins.str = ...,
         reference: _builtins.str = ...,
+        check_index: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["reference", b"reference", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "reference", b"reference", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__check_index: _TypeAlias = _typing.Literal["check_index"]  # noqa: Y015
+    _WhichOneofArgType__check_index: _TypeAlias = _typing.Literal["_check_index", b"_check_index"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__check_index) -> _WhichOneofReturnType__check_index | None: ...
 
 Global___RemoveServiceRequest: _TypeAlias = RemoveServiceRequest  # noqa: Y015
 

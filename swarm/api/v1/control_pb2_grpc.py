@@ -49,6 +49,11 @@ class ControlStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.UpdateClusterRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.UpdateClusterResponse.FromString,
                 _registered_method=True)
+        self.WatchManagers = channel.unary_stream(
+                '/swarm.api.v1.Control/WatchManagers',
+                request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.WatchManagersRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.WatchManagersResponse.FromString,
+                _registered_method=True)
         self.JoinTokens = channel.unary_unary(
                 '/swarm.api.v1.Control/JoinTokens',
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.JoinTokensRequest.SerializeToString,
@@ -382,6 +387,13 @@ class ControlServicer:
 
     def UpdateCluster(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def WatchManagers(self, request, context):
+        """Reports on all managers once a second, and immediately after an election. It needs no leader.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -791,6 +803,11 @@ def add_ControlServicer_to_server(servicer, server):
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.UpdateClusterRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.UpdateClusterResponse.SerializeToString,
             ),
+            'WatchManagers': grpc.unary_stream_rpc_method_handler(
+                    servicer.WatchManagers,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.WatchManagersRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.WatchManagersResponse.SerializeToString,
+            ),
             'JoinTokens': grpc.unary_unary_rpc_method_handler(
                     servicer.JoinTokens,
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.JoinTokensRequest.FromString,
@@ -1166,6 +1183,33 @@ class Control:
             '/swarm.api.v1.Control/UpdateCluster',
             swarm_dot_api_dot_v1_dot_control__pb2.UpdateClusterRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_control__pb2.UpdateClusterResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def WatchManagers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/swarm.api.v1.Control/WatchManagers',
+            swarm_dot_api_dot_v1_dot_control__pb2.WatchManagersRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_control__pb2.WatchManagersResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -40,6 +40,8 @@ class ControlStub:
     def __new__(cls, channel: _aio.Channel) -> ControlAsyncStub: ...
     GetCluster: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetClusterRequest, _control_pb2.GetClusterResponse]
     UpdateCluster: _grpc.UnaryUnaryMultiCallable[_control_pb2.UpdateClusterRequest, _control_pb2.UpdateClusterResponse]
+    WatchManagers: _grpc.UnaryStreamMultiCallable[_control_pb2.WatchManagersRequest, _control_pb2.WatchManagersResponse]
+    """Reports on all managers once a second, and immediately after an election. It needs no leader."""
     JoinTokens: _grpc.UnaryUnaryMultiCallable[_control_pb2.JoinTokensRequest, _control_pb2.JoinTokensResponse]
     UnlockKey: _grpc.UnaryUnaryMultiCallable[_control_pb2.UnlockKeyRequest, _control_pb2.UnlockKeyResponse]
     CreateAdminCertificate: _grpc.UnaryUnaryMultiCallable[_control_pb2.CreateAdminCertificateRequest, _control_pb2.CreateAdminCertificateResponse]
@@ -119,6 +121,8 @@ class ControlAsyncStub(ControlStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetCluster: _aio.UnaryUnaryMultiCallable[_control_pb2.GetClusterRequest, _control_pb2.GetClusterResponse]  # type: ignore[assignment]
     UpdateCluster: _aio.UnaryUnaryMultiCallable[_control_pb2.UpdateClusterRequest, _control_pb2.UpdateClusterResponse]  # type: ignore[assignment]
+    WatchManagers: _aio.UnaryStreamMultiCallable[_control_pb2.WatchManagersRequest, _control_pb2.WatchManagersResponse]  # type: ignore[assignment]
+    """Reports on all managers once a second, and immediately after an election. It needs no leader."""
     JoinTokens: _aio.UnaryUnaryMultiCallable[_control_pb2.JoinTokensRequest, _control_pb2.JoinTokensResponse]  # type: ignore[assignment]
     UnlockKey: _aio.UnaryUnaryMultiCallable[_control_pb2.UnlockKeyRequest, _control_pb2.UnlockKeyResponse]  # type: ignore[assignment]
     CreateAdminCertificate: _aio.UnaryUnaryMultiCallable[_control_pb2.CreateAdminCertificateRequest, _control_pb2.CreateAdminCertificateResponse]  # type: ignore[assignment]
@@ -207,6 +211,14 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.UpdateClusterRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.UpdateClusterResponse, _abc.Awaitable[_control_pb2.UpdateClusterResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def WatchManagers(
+        self,
+        request: _control_pb2.WatchManagersRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_control_pb2.WatchManagersResponse], _abc.AsyncIterator[_control_pb2.WatchManagersResponse]]:
+        """Reports on all managers once a second, and immediately after an election. It needs no leader."""
 
     @_abc_1.abstractmethod
     def JoinTokens(

@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from swarm.api.v1 import dispatcher_pb2 as _dispatcher_pb2
 from swarm.api.v1 import node_pb2 as _node_pb2
 import builtins as _builtins
@@ -19,6 +20,29 @@ else:
     from typing_extensions import TypeAlias as _TypeAlias, Never as _Never
 
 DESCRIPTOR: _descriptor.FileDescriptor
+
+class _RaftRole:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _RaftRoleEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RaftRole.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    RAFT_ROLE_UNKNOWN: _RaftRole.ValueType  # 0
+    RAFT_ROLE_FOLLOWER: _RaftRole.ValueType  # 1
+    RAFT_ROLE_CANDIDATE: _RaftRole.ValueType  # 2
+    RAFT_ROLE_LEADER: _RaftRole.ValueType  # 3
+    RAFT_ROLE_LEARNER: _RaftRole.ValueType  # 4
+    """A learner copies the log, but has no vote yet."""
+
+class RaftRole(_RaftRole, metaclass=_RaftRoleEnumTypeWrapper): ...
+
+RAFT_ROLE_UNKNOWN: RaftRole.ValueType  # 0
+RAFT_ROLE_FOLLOWER: RaftRole.ValueType  # 1
+RAFT_ROLE_CANDIDATE: RaftRole.ValueType  # 2
+RAFT_ROLE_LEADER: RaftRole.ValueType  # 3
+RAFT_ROLE_LEARNER: RaftRole.ValueType  # 4
+"""A learner copies the log, but has no vote yet."""
+Global___RaftRole: _TypeAlias = RaftRole  # noqa: Y015
 
 @_typing.final
 class JoinRaftRequest(_message.Message):
@@ -175,3 +199,52 @@ class RelaySummary(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RelaySummary: _TypeAlias = RelaySummary  # noqa: Y015
+
+@_typing.final
+class RaftStatusRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RaftStatusRequest: _TypeAlias = RaftStatusRequest  # noqa: Y015
+
+@_typing.final
+class RaftStatus(_message.Message):
+    """A manager's own view of its place in the Raft group. It is never stored."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ROLE_FIELD_NUMBER: _builtins.int
+    TERM_FIELD_NUMBER: _builtins.int
+    COMMIT_INDEX_FIELD_NUMBER: _builtins.int
+    APPLIED_INDEX_FIELD_NUMBER: _builtins.int
+    LOG_BYTES_FIELD_NUMBER: _builtins.int
+    role: Global___RaftRole.ValueType
+    term: _builtins.int
+    commit_index: _builtins.int
+    applied_index: _builtins.int
+    log_bytes: _builtins.int
+    """The size of the entries that the manager has kept since it last compacted its log."""
+    def __init__(
+        self,
+        *,
+        role: Global___RaftRole.ValueType = ...,
+        term: _builtins.int = ...,
+        commit_index: _builtins.int = ...,
+        applied_index: _builtins.int = ...,
+        log_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "commit_index", b"commit_index", "log_bytes", b"log_bytes", "role", b"role", "term", b"term"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RaftStatus: _TypeAlias = RaftStatus  # noqa: Y015

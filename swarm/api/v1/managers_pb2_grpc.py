@@ -36,6 +36,11 @@ class ManagersStub:
         Args:
             channel: A grpc.Channel.
         """
+        self.GetRaftStatus = channel.unary_unary(
+                '/swarm.api.v1.Managers/GetRaftStatus',
+                request_serializer=swarm_dot_api_dot_v1_dot_managers__pb2.RaftStatusRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_managers__pb2.RaftStatus.FromString,
+                _registered_method=True)
         self.JoinRaft = channel.unary_unary(
                 '/swarm.api.v1.Managers/JoinRaft',
                 request_serializer=swarm_dot_api_dot_v1_dot_managers__pb2.JoinRaftRequest.SerializeToString,
@@ -60,6 +65,12 @@ class ManagersStub:
 
 class ManagersServicer:
     """Missing associated documentation comment in .proto file."""
+
+    def GetRaftStatus(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
 
     def JoinRaft(self, request, context):
         """Adds the calling node as a learner with a new Raft id. Only the leader accepts this call.
@@ -92,6 +103,11 @@ class ManagersServicer:
 
 def add_ManagersServicer_to_server(servicer, server):
     rpc_method_handlers = {
+            'GetRaftStatus': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetRaftStatus,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_managers__pb2.RaftStatusRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_managers__pb2.RaftStatus.SerializeToString,
+            ),
             'JoinRaft': grpc.unary_unary_rpc_method_handler(
                     servicer.JoinRaft,
                     request_deserializer=swarm_dot_api_dot_v1_dot_managers__pb2.JoinRaftRequest.FromString,
@@ -122,6 +138,33 @@ def add_ManagersServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class Managers:
     """Missing associated documentation comment in .proto file."""
+
+    @staticmethod
+    def GetRaftStatus(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Managers/GetRaftStatus',
+            swarm_dot_api_dot_v1_dot_managers__pb2.RaftStatusRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_managers__pb2.RaftStatus.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
 
     @staticmethod
     def JoinRaft(request,

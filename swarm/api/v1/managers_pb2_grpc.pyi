@@ -33,6 +33,7 @@ class ManagersStub:
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> ManagersAsyncStub: ...
+    GetRaftStatus: _grpc.UnaryUnaryMultiCallable[_managers_pb2.RaftStatusRequest, _managers_pb2.RaftStatus]
     JoinRaft: _grpc.UnaryUnaryMultiCallable[_managers_pb2.JoinRaftRequest, _managers_pb2.JoinRaftResponse]
     """Adds the calling node as a learner with a new Raft id. Only the leader accepts this call."""
     Relay: _grpc.StreamUnaryMultiCallable[_managers_pb2.RelayBatch, _managers_pb2.RelaySummary]
@@ -46,6 +47,7 @@ class ManagersStub:
 @_typing.type_check_only
 class ManagersAsyncStub(ManagersStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
+    GetRaftStatus: _aio.UnaryUnaryMultiCallable[_managers_pb2.RaftStatusRequest, _managers_pb2.RaftStatus]  # type: ignore[assignment]
     JoinRaft: _aio.UnaryUnaryMultiCallable[_managers_pb2.JoinRaftRequest, _managers_pb2.JoinRaftResponse]  # type: ignore[assignment]
     """Adds the calling node as a learner with a new Raft id. Only the leader accepts this call."""
     Relay: _aio.StreamUnaryMultiCallable[_managers_pb2.RelayBatch, _managers_pb2.RelaySummary]  # type: ignore[assignment]
@@ -57,6 +59,13 @@ class ManagersAsyncStub(ManagersStub):
     """
 
 class ManagersServicer(metaclass=_abc_1.ABCMeta):
+    @_abc_1.abstractmethod
+    def GetRaftStatus(
+        self,
+        request: _managers_pb2.RaftStatusRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_managers_pb2.RaftStatus, _abc.Awaitable[_managers_pb2.RaftStatus]]: ...
+
     @_abc_1.abstractmethod
     def JoinRaft(
         self,

@@ -13,6 +13,7 @@ from google.protobuf.message import Message
 
 from swarm.client.channels import CallError, StatusCode, parse_response, path_of
 from swarm.daemon.keepalive import CHANNEL_KEEPALIVE
+from swarm.model.acting import ACTS_FOR
 
 _OPTIONS = (
     ("grpc.initial_reconnect_backoff_ms", 100),
@@ -30,9 +31,13 @@ class FullChannel:
     """A Channel to `target`.
 
     `tls` holds the root certificate, the private key and the client's certificate as PEM.
+    `acts_for` names the person on whose behalf all calls are made.
     """
 
-    def __init__(self, target: str, tls: tuple[bytes, bytes, bytes] | None = None) -> None:
+    def __init__(
+        self, target: str, tls: tuple[bytes, bytes, bytes] | None = None, acts_for: str = ""
+    ) -> None:
+        self._metadata = ((ACTS_FOR, acts_for),) if acts_for else None
         if tls is None:
             self._channel = grpc.insecure_channel(target, options=_OPTIONS)
         else:
@@ -45,7 +50,7 @@ class FullChannel:
         prepare = getattr(self._channel, f"{requests}_{responses}")
         send = prepare(path_of(method), _serialize, partial(parse_response, method))
         with _translate_errors():
-            response = send(request, timeout)
+            response = send(request, timeout, self._metadata)
         return _translate_stream(response) if method.server_streaming else response
 
     def close(self) -> None:

@@ -10,6 +10,7 @@ from typing import Final
 import grpc.aio
 
 from swarm.api.v1.control_pb2 import DESCRIPTOR
+from swarm.model.acting import ACTS_FOR, is_valid_name
 from swarm.security import roles
 from swarm.security.certificates import Role
 from swarm.security.errors import AccessDenied
@@ -27,6 +28,7 @@ STREAMED_METHODS: Final = frozenset(method.name for method in _METHODS if method
 ALLOWED: Final[Mapping[str, Collection[Role]]] = {
     "/swarm.api.v1.Raft/Stream": _MANAGERS,
     "/swarm.api.v1.Raft/SendSnapshot": _MANAGERS,
+    "/swarm.api.v1.Managers/GetRaftStatus": _MANAGERS,
     "/swarm.api.v1.Managers/JoinRaft": _MANAGERS,
     "/swarm.api.v1.Managers/Relay": _MANAGERS,
     "/swarm.api.v1.Managers/Logs": _MANAGERS,
@@ -51,6 +53,7 @@ ALLOWED: Final[Mapping[str, Collection[Role]]] = {
         _CONTROL + name: _USERS
         for name in ("Backup", "Attach", "ReadFiles", "WriteFiles", "ListProcesses")
     },
+    _CONTROL + "WatchManagers": _USERS,
     # Only managers may register an image. They do so once the image is stored on their own node.
     _CONTROL + "RegisterImages": _MANAGERS,
     # The registry subprocess requests its TLS certificate from the manager on the same node.
@@ -75,7 +78,10 @@ def caller_of(context: "grpc.aio.ServicerContext[object, object]") -> roles.Call
 
 
 def who_of(context: "grpc.aio.ServicerContext[object, object]") -> tuple[str, bool]:
-    """Return the user who made the call, and whether another manager forwarded it."""
+    """Return the user who made the call, and whether another manager forwarded it.
+
+    If the user acts for somebody else, both are named, as in "uid 998 for anna".
+    """
     caller = caller_of(context)
     metadata = dict(context.invocation_metadata() or ())
     forwarded_for = metadata.get(FORWARDED_FOR)
@@ -83,7 +89,10 @@ def who_of(context: "grpc.aio.ServicerContext[object, object]") -> tuple[str, bo
         if not forwarded_for:
             raise AccessDenied("a manager calls the control API only to pass a request on")
         return str(forwarded_for), True
-    return caller.who, False
+    acts_for = str(metadata.get(ACTS_FOR, ""))
+    if acts_for and not is_valid_name(acts_for):
+        raise AccessDenied(f"The header {ACTS_FOR} must hold a short name without spaces.")
+    return f"{caller.who} for {acts_for}" if acts_for else caller.who, False
 
 
 def check_certificates(

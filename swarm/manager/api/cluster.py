@@ -1,21 +1,29 @@
 """Control API methods for cluster settings, join tokens, unlock key and admin certificates."""
 
 import time
+from collections.abc import AsyncIterator
+from contextlib import aclosing
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from swarm import api
+from swarm.manager.api.forwarding import OpenChannel
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.join import manager_addresses
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.api.views import cluster_view
 from swarm.manager.core.validate import InvalidRequest, cluster
+from swarm.manager.health import watch_managers
 from swarm.security.certificates import KeyPair, issue_admin_certificate, node_id_of
 from swarm.security.errors import SecurityError
 from swarm.security.key_lock import generate_unlock_key
 from swarm.security.tokens import generate_token
 
 
+@dataclass
 class ClusterMethods(ControlRequests):
+    open_channel: OpenChannel
+
     async def GetCluster(
         self, request: api.GetClusterRequest, context: Context
     ) -> api.GetClusterResponse:
@@ -23,6 +31,13 @@ class ClusterMethods(ControlRequests):
         return api.GetClusterResponse(
             cluster=cluster_view(self.require_cluster(), self.manager.core)
         )
+
+    async def WatchManagers(
+        self, request: api.WatchManagersRequest, context: Context
+    ) -> AsyncIterator[api.WatchManagersResponse]:
+        async with aclosing(watch_managers(self.manager, self.open_channel)) as reports:
+            async for report in reports:
+                yield report
 
     @on_leader
     async def UpdateCluster(

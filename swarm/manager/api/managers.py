@@ -8,6 +8,7 @@ from swarm.api.v1.managers_pb2_grpc import ManagersServicer
 from swarm.manager.api.authorization import caller_of
 from swarm.manager.api.interceptor import Context
 from swarm.manager.attach import AttachBroker
+from swarm.manager.health import raft_status
 from swarm.manager.logs import LogBroker
 from swarm.manager.manager import Manager, Unavailable
 
@@ -20,6 +21,11 @@ class ManagersApi(ManagersServicer):
         self._manager = manager
         self._logs = logs
         self._attached = attached
+
+    async def GetRaftStatus(
+        self, request: api.RaftStatusRequest, context: Context
+    ) -> api.RaftStatus:  # type: ignore[override]
+        return raft_status(self._manager)
 
     async def JoinRaft(
         self, request: api.JoinRaftRequest, context: Context

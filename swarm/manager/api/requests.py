@@ -76,17 +76,29 @@ class ControlRequests:
         await self.commit(request_id, lambda: build(requests.RequestIds(request_id)))
         return requests.RequestIds(request_id).new()
 
-    async def remove_object(self, row_type: type[StoreObject], request: _Removal, who: str) -> str:
+    async def remove_object(
+        self,
+        row_type: type[StoreObject],
+        request: _Removal,
+        who: str,
+        check: Callable[[str], StoreObject] | None = None,
+    ) -> str:
         """Remove an object and return its id.
 
-        If an earlier attempt has already removed it, return `request.reference` instead.
+        If an earlier attempt has already removed it, return `request.reference` instead. `check`
+        gets the id and returns the object, or raises InvalidRequest to prevent the removal.
         """
         if self.is_done(request.request_id):
             return request.reference
         key = resolve.find_object(self.store, row_type, request.reference).id
-        await self.commit(
-            request.request_id, lambda: objects.remove(self.store, row_type, key, who)
-        )
+
+        def build() -> api.Transaction:
+            transaction = objects.remove(self.store, row_type, key, who)
+            if check is not None:
+                transaction.changes[0].expected_version = check(key).meta.version
+            return transaction
+
+        await self.commit(request.request_id, build)
         return key
 
     async def read_object(self, row_type: type[Row], reference: str, context: Context) -> Row:

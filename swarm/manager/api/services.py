@@ -96,7 +96,11 @@ class ServiceMethods(ControlRequests):
     async def RemoveService(
         self, request: api.RemoveServiceRequest, who: str
     ) -> api.RemoveServiceResponse:
-        key = await self.remove_object(api.Service, request, who)
+        def check_index(key: str) -> api.Service:
+            return service.check_version(self.store, key, 0, request.check_index)
+
+        check = check_index if request.HasField("check_index") else None
+        key = await self.remove_object(api.Service, request, who, check)
         return api.RemoveServiceResponse(service_id=key)
 
     def _current_view(self, service_id: str) -> api.ServiceView:
