@@ -26,6 +26,7 @@ lint: venv docs  ## format, lint, types, import rules, documentation
 	$(BIN)/lint-imports --no-cache
 	@$(BIN)/python deploy/commands_page.py --check
 	@$(BIN)/python deploy/metrics_page.py --check
+	@$(BIN)/python deploy/ui/vendor.py --check
 
 .PHONY: docs
 docs: venv  ## build the documentation site into .state/site; a broken link fails
@@ -42,6 +43,10 @@ commands: venv  ## write docs/reference/commands from the help texts
 .PHONY: metrics
 metrics: venv  ## write docs/reference/metrics.md from the definitions in the code
 	$(BIN)/python deploy/metrics_page.py
+
+.PHONY: ui-vendor
+ui-vendor: venv  ## copy the dashboard's libraries from their lock file, and format its JavaScript
+	$(BIN)/python deploy/ui/vendor.py
 
 .PHONY: test-long
 test-long:  ## the tests that take minutes: machines in namespaces, the guide word for word, whole stacks
@@ -105,6 +110,7 @@ bench:  ## measure beside Docker Swarm and etcd, as root: ROUNDS=N [OUT=folder f
 	$(BIN)/python -m benchmarks.restart $(if $(OUT),--json $(OUT)/restart.json)
 	$(BIN)/python -m benchmarks.snapshot --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/snapshot.json)
 	$(BIN)/python -m benchmarks.metrics $(if $(OUT),--json $(OUT)/metrics.json)
+	$(BIN)/python -m benchmarks.dashboard $(if $(OUT),--json $(OUT)/dashboard.json)
 	for part in speed delays scale; do \
 	  $(BIN)/python -m benchmarks.networks $$part --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/networks-$$part.json) || exit; \
 	done

@@ -191,8 +191,9 @@ write_files() {
     [ -e "$root/etc/swarm/swarmd.toml" ] || put /etc/swarm/swarmd.toml 0644 <"$here/swarmd.toml"
     link "$venv/bin/swarmd" /usr/local/bin/swarmd
     link "$venv/bin/swarmctl" /usr/local/bin/swarmctl
-    put_text /usr/local/lib/systemd/system/swarmd.service \
-        "$(sed "s|/opt/swarm/|$venv/|" "$here/systemd/swarmd.service")"
+    for unit in swarmd.service swarm-ui.service; do
+        put_text "/usr/local/lib/systemd/system/$unit" "$(sed "s|/opt/swarm/|$venv/|" "$here/systemd/$unit")"
+    done
     put_text /usr/local/share/bash-completion/completions/swarmctl "$(completion bash)"
     put_text /usr/local/share/zsh/site-functions/_swarmctl "$(completion zsh)"
     put_text /usr/local/share/fish/vendor_completions.d/swarmctl.fish "$(completion fish)"

@@ -57,7 +57,10 @@ if [ -z "$root" ] && [ -x /usr/local/bin/swarmctl ]; then
     swarmctl() { /usr/local/bin/swarmctl "$@"; }
     leave || fail "This node can't leave its cluster (see above). Fix that, or use --force."
     if [ -d /run/systemd/system ]; then
-        systemctl disable -q --now swarm-docker-api swarmd 2>/dev/null || true
+        # One command for each unit, because a unit that is missing would fail the others too.
+        for unit in swarm-docker-api swarm-ui swarmd; do
+            systemctl disable -q --now "$unit" 2>/dev/null || true
+        done
     fi
     stop_in_background
     remove_tasks || [ -n "$force" ] || fail "Some tasks could not be removed (see above). Try again, or use --force."
@@ -66,6 +69,7 @@ fi
 rm -f "$root/usr/local/bin/swarmd" "$root/usr/local/bin/swarmctl" \
     "$root/usr/local/lib/systemd/system/swarmd.service" \
     "$root/usr/local/lib/systemd/system/swarm-docker-api.service" \
+    "$root/usr/local/lib/systemd/system/swarm-ui.service" \
     "$root/usr/local/lib/sysusers.d/swarm.conf" \
     "$root/usr/local/share/bash-completion/completions/swarmctl" \
     "$root/usr/local/share/zsh/site-functions/_swarmctl" \

@@ -65,7 +65,7 @@ def _revision_rows(answer: api.ServiceHistoryResponse) -> list[dict[str, object]
                 "Current": row.revision == answer.service.revision,
                 "CreatedAt": rfc3339_nano(at_ns),
                 "CreatedSince": time_ago(at_ns),
-                "CreatedBy": _author_of(row),
+                "CreatedBy": author_of(row),
                 "Changes": _describe_changes(row, earlier),
             }
         )
@@ -73,7 +73,8 @@ def _revision_rows(answer: api.ServiceHistoryResponse) -> list[dict[str, object]
     return rows[::-1]
 
 
-def _author_of(row: api.ServiceRevision) -> str:
+def author_of(row: api.ServiceRevision) -> str:
+    """Return who wrote the revision, in words for the user."""
     return "swarm (automatic rollback)" if row.who == "reconciler" else row.who
 
 

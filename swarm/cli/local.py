@@ -82,6 +82,7 @@ def up(
         )
     option = f" --dir {shlex.quote(folder)}" if folder else ""
     click.echo(f'To use it: eval "$(swarmctl local env{option})"')
+    click.echo("To watch it in your browser, then run: swarmctl ui")
     click.echo(f"To remove it:  swarmctl local down{option}")
 
 

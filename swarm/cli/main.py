@@ -71,6 +71,7 @@ _VERBS = (
         "Save one or more images to a tar archive (streamed to STDOUT by default)",
     ),
     lazy_verb("tag", "image.group:tag", "Create a tag TARGET_IMAGE that refers to SOURCE_IMAGE"),
+    lazy_verb("ui", "cluster.ui:ui", "Watch and change the cluster in your browser"),
     lazy_verb("version", "cluster.system:version", "Show the Swarm version information"),
     *(verb for verb in CONTAINER_VERBS if verb.name not in ("inspect", "ls", "prune", "rm")),
 )

@@ -28,6 +28,7 @@ _GONE_TIMEOUT_S = 10.0
 _PID_FILE = "swarmd.pid"
 _LAST_LINES = 3
 _RELAY = b"swarm/worker/socket_relay.py"
+_DASHBOARD = ("swarm.cli", "ui", "--no-browser")
 _FATAL = "Fatal Python error"
 
 
@@ -74,6 +75,26 @@ def start(node: LocalNode, cluster: LocalCluster) -> None:
         )
     _children[node.state_dir] = _Child(process, log_start)
     _write_pid_file(node, process.pid)
+
+
+def start_dashboard(cluster: LocalCluster) -> str:
+    """Start the dashboard in the background and return its link, or raise LocalError."""
+    process = subprocess.Popen(
+        [sys.executable, "-P", "-m", *_DASHBOARD],
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.DEVNULL,
+        cwd=cluster.folder,
+        env={**os.environ, "SWARM_HOST": ",".join(cluster.hosts)},
+        start_new_session=True,
+        text=True,
+    )
+    assert process.stdout is not None
+    with process.stdout:
+        link = process.stdout.readline().strip()
+    if not link:
+        raise LocalError("The dashboard didn't start. Run `swarmctl ui` to see why.")
+    return link
 
 
 def _daemon_environment(cluster: LocalCluster) -> dict[str, str]:
@@ -159,7 +180,8 @@ def find_orphans(folder: Path) -> set[ProcessId]:
     """Find daemons in `folder` by their command line.
 
     This catches daemons that have no PID file because `local up` was killed while starting them. It
-    also catches the processes that relay the Docker socket to tasks, which outlive their daemons.
+    also catches the processes that relay the Docker socket to tasks, which outlive their daemons,
+    and the dashboard that `start_dashboard` has started.
     """
     mark = os.fsencode(folder) + b"/"
     found: set[int] = set()
@@ -174,6 +196,8 @@ def _state_dir_of(pid: int) -> bytes:
     words = _read_cmdline(pid)
     if len(words) > 3 and words[-4].endswith(_RELAY):
         return words[-3]
+    if tuple(map(os.fsdecode, words[3:-1])) == _DASHBOARD:
+        return os.fsencode(Path(f"/proc/{pid}/cwd").readlink()) + b"/"
     if b"swarm.node.main" not in words or b"--state-dir" not in words[:-1]:
         return b""
     return words[words.index(b"--state-dir") + 1]

@@ -19,7 +19,7 @@ from typing import NoReturn
 
 from swarm.client import SwarmError
 from swarm.local import cluster as clusters
-from swarm.local import members
+from swarm.local import members, processes
 from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster
 from swarm.local.stage import Stage, port_flag
@@ -62,10 +62,11 @@ def _run_quickstart(folder: Path, runtime: str) -> None:
         cluster = clusters.up(folder, _MANAGERS, _WORKERS, chosen, _say)
         with members.connect(cluster) as client:
             url = _run_demo(Stage(cluster, client, _say))
+        dashboard_link = processes.start_dashboard(cluster)
     except BaseException:
         clusters.clear(folder)
         raise
-    _print_next_steps(cluster, url)
+    _print_next_steps(cluster, url, dashboard_link)
 
 
 def _best_runtime(folder: Path) -> str:
@@ -154,7 +155,7 @@ def _show_running(stage: Stage, url: str, without: list[str]) -> None:
     _say(f"{url} answers: {SERVICE}.{said.get('slot')} on {said.get('node')}")
 
 
-def _print_next_steps(cluster: LocalCluster, url: str) -> None:
+def _print_next_steps(cluster: LocalCluster, url: str, dashboard_link: str) -> None:
     swarmctl = _display_path(Path(sys.executable).parent / "swarmctl")
     option = f"--dir {_display_path(cluster.folder)}"
     lost = next(state.node.name for state in clusters.node_states(cluster) if not state.pid)
@@ -167,7 +168,10 @@ Three commands to try:
     eval "$({swarmctl} local env {option})"; {swarmctl} service scale {SERVICE}=5
 
 To remove it:
-    {swarmctl} local down {option}""")
+    {swarmctl} local down {option}
+
+Watch the cluster in your browser. The link works once, and `swarmctl ui` prints a new one:
+    {dashboard_link}""")
 
 
 def _display_path(path: Path) -> str:

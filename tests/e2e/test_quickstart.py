@@ -82,7 +82,10 @@ def test_the_quickstart_ends_with_a_cluster_that_lost_its_leader(
     url = re.findall(r"with web at (\S+)", told)[0]
     with urllib.request.urlopen(url, timeout=10) as response:
         assert response.read().startswith(b"service: web")
-    for line in told.partition("Three commands to try:\n")[2].splitlines():
+    *hints, dashboard_link = told.partition("Three commands to try:\n")[2].splitlines()
+    with urllib.request.urlopen(dashboard_link.strip(), timeout=60) as response:
+        assert "HttpOnly" in response.headers["Set-Cookie"]
+    for line in hints:
         if line.startswith("    "):
             tried = subprocess.run(["sh", "-c", line], capture_output=True, text=True, check=False)
             assert tried.returncode == 0, f"{line}: {tried.stderr}"

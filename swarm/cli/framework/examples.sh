@@ -361,6 +361,10 @@ swarmctl diagnose -o report.tar.gz
 swarmctl system serve &
 until curl -fs --unix-socket /run/swarm/swarm-docker.sock http://n1/_ping; do sleep 1; done
 kill $!
+# Open the dashboard in your browser
+swarmctl ui &
+until curl -so /dev/null http://127.0.0.1:8377/; do sleep 1; done
+kill $!
 
 # Move all containers away from a node, for example before a reboot
 swarmctl node update --availability drain n2

@@ -22,13 +22,18 @@ _LINES_MAX = 50
 def show_plan(client: Client, changes: Sequence[api.PlannedChange], format: str | None) -> int:
     """Print a preview of the changes and return the exit code."""
     answer = client.cluster.plan(changes)
-    diffs = [_diff_specs(planned) for planned in answer.objects]
-    has_changes = bool(any(diffs) or answer.tasks_started or answer.tasks_stopped or answer.cut_off)
+    diffs, has_changes = _find_changes(answer)
     if format == "json":
-        click.echo(to_json(_to_json(answer, diffs, has_changes), indent=4))
+        click.echo(to_json(plan_to_json(answer), indent=4))
     else:
         click.echo("\n".join(_plan_lines(answer, diffs, has_changes)))
     return EXIT_CHANGES if has_changes else EXIT_NOTHING_TO_DO
+
+
+def _find_changes(answer: api.PlanResponse) -> tuple[list[list[Difference]], bool]:
+    """Return the differences in each planned object, and whether the plan changes anything."""
+    diffs = [_diff_specs(planned) for planned in answer.objects]
+    return diffs, bool(any(diffs) or answer.tasks_started or answer.tasks_stopped or answer.cut_off)
 
 
 def _diff_specs(planned: api.PlannedObject) -> list[Difference]:
@@ -51,7 +56,9 @@ def _kind_of(planned: api.PlannedObject) -> str:
     return "node" if planned.HasField("old_node") else "service"
 
 
-def _to_json(answer: api.PlanResponse, diffs: list[list[Difference]], has_changes: bool) -> Json:
+def plan_to_json(answer: api.PlanResponse) -> Json:
+    """Return the plan as `--plan --format json` prints it."""
+    diffs, has_changes = _find_changes(answer)
     return {
         "Index": answer.index,
         "Changes": has_changes,

@@ -38,6 +38,19 @@ def pin_images(
     return warnings
 
 
+def pin_new_image(
+    client: Client,
+    spec: api.ServiceSpec,
+    deployed: api.ServiceSpec,
+    login: Callable[[str], str] | None,
+) -> list[str]:
+    """Pin the image of `spec`, which is an edited copy of `deployed`. Return warnings."""
+    if spec.task.placement.platforms and "@" in deployed.task.container.image:
+        # These platform constraints were derived from the old image's digest.
+        spec.task.placement.ClearField("platforms")
+    return pin_images(client, [spec], {deployed.annotations.name: deployed}, login)
+
+
 def needs_digest(image: str) -> bool:
     """Return True if `image` has no digest and is not the built-in demo image.
 

@@ -16,7 +16,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.framework.verbs import remove_command
 from swarm.cli.service import change_flags
 from swarm.cli.service.flags import UNSUPPORTED_IN_BOTH, UPDATE, spec_flags
-from swarm.cli.service.resolve import pin_images
+from swarm.cli.service.resolve import pin_new_image
 from swarm.cli.service.spec import removals_without_effect, update_spec, with_replicas
 from swarm.cli.service.values import resolve_env
 from swarm.cli.service.wait import wait_for_service
@@ -115,10 +115,7 @@ def update(session: Session, service: str, **flags: Any) -> int | None:
             for removal in removals_without_effect(spec, flags)
         ]
         if flags["image"] and not flags["no_resolve_image"]:
-            if new.task.placement.platforms and "@" in spec.task.container.image:
-                # These platform constraints were derived from the old image's digest.
-                new.task.placement.ClearField("platforms")
-            warnings.extend(pin_images(session.client, [new], {spec.annotations.name: spec}, login))
+            warnings.extend(pin_new_image(session.client, new, spec, login))
         return new
 
     check_index = flags["check_index"]

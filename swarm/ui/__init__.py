@@ -1,0 +1,1 @@
+"""The dashboard that `swarmctl ui` serves. It is a client of the managers and stores nothing."""

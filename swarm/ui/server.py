@@ -1,0 +1,164 @@
+"""The dashboard's HTTP server: the login, the page's files and the WebSocket."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import hashlib
+import re
+import signal
+import socket
+from collections.abc import Collection
+from dataclasses import dataclass
+from pathlib import Path
+
+from aiohttp import WSCloseCode, web
+from aiohttp.typedefs import Handler
+
+from swarm.client import Client
+from swarm.ui.access import (
+    BehindProxy,
+    Credentials,
+    ForbiddenError,
+    Login,
+    Policy,
+    Visitor,
+    check_host,
+    check_origin,
+)
+from swarm.ui.feed import Feed
+from swarm.ui.tab import Tab
+
+_STATIC = Path(__file__).parent / "static"
+_INDEX = _STATIC / "index.html"
+# Each tab may hold a copy of all rows and several threads.
+TABS_MAX = 100
+# An admin's largest message is a Compose file. Other visitors send only short requests.
+_ADMIN_MESSAGE_BYTES_MAX = 2 << 20
+_MESSAGE_BYTES_MAX = 128 << 10
+# A tab that doesn't answer a ping is closed, which ends its terminals.
+_PING_S = 20.0
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    policy: Policy
+    # The host names under which browsers may open the dashboard, besides its addresses.
+    allowed_hosts: Collection[str] = ()
+    grafana_url: str = ""
+
+
+async def serve(client: Client, listening: socket.socket, settings: Settings) -> None:
+    """Serve the dashboard until SIGINT or SIGTERM arrives."""
+    feed = Feed(client)
+    # The access log would contain the login code.
+    runner = web.AppRunner(
+        _Server(feed, listening, settings).app, access_log=None, shutdown_timeout=1.0
+    )
+    await runner.setup()
+    await web.SockSite(runner, listening).start()
+    following = asyncio.create_task(feed.run())
+    for number in (signal.SIGINT, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(number, following.cancel)
+    await asyncio.wait([following])
+    await runner.cleanup()
+    if not following.cancelled():
+        following.result()
+
+
+class _Server:
+    def __init__(self, feed: Feed, listening: socket.socket, settings: Settings) -> None:
+        self._feed = feed
+        self._settings = settings
+        self._address, port, *_ = listening.getsockname()
+        # Browsers share cookies between ports, so two dashboards need different names.
+        self._cookie_name = f"swarm-ui-{port}"
+        self._sockets: set[web.WebSocketResponse] = set()
+        self._headers = _security_headers(_INDEX.read_text())
+        self.app = web.Application(middlewares=[self._check_access])
+        self.app.on_response_prepare.append(self._add_headers)
+        self.app.on_shutdown.append(self._close_sockets)
+        self.app.router.add_get("/login", self._log_in, allow_head=False)
+        self.app.router.add_get("/socket", self._serve_tab)
+        self.app.router.add_static("/static", _STATIC)
+        self.app.router.add_get("/{page:.*}", self._serve_page)
+
+    @web.middleware
+    async def _check_access(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        host = request.headers.get("Host", "")
+        try:
+            check_host(host, self._address, self._settings.allowed_hosts)
+            check_origin(request.headers.get("Origin"), host)
+            if request.path != "/login":
+                self._admit_visitor(request)
+            return await handler(request)
+        except ForbiddenError as error:
+            raise web.HTTPForbidden(text=f"{error}\n") from None
+
+    def _admit_visitor(self, request: web.Request, key: str | None = None) -> Visitor:
+        policy = self._settings.policy
+        names = request.headers.getall(policy.header, ()) if isinstance(policy, BehindProxy) else ()
+        cookie = request.cookies.get(self._cookie_name, "")
+        return policy.admit(Credentials(request.remote or "", cookie, key, names))
+
+    async def _log_in(self, request: web.Request) -> web.Response:
+        login = self._settings.policy
+        if not isinstance(login, Login):
+            raise web.HTTPSeeOther("/")
+        login.redeem_code(request.query.get("code", ""))
+        # After an HTTP redirect from another site, the browser would withhold a strict cookie.
+        response = web.Response(text=redirect_page(f"/#key={login.key}"), content_type="text/html")
+        response.set_cookie(self._cookie_name, login.cookie, httponly=True, samesite="Strict")
+        response.headers["Cache-Control"] = "no-store"
+        return response
+
+    async def _serve_page(self, _request: web.Request) -> web.FileResponse:
+        return web.FileResponse(_INDEX)
+
+    async def _serve_tab(self, request: web.Request) -> web.WebSocketResponse:
+        visitor = self._admit_visitor(request, request.query.get("key", ""))
+        if len(self._sockets) >= TABS_MAX:
+            raise web.HTTPServiceUnavailable(text=f"The dashboard is open in {TABS_MAX} tabs.\n")
+        size_max = _ADMIN_MESSAGE_BYTES_MAX if visitor.is_admin else _MESSAGE_BYTES_MAX
+        tab_socket = web.WebSocketResponse(heartbeat=_PING_S, max_msg_size=size_max)
+        self._sockets.add(tab_socket)
+        try:
+            await tab_socket.prepare(request)
+            hello = {"name": visitor.name, "isAdmin": visitor.is_admin}
+            await tab_socket.send_json({"hello": hello | {"grafana": self._settings.grafana_url}})
+            await Tab(tab_socket, self._feed, visitor).serve()
+        finally:
+            self._sockets.remove(tab_socket)
+        return tab_socket
+
+    async def _add_headers(self, _request: web.Request, response: web.StreamResponse) -> None:
+        response.headers.update(self._headers)
+        response.headers.setdefault("Cache-Control", "no-cache")
+
+    async def _close_sockets(self, _app: web.Application) -> None:
+        await asyncio.gather(*(one.close(code=WSCloseCode.GOING_AWAY) for one in self._sockets))
+
+
+def redirect_page(url: str) -> str:
+    """Return an HTML page that sends the browser to `url`, which must need no escaping."""
+    return f'<!doctype html><title>swarm</title><meta http-equiv="refresh" content="0; url={url}">'
+
+
+def _security_headers(index: str) -> dict[str, str]:
+    """Return headers that let the page load only its own files, and run only its import map."""
+    [import_map] = re.findall(r'<script type="importmap">(.*?)</script>', index, re.DOTALL)
+    digest = base64.b64encode(hashlib.sha256(import_map.encode()).digest()).decode()
+    rules = (
+        "default-src 'self'",
+        f"script-src 'self' 'sha256-{digest}'",
+        # The terminal library writes inline styles (xterm.js#4445).
+        "style-src 'self' 'unsafe-inline'",
+        "base-uri 'none'",
+        "form-action 'none'",
+        "frame-ancestors 'none'",
+    )
+    return {
+        "Content-Security-Policy": "; ".join(rules),
+        "Referrer-Policy": "no-referrer",
+        "X-Content-Type-Options": "nosniff",
+    }

@@ -1,0 +1,188 @@
+// Says in one sentence how a service, a node or the managers are doing.
+
+import { ago, compareText, count, sentence } from "./format.js";
+import {
+  cluster,
+  hasFailed,
+  isDesired,
+  isDown,
+  isRunning,
+  isTerminal,
+  nameOfNode,
+  nameOfTask,
+  now,
+  specOfService,
+  subscribe,
+  tasksOfNode,
+  tasksOfService,
+} from "./store.js";
+
+/**
+ * @typedef {import("./store.js").Task} Task
+ * @typedef {import("./store.js").Service} Service
+ * @typedef {"bad" | "busy" | "good"} Level
+ * @typedef {{level: Level, text: string}} Health
+ * @typedef {{key: string, current: Task, tasks: Task[], failure?: Task}} Slot Newest task first.
+ * @typedef {Health & {running: number, desired: number, slots: Slot[], failure?: Task}} ServiceHealth
+ */
+
+/** Sorting by these numbers puts problems first. */
+export const RANK = { bad: 0, busy: 1, good: 2 };
+// A task that runs between crashes counts as failing until it has run for this long.
+const STEADY_MS = 10_000;
+
+/** @type {Map<string, ServiceHealth>} */
+const healthByService = new Map();
+subscribe((change) => {
+  if (change.hasNewNodes) healthByService.clear();
+  for (const id of change.serviceIds) healthByService.delete(id);
+});
+
+/** @param {Service} service */
+export function healthOfService(service) {
+  let health = healthByService.get(service.id);
+  // A failure may pass without any change, when the new task has run for long enough.
+  if (!health || health.failure) healthByService.set(service.id, (health = examineService(service)));
+  return health;
+}
+
+/** @param {Service} service @returns {ServiceHealth} */
+function examineService(service) {
+  const spec = specOfService(service);
+  const slots = groupSlots(service);
+  const wanted = slots
+    .flatMap((slot) => slot.tasks)
+    .filter((task) => isDesired(task) && !(task.nodeId && isDown(task.nodeId)));
+  const counts = {
+    running: wanted.filter(isRunning).length,
+    desired: spec.mode.startsWith("global") ? wanted.length : spec.replicas,
+    slots,
+    failure: slots.find((slot) => slot.failure)?.failure,
+  };
+  const [level, text] =
+    findProblem(service, counts.failure, wanted) ?? describeProgress(service, counts, wanted);
+  return { ...counts, level, text };
+}
+
+/** @param {Service} service @returns {Slot[]} */
+function groupSlots(service) {
+  /** @type {Map<string, Task[]>} */
+  const tasksByKey = new Map();
+  for (const task of tasksOfService(service.id).sort((a, b) => b.createdAt - a.createdAt)) {
+    const key = String(task.slot || nameOfNode(task.nodeId));
+    tasksByKey.set(key, [...(tasksByKey.get(key) ?? []), task]);
+  }
+  return [...tasksByKey]
+    .map(([key, tasks]) => {
+      const current = tasks.find(isDesired) ?? tasks[0];
+      return { key, tasks, current, failure: findFailure(service, current, tasks) };
+    })
+    .filter((slot) => slot.current.desiredState !== "remove" || !isTerminal(slot.current))
+    .sort((a, b) => a.current.slot - b.current.slot || compareText(a.key, b.key));
+}
+
+/** Return the slot's last task that ended, if it failed and the slot hasn't recovered since. */
+function findFailure(
+  /** @type {Service} */ service,
+  /** @type {Task} */ current,
+  /** @type {Task[]} */ tasks,
+) {
+  const last = tasks.find(isTerminal);
+  if (!last || !hasFailed(last) || last.revision !== service.taskRevision) return undefined;
+  const isSteady = isRunning(current) && now() - current.runningAt > STEADY_MS;
+  return isSteady && current.revision === service.taskRevision ? undefined : last;
+}
+
+/** @returns {[Level, string] | undefined} */
+function findProblem(
+  /** @type {Service} */ service,
+  /** @type {Task | undefined} */ failure,
+  /** @type {Task[]} */ wanted,
+) {
+  if (service.quarantine) return ["bad", sentence(`This service is ${service.quarantine}`)];
+  const isPaused = service.updateState.endsWith("paused");
+  const paused = `The ${service.updateState === "paused" ? "update" : "rollback"} is paused`;
+  if (failure) {
+    const failed = `${nameOfTask(failure)} failed on ${nameOfNode(failure.nodeId)}`;
+    return [
+      "bad",
+      sentence(
+        `${isPaused ? `${paused}, because ` : ""}${failed}: ${failure.error || "no reason was given"}`,
+      ),
+    ];
+  }
+  if (isPaused) return ["bad", `${paused}, because a new task failed.`];
+  const waiting = wanted.filter((task) => task.state === "pending" || !task.nodeId).length;
+  if (waiting && service.pending) {
+    return ["bad", sentence(`${count(waiting, "task")} can't be placed: ${service.pending}`)];
+  }
+}
+
+/** @returns {[Level, string]} */
+function describeProgress(
+  /** @type {Service} */ service,
+  { running, desired, slots },
+  /** @type {Task[]} */ wanted,
+) {
+  if (service.isHeld) return ["busy", "This service waits for the services that it depends on."];
+  if (service.updateState === "updating" || service.updateState === "rollback_started") {
+    const done = wanted.filter((task) => isRunning(task) && task.revision === service.taskRevision).length;
+    const what = service.updateState === "updating" ? "An update" : "A rollback";
+    return ["busy", `${what} is running, and has replaced ${done} of ${count(desired, "task")}.`];
+  }
+  const complete = slots.filter((slot) => slot.current.state === "complete").length;
+  if (specOfService(service).mode.endsWith("job") || (complete && !wanted.length)) {
+    return [
+      wanted.some((task) => !isTerminal(task)) ? "busy" : "good",
+      `${count(complete, "task")} completed.`,
+    ];
+  }
+  if (running < desired)
+    return ["busy", `${running} of ${count(desired, "task")} ${running === 1 ? "is" : "are"} running.`];
+  if (!desired) return ["good", "This service has no tasks."];
+  const undone = service.updateState === "rollback_completed" ? " The last update was rolled back." : "";
+  return ["good", `${desired === 1 ? "Its only task is" : `All ${desired} tasks are`} running.${undone}`];
+}
+
+/** @param {import("./store.js").Node} node @returns {Health} */
+export function healthOfNode(node) {
+  if (node.state === "down") return { level: "bad", text: `This node went down ${ago(node.changedAt)}.` };
+  if (node.quarantine) return { level: "bad", text: sentence(`This node is ${node.quarantine}`) };
+  if (node.state !== "ready")
+    return { level: "busy", text: "The managers are waiting for this node to report." };
+  const left = tasksOfNode(node.id).length;
+  const tasks = count(left, "task");
+  if (node.availability === "drain") {
+    return {
+      level: "busy",
+      text: left ? `This node is being drained, with ${tasks} left.` : "This node is drained.",
+    };
+  }
+  if (node.availability === "pause")
+    return { level: "busy", text: `This node is paused. It keeps its ${tasks} and gets no new ones.` };
+  return { level: "good", text: `This node is ready, and has ${tasks}.` };
+}
+
+/** Say how many more managers the cluster can lose. @returns {Health} */
+export function healthOfManagers() {
+  const voters = cluster.report?.managers.filter((manager) => manager.isVoter) ?? [];
+  const up = voters.filter((manager) => manager.isReachable).length;
+  const spare = up - (Math.floor(voters.length / 2) + 1);
+  const counted =
+    voters.length === 1
+      ? "Your only manager is up."
+      : `${up} of ${voters.length} managers ${up === 1 ? "is" : "are"} up.`;
+  if (!cluster.report) return { level: "busy", text: "Asking the managers." };
+  if (spare < 0)
+    return {
+      level: "bad",
+      text: `${counted} The cluster can't be changed until ${-spare} more ${spare === -1 ? "returns" : "return"}. Running tasks keep running.`,
+    };
+  if (!cluster.report.leader) return { level: "bad", text: `${counted} They are electing a leader.` };
+  const level = up < voters.length ? "busy" : "good";
+  if (spare > 0) return { level, text: `${counted} The cluster survives the loss of ${spare}.` };
+  return {
+    level,
+    text: `${counted} If you lose ${up === 1 ? "it" : "another one"}, the cluster can't be changed.`,
+  };
+}

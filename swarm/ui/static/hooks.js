@@ -1,0 +1,83 @@
+// What every component needs: the `html` tag, and hooks that follow the cluster and the server.
+
+import htm from "htm";
+import { h } from "preact";
+import { useEffect, useRef, useState } from "preact/hooks";
+import { open } from "./socket.js";
+import { cluster, subscribe } from "./store.js";
+
+/** Turns a template into elements. Values are always inserted as text, never as HTML. */
+export const html = htm.bind(h);
+
+// Text that changes more often than this can't be read anyway.
+const RENDER_MS = 200;
+const RETRY_MS = 2000;
+
+/** Render the component again after the cluster has changed. */
+export function useCluster() {
+  const [, setRenders] = useState(0);
+  useEffect(() => {
+    let timer = 0;
+    let renderedAt = 0;
+    const render = () => {
+      timer = 0;
+      renderedAt = Date.now();
+      setRenders((renders) => renders + 1);
+    };
+    const unsubscribe = subscribe(() => (timer ||= setTimeout(render, renderedAt + RENDER_MS - Date.now())));
+    render();
+    return () => (unsubscribe(), clearTimeout(timer));
+  }, []);
+}
+
+/**
+ * Keep a call open, and return its error or "". The call starts again if it fails or if `request`
+ * changes. A null request makes no call. `onStart` must discard the results of the previous call.
+ * @param {string} method
+ * @param {object | null} request
+ * @param {(item: any) => unknown} onItem
+ * @param {() => void} onStart
+ * @param {unknown} version The call also starts again if this value changes.
+ */
+export function useStream(method, request, onItem, onStart = () => {}, version = null) {
+  const [error, setError] = useState("");
+  const latest = useRef({ onItem, onStart });
+  latest.current = { onItem, onStart };
+  useEffect(() => {
+    if (!request || !cluster.isConnected) return;
+    let call, timer;
+    const start = () => {
+      latest.current.onStart();
+      setError("");
+      call = open(method, request, (item) => latest.current.onItem(item));
+      call.ended.catch((failure) => {
+        setError(failure.message);
+        timer = setTimeout(start, RETRY_MS);
+      });
+    };
+    start();
+    return () => (call.cancel(), clearTimeout(timer));
+  }, [method, JSON.stringify(request), cluster.isConnected, version]);
+  return error;
+}
+
+/**
+ * Return the result of a call, or undefined until it arrives. The call is repeated if `version`
+ * changes, and the old result is kept meanwhile.
+ * @param {string} method
+ * @param {object | null} request
+ * @param {unknown} version
+ * @returns {any}
+ */
+export function useAnswer(method, request, version = null) {
+  const key = JSON.stringify(request);
+  const [answer, setAnswer] = useState({ key, result: undefined });
+  useStream(method, request, (result) => setAnswer({ key, result }), undefined, version);
+  return answer.key === key ? answer.result : undefined;
+}
+
+/** Go to another page of the dashboard. */
+export function navigate(path) {
+  history.pushState(null, "", path);
+  dispatchEvent(new PopStateEvent("popstate"));
+}

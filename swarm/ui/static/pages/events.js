@@ -1,0 +1,87 @@
+// What has happened during the last hour, newest first. New events appear as they happen.
+
+import { useRef, useState } from "preact/hooks";
+import { compareText, matches, timeOfDay } from "../format.js";
+import { html, useStream } from "../hooks.js";
+import { Badge, Filter } from "../parts/basics.js";
+import { Table } from "../parts/table.js";
+import { cluster, now } from "../store.js";
+
+const PAST_MS = 3_600_000;
+// Older events are dropped, so that the page can stay open for days.
+const EVENTS_KEPT = 5000;
+const LEVEL_BY_ACTION = { running: "good", failed: "bad", rejected: "bad", orphaned: "bad" };
+
+const COLUMNS = [
+  { title: "Time", width: "10%", value: (event) => event.at, cell: (event) => timeOfDay(event.at) },
+  { title: "Kind", width: "9%", value: (event) => event.kind },
+  { title: "Name", width: "20%", value: (event) => event.name },
+  {
+    title: "Action",
+    width: "12%",
+    value: (event) => event.action,
+    cell: ({ action }) => html`<${Badge} level=${LEVEL_BY_ACTION[action] ?? "ended"}>${action}<//>`,
+  },
+  { title: "Node", width: "13%", value: (event) => event.node },
+  { title: "Details", value: (event) => event.details },
+];
+
+export function EventsPage() {
+  const query = new URLSearchParams(location.search);
+  const [service, setService] = useState(query.get("service") ?? "");
+  const [node, setNode] = useState(query.get("node") ?? "");
+  const [search, setSearch] = useState("");
+  const [sinceNs] = useState(`${Math.round(now() - PAST_MS)}000000`);
+  // The page is rendered again with every report on the managers, so new events need no state.
+  const events = useRef(/** @type {ReturnType<typeof toRow>[]} */ ([]));
+  const addEvents = (batch) =>
+    (events.current = [...(batch.events ?? []).map(toRow).reverse(), ...events.current].slice(
+      0,
+      EVENTS_KEPT,
+    ));
+  const error = useStream("Events", { sinceNs }, addEvents, () => (events.current = []));
+  const rows = events.current.filter(
+    (event) =>
+      (!service || event.service === service) &&
+      (!node || event.node === node) &&
+      (!search || matches(Object.values(event).join(" "), search)),
+  );
+  return html`
+    <div class="heading">
+      <h1>Events</h1>
+      <${Choice} noun="services" objects=${cluster.services} value=${service} onChange=${setService} />
+      <${Choice} noun="nodes" objects=${cluster.nodes} value=${node} onChange=${setNode} />
+      <${Filter} label="Search the events" value=${search} onInput=${setSearch} />
+    </div>
+    ${error && html`<p class="notice">${error}</p>`}
+    <${Table} label="Events" columns=${COLUMNS} rows=${rows} empty="There are no such events in the last hour." />
+  `;
+}
+
+function Choice({ noun, objects, value, onChange }) {
+  const names = new Set([value, ...[...objects.values()].map((one) => one.name)].filter(Boolean));
+  return html`
+    <select aria-label="Filter by ${noun}" value=${value} onChange=${(event) => onChange(event.target.value)}>
+      <option value="">All ${noun}</option>
+      ${[...names].sort(compareText).map((name) => html`<option key=${name}>${name}</option>`)}
+    </select>
+  `;
+}
+
+let rowsMade = 0;
+
+function toRow({ kind, action, atNs, attributes: { name = "", service = "", node = "", ...others } = {} }) {
+  return {
+    id: rowsMade++,
+    at: atNs / 1e6,
+    kind,
+    action,
+    name,
+    service: kind === "service" ? name : service,
+    node: kind === "node" ? name : node,
+    details: Object.entries(others)
+      .map((pair) => pair.join("="))
+      .sort()
+      .join(", "),
+  };
+}

@@ -1,0 +1,68 @@
+// A box for each manager, and a strip that shows who has led during the last five minutes.
+
+import { bytes, compareText, count, duration } from "../format.js";
+import { html } from "../hooks.js";
+import { nameOfNode } from "../store.js";
+import { Badge, NodeLink, Swatch } from "./basics.js";
+
+const STRIP_MS = 5 * 60_000;
+const HUES = [258, 160, 310, 75, 205, 120, 345];
+
+/** @param {{report: import("../store.js").Report}} props */
+export function Managers({ report }) {
+  const managers = [...report.managers].sort((a, b) => compareText(a.name, b.name));
+  const hueOf = (id) =>
+    HUES[
+      Math.max(
+        0,
+        managers.findIndex((manager) => manager.id === id),
+      ) % HUES.length
+    ];
+  const committed = Math.max(...managers.map((manager) => manager.commitIndex));
+  return html`
+    <ul class="managers">
+      ${managers.map(
+        (manager) => html`
+        <li key=${manager.id} class=${!manager.isReachable ? "lost" : manager.id === report.leader ? "leader" : ""}>
+          <div><span><${Swatch} hue=${hueOf(manager.id)} /><${NodeLink} id=${manager.id} /></span><${Role} manager=${manager} /></div>
+          <span class="quiet">${describePosition(manager, committed)}</span>
+          <span class="quiet">${manager.silentMs < 1500 && manager.isReachable ? "Answered just now" : `Silent for ${duration(manager.silentMs)}`}</span>
+        </li>`,
+      )}
+    </ul>
+    <${LeaderStrip} report=${report} hueOf=${hueOf} />
+  `;
+}
+
+const Role = ({ manager: { isReachable, role } }) =>
+  isReachable
+    ? html`<${Badge} level=${{ leader: "good", follower: "ended" }[role] ?? "busy"}>${role}<//>`
+    : html`<${Badge} level="bad">unreachable<//>`;
+
+/** @param {import("../store.js").Manager} manager */
+function describePosition(manager, committed) {
+  if (!manager.term) return "Term unknown";
+  const behind = committed - manager.appliedIndex;
+  return `Term ${manager.term} · ${behind > 0 ? `${count(behind, "change")} behind` : "up to date"} · log ${bytes(manager.logBytes)}`;
+}
+
+function LeaderStrip({ report, hueOf }) {
+  const periods = report.leaders
+    .map(([from, id], index) => ({
+      id,
+      from: Math.max(from, report.at - STRIP_MS),
+      to: report.leaders[index + 1]?.[0] ?? report.at,
+    }))
+    .filter(({ from, to }) => to >= from);
+  const describe = ({ id, from, to }) =>
+    `${id ? `${nameOfNode(id)} led` : "Nobody led"} for ${((to - from) / 1000).toFixed(1)} s`;
+  return html`
+    <div class="strip" role="img" aria-label="Leaders of the last five minutes: ${periods.map(describe).join(". ")}">
+      ${periods.map(
+        (period) => html`<span class=${period.id ? "" : "nobody"} title=${describe(period)}
+        style=${{ width: `${(100 * (period.to - period.from)) / STRIP_MS}%`, "--hue": hueOf(period.id) }}></span>`,
+      )}
+    </div>
+    <div class="axis" aria-hidden="true"><span>The leader 5 minutes ago</span><span>now</span></div>
+  `;
+}

@@ -1,0 +1,258 @@
+// Draws the map. Nodes are on one canvas and are redrawn only when they change. Tasks that travel
+// between nodes are on a second canvas above it.
+
+import { matches } from "../format.js";
+import {
+  cluster,
+  countTasksOfNode,
+  isDesired,
+  isRunning,
+  nameOfTask,
+  reservedOn,
+  tasksOfNode,
+} from "../store.js";
+import { CARD_FOOT, CARD_PADDING, contains, layOut, placeTask } from "./map-layout.js";
+
+/**
+ * @typedef {import("./map-layout.js").Box} Box
+ * @typedef {import("./map-layout.js").Rectangle} Rectangle
+ * @typedef {import("../store.js").Task} Task
+ */
+
+const TRAVEL_MS = 1100;
+// Nobody can follow more travelling tasks than this, and each one costs time in every frame.
+const TRAVELLERS_MAX = 40;
+const DIMMED = 0.18;
+const COLOURS = ["surface", "line", "text", "quiet", "good", "busy", "bad", "bad-surface", "accent", "track"];
+const prefersStillness = matchMedia("(prefers-reduced-motion: reduce)");
+
+export class MapPainter {
+  layout = layOut([], "", 0, 0);
+  #options = { label: "", filter: "", width: 0 };
+  /** @type {Map<string, Box>} */ #boxByNode = new Map();
+  /** @type {Set<string>} */ #dirtyNodeIds = new Set();
+  /** @type {Map<string, {task: Task, from: Box, startedAt: number, drawnAt?: Rectangle}>} */ #travellerByTask =
+    new Map();
+  /** @type {Record<string, string>} */ #colours = {};
+  #font = "";
+  #mostTasks = 0;
+  #needsLayout = true;
+  #frame = 0;
+
+  /** @param {HTMLCanvasElement} nodes @param {HTMLCanvasElement} travellers */
+  constructor(nodes, travellers) {
+    this.nodesPen = /** @type {CanvasRenderingContext2D} */ (nodes.getContext("2d"));
+    this.travellersPen = /** @type {CanvasRenderingContext2D} */ (travellers.getContext("2d"));
+  }
+
+  /** Change some options, and draw everything again. @param {{label?: string, filter?: string, width?: number}} options */
+  configure(options) {
+    Object.assign(this.#options, options);
+    this.#needsLayout = true;
+    this.#requestFrame();
+  }
+
+  /** @param {import("../store.js").Change} change */
+  applyChange(change) {
+    for (const id of change.nodeIds) {
+      this.#dirtyNodeIds.add(id);
+      const tasks = countTasksOfNode(id);
+      this.#needsLayout ||= tasks > this.layout.grid.capacity && tasks > this.#mostTasks;
+    }
+    this.#needsLayout ||= change.hasNewNodes;
+    for (const { task, fromNodeId } of prefersStillness.matches || document.hidden ? [] : change.moves) {
+      const from = this.#boxByNode.get(fromNodeId);
+      if (from && this.#travellerByTask.size < TRAVELLERS_MAX) {
+        this.#travellerByTask.set(task.id, { task, from, startedAt: performance.now() });
+      }
+    }
+    this.#requestFrame();
+  }
+
+  stop() {
+    cancelAnimationFrame(this.#frame);
+  }
+
+  /** Return the node's box and the task at a point of the map. Either may be undefined. */
+  findAt(x, y) {
+    const box = this.layout.boxes.find((one) => contains(one, x, y));
+    if (!box || !this.layout.isCards) return { box };
+    return {
+      box,
+      task: this.#tasksIn(box).find((_, index) => contains(placeTask(this.layout.grid, box, index), x, y)),
+    };
+  }
+
+  #requestFrame() {
+    this.#frame ||= requestAnimationFrame(() => {
+      this.#frame = 0;
+      if (this.#needsLayout) this.#layOutAgain();
+      this.#drawTravellers();
+      for (const id of this.#dirtyNodeIds) this.#drawNode(id);
+      this.#dirtyNodeIds.clear();
+      if (this.#travellerByTask.size) this.#requestFrame();
+    });
+  }
+
+  #layOutAgain() {
+    const nodes = [...cluster.nodes.values()];
+    this.#mostTasks = Math.max(0, ...nodes.map((node) => countTasksOfNode(node.id)));
+    this.layout = layOut(nodes, this.#options.label, this.#options.width, this.#mostTasks);
+    this.#boxByNode = new Map(this.layout.boxes.map((box) => [box.nodeId, box]));
+    this.#dirtyNodeIds = new Set(this.#boxByNode.keys());
+    this.#needsLayout = false;
+    const style = getComputedStyle(this.nodesPen.canvas);
+    this.#colours = Object.fromEntries(COLOURS.map((name) => [name, style.getPropertyValue(`--${name}`)]));
+    this.#font = style.fontFamily;
+    for (const pen of [this.nodesPen, this.travellersPen]) {
+      pen.canvas.width = this.layout.width * devicePixelRatio;
+      pen.canvas.height = this.layout.height * devicePixelRatio;
+      pen.scale(devicePixelRatio, devicePixelRatio);
+      pen.textBaseline = "middle";
+    }
+    for (const heading of this.layout.headings) {
+      this.#write(this.nodesPen, heading.text, heading, "600 13px", this.#colours.quiet);
+    }
+  }
+
+  /** @param {Box} box */
+  #tasksIn(box) {
+    return tasksOfNode(box.nodeId)
+      .sort((a, b) => a.createdAt - b.createdAt || (a.id < b.id ? -1 : 1))
+      .slice(0, this.layout.grid.capacity);
+  }
+
+  #drawNode(id) {
+    const pen = this.nodesPen,
+      box = this.#boxByNode.get(id),
+      node = cluster.nodes.get(id);
+    if (!box || !node) return;
+    const { filter } = this.#options;
+    const tasks = this.#tasksIn(box);
+    const isMatch =
+      !filter ||
+      matches(
+        `${node.name} ${Object.entries(node.labels)
+          .map((pair) => pair.join("="))
+          .join(" ")}`,
+        filter,
+      );
+    const isBright = tasks.map((task) => isMatch || matches(nameOfTask(task), filter));
+    const [word, colour] = describeNode(node);
+    pen.clearRect(box.x, box.y, box.width, box.height);
+    pen.globalAlpha = isMatch || isBright.includes(true) ? 1 : DIMMED;
+    pen.fillStyle = this.#colours[colour === "bad" ? "bad-surface" : "surface"];
+    pen.strokeStyle = this.#colours[colour || "line"];
+    tracePath(pen, box, this.layout.isCards ? 10 : 4, 0.5);
+    pen.fill();
+    pen.stroke();
+    if (this.layout.isCards) this.#drawCardText(box, node, word, colour);
+    for (const [index, task] of tasks.entries()) {
+      pen.globalAlpha = isBright[index] ? 1 : DIMMED;
+      const isSolid = isRunning(task) && isDesired(task);
+      if (!this.#travellerByTask.has(task.id))
+        this.#drawTask(pen, task, placeTask(this.layout.grid, box, index), isSolid);
+    }
+  }
+
+  /** @param {Box} box @param {import("../store.js").Node} node */
+  #drawCardText(box, node, word, colour) {
+    const pen = this.nodesPen;
+    const line = { x: box.x + CARD_PADDING, y: box.y + 8, width: box.width - 2 * CARD_PADDING, height: 24 };
+    const hidden = tasksOfNode(node.id).length - this.layout.grid.capacity;
+    const remark = word || (hidden > 0 ? `${hidden} more tasks` : "");
+    const taken = this.#write(pen, remark, line, "600 12px", this.#colours[colour || "quiet"], "right");
+    this.#write(pen, node.name, { ...line, width: line.width - taken - 6 }, "600 14px", this.#colours.text);
+    const reserved = reservedOn(node.id);
+    const shares = {
+      CPU: reserved.nanoCpus / node.nanoCpus,
+      Memory: reserved.memoryBytes / node.memoryBytes,
+    };
+    for (const [row, [name, share]] of Object.entries(shares).entries()) {
+      const y = box.y + box.height - CARD_FOOT + 4 + 14 * row;
+      this.#write(pen, name, { ...line, y, height: 14 }, "10px", this.#colours.quiet);
+      for (const [part, fill] of [
+        [1, "track"],
+        [Math.min(1, share || 0), "accent"],
+      ]) {
+        pen.fillStyle = this.#colours[fill];
+        tracePath(pen, { x: line.x + 48, y: y + 5, width: (line.width - 48) * Number(part), height: 4 }, 2);
+        pen.fill();
+      }
+    }
+  }
+
+  /** Draw a task in its service's colour. A task that isn't running is pale. */
+  #drawTask(pen, /** @type {Task} */ task, /** @type {Rectangle} */ area, isSolid) {
+    const hue = cluster.services.get(task.serviceId)?.hue ?? 0;
+    pen.fillStyle = `oklch(${this.layout.grid.hasNames ? 0.53 : 0.64} 0.14 ${hue} / ${isSolid ? 1 : 0.28})`;
+    if (!this.layout.grid.hasNames) return pen.fillRect(area.x, area.y, area.width, area.height);
+    tracePath(pen, area, 6);
+    pen.fill();
+    const text = { ...area, x: area.x + 7, width: area.width - 12 };
+    const name = task.slot ? nameOfTask(task) : (cluster.services.get(task.serviceId)?.name ?? "");
+    this.#write(pen, name, text, "500 12px", isSolid ? "white" : this.#colours.text);
+  }
+
+  #drawTravellers() {
+    const pen = this.travellersPen;
+    for (const { drawnAt } of this.#travellerByTask.values()) {
+      if (drawnAt) pen.clearRect(drawnAt.x - 2, drawnAt.y - 2, drawnAt.width + 4, drawnAt.height + 4);
+    }
+    for (const [id, traveller] of this.#travellerByTask) {
+      const { task, from, startedAt } = traveller;
+      const progress = (performance.now() - startedAt) / TRAVEL_MS;
+      const box = this.#boxByNode.get(task.nodeId);
+      if (!box || progress >= 1) {
+        this.#travellerByTask.delete(id);
+        this.#dirtyNodeIds.add(task.nodeId);
+        continue;
+      }
+      const start = placeTask(this.layout.grid, from, 0);
+      const end = placeTask(
+        this.layout.grid,
+        box,
+        Math.max(
+          0,
+          this.#tasksIn(box).findIndex((other) => other.id === id),
+        ),
+      );
+      const eased = (1 - Math.cos(Math.PI * progress)) / 2;
+      traveller.drawnAt = {
+        ...end,
+        x: start.x + (end.x - start.x) * eased,
+        y: start.y + (end.y - start.y) * eased,
+      };
+      this.#drawTask(pen, task, traveller.drawnAt, true);
+    }
+  }
+
+  /** Write one line of text, and return its width. A text that is too long loses its middle. */
+  #write(pen, text, /** @type {Rectangle} */ area, font, colour, align = "left") {
+    pen.font = `${font} ${this.#font}`;
+    pen.fillStyle = colour;
+    pen.textAlign = align;
+    let shown = text;
+    for (
+      let kept = Math.min(text.length, 60) - 1;
+      kept > 3 && pen.measureText(shown).width > area.width;
+      kept--
+    ) {
+      shown = `${text.slice(0, Math.floor(kept / 2))}…${text.slice(-Math.ceil(kept / 2))}`;
+    }
+    pen.fillText(shown, align === "left" ? area.x : area.x + area.width, area.y + area.height / 2 + 0.5);
+    return pen.measureText(shown).width;
+  }
+}
+
+/** Return a word for what is special about a node and the name of its colour, or two empty texts. */
+export function describeNode(/** @type {import("../store.js").Node} */ node) {
+  if (node.state !== "ready") return [node.state, node.state === "down" ? "bad" : "busy"];
+  if (node.id === cluster.report?.leader) return ["leader", "good"];
+  return node.availability === "active" ? ["", ""] : [node.availability, "busy"];
+}
+
+function tracePath(pen, { x, y, width, height }, radius, inset = 0) {
+  pen.beginPath();
+  pen.roundRect(x + inset, y + inset, width - 2 * inset, height - 2 * inset, radius);
+}

@@ -1,0 +1,272 @@
+"""What a person does in the dashboard, on a cluster of real containers."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from dashboards import open_page, run_dashboard
+from local_clusters import until
+from playwright.sync_api import expect
+
+from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
+
+pytestmark = pytest.mark.long
+
+TOOLS = Path(__file__).resolve().parents[2] / "deploy" / "ui"
+QUICK = ("--update-monitor", "2s", "--restart-delay", "1s")
+
+
+@pytest.fixture(scope="module")
+def local(clusters):
+    if os.geteuid() != 0 or shutil.which("runc") is None:
+        pytest.skip("needs root and runc")
+    return clusters.up(managers=1, workers=1, runtime="oci")
+
+
+@pytest.fixture
+def page(browser, local):
+    """The dashboard's first page. Afterwards, all services are removed."""
+    with (
+        run_dashboard(local.environment()) as dashboard,
+        open_page(browser, dashboard.link) as page,
+    ):
+        yield page
+    if left := local.do("service", "ls", "--quiet").split():
+        local.do("service", "rm", *left)
+
+
+def create(local, name, *flags, replicas=2, command=()):
+    words = ("--name", name, "--replicas", str(replicas), *QUICK, *flags, "swarm/demo", *command)
+    local.do("service", "create", *words)
+
+
+def visit(page, path):
+    page.goto(re.sub(r"(?<!/)/(?!/).*", path, page.url))
+
+
+def press(page, name):
+    page.get_by_role("button", name=name, exact=True).click()
+
+
+def summary_of(page):
+    return page.locator(".summary").first
+
+
+def load_failing_image(local, folder):
+    """Load the image broken:2, whose command prints a line in red and fails."""
+    script = b"#!/bin/busybox sh\nprintf '\\033[31mno database\\033[0m at <db>\\n'\nexit 3\n"
+    entries = [
+        Entry("bin/busybox", data=Path("/bin/busybox").read_bytes()),
+        Entry("start", data=script),
+    ]
+    write_archive(folder / "broken.tar", "broken:2", entries, {"Cmd": ["/start"]})
+    local.do("load", "--input", str(folder / "broken.tar"))
+
+
+def test_scale_bad_image_and_go_back_show_plans_first(page, local, tmp_path):
+    load_failing_image(local, tmp_path)
+    create(local, "web")
+    visit(page, "/services/web")
+    dialog = page.get_by_role("dialog")
+
+    press(page, "Scale")
+    dialog.get_by_label("Replicas").fill("3")
+    expect(dialog).to_contain_text("1 task to start, 0 to stop.")
+    assert len(local.running("web")) == 2
+    press(page, "Do it")
+    expect(summary_of(page)).to_have_text("All 3 tasks are running.")
+
+    press(page, "New image")
+    dialog.get_by_label("Image").fill("broken:2")
+    expect(dialog.locator("ins")).to_contain_text("broken:2")
+    page.screenshot(path=tmp_path / "plan.png")
+    press(page, "Do it")
+    expect(summary_of(page)).to_contain_text(
+        re.compile(r"paused, because web\.\d failed on .*\(3\)")
+    )
+    expect(summary_of(page)).to_contain_text("The last line of its log is no database at <db>")
+    expect(page.locator(".rollout .failed").first).to_be_visible()
+    expect(page.locator(".logs .ansi-1").first).to_have_text("no database")
+    page.screenshot(path=tmp_path / "failing.png", full_page=True)
+
+    press(page, "Go back")
+    expect(dialog.locator("del")).to_contain_text("broken:2")
+    press(page, "Do it")
+    expect(summary_of(page)).to_contain_text("All 3 tasks are running.")
+    expect(page.locator(".history > li")).to_have_count(4)
+    assert {row["CreatedBy"] for row in local.rows("history", "service", "web")} == {"uid 0"}
+
+
+@pytest.mark.parametrize("button", ["Restart", "Remove"])
+def test_change_by_somebody_else_is_answered_with_new_plan(page, local, button):
+    create(local, "web", replicas=1)
+    visit(page, "/services/web")
+    dialog = page.get_by_role("dialog")
+    press(page, button)
+    expect(dialog).to_contain_text(", 1 to stop.")
+    local.do("service", "scale", "web=2")
+    press(page, "Do it")
+    expect(dialog.get_by_role("alert")).to_contain_text("Somebody else has changed service web")
+    expect(dialog).to_contain_text(", 2 to stop.")
+    assert len(local.rows("history", "service", "web")) == 2
+    press(page, "Do it")
+    expect(dialog).to_be_hidden()
+    if button == "Remove":
+        assert local.rows("service", "ls") == []
+    else:
+        assert len(local.rows("history", "service", "web")) == 3
+
+
+def test_terminal_on_another_node_works_and_ends_with_tab(page, local, tmp_path):
+    create(local, "web", "--constraint", "node.role==worker", replicas=1)
+    visit(page, "/services/web")
+    press(page, "Terminal web.1")
+    screen = page.locator(".xterm-rows")
+    expect(screen).to_contain_text("#")
+
+    def run(command, expected):
+        page.keyboard.type(f"{command}\n")
+        expect(screen).to_contain_text(expected)
+
+    run("vi /note", "/note 1/1")
+    page.keyboard.type("ihello")
+    expect(screen).to_contain_text("I /note")
+    page.keyboard.press("Escape")
+    expect(screen).to_contain_text("- /note")
+    run(":wq", "#")
+    run("echo got-$(cat /note)", "got-hello")
+
+    def columns():
+        shown = local.do("exec", *local.running("web"), "sh", "-c", "stty size </dev/pts/0")
+        return int(shown.split()[1])
+
+    wide = columns()
+    page.set_viewport_size({"width": 900, "height": 800})
+    until(lambda: columns() < wide, saying="a narrower terminal")
+
+    run("sh -c 'echo sleeping-$((1+1)); exec sleep 1000'", "sleeping-2")
+    page.keyboard.press("Control+c")
+    run("echo code-$?", "code-130")
+    run("seq 1 170000; echo end-$((2+2))", "end-4")
+    expect(screen).to_contain_text("170000")
+    page.screenshot(path=tmp_path / "terminal.png")
+
+    def has_shell():
+        return re.search(r" sh$", local.do("exec", *local.running("web"), "ps"), re.MULTILINE)
+
+    assert has_shell()
+    page.close()
+    until(lambda: not has_shell(), saying="the end of the shell")
+
+
+def test_drain_and_activate_move_tasks_after_a_plan(page, local):
+    create(local, "web")
+    visit(page, "/nodes/worker-1")
+    expect(page.get_by_role("row", name="web.")).to_contain_text(re.compile(r"\d (Ki|Mi)B"))
+    press(page, "Drain")
+    expect(page.get_by_role("dialog")).to_contain_text("starts on manager-1")
+    press(page, "Do it")
+    expect(summary_of(page)).to_have_text("This node is drained.")
+    assert set(local.running("web").values()) == {"manager-1"}
+    press(page, "Activate")
+    press(page, "Do it")
+    expect(summary_of(page)).to_have_text("This node is ready, and has 0 tasks.")
+    page.get_by_role("main").get_by_role("link", name="Events").click()
+    expect(page.get_by_role("table")).to_contain_text("availability.new=drain")
+    expect(page.get_by_role("table")).not_to_contain_text("manager-1")
+
+
+def test_pasted_compose_file_is_planned_then_deployed(page, local):
+    visit(page, "/deploy")
+    page.get_by_label("Name of the stack").fill("shop")
+    text = "services:\n  web:\n    image: swarm/demo\n"
+    page.get_by_label("Paste the file").fill(f"{text}    env_file: prod.env\n")
+    press(page, "Show the plan")
+    expect(page.get_by_role("dialog")).to_contain_text("needs other files: ./prod.env.")
+    press(page, "Cancel")
+    page.get_by_label("Paste the file").fill(text)
+    press(page, "Show the plan")
+    expect(page.get_by_role("dialog")).to_contain_text("Create service shop_web")
+    assert local.rows("service", "ls") == []
+    press(page, "Do it")
+    expect(page.get_by_role("row", name="shop_web")).to_contain_text("1/1")
+
+
+def test_keyboard_alone_finds_reads_and_scales_a_service(page, local):
+    create(local, "api", replicas=1)
+    create(local, "web", replicas=1)
+
+    def tab_to(locator):
+        expect(locator).to_be_visible()
+        for _ in range(40):
+            if locator.evaluate("element => element === document.activeElement"):
+                return
+            page.keyboard.press("Tab")
+        pytest.fail(f"Tab doesn't reach {locator}")
+
+    tab_to(page.get_by_role("application"))
+    page.keyboard.press("ArrowRight")
+    spoken = page.get_by_role("application").get_attribute("aria-activedescendant")
+    expect(page.locator(f"#{spoken}")).to_contain_text("worker-1: ready")
+    tab_to(page.get_by_role("navigation").get_by_role("link", name="Services"))
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("row")).to_have_count(3)
+    tab_to(page.get_by_role("link", name="api"))
+    page.keyboard.press("ArrowDown")
+    expect(page.get_by_role("link", name="web")).to_be_focused()
+    page.keyboard.press("Enter")
+    tab_to(page.get_by_role("log"))
+    expect(page.get_by_role("log")).to_contain_text("web.1 demo listens on port 8000")
+    tab_to(page.get_by_role("button", name="Scale"))
+    page.keyboard.press("Enter")
+    expect(page.get_by_label("Replicas")).to_be_focused()
+    page.keyboard.type("2")
+    expect(page.get_by_role("button", name="Do it")).to_be_enabled()
+    page.keyboard.press("Enter")
+    expect(summary_of(page)).to_have_text("All 2 tasks are running.")
+    expect(page.get_by_role("button", name="Scale")).to_be_focused()
+
+
+def test_axe_finds_nothing_serious_on_any_page(page, local, tmp_path):
+    # This also downloads axe-core.
+    subprocess.run([sys.executable, TOOLS / "vendor.py", "--check"], check=True)
+    axe = (TOOLS / "node_modules" / "axe-core" / "axe.min.js").read_text()
+    create(local, "web", "--reserve-memory", "2G", "--reserve-cpu", "0.2", replicas=3)
+    local.do("service", "update", "--env-add", "COLOUR=blue", "web")
+    create(local, "db", "--detach", "--constraint", "node.labels.disk==ssd", replicas=1)
+    create(local, "mailer", "--detach", replicas=1, command=("sh", "-c", "echo no relay; exit 1"))
+    # Each page is checked once it shows this text, and after these buttons were pressed.
+    views = {
+        "cluster": ("/", "mailer.1 failed", ()),
+        "services": ("/services", "can't be placed", ()),
+        "service": ("/services/web", "demo listens", ()),
+        "failing": ("/services/mailer", "The last line of its log is no relay", ()),
+        "waiting": ("/services/db", "worker-1: ", ()),
+        "plan": ("/services/web", "3 to stop", ("Restart",)),
+        "why": ("/services/web", "It is on", ("Why here? web.1",)),
+        "terminal": ("/services/web", "/ #", ("Terminal web.1",)),
+        "nodes": ("/nodes", "worker-1", ()),
+        "node": ("/nodes/worker-1", "Waiting tasks that can't run here", ()),
+        "events": ("/events", "mailer.1", ()),
+        "deploy": ("/deploy", "Show the plan", ()),
+    }
+    violations = []
+    for name, (path, text, buttons) in views.items():
+        visit(page, path)
+        for button in buttons:
+            press(page, button)
+        expect(page.get_by_role("main")).to_contain_text(text)
+        page.evaluate(axe)
+        for scheme in ("light", "dark"):
+            page.emulate_media(color_scheme=scheme)
+            violations += [
+                (name, scheme, found["id"], [node["html"] for node in found["nodes"][:2]])
+                for found in page.evaluate("axe.run({resultTypes: ['violations']})")["violations"]
+                if found["impact"] in ("serious", "critical")
+            ]
+            page.screenshot(path=tmp_path / f"{name}-{scheme}.png", full_page=not buttons)
+    assert violations == []

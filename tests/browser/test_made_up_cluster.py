@@ -1,0 +1,45 @@
+"""The page with names that managers would refuse, and with more nodes than a machine can run."""
+
+from urllib.parse import quote
+
+import pytest
+from dashboards import open_page, run_dashboard
+from made_up_cluster import MadeUpCluster
+from playwright.sync_api import expect
+
+pytestmark = pytest.mark.long
+
+MARKUP = '<img src=x onerror="document.body.remove()">'
+
+
+def test_markup_in_names_and_errors_is_shown_as_text(browser, tmp_path):
+    with (
+        MadeUpCluster(nodes=2, tasks=20, changes_per_s=0, text=MARKUP).serve(tmp_path / "s") as env,
+        run_dashboard(env, "--read-only") as dashboard,
+        open_page(browser, dashboard.link) as page,
+    ):
+        name = quote(MARKUP, safe="")
+        for path in ("", "services", f"services/{name}app-0", "nodes", f"nodes/{name}node-0"):
+            page.goto(f"{dashboard.url}/{path}")
+            expect(page.get_by_role("main")).to_contain_text(MARKUP)
+            expect(page.locator("main img")).to_have_count(0)
+        expect(page.get_by_role("button", name="Drain")).to_have_count(0)
+
+
+def test_thousand_nodes_can_be_pointed_at_and_listed(browser, tmp_path):
+    with (
+        MadeUpCluster(nodes=1000, tasks=10_000, changes_per_s=50).serve(tmp_path / "s") as env,
+        run_dashboard(env) as dashboard,
+        open_page(browser, dashboard.link) as page,
+    ):
+        expect(page.get_by_text("All 500 services are running.")).to_be_visible()
+        page.screenshot(path=tmp_path / "cells.png", full_page=True)
+        page.get_by_role("application").hover(position={"x": 45, "y": 40})
+        expect(page.locator(".marker")).to_contain_text("node-1: ready")
+
+        page.get_by_role("link", name="Nodes").click()
+        expect(page.get_by_role("table")).to_have_attribute("aria-rowcount", "1001")
+        assert page.get_by_role("row").count() <= 61
+        page.get_by_role("link", name="node-0", exact=True).press("End")
+        expect(page.get_by_role("link", name="node-999")).to_be_focused()
+        expect(page.get_by_role("link", name="node-999")).to_be_in_viewport()

@@ -1,0 +1,130 @@
+"""A manager that only serves watches, of a made-up cluster in which tasks move all the time.
+
+It lets the dashboard meet more nodes than a machine can run, and names that managers would refuse.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+import threading
+import time
+from collections.abc import Generator, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+
+import grpc
+
+from swarm import api
+from swarm.api.v1 import control_pb2_grpc, daemon_pb2_grpc
+
+TASKS_PER_SERVICE = 20
+_BATCHES_PER_S = 50
+_PAGE = 200
+# A task that moves causes these changes: a new task is assigned, it runs, and the old one goes.
+_CHANGES_PER_MOVE = 3
+
+
+class MadeUpCluster(control_pb2_grpc.ControlServicer, daemon_pb2_grpc.DaemonServicer):
+    """Every node, service and error has `text` in its name."""
+
+    def __init__(self, nodes: int, tasks: int, changes_per_s: int, text: str = "") -> None:
+        self._random = random.Random(0)
+        self._text = text
+        self._moves_per_s = changes_per_s / _CHANGES_PER_MOVE
+        self._stopped = threading.Event()
+        self._nodes = [self._make_node(number) for number in range(nodes)]
+        self._services = [
+            api.Service(id=self._new_id(), name=f"{text}app-{number}", revision=1, task_revision=1)
+            for number in range(tasks // TASKS_PER_SERVICE)
+        ]
+        self._tasks = [
+            self._make_task(service.id, slot + 1, api.TASK_STATE_RUNNING)
+            for service in self._services
+            for slot in range(TASKS_PER_SERVICE)
+        ]
+
+    @contextmanager
+    def serve(self, socket: Path) -> Generator[dict[str, str]]:
+        """Listen on the socket, and yield an environment that points swarmctl to it."""
+        with ThreadPoolExecutor(8) as threads:
+            server = grpc.server(threads)
+            control_pb2_grpc.add_ControlServicer_to_server(self, server)
+            daemon_pb2_grpc.add_DaemonServicer_to_server(self, server)
+            server.add_insecure_port(f"unix:{socket}")
+            server.start()
+            try:
+                yield {**os.environ, "SWARM_HOST": f"unix://{socket}"}
+            finally:
+                self._stopped.set()
+                server.stop(None).wait()
+
+    def Info(self, request: object, context: object) -> api.InfoResponse:
+        return api.InfoResponse()
+
+    def WatchManagers(
+        self, request: object, context: object
+    ) -> Iterator[api.WatchManagersResponse]:
+        raft = api.RaftStatus(role=api.RAFT_ROLE_LEADER, term=1)
+        leader = api.ManagerHealth(node_id=self._nodes[0].id, voter=True, reachable=True, raft=raft)
+        while True:
+            yield api.WatchManagersResponse(managers=[leader], leader_node_id=leader.node_id)
+            if self._stopped.wait(1.0):
+                return
+
+    def Watch(self, request: object, context: object) -> Iterator[api.WatchResponse]:
+        events = [api.WatchEvent(object=one) for one in self._list_objects()]
+        for start in range(0, len(events), _PAGE):
+            yield api.WatchResponse(events=events[start : start + _PAGE])
+        yield api.WatchResponse(current=True)
+        began, moved = time.monotonic(), 0
+        while not self._stopped.wait(1 / _BATCHES_PER_S):
+            due = int((time.monotonic() - began) * self._moves_per_s) - moved
+            moved += due
+            yield api.WatchResponse(events=[e for _ in range(due) for e in self._move_task()])
+
+    def _list_objects(self) -> Iterator[api.Object]:
+        yield from (api.Object(node=node) for node in self._nodes)
+        for service in self._services:
+            revision = api.ServiceRevision(id=f"{service.id}.1")
+            revision.spec.replicated.replicas = TASKS_PER_SERVICE
+            revision.spec.task.container.image = f"{self._text}app:1"
+            yield from (api.Object(service=service), api.Object(service_revision=revision))
+        yield from (api.Object(task=task) for task in self._tasks)
+
+    def _move_task(self) -> Iterator[api.WatchEvent]:
+        index = self._random.randrange(len(self._tasks))
+        old = self._tasks[index]
+        new = self._tasks[index] = self._make_task(
+            old.service_id, old.slot, api.TASK_STATE_ASSIGNED
+        )
+        yield api.WatchEvent(object=api.Object(task=new))
+        new.status.state = api.TASK_STATE_RUNNING
+        yield api.WatchEvent(object=api.Object(task=new))
+        yield api.WatchEvent(object=api.Object(task=old), deleted=True)
+
+    def _make_node(self, number: int) -> api.Node:
+        node = api.Node(id=self._new_id(), role=api.NODE_ROLE_WORKER)
+        node.description.hostname = f"{self._text}node-{number}"
+        node.description.resources.CopyFrom(api.Resources(nano_cpus=8 * 10**9, memory_bytes=2**35))
+        node.spec.annotations.labels["zone"] = f"{self._text}{number % 3}"
+        node.status.state = api.NODE_STATE_READY
+        return node
+
+    def _make_task(self, service_id: str, slot: int, state: api.TaskState.ValueType) -> api.Task:
+        now_ns = time.time_ns()
+        return api.Task(
+            id=self._new_id(),
+            meta=api.Meta(created_at_ns=now_ns),
+            service_id=service_id,
+            slot=slot,
+            node_id=self._random.choice(self._nodes).id,
+            revision=1,
+            desired_state=api.TASK_STATE_RUNNING,
+            status=api.TaskStatus(state=state, timestamp_ns=now_ns, err=self._text),
+            running_at_ns=now_ns,
+        )
+
+    def _new_id(self) -> str:
+        return "".join(self._random.choices("0123456789abcdefghijklmnopqrstuvwxyz", k=25))
