@@ -12,6 +12,7 @@ import subprocess
 import tempfile
 import time
 from pathlib import Path
+from typing import cast
 from urllib.parse import urlsplit
 
 from playwright.sync_api import Page
@@ -80,7 +81,7 @@ def _measure_running(page: Page, dashboard: Dashboard, minutes: int, report: Rep
     for minute in sorted({minutes // 12, minutes // 2, minutes}):
         page.wait_for_timeout(max(0.0, 1000 * (began + 60 * minute - time.monotonic())))
         devtools.send("HeapProfiler.collectGarbage")
-        heap_mib: float = devtools.send("Runtime.getHeapUsage")["usedSize"] / _MIB
+        heap_mib = cast("int", devtools.send("Runtime.getHeapUsage")["usedSize"]) / _MIB
         server_mib = processes.resident_mib(dashboard.pid)
         report.add(Row(f"page's heap after {minute} min", OURS, "MiB", [heap_mib]))
         report.add(Row(f"server's memory after {minute} min", OURS, "MiB", [server_mib]))

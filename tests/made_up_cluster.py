@@ -9,15 +9,15 @@ import os
 import random
 import threading
 import time
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 
 import grpc
+from google.protobuf.message import Message
 
 from swarm import api
-from swarm.api.v1 import control_pb2_grpc, daemon_pb2_grpc
 
 TASKS_PER_SERVICE = 20
 _BATCHES_PER_S = 50
@@ -26,7 +26,7 @@ _PAGE = 200
 _CHANGES_PER_MOVE = 3
 
 
-class MadeUpCluster(control_pb2_grpc.ControlServicer, daemon_pb2_grpc.DaemonServicer):
+class MadeUpCluster:
     """Every node, service and error has `text` in its name."""
 
     def __init__(self, nodes: int, tasks: int, changes_per_s: int, text: str = "") -> None:
@@ -48,10 +48,12 @@ class MadeUpCluster(control_pb2_grpc.ControlServicer, daemon_pb2_grpc.DaemonServ
     @contextmanager
     def serve(self, socket: Path) -> Generator[dict[str, str]]:
         """Listen on the socket, and yield an environment that points swarmctl to it."""
+        streams = {"Watch": _serve(self._watch), "WatchManagers": _serve(self._watch_managers)}
+        empty_answer = grpc.unary_unary_rpc_method_handler(lambda *_: b"")
         with ThreadPoolExecutor(8) as threads:
             server = grpc.server(threads)
-            control_pb2_grpc.add_ControlServicer_to_server(self, server)
-            daemon_pb2_grpc.add_DaemonServicer_to_server(self, server)
+            server.add_registered_method_handlers("swarm.api.v1.Control", streams)
+            server.add_registered_method_handlers("swarm.api.v1.Daemon", {"Info": empty_answer})
             server.add_insecure_port(f"unix:{socket}")
             server.start()
             try:
@@ -60,12 +62,7 @@ class MadeUpCluster(control_pb2_grpc.ControlServicer, daemon_pb2_grpc.DaemonServ
                 self._stopped.set()
                 server.stop(None).wait()
 
-    def Info(self, request: object, context: object) -> api.InfoResponse:
-        return api.InfoResponse()
-
-    def WatchManagers(
-        self, request: object, context: object
-    ) -> Iterator[api.WatchManagersResponse]:
+    def _watch_managers(self) -> Iterator[api.WatchManagersResponse]:
         raft = api.RaftStatus(role=api.RAFT_ROLE_LEADER, term=1)
         leader = api.ManagerHealth(node_id=self._nodes[0].id, voter=True, reachable=True, raft=raft)
         while True:
@@ -73,7 +70,7 @@ class MadeUpCluster(control_pb2_grpc.ControlServicer, daemon_pb2_grpc.DaemonServ
             if self._stopped.wait(1.0):
                 return
 
-    def Watch(self, request: object, context: object) -> Iterator[api.WatchResponse]:
+    def _watch(self) -> Iterator[api.WatchResponse]:
         events = [api.WatchEvent(object=one) for one in self._list_objects()]
         for start in range(0, len(events), _PAGE):
             yield api.WatchResponse(events=events[start : start + _PAGE])
@@ -128,3 +125,9 @@ class MadeUpCluster(control_pb2_grpc.ControlServicer, daemon_pb2_grpc.DaemonServ
 
     def _new_id(self) -> str:
         return "".join(self._random.choices("0123456789abcdefghijklmnopqrstuvwxyz", k=25))
+
+
+def _serve(stream: Callable[[], Iterator[Message]]) -> grpc.RpcMethodHandler:
+    return grpc.unary_stream_rpc_method_handler(
+        lambda *_: (response.SerializeToString() for response in stream())
+    )
