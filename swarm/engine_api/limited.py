@@ -1,4 +1,4 @@
-"""The routes of the limited sockets. `swarm.model.docker.access` leads to their rules."""
+"""The routes of the limited sockets, which hide passwords and can't control the cluster."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from swarm.model.docker import certificate_configs, codec
 from swarm.model.docker.access import Access
 from swarm.model.docker.certificate_configs import is_certificate_config
 from swarm.model.docker.json_values import Json
-from swarm.model.docker.public_fields import EVENT_KINDS, FIELDS_BY_PATH, select_fields
+from swarm.model.docker.public_fields import FIELDS_BY_PATH, select_events, select_fields
 from swarm.model.docker.secrets_configs import config_to_json
 
 # Configs are created one at a time, so that parallel requests can't exceed their limit.
@@ -32,7 +32,7 @@ def limit_routes(routes: Iterable[Route], access: Access) -> list[Route]:
     handler_by_path = use_recent_lists({route.path: _hide_fields(route) for route in readable})
     return [
         *(Route("GET", path, handler) for path, handler in handler_by_path.items()),
-        Route("GET", "/events", partial(stream_events, visible_kinds=EVENT_KINDS)),
+        Route("GET", "/events", partial(stream_events, select=select_events)),
         *(_CONFIG_ROUTES if access is Access.CERTIFICATES else ()),
     ]
 

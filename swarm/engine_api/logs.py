@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from urllib.parse import quote_plus
 
 from swarm import api
 from swarm.cli.events import (
     DOCKER_KINDS,
     FILTERS,
-    KINDS,
     event_to_json,
     kinds_of,
     matches_filters,
@@ -99,9 +98,10 @@ def _format_line(line: api.LogLine, service_id: str, timestamps: bool, details: 
 
 
 def stream_events(
-    request: protocol.Request, visible_kinds: Collection[str] = KINDS
+    request: protocol.Request,
+    select: Callable[[Iterable[api.ClusterEvent]], Iterable[api.ClusterEvent]] = iter,
 ) -> protocol.Stream:
-    """Stream the events that pass the request's filters and have one of the visible types."""
+    """Stream the events that pass the request's filters. `select` can hide events or attributes."""
     filters, now_ns = request.get_filters(FILTERS), time.time_ns()
     message = api.EventsRequest(
         since_ns=parse_time("since", request.query.get("since"), now_ns),
@@ -114,8 +114,7 @@ def stream_events(
         # The first gRPC response has no events, and its empty chunk flushes the HTTP headers.
         # Clients wait for the headers before they trigger the events that they want to observe.
         for answer in client.cluster.events(message):
-            visible = (event for event in answer.events if event.kind in visible_kinds)
-            chosen = (event for event in visible if matches_filters(event, filters))
+            chosen = (event for event in select(answer.events) if matches_filters(event, filters))
             yield b"".join(json.dumps(event_to_json(e)).encode() + b"\n" for e in chosen)
 
     return protocol.Stream(client, "application/json", lines())

@@ -7,8 +7,11 @@ fields. So the tables list what is shown, and a new field is hidden until somebo
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from copy import deepcopy
 from typing import Any, cast
+
+from swarm import api
 
 # A mapping names the keys of a JSON object that are kept. A function converts a whole value.
 Fields = Mapping[str, "Fields"] | Callable[[Any], Any]
@@ -16,6 +19,8 @@ Fields = Mapping[str, "Fields"] | Callable[[Any], Any]
 
 def select_fields(value: Any, fields: Fields) -> Any:
     """Return only the given fields of a JSON value, or of each item if the value is a list."""
+    if value is None:
+        return None
     if isinstance(value, list):
         return [select_fields(item, fields) for item in cast("list[Any]", value)]
     if callable(fields):
@@ -94,5 +99,16 @@ FIELDS_BY_PATH: Mapping[str, Fields] = {
     "/containers/json": _LISTED_CONTAINER,
     "/containers/{id}/json": _CONTAINER,
 }
-# /events reports only these types. Their attributes are names, labels, images and states.
-EVENT_KINDS = ("container", "network", "node", "service")
+_EVENT_KINDS = ("container", "network", "node", "service")
+# These attributes of events are error messages. All others are names, labels, images and states.
+_EVENT_MESSAGES = ("pending", "quarantine.old", "quarantine.new")
+
+
+def select_events(events: Iterable[api.ClusterEvent]) -> Iterator[api.ClusterEvent]:
+    """Yield the events that the limited sockets show, without their error messages."""
+    for event in events:
+        if event.kind in _EVENT_KINDS:
+            shown = deepcopy(event)
+            for name in _EVENT_MESSAGES:
+                shown.attributes.pop(name, None)
+            yield shown
