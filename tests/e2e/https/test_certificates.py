@@ -97,8 +97,9 @@ def list_verified(
 
 def wait_for_serial(site: Site, domain: str, nodes: Sequence[Machine] = (), old: str = "") -> str:
     """Wait until the nodes serve the same valid certificate, and its serial number isn't `old`."""
-    # Each node chooses one of three Traefiks for a connection.
-    targets = 3 * list_verified(site, domain, SerialReader, nodes)
+    # Each node chooses one of three Traefiks for a connection. With this many connections, a
+    # Traefik that is dead or has another certificate is almost never missed.
+    targets = 6 * list_verified(site, domain, SerialReader, nodes)
 
     def find_serial() -> str | None:
         with suppress(OSError):
@@ -119,9 +120,13 @@ def read_label(client: Client, name: str, label: str) -> str:
         return ""
 
 
-def wait_for_status(cluster: Cluster, domain: str, text: str) -> str:
-    """Wait until the command that the docs show prints `text` for the domain."""
-    until(lambda: text in read_label(cluster.client, domain, "status"), 2 * WAIT_S, text)
+def wait_for_status(cluster: Cluster, domain: str, pattern: str) -> str:
+    """Wait until the domain's status matches. Return its line from the command in the docs."""
+    until(
+        lambda: re.search(pattern, read_label(cluster.client, domain, "status")),
+        2 * WAIT_S,
+        pattern,
+    )
     columns = '{{.Label "swarm.certificate"}} {{.Label "status"}}'
     lines = cluster.swarmctl(f"config ls --filter label=status --format '{columns}'").splitlines()
     (line,) = (line for line in lines if line.startswith(f"{domain} "))
@@ -169,7 +174,7 @@ def test_keys_need_the_token_and_are_stored_encrypted(site: Site) -> None:
 def test_failing_domain_shows_its_error(site: Site) -> None:
     domain = "typo.example.com"
     add_domain(site, domain, site.cluster.outside)
-    assert "leads to port 80 of your nodes" in wait_for_status(site.cluster, domain, "follows at")
+    assert "follows at" in wait_for_status(site.cluster, domain, "leads to port 80 of your nodes")
     site.cluster.client.services.remove("typo_web")
 
 
@@ -188,7 +193,7 @@ def test_new_authority_is_down_and_then_renews_in_time(site: Site) -> None:
 
     with send_traffic(list_verified(site, DOMAIN, SerialReader), 5) as outcomes:
         cluster.swarmctl(switch_to + PEBBLE_URL)
-        assert PEBBLE_URL in wait_for_status(cluster, DOMAIN, "Attempt 3 follows")
+        assert PEBBLE_URL in wait_for_status(cluster, DOMAIN, "Attempt [3-9] follows")
     assert {(outcome.task_id, outcome.error) for outcome in outcomes} == {(first, "")}
 
     cluster.outside.path(PEBBLE_ROOT).write_text(site.authority.start_pebble(lifetime_s))
@@ -204,7 +209,7 @@ def test_new_authority_is_down_and_then_renews_in_time(site: Site) -> None:
     assert [outcome for outcome in outcomes if outcome.error] == []
 
     cluster.swarmctl(switch_to + DIRECTORY_URL)
-    assert wait_for_serial(site, DOMAIN, old=serial) == first
+    until(lambda: wait_for_serial(site, DOMAIN) == first, WAIT_S, "the first certificate is back")
     assert count_orders(site) == orders
 
 

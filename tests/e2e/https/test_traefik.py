@@ -54,6 +54,7 @@ def test_all_replicas_answer_through_every_node(site: Site) -> None:
 
 
 def test_http_is_redirected_to_https(site: Site) -> None:
+    wait_until_balanced(site.list_targets(), site.cluster.wait_for_tasks(WEB, 3))
     for node in site.cluster.nodes:
         curl = f"curl -s -o /dev/null -w '%{{redirect_url}}' --connect-to ::{node.address}:"
         assert site.cluster.outside.run(f"{curl} http://{DOMAIN}/a") == f"https://{DOMAIN}/a"
