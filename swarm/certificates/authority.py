@@ -16,7 +16,7 @@ from josepy import json_util, jwa, jwk
 
 from swarm.certificates.orders import AuthorityUnavailableError, Certificate, Order, OrderError
 
-# A request must end well before the lease does.
+# The other replica takes over after 20 s without a sign of life, so a request must end sooner.
 _REQUEST_TIMEOUT_S = 10
 # A chain of three RSA certificates has about 6 KiB.
 _CHAIN_LENGTH_MAX = 32 << 10

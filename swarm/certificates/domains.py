@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 # A domain needs three configs during a renewal, and docker-certificates.sock allows 1,000.
 DOMAINS_MAX = 300
-# This leaves room for all domains in one rule.
+# A label of this length can name 300 domains of a usual length.
 LABEL_LENGTH_MAX = 16 << 10
 WARNINGS_MAX = 100
 

@@ -21,6 +21,9 @@ OPEN_ORDER_ATTEMPTS_MAX = 5
 # The failures of an unused domain are kept this long, so that a new deployment doesn't reset them.
 UNUSED_KEPT_S = 3600.0
 ERROR_LENGTH_MAX = 500
+# Each certificate and each domain's progress is a config. docker-certificates.sock allows 1,000.
+# Above this number, unused certificates are removed early, so that renewals can still be stored.
+CROWDED_CONFIGS = 950
 
 
 class OrderError(Exception):
@@ -111,7 +114,7 @@ class Progress:
 
 
 class Plan:
-    """The decisions that follow from one consistent view of the store."""
+    """Decides what to order and what to remove, given the domains and the stored certificates."""
 
     def __init__(
         self,
@@ -131,6 +134,11 @@ class Plan:
             if progress.pause_until and progress.authority == authority
         ]
 
+    @property
+    def is_crowded(self) -> bool:
+        """True if the store is so full that removing must come before ordering."""
+        return len(self._certificates) + len(self._progress_by_domain) > CROWDED_CONFIGS
+
     def next_attempt(self, now: float) -> Progress | None:
         """Return the progress of the domain to work on now, or None if all have to wait."""
         if now < max(self._paused_until, default=0.0):
@@ -145,17 +153,22 @@ class Plan:
     def obsolete_certificates(self, now: float) -> list[Certificate]:
         """Return the certificates that were replaced, or that have expired and aren't used.
 
-        A valid certificate of another authority is kept, in case the user switches back.
+        A valid certificate of another authority is kept, in case the user switches back. If the
+        store is crowded and has nothing else to remove, return the unused one that expires first.
         """
         newest = {
             (each.domain, each.authority): each for each in sorted(self._certificates, key=_age)
         }
-        return [
+        obsolete = [
             each
             for each in self._certificates
             if each != newest[each.domain, each.authority]
             or (each.not_after < now and not self._is_used(each))
         ]
+        if self.is_crowded and not obsolete:
+            unused = (each for each in self._certificates if not self._is_used(each))
+            return sorted(unused, key=lambda each: each.not_after)[:1]
+        return obsolete
 
     def obsolete_progress(self, now: float) -> list[Progress]:
         """Return the progress of domains that have neither a router nor a certificate."""
@@ -193,7 +206,7 @@ class Plan:
 def choose_served(certificates: Iterable[Certificate], authority: str) -> dict[str, Certificate]:
     """Return each domain's newest certificate, preferring those of `authority`.
 
-    The result depends on neither a clock nor the routers, so a mistake in them drops nothing.
+    Expired and unused certificates are included, so a wrong clock or label takes none away.
     """
     ranked = sorted(certificates, key=lambda each: (each.authority == authority, _age(each)))
     return {certificate.domain: certificate for certificate in ranked}

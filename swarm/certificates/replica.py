@@ -71,7 +71,7 @@ class Authority(Protocol):
         """Ask the authority to check the domain, unless it has done so already."""
 
     async def collect(self, domain: str, order: Order) -> Certificate | None:
-        """Return the order's only certificate, or None if the authority needs more time."""
+        """Return the order's certificate, or None if the authority needs more time."""
 
 
 class Clock(Protocol):
@@ -116,16 +116,18 @@ class Replica:
         progress = plan.next_attempt(now)
         old_certificates = plan.obsolete_certificates(now)
         old_progress = plan.obsolete_progress(now)
+        if plan.is_crowded and (old_certificates or old_progress):
+            progress = None
         if not (progress or old_certificates or old_progress):
             return False
         self._lease = stored.lease
         await self._hold_lease()
         if progress:
             await self._attempt(progress, plan.pause_s())
-        elif old_certificates:
-            await self._store.remove_certificate(old_certificates[0])
-        else:
+        elif old_progress:
             await self._store.remove_progress(old_progress[0])
+        else:
+            await self._store.remove_certificate(old_certificates[0])
         await self._store.write_lease(replace(self._lease, holder=""))
         return True
 

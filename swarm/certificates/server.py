@@ -24,7 +24,7 @@ def create_app(store: Store, authority: str, token: str, thumbprint: str) -> web
         try:
             stored = await store.read()
         except StoreError as error:
-            # Traefik keeps its certificates after an error, but a list would replace them.
+            # After an error, Traefik keeps its certificates. An empty list would delete them.
             response = web.Response(status=503, text=f"{error}\n")
             # A new connection may lead Traefik to the other replica.
             response.force_close()

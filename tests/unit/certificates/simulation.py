@@ -118,6 +118,7 @@ class Store:
         self.progress_by_domain: dict[str, Progress] = {}
         # This counts crashes, pauses and failed calls. Each one can cost an order.
         self.interruptions = 0
+        self.configs_max = 1_000
         self._world = world
         self._version = 0
         self._lease_written_at = 0.0
@@ -147,6 +148,8 @@ class Store:
     async def write_progress(self, progress: Progress) -> Progress:
         async with self._call():
             old = self.progress_by_domain.get(progress.domain, Progress("", ""))
+            if not old.version:
+                self._check_room()
             version = self._next_version(progress.version, old.version)
             if progress.attempts > old.attempts:
                 self._check_attempt(progress.domain)
@@ -162,14 +165,26 @@ class Store:
     async def add_certificate(self, certificate: Certificate) -> None:
         async with self._call():
             if certificate not in self.certificates:
+                self._check_room()
                 self.certificates.append(certificate)
 
     async def remove_certificate(self, certificate: Certificate) -> None:
         async with self._call():
             is_valid = certificate.not_after > self._world.now + SKEW_S
             is_served = certificate == self.find_served(certificate.domain)
-            require(not (is_valid and is_served), "no valid certificate is dropped")
+            is_needed = (
+                certificate.domain in self.domains
+                or self._count_configs() <= orders.CROWDED_CONFIGS
+            )
+            require(not (is_valid and is_served and is_needed), "no valid certificate is dropped")
             self.certificates = [each for each in self.certificates if each != certificate]
+
+    def _count_configs(self) -> int:
+        return len(self.certificates) + len(self.progress_by_domain)
+
+    def _check_room(self) -> None:
+        if self._count_configs() >= self.configs_max:
+            raise StoreError("too many configs")
 
     def _check_attempt(self, domain: str) -> None:
         """Count an attempt as failed until it succeeds, and check the wait before it."""

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from swarm.certificates import orders
 from swarm.certificates.lease import LeaseObserver
 from swarm.certificates.orders import Certificate, Plan, Progress
 from tests.unit.certificates.simulation import InvariantError, World, require
@@ -124,6 +125,18 @@ def test_unused_domain_is_forgotten_after_its_certificate_ends() -> None:
         world.run(3700)
         assert (world.store.certificates, world.store.progress_by_domain) == ([], {})
         assert len(world.authority.orders) == 1
+
+
+def test_removed_domains_leave_room_for_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(orders, "CROWDED_CONFIGS", 10)
+    with closing(World(0, {"shop.example"}, lifetime_s=9000)) as world:
+        world.store.configs_max = 14
+        world.run(20)
+        for number in range(10):
+            world.store.domains = {"shop.example", f"preview{number}.example"}
+            world.run(1000)
+            for domain in world.store.domains:
+                run_without_expiry(world, 1, {domain})
 
 
 def test_idle_replicas_write_nothing() -> None:
