@@ -54,6 +54,7 @@ class MetricsServer:
         self._build_page = build_page
         self._building = asyncio.Lock()
         self._next_build_at = 0.0
+        self._build_by_format: dict[Format, asyncio.Task[bytes]] = {}
         self._background = Background()
         # The tasks that serve the open connections, oldest first.
         self._clients: list[asyncio.Task[None]] = []
@@ -62,6 +63,8 @@ class MetricsServer:
     async def close(self) -> None:
         self._listener.close()
         await self._background.cancel()
+        for build in self._build_by_format.values():
+            build.cancel()
 
     def _on_accept(self, connection: socket.socket) -> None:
         self._clients = [client for client in self._clients if not client.done()]
@@ -88,12 +91,25 @@ class MetricsServer:
         wants_openmetrics = "application/openmetrics-text" in headers.get("Accept", "")
         text_format = "openmetrics" if wants_openmetrics else "text"
         content_type = f"Content-Type: {CONTENT_TYPES[text_format]}"
-        page = await self._build_in_turn(text_format)
+        page = await self._share_build(text_format)
         if not gzip_accepted(headers.get("Accept-Encoding", "")):
             return _Response(HTTPStatus.OK, page, (content_type,))
         # zlib releases Python's global lock, so this thread doesn't delay the event loop.
         compressed = await asyncio.to_thread(gzip.compress, page, compresslevel=1)
         return _Response(HTTPStatus.OK, compressed, (content_type, "Content-Encoding: gzip"))
+
+    async def _share_build(self, text_format: Format) -> bytes:
+        """Return the page that is being built, or build a new one.
+
+        Every manager's Prometheus asks for the page. If a slow page were built for each of them in
+        turn, they would all time out. A build also continues if its client is disconnected.
+        Otherwise a flood of connections could make the agent measure many times at once.
+        """
+        builds = self._build_by_format
+        if text_format not in builds:
+            builds[text_format] = asyncio.create_task(self._build_in_turn(text_format))
+            builds[text_format].add_done_callback(lambda _: builds.pop(text_format))
+        return await asyncio.shield(builds[text_format])
 
     async def _build_in_turn(self, text_format: Format) -> bytes:
         clock = asyncio.get_running_loop().time

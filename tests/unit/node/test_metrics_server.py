@@ -90,6 +90,30 @@ async def test_idle_clients_make_room_for_a_new_one(
         assert not any(reader.at_eof() for reader in others)
 
 
+async def test_waiting_clients_share_one_slow_build() -> None:
+    builds: list[Format] = []
+    has_started, may_finish = asyncio.Event(), asyncio.Event()
+
+    async def build_page(text_format: Format) -> bytes:
+        builds.append(text_format)
+        has_started.set()
+        await may_finish.wait()
+        return b"page"
+
+    listening = bind("127.0.0.1", 0)
+    server, address = MetricsServer(listening, build_page), listening.getsockname()
+    first = asyncio.create_task(ask(address, GET + b"\r\n"))
+    await has_started.wait()
+    others = [asyncio.create_task(ask(address, GET + b"\r\n")) for _ in range(CONNECTIONS_MAX)]
+    assert await first == ("", b""), "the oldest client makes room for the others"
+    await asyncio.wait(others, timeout=0.1)
+    assert builds == ["text"]
+    may_finish.set()
+    assert {body for _, body in await asyncio.gather(*others)} == {b"page"}
+    assert len(builds) < CONNECTIONS_MAX
+    await server.close()
+
+
 async def test_large_metric_is_encoded_whole_in_many_turns() -> None:
     definition = MetricGroup("").define("things_total", "counter", "Two\nlines.", ["number"])
     metric = definition.with_series(([f'"{number}"'], number) for number in range(1050))
