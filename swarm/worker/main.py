@@ -180,7 +180,12 @@ class Process:
         chosen = state / "runtime" / "chosen"
         choice = await choose_runtime(
             self._config.runtime,
-            RuntimeConfig(state / "runtime", self._identity, layout=layout),
+            RuntimeConfig(
+                state / "runtime",
+                self._identity,
+                layout=layout,
+                serves_metrics=self._config.serves_metrics,
+            ),
             _runtime_with_tasks(database, chosen),
         )
         remember_runtime(chosen, choice.runtime.name)

@@ -422,6 +422,8 @@ class RuntimeConfig:
     # NAT lets containers on the oci runtime's fallback bridge reach other machines.
     nat: bool = True
     layout: Layout | None = None
+    # If this is False, a driver skips work that only the node's metrics need.
+    serves_metrics: bool = False
 
 
 class Runtime(Protocol):

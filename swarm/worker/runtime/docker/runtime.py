@@ -54,13 +54,17 @@ class DockerRuntime(port.Runtime):
     """A runtime driver that talks to the Docker Engine over its socket.
 
     `host` is a path or URL. If it is empty, $DOCKER_HOST or a standard socket is used. `scratch` is
-    a directory for the driver's own files.
+    a directory for the driver's own files. `counts_checks` counts every health check for the
+    metrics, which takes one request to Docker for each check.
     """
 
     name = "docker"
     capabilities = port.Capabilities(runs_containers=True, has_engine=True)
 
-    def __init__(self, identity: port.Identity, host: str, scratch: Path) -> None:
+    def __init__(
+        self, identity: port.Identity, host: str, scratch: Path, *, counts_checks: bool = False
+    ) -> None:
+        self._counts_checks = counts_checks
         self._identity = identity
         self._host = host
         self._scratch = scratch
@@ -79,7 +83,10 @@ class DockerRuntime(port.Runtime):
 
     @classmethod
     def from_config(cls, config: port.RuntimeConfig) -> Self:
-        return cls(config.identity, config.docker_host, config.state_dir / cls.name)
+        scratch = config.state_dir / cls.name
+        return cls(
+            config.identity, config.docker_host, scratch, counts_checks=config.serves_metrics
+        )
 
     @property
     def _docker(self) -> Docker:
@@ -351,8 +358,10 @@ class DockerRuntime(port.Runtime):
     async def health(self, task_id: str) -> AsyncIterator[port.Health]:
         container = await self._get_container(task_id)
         last: port.HealthStatus | None = None
-        # Docker has no event for a health check that changes nothing, except the end of its exec.
-        events = ["health_status", "exec_die", "die", "destroy"]
+        events = ["health_status", "die", "destroy"]
+        if self._counts_checks:
+            # Docker sends `health_status` only after a change, but `exec_die` after every check.
+            events.append("exec_die")
         filters = {"container": [container.id], "event": events}
         while True:
             try:
