@@ -91,8 +91,8 @@ class MetricGroup:
 async def encode_metrics(metrics: Iterable[Metric], text_format: Format) -> bytes:
     """Return the metrics as text without a closing `# EOF`. Leave out metrics that have no series.
 
-    The event loop gets a turn every few milliseconds. A thread would delay the loop more, because
-    the loop would wait 5 ms for Python's global lock after each of its system calls.
+    Other coroutines can run every few milliseconds. A thread would delay the event loop more,
+    because the loop would wait 5 ms for Python's global lock after each of its system calls.
     """
     encode, _ = choose_encoder(CONTENT_TYPES[text_format])
     pieces: list[bytes] = []

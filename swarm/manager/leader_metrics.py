@@ -118,7 +118,7 @@ class LeaderMetrics:
         self._failures_by_service_id.pop(service_id, None)
 
     async def collect(self) -> list[Metric]:
-        """Return the current values. The event loop gets a turn every few milliseconds."""
+        """Return the current values. Other coroutines can run every few milliseconds."""
         store = self._manager.store
         metrics = {known.name: known.with_series(()) for known in LEADER_ONLY.definitions}
 

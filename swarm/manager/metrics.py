@@ -130,7 +130,7 @@ class ManagerMetrics:
 
     @contextmanager
     def measure_proposal(self) -> Generator[None]:
-        """Measure a block that waits for a commit. The proposal has failed on Unavailable."""
+        """Measure a block that waits for a commit. Count a failure if it raises Unavailable."""
         started = time.monotonic()
         self._proposals_pending += 1
         try:
@@ -165,7 +165,7 @@ class ManagerMetrics:
                 self._leader.forget_service(old.id)
 
     async def collect(self) -> list[Metric]:
-        """Return the current values. The event loop gets a turn every few milliseconds."""
+        """Return the current values. Other coroutines can run every few milliseconds."""
         metrics = [
             *self._describe_raft(),
             *self._transaction_latency.collect(),

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger(__name__)
 
-# A hanging agent must not make the page miss Prometheus' timeout, which is 10 s by default.
+# A hanging agent must not make the page miss Prometheus' timeout, which is 5 s in our stack.
 _AGENT_TIMEOUT_S = 3.0
 # swarmd measures the lag of its event loop as often as Raft's clock ticks.
 _LAG_INTERVAL_S = 0.1

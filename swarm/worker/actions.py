@@ -11,7 +11,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from typing import Literal
 
-# The upper bounds of the buckets. They reach from a change of the router to the pull of an image.
+# The upper bounds of the buckets. A route changes in milliseconds, but a pull can take a minute.
 BUCKETS_S = (0.005, 0.025, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0)
 
 

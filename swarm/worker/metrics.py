@@ -46,7 +46,7 @@ from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.runtime.measured import measure_node_traffic
 from swarm.worker.runtime.port import Runtime, Stats, Traffic
 
-# swarmd has given up long before this, so unanswered requests can't pile up.
+# The agent drops a request after this time. swarmd stops waiting for the answer much earlier.
 _ANSWER_TIMEOUT_S = 10.0
 _LABELS = (
     "id",
