@@ -1,9 +1,9 @@
 # Prometheus, Grafana and node-exporter. docs/how-to/monitor.md explains how to use them.
 #
+#   echo YOUR-PASSWORD | swarmctl secret create grafana-password -
 #   swarmctl stack deploy -c deploy/monitoring/stack.yml monitoring
 #
-# The ports are open only on 127.0.0.1, because Prometheus has no password and Grafana starts with
-# a well-known one.
+# The ports are open only on 127.0.0.1, because Prometheus has no password and neither port has TLS.
 
 services:
   prometheus:
@@ -32,6 +32,9 @@ services:
     image: grafana/grafana:12.1.0
     environment:
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/dashboards/swarm.json
+      # Every user of every node can reach Grafana, so it must not start with its default password.
+      GF_SECURITY_ADMIN_PASSWORD__FILE: /run/secrets/grafana-password
+    secrets: [grafana-password]
     configs:
       - {source: grafana-datasource, target: /etc/grafana/provisioning/datasources/swarm.yml}
       - {source: grafana-dashboards, target: /etc/grafana/provisioning/dashboards/swarm.yml}
@@ -60,6 +63,9 @@ networks:
 volumes:
   prometheus:
   grafana:
+
+secrets:
+  grafana-password: {external: true}
 
 configs:
   prometheus: {file: prometheus.yml}

@@ -26,6 +26,7 @@ from tests.local_clusters import until
 
 FOLDER = Path(__file__).resolve().parents[3] / "deploy" / "monitoring"
 ALERTMANAGER_IMAGE = "alertmanager:1"
+GRAFANA_PASSWORD = "not-admin"
 PROGRAMS = ("prometheus", "prometheus-alertmanager", "prometheus-node-exporter")
 
 _ENTRYPOINT_BY_SERVICE = {
@@ -41,7 +42,7 @@ _ENTRYPOINT_BY_SERVICE = {
 
 def http_get(caller: Caller, port: int, path: str) -> bytes:
     """Return the body of a page on the caller's own loopback address. Raise OSError on failure."""
-    with caller.connect("127.0.0.1", port) as connection:
+    with caller.connect("127.0.0.1", port, timeout_s=WAIT_S) as connection:
         connection.sendall(f"GET {path} HTTP/1.0\r\n\r\n".encode())
         with HTTPResponse(connection) as response:
             response.begin()
@@ -110,6 +111,8 @@ def deploy_stack(cluster: Cluster, scratch: Path) -> None:
     _load_image(cluster, scratch, ALERTMANAGER_IMAGE, alertmanager)
     programs = {name: {"volumes": ["/usr:/usr:ro"]} for name in services}
     (copy / "programs.yml").write_text(json.dumps({"services": programs}))
+    (copy / "password").write_text(GRAFANA_PASSWORD)
+    cluster.swarmctl(f"secret create grafana-password {copy}/password")
     cluster.swarmctl(f"stack deploy -c {copy}/stack.yml -c {copy}/programs.yml monitoring")
 
 

@@ -21,6 +21,7 @@ from swarm.manager.metrics import EVERY_MANAGER
 from tests.daemons import check_log
 from tests.e2e.monitoring.stack import (
     ALERTMANAGER_IMAGE,
+    GRAFANA_PASSWORD,
     PROGRAMS,
     Prometheus,
     deploy_stack,
@@ -174,6 +175,7 @@ def test_grafana_finds_its_dashboard_and_prometheus(cluster: Cluster) -> None:
     def read(path: str) -> str:
         return (grafana.process / f"root{path}").read_text()
 
+    assert read("/run/secrets/grafana-password") == GRAFANA_PASSWORD
     settings = "/etc/grafana/provisioning"
     (provider,) = yaml.safe_load(read(f"{settings}/dashboards/swarm.yml"))["providers"]
     assert json.loads(read(f"{provider['options']['path']}/swarm.json")) == DASHBOARD
@@ -237,14 +239,22 @@ def test_slow_and_full_disk_raises_alerts(cluster: Cluster, prometheus: Promethe
 
 
 def test_lost_managers_raise_alerts(cluster: Cluster, prometheus: Prometheus) -> None:
-    for _ in range(4):
+    def force_election() -> None:
         leader = wait_for_leader(cluster.managers)
         with leader.paused():
             wait_for_leader([node for node in cluster.managers if node is not leader])
         until(
             lambda old=leader: not value_on(old, "swarm_node_up"), WAIT_S, "the old leader follows"
         )
-    prometheus.wait_for_alert("SwarmFrequentElections")
+
+    def elect_and_check() -> bool:
+        force_election()
+        return prometheus.is_firing("SwarmFrequentElections")
+
+    for _ in range(3):
+        force_election()
+    # On a slow machine, the first elections can leave the alert's window before the fourth ends.
+    until(elect_and_check, 2 * WAIT_S, "SwarmFrequentElections fires")
     prometheus.wait_for("max(swarm_raft_leader_changes_total) >= 4")
     _, second, third = cluster.managers
     third.signal_processes(SWARMD)
