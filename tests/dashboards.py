@@ -43,7 +43,10 @@ def run_dashboard(environment: Mapping[str, str], *flags: str) -> Generator[Dash
             yield Dashboard(link, process.pid)
         finally:
             process.terminate()
-            _, errors = process.communicate(timeout=60)
+            try:
+                _, errors = process.communicate(timeout=60)
+            finally:
+                process.kill()
     assert (process.returncode, errors) == (0, "The dashboard runs until you press Ctrl-C.\n")
 
 

@@ -22,10 +22,10 @@ _BATCH_S = 0.1
 BACKLOG_BYTES_MAX = 5 << 20
 # Managers report once a second, so one that is silent for this long is frozen or cut off.
 _SILENCE_S = 5.0
-# An election takes about a second. A manager without a leader for longer may be the only one.
+# An election takes about a second. A manager that has no leader for longer may be cut off.
 _LEADERLESS_S = 3.0
 _RECONNECT_PAUSE_S = 0.1
-# The page shows who has led during the last five minutes, which this many changes usually cover.
+# The page shows the leaders of the last five minutes. Even an unstable cluster rarely has more.
 _LEADER_CHANGES_KEPT = 200
 
 

@@ -1,6 +1,6 @@
 """The methods that the page can call. Each one blocks, and yields its results as JSON.
 
-Methods that are named after the control API take and return its messages in protobuf's JSON form.
+Methods that are named after the control API return its messages in protobuf's JSON form.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from swarm.model.units import NS_PER_MS
 from swarm.ui.access import Visitor
 from swarm.ui.changes import Change, apply_change, plan_change, prepare_change
 
-# The history shows other values only to admins, because a spec may contain passwords.
+# Everybody sees the history of these fields. Other fields may hold passwords, so only admins do.
 _PUBLIC_PATHS = ("ContainerSpec.Image", "Mode.")
 _CHANGED = re.compile(r"(\w+ \S+) has changed since --check-index")
 
@@ -68,8 +68,14 @@ def _follow_events(call: Call) -> Iterator[Json]:
 
 
 def _follow_stats(call: Call) -> Iterator[Json]:
-    request = ParseDict(call.request, api.StatsRequest())
-    yield from map(MessageToDict, call.client.tasks.stats(request))
+    """Yield the resource usage of the tasks that run on one node when the call starts.
+
+    The page can't choose the tasks, or any visitor could make a manager poll every node.
+    """
+    views = call.client.tasks.list(node_ids=[call.request["node"]])
+    running = [view.task.id for view in views if view.task.status.state == api.TASK_STATE_RUNNING]
+    if running:
+        yield from map(MessageToDict, call.client.tasks.stats(api.StatsRequest(references=running)))
 
 
 def _follow_logs(call: Call) -> Iterator[Json]:
@@ -132,7 +138,7 @@ def _apply(call: Call) -> Iterator[Json]:
     try:
         apply_change(call.client, change)
     except SwarmError as error:
-        # The managers' own message tells the user to repeat a command.
+        # The managers' message names command-line flags, which the page doesn't have.
         if found := _CHANGED.search(error.message):
             raise SwarmError(f"Somebody else has changed {found[1]} meanwhile.") from error
         raise

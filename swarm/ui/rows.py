@@ -10,6 +10,7 @@ from collections import defaultdict
 from typing import Any
 
 from swarm import api
+from swarm.model.containers import is_container
 from swarm.model.docker.enum_names import (
     AVAILABILITY,
     NODE_ROLE,
@@ -36,7 +37,7 @@ class Mirror:
     def __init__(self) -> None:
         self.tables: Tables = defaultdict(dict)
         self._changes: Tables = defaultdict(dict)
-        # The table and id of each row that the running listing hasn't repeated yet.
+        # A new watch first lists all objects. These rows, as table and id, haven't been listed yet.
         self._unlisted: set[tuple[str, str]] = set()
 
     def begin_listing(self) -> None:
@@ -126,6 +127,7 @@ def _revision_row(revision: api.ServiceRevision) -> Json:
         "stack": stack_of(spec.annotations.labels),
         "image": spec.task.container.image.partition("@")[0],
         "mode": (spec.WhichOneof("mode") or "").removesuffix("_service").replace("_", " "),
+        "isContainer": is_container(spec),
         "replicas": spec.replicated.replicas or spec.replicated_job.total_completions,
         "nanoCpus": spec.task.resources.reservations.nano_cpus,
         "memoryBytes": spec.task.resources.reservations.memory_bytes,

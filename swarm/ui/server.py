@@ -9,6 +9,7 @@ import re
 import signal
 import socket
 from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -27,17 +28,19 @@ from swarm.ui.access import (
     check_origin,
 )
 from swarm.ui.feed import Feed
-from swarm.ui.tab import Tab
+from swarm.ui.tab import CallLimit, Tab
 
 _STATIC = Path(__file__).parent / "static"
 _INDEX = _STATIC / "index.html"
-# Each tab may hold a copy of all rows and several threads.
+# Each tab costs memory and threads. Admins are exempt, so that others can't lock them out.
 TABS_MAX = 100
 # An admin's largest message is a Compose file. Other visitors send only short requests.
 _ADMIN_MESSAGE_BYTES_MAX = 2 << 20
 _MESSAGE_BYTES_MAX = 128 << 10
 # A tab that doesn't answer a ping is closed, which ends its terminals.
 _PING_S = 20.0
+# On exit, tabs get this long to close. A frozen browser would otherwise keep the server running.
+_CLOSE_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +56,7 @@ async def serve(client: Client, listening: socket.socket, settings: Settings) ->
     feed = Feed(client)
     # The access log would contain the login code.
     runner = web.AppRunner(
-        _Server(feed, listening, settings).app, access_log=None, shutdown_timeout=1.0
+        _Server(feed, listening, settings).app, access_log=None, shutdown_timeout=_CLOSE_S
     )
     await runner.setup()
     await web.SockSite(runner, listening).start()
@@ -74,6 +77,7 @@ class _Server:
         # Browsers share cookies between ports, so two dashboards need different names.
         self._cookie_name = f"swarm-ui-{port}"
         self._sockets: set[web.WebSocketResponse] = set()
+        self._call_limit = CallLimit()
         self._headers = _security_headers(_INDEX.read_text())
         self.app = web.Application(middlewares=[self._check_access])
         self.app.on_response_prepare.append(self._add_headers)
@@ -117,8 +121,10 @@ class _Server:
 
     async def _serve_tab(self, request: web.Request) -> web.WebSocketResponse:
         visitor = self._admit_visitor(request, request.query.get("key", ""))
-        if len(self._sockets) >= TABS_MAX:
-            raise web.HTTPServiceUnavailable(text=f"The dashboard is open in {TABS_MAX} tabs.\n")
+        if len(self._sockets) >= TABS_MAX and not visitor.is_admin:
+            raise web.HTTPServiceUnavailable(
+                text=f"The dashboard is already open in {TABS_MAX} tabs. Close one of them.\n"
+            )
         size_max = _ADMIN_MESSAGE_BYTES_MAX if visitor.is_admin else _MESSAGE_BYTES_MAX
         tab_socket = web.WebSocketResponse(heartbeat=_PING_S, max_msg_size=size_max)
         self._sockets.add(tab_socket)
@@ -126,7 +132,7 @@ class _Server:
             await tab_socket.prepare(request)
             hello = {"name": visitor.name, "isAdmin": visitor.is_admin}
             await tab_socket.send_json({"hello": hello | {"grafana": self._settings.grafana_url}})
-            await Tab(tab_socket, self._feed, visitor).serve()
+            await Tab(tab_socket, self._feed, visitor, self._call_limit).serve()
         finally:
             self._sockets.remove(tab_socket)
         return tab_socket
@@ -136,7 +142,9 @@ class _Server:
         response.headers.setdefault("Cache-Control", "no-cache")
 
     async def _close_sockets(self, _app: web.Application) -> None:
-        await asyncio.gather(*(one.close(code=WSCloseCode.GOING_AWAY) for one in self._sockets))
+        closing = (one.close(code=WSCloseCode.GOING_AWAY) for one in self._sockets if one.prepared)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(asyncio.gather(*closing), _CLOSE_S)
 
 
 def redirect_page(url: str) -> str:

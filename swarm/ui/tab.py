@@ -18,7 +18,7 @@ import logging
 import queue
 from collections import deque
 from collections.abc import AsyncGenerator
-from contextlib import aclosing, suppress
+from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
 
 from aiohttp import WSMsgType, web
 from google.protobuf.json_format import ParseError
@@ -39,10 +39,32 @@ CALLS_PER_TAB_MAX = 16
 # A terminal whose program doesn't read its input is closed after this many unread messages.
 _INPUTS_MAX = 1_000
 _MALFORMED = (KeyError, TypeError, ValueError, OverflowError, RecursionError, ParseError)
+# Visitors who aren't admins share these limits. A tab keeps at most two calls open for long.
+SHARED_CALLS_MAX = 250
+_SHARED_STARTS_PER_S = 20
+
+
+class CallLimit:
+    """Limits the calls of all visitors who aren't admins, so they can't overload a manager."""
+
+    def __init__(self) -> None:
+        self._running = asyncio.Semaphore(SHARED_CALLS_MAX)
+        self._starting = asyncio.Lock()
+
+    @asynccontextmanager
+    async def admit_call(self) -> AsyncGenerator[None]:
+        """Wait until another call may start, and count it as running inside the block."""
+        async with self._running:
+            async with self._starting:
+                await asyncio.sleep(1 / _SHARED_STARTS_PER_S)
+            yield
 
 
 class Tab:
-    def __init__(self, socket: web.WebSocketResponse, feed: Feed, visitor: Visitor) -> None:
+    def __init__(
+        self, socket: web.WebSocketResponse, feed: Feed, visitor: Visitor, limit: CallLimit
+    ) -> None:
+        self._admit_call = nullcontext if visitor.is_admin else limit.admit_call
         self._socket = socket
         self._feed = feed
         self._session = Session(visitor)
@@ -110,7 +132,7 @@ class Tab:
     ) -> None:
         ending: Json = {"end": True}
         try:
-            async with aclosing(results):
+            async with self._admit_call(), aclosing(results):
                 async for result in results:
                     # The result is JSON already, and the same text may go to many tabs.
                     call.hold_result(len(result))

@@ -180,6 +180,15 @@ def test_drain_and_activate_move_tasks_after_a_plan(page, local):
     expect(page.get_by_role("table")).not_to_contain_text("manager-1")
 
 
+def test_ended_containers_and_jobs_need_no_attention(page, local):
+    assert local.run("run", "--name", "once", "swarm/demo", "sh", "-c", "exit 3").returncode == 3
+    local.do("service", "create", "--name", "job", "--mode", "replicated-job", "swarm/demo", "true")
+    expect(summary_of(page)).to_contain_text("2 services of 2 have finished or stopped.")
+    visit(page, "/services/once")
+    expect(summary_of(page)).to_contain_text(re.compile(r"This container isn't running: .*\(3\)"))
+    local.do("rm", "once")
+
+
 def test_pasted_compose_file_is_planned_then_deployed(page, local):
     visit(page, "/deploy")
     page.get_by_label("Name of the stack").fill("shop")

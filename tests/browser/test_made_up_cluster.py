@@ -1,5 +1,6 @@
 """The page with names that managers would refuse, and with more nodes than a machine can run."""
 
+from contextlib import ExitStack
 from urllib.parse import quote
 
 import pytest
@@ -24,6 +25,18 @@ def test_markup_in_names_and_errors_is_shown_as_text(browser, tmp_path):
             expect(page.get_by_role("main")).to_contain_text(MARKUP)
             expect(page.locator("main img")).to_have_count(0)
         expect(page.get_by_role("button", name="Drain")).to_have_count(0)
+        page.goto(f"{dashboard.url}/services/100%")
+        expect(page.get_by_role("main")).to_contain_text('"100%" doesn\'t exist')
+
+
+def test_page_stops_saying_that_a_silent_manager_is_up(browser, tmp_path):
+    with ExitStack() as manager:
+        made_up = MadeUpCluster(nodes=2, tasks=20, changes_per_s=0)
+        env = manager.enter_context(made_up.serve(tmp_path / "s"))
+        with run_dashboard(env) as dashboard, open_page(browser, dashboard.link) as page:
+            expect(page.get_by_role("main")).to_contain_text("Your only manager is up.")
+            manager.close()
+            expect(page.get_by_role("main")).to_contain_text("The last report from a manager is")
 
 
 def test_thousand_nodes_can_be_pointed_at_and_listed(browser, tmp_path):

@@ -3,7 +3,7 @@
 import asyncio
 import json
 import re
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import aiohttp
 import pytest
@@ -12,6 +12,7 @@ from local_clusters import Locals
 
 from swarm.manager.api.authorization import CONTROL_METHODS
 from swarm.ui.methods import METHODS
+from swarm.ui.server import TABS_MAX
 from swarm.ui.tab import CALLS_PER_TAB_MAX, WINDOW_BYTES
 
 pytestmark = pytest.mark.long
@@ -37,7 +38,8 @@ def local():
 
 @pytest.fixture
 async def http():
-    async with aiohttp.ClientSession(cookie_jar=aiohttp.DummyCookieJar()) as session:
+    connector, cookies = aiohttp.TCPConnector(limit=0), aiohttp.DummyCookieJar()
+    async with aiohttp.ClientSession(connector=connector, cookie_jar=cookies) as session:
         yield session
 
 
@@ -96,7 +98,7 @@ async def test_read_only_refuses_changes_and_shows_no_values(local, http):
     looks = {
         "Explain": {"service": "web"},
         "History": {"reference": "web"},
-        "Stats": {},
+        "Stats": {"node": local.do("node", "ls", "--quiet").strip()},
         "Events": {"sinceNs": "1"},
         "Watch": {},
     }
@@ -154,6 +156,39 @@ async def test_tab_cannot_make_the_server_hold_more_than_limits(local, http):
             async with asyncio.timeout(60):
                 async for _ in socket:
                     pass
+
+
+async def test_visitors_cannot_poll_all_nodes_or_lock_out_admins(local, http):
+    with run_dashboard(local.environment(), *TEAM) as dashboard:
+        async with AsyncExitStack() as tabs:
+            for _ in range(TABS_MAX):
+                socket = await tabs.enter_async_context(
+                    open_tab(http, dashboard, **{"X-User": "carl"})
+                )
+            assert "malformed" in (await call(socket, "Stats", {}))["error"]
+            assert "end" in await call(socket, "Stats", {"node": ""})
+            assert await status_of(http, f"{dashboard.url}/socket", **{"X-User": "carl"}) == 503
+            await tabs.enter_async_context(open_tab(http, dashboard, **{"X-User": "anna"}))
+
+
+async def test_server_exits_while_a_frozen_tab_has_open_calls(local, http):
+    calls = {
+        "Watch": {},
+        "Events": {"sinceNs": "1"},
+        "ServiceLogs": {
+            "references": ["web"],
+            "options": {"stdout": True, "follow": True, "tail": 1},
+        },
+    }
+    async with AsyncExitStack() as tabs:
+        # Leaving this block waits for the server's exit, and the tab can't answer meanwhile.
+        with run_dashboard(local.environment(), *TEAM) as dashboard:
+            socket = await tabs.enter_async_context(open_tab(http, dashboard, **{"X-User": "anna"}))
+            for number, (method, request) in enumerate(calls.items()):
+                await socket.send_json({"id": number, "call": method, "request": request})
+                while (reply := await socket.receive_json())["id"] != number:
+                    pass
+                assert "item" in reply
 
 
 @pytest.mark.parametrize(

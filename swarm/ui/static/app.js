@@ -25,10 +25,12 @@ const SECTIONS = [
 function App() {
   useCluster();
   const main = useRef(/** @type {HTMLElement | null} */ (null));
-  const [, path, name = ""] = useAddress(main).split("/").map(decodeURIComponent);
+  const [, path, name = ""] = useAddress(main).split("/").map(decodePart);
   const sections = SECTIONS.filter((one) => cluster.visitor.isAdmin || !one.needsAdmin);
   const section = sections.find((one) => one.path === path);
   const Page = (name ? section?.Detail : section?.List) ?? NotFound;
+  // Every cluster has a node. Until the nodes are known, only the managers can be shown.
+  const canShowPage = cluster.nodes.size > 0 || (cluster.report && Page === ClusterPage);
   useEffect(
     () => void (document.title = `${name || section?.title || "Not found"} · swarm`),
     [name, section],
@@ -47,9 +49,18 @@ function App() {
       <div role="status">
         ${cluster.problem && html`<p class="notice">${cluster.problem} ${cluster.nodes.size > 0 && "You see the last known state."}</p>`}
       </div>
-      ${(cluster.nodes.size > 0 || cluster.report) && html`<${Page} key=${location.href} name=${name} />`}
+      ${canShowPage && html`<${Page} key=${location.href} name=${name} />`}
     </main>
   `;
+}
+
+/** Decode a part of the address. A malformed part stays as it is. */
+function decodePart(text) {
+  try {
+    return decodeURIComponent(text);
+  } catch {
+    return text;
+  }
 }
 
 function describeVisitor() {

@@ -1,6 +1,6 @@
 // Says in one sentence how a service, a node or the managers are doing.
 
-import { ago, compareText, count, sentence } from "./format.js";
+import { ago, compareText, count, duration, sentence } from "./format.js";
 import {
   cluster,
   hasFailed,
@@ -30,6 +30,8 @@ import {
 export const RANK = { bad: 0, busy: 1, good: 2 };
 // A task that runs between crashes counts as failing until it has run for this long.
 const STEADY_MS = 10_000;
+// Managers report once a second, so an older report no longer says who is up.
+const REPORT_AGE_MAX_MS = 3000;
 
 /** @type {Map<string, ServiceHealth>} */
 const healthByService = new Map();
@@ -52,13 +54,22 @@ function examineService(service) {
   const slots = groupSlots(service);
   const wanted = slots
     .flatMap((slot) => slot.tasks)
-    .filter((task) => isDesired(task) && !(task.nodeId && isDown(task.nodeId)));
+    .filter((task) => isDesired(task) && !isTerminal(task) && !(task.nodeId && isDown(task.nodeId)));
   const counts = {
     running: wanted.filter(isRunning).length,
     desired: spec.mode.startsWith("global") ? wanted.length : spec.replicas,
     slots,
     failure: slots.find((slot) => slot.failure)?.failure,
   };
+  // A container from `swarmctl run` that has ended needs no attention. Stopping it counts as a failure.
+  if (spec.isContainer && !wanted.length && !service.isHeld && !service.quarantine) {
+    const error = slots[0]?.current.error;
+    return {
+      ...counts,
+      level: "good",
+      text: sentence(`This container isn't running${error ? `: ${error}` : ""}`),
+    };
+  }
   const [level, text] =
     findProblem(service, counts.failure, wanted) ?? describeProgress(service, counts, wanted);
   return { ...counts, level, text };
@@ -69,7 +80,7 @@ function groupSlots(service) {
   /** @type {Map<string, Task[]>} */
   const tasksByKey = new Map();
   for (const task of tasksOfService(service.id).sort((a, b) => b.createdAt - a.createdAt)) {
-    const key = String(task.slot || nameOfNode(task.nodeId));
+    const key = String(task.slot || task.nodeId);
     tasksByKey.set(key, [...(tasksByKey.get(key) ?? []), task]);
   }
   return [...tasksByKey]
@@ -78,16 +89,18 @@ function groupSlots(service) {
       return { key, tasks, current, failure: findFailure(service, current, tasks) };
     })
     .filter((slot) => slot.current.desiredState !== "remove" || !isTerminal(slot.current))
-    .sort((a, b) => a.current.slot - b.current.slot || compareText(a.key, b.key));
+    .sort(
+      (a, b) => a.current.slot - b.current.slot || compareText(nameOfTask(a.current), nameOfTask(b.current)),
+    );
 }
 
-/** Return the slot's last task that ended, if it failed and the slot hasn't recovered since. */
+/** Return the slot's latest task that ended or was replaced, if it failed and the slot hasn't recovered. */
 function findFailure(
   /** @type {Service} */ service,
   /** @type {Task} */ current,
   /** @type {Task[]} */ tasks,
 ) {
-  const last = tasks.find(isTerminal);
+  const last = tasks.find((task) => isTerminal(task) || !isDesired(task));
   if (!last || !hasFailed(last) || last.revision !== service.taskRevision) return undefined;
   const isSteady = isRunning(current) && now() - current.runningAt > STEADY_MS;
   return isSteady && current.revision === service.taskRevision ? undefined : last;
@@ -132,13 +145,15 @@ function describeProgress(
   }
   const complete = slots.filter((slot) => slot.current.state === "complete").length;
   if (specOfService(service).mode.endsWith("job") || (complete && !wanted.length)) {
-    return [
-      wanted.some((task) => !isTerminal(task)) ? "busy" : "good",
-      `${count(complete, "task")} completed.`,
-    ];
+    const completed = `${count(complete, "task")} completed`;
+    return wanted.length ? ["busy", `${completed}, and ${running} running.`] : ["good", `${completed}.`];
   }
-  if (running < desired)
-    return ["busy", `${running} of ${count(desired, "task")} ${running === 1 ? "is" : "are"} running.`];
+  if (running < desired) {
+    const verb = running === 1 || desired === 1 ? "is" : "are";
+    const level = running + complete < desired || running < wanted.length ? "busy" : "good";
+    const ended = complete ? ` ${count(complete, "task")} completed.` : "";
+    return [level, `${running} of ${count(desired, "task")} ${verb} running.${ended}`];
+  }
   if (!desired) return ["good", "This service has no tasks."];
   const undone = service.updateState === "rollback_completed" ? " The last update was rolled back." : "";
   return ["good", `${desired === 1 ? "Its only task is" : `All ${desired} tasks are`} running.${undone}`];
@@ -178,6 +193,9 @@ export function healthOfManagers() {
       level: "bad",
       text: `${counted} The cluster can't be changed until ${-spare} more ${spare === -1 ? "returns" : "return"}. Running tasks keep running.`,
     };
+  const silentMs = now() - cluster.report.at;
+  if (cluster.problem && silentMs > REPORT_AGE_MAX_MS)
+    return { level: "bad", text: `The last report from a manager is ${duration(silentMs)} old.` };
   if (!cluster.report.leader) return { level: "bad", text: `${counted} They are electing a leader.` };
   const level = up < voters.length ? "busy" : "good";
   if (spare > 0) return { level, text: `${counted} The cluster survives the loss of ${spare}.` };

@@ -13,7 +13,7 @@ export const html = htm.bind(h);
 const RENDER_MS = 200;
 const RETRY_MS = 2000;
 
-/** Render the component again after the cluster has changed. */
+/** Render the component again after the cluster has changed, and each second during an outage. */
 export function useCluster() {
   const [, setRenders] = useState(0);
   useEffect(() => {
@@ -25,8 +25,9 @@ export function useCluster() {
       setRenders((renders) => renders + 1);
     };
     const unsubscribe = subscribe(() => (timer ||= setTimeout(render, renderedAt + RENDER_MS - Date.now())));
+    const ticker = setInterval(() => cluster.problem && !timer && render(), 1000);
     render();
-    return () => (unsubscribe(), clearTimeout(timer));
+    return () => (unsubscribe(), clearTimeout(timer), clearInterval(ticker));
   }, []);
 }
 

@@ -26,7 +26,8 @@ export function connect(onChange) {
     else handleReply(message);
   };
   socket.onclose = () => {
-    for (const call of callById.values()) call.reject(new Error("The connection was lost."));
+    for (const call of callById.values())
+      call.reject(new Error("The connection was lost before the server answered."));
     callById.clear();
     onChange(null);
     setTimeout(() => connect(onChange), RECONNECT_MS);

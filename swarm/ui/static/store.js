@@ -9,8 +9,8 @@ import { connect, open } from "./socket.js";
  * @typedef {{id: string, name: string, revision: number, taskRevision: number,
  *   previousRevision: number, ports: string[], pending: string, isHeld: boolean, quarantine: string,
  *   updateState: string, updateStartedAt: number, updateCompletedAt: number, hue: number}} Service
- * @typedef {{stack: string, image: string, mode: string, replicas: number, nanoCpus: number,
- *   memoryBytes: number, monitorMs: number, createdAt: number}} Spec
+ * @typedef {{stack: string, image: string, mode: string, isContainer: boolean, replicas: number,
+ *   nanoCpus: number, memoryBytes: number, monitorMs: number, createdAt: number}} Spec
  * @typedef {{id: string, serviceId: string, slot: number, nodeId: string, revision: number,
  *   state: string, desiredState: string, createdAt: number, runningAt: number, changedAt: number,
  *   error: string}} Task
@@ -31,6 +31,7 @@ const NO_SPEC = {
   stack: "",
   image: "",
   mode: "",
+  isContainer: false,
   replicas: 0,
   nanoCpus: 0,
   memoryBytes: 0,
@@ -70,7 +71,8 @@ export function start() {
       cluster.visitor = visitor;
       open("Watch", {}, applyMessage).ended.catch(() => {});
     } else {
-      const problem = "The dashboard's server doesn't answer. Is `swarmctl ui` still running?";
+      const problem =
+        "The dashboard's server doesn't answer. Run `swarmctl ui`, and open the link that it prints.";
       applyMessage({ isComplete: false, tables: { cluster: { problem } } });
     }
   });
@@ -90,7 +92,7 @@ export const now = () => Date.now() + clockOffsetMs;
 
 export const tasksOfService = (id) => [...(tasksByService.get(id) ?? [])];
 
-/** Return the tasks on a node that haven't ended, without those that left a node that is down. */
+/** Return the tasks on a node that haven't ended, except those that were given up because it is down. */
 export function tasksOfNode(id) {
   const tasks = [...(liveTasksByNode.get(id) ?? [])];
   return isDown(id) ? tasks.filter(isDesired) : tasks;
@@ -171,7 +173,9 @@ function putNode(id, row, change) {
   change.hasNewNodes = true;
 }
 
-function putSpec(id, row) {
+/** @param {Change} change */
+function putSpec(id, row, change) {
+  change.serviceIds.add(id.split(".")[0]);
   if (row) specByRevision.set(id, row);
   else specByRevision.delete(id);
 }

@@ -32,10 +32,13 @@ export function ClusterPage() {
 function Attention() {
   const problems = findProblems();
   const total = cluster.services.size;
+  if (!cluster.nodes.size) return html`<p class="quiet">The managers haven't listed the services yet.</p>`;
   if (!problems.length) {
-    const text =
-      ["There are no services yet.", "Your only service is running."][total] ??
-      `All ${count(total, "service")} are running.`;
+    const idle = [...cluster.services.values()].filter((service) => !healthOfService(service).running).length;
+    const text = idle
+      ? `Nothing needs attention. ${count(idle, "service")} of ${total} ${idle === 1 ? "has" : "have"} finished or stopped.`
+      : (["There are no services yet.", "Your only service is running."][total] ??
+        `All ${count(total, "service")} are running.`);
     return html`<${Summary} health=${{ level: "good", text }} />`;
   }
   return html`

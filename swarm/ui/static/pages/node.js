@@ -41,6 +41,7 @@ export function NodePage({ name }) {
   const node = findNode(name);
   const tasks = node ? tasksOfNode(node.id) : [];
   const usageByTask = useUsage(
+    node?.id,
     tasks
       .filter(isRunning)
       .map((task) => task.id)
@@ -93,7 +94,7 @@ export function NodePage({ name }) {
 }
 
 /** Return what each task uses right now, by task id. The CPU load needs two measurements. */
-function useUsage(taskIds) {
+function useUsage(nodeId, taskIds) {
   const [usageByTask, setUsage] = useState(new Map());
   const compare = (old, now) => ({
     measured: now,
@@ -102,10 +103,15 @@ function useUsage(taskIds) {
       ? (1e9 * ((now.cpuTotalNs ?? 0) - (old.cpuTotalNs ?? 0))) / (now.measuredAtNs - old.measuredAtNs)
       : 0,
   });
-  useStream("Stats", taskIds.length ? { references: taskIds } : null, ({ tasks = [] }) =>
-    setUsage(
-      (old) => new Map(tasks.map((task) => [task.taskId, compare(old.get(task.taskId)?.measured, task)])),
-    ),
+  useStream(
+    "Stats",
+    taskIds.length ? { node: nodeId } : null,
+    ({ tasks = [] }) =>
+      setUsage(
+        (old) => new Map(tasks.map((task) => [task.taskId, compare(old.get(task.taskId)?.measured, task)])),
+      ),
+    undefined,
+    taskIds.join(),
   );
   return usageByTask;
 }

@@ -31,7 +31,7 @@ export class MapPainter {
   #options = { label: "", filter: "", width: 0 };
   /** @type {Map<string, Box>} */ #boxByNode = new Map();
   /** @type {Set<string>} */ #dirtyNodeIds = new Set();
-  /** @type {Map<string, {task: Task, from: Box, startedAt: number, drawnAt?: Rectangle}>} */ #travellerByTask =
+  /** @type {Map<string, {task: Task, from: Box, startedAt?: number, drawnAt?: Rectangle}>} */ #travellerByTask =
     new Map();
   /** @type {Record<string, string>} */ #colours = {};
   #font = "";
@@ -63,7 +63,7 @@ export class MapPainter {
     for (const { task, fromNodeId } of prefersStillness.matches || document.hidden ? [] : change.moves) {
       const from = this.#boxByNode.get(fromNodeId);
       if (from && this.#travellerByTask.size < TRAVELLERS_MAX) {
-        this.#travellerByTask.set(task.id, { task, from, startedAt: performance.now() });
+        this.#travellerByTask.set(task.id, { task, from });
       }
     }
     this.#requestFrame();
@@ -200,8 +200,9 @@ export class MapPainter {
       if (drawnAt) pen.clearRect(drawnAt.x - 2, drawnAt.y - 2, drawnAt.width + 4, drawnAt.height + 4);
     }
     for (const [id, traveller] of this.#travellerByTask) {
-      const { task, from, startedAt } = traveller;
-      const progress = (performance.now() - startedAt) / TRAVEL_MS;
+      const { task, from } = traveller;
+      traveller.startedAt ??= performance.now();
+      const progress = (performance.now() - traveller.startedAt) / TRAVEL_MS;
       const box = this.#boxByNode.get(task.nodeId);
       if (!box || progress >= 1) {
         this.#travellerByTask.delete(id);

@@ -5,7 +5,7 @@ import { html } from "../hooks.js";
 import { hasFailed, isTerminal, nameOfTask, now, specOfService } from "../store.js";
 
 const SLOTS_SHOWN = 30;
-// The timeline of a paused update stops after this long, so that its beginning stays readable.
+// The timeline of a paused update ends this long after the last slot began to change.
 const PAUSED_SPAN_MS = 60_000;
 const KINDS = {
   old: "old task",
@@ -18,7 +18,11 @@ const KINDS = {
 /** @param {{service: import("../store.js").Service, slots: import("../health.js").Slot[]}} props */
 export function Rollout({ service, slots }) {
   const started = service.updateStartedAt;
-  const latest = service.updateState.endsWith("paused") ? Math.min(now(), started + PAUSED_SPAN_MS) : now();
+  const reached = slots.reduce(
+    (at, slot) => Math.max(at, slot.tasks.findLast((task) => task.createdAt >= started)?.createdAt ?? 0),
+    started,
+  );
+  const latest = service.updateState.endsWith("paused") ? Math.min(now(), reached + PAUSED_SPAN_MS) : now();
   const margin = Math.max(500, ((service.updateCompletedAt || latest) - started) / 12);
   const from = started - margin,
     to = service.updateCompletedAt ? service.updateCompletedAt + margin : latest;

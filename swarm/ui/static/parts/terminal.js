@@ -44,7 +44,7 @@ async function startShell(taskId, element, onEnd, onLeave) {
 
   const exec = { command: SHELL, env: ["TERM=xterm-256color"], tty: true, stdin: true };
   const call = open("Attach", { reference: taskId, exec }, ({ stdout, stderr, exit }) => {
-    if (exit) onEnd(exit.message || `The shell has ended with exit code ${exit.exitCode}.`);
+    if (exit) onEnd(exit.message || `The shell has ended with exit code ${exit.exitCode ?? 0}.`);
     const output = Uint8Array.from(atob(stdout ?? stderr ?? ""), (letter) => letter.charCodeAt(0));
     return new Promise((resolve) => terminal.write(output, () => resolve(null)));
   });
