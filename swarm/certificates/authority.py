@@ -117,7 +117,7 @@ def _collect_chain(acme: client.ClientV2, domain: str, order: Order) -> str | No
             resource = messages.OrderResource(body=state, csr_pem=request)
             state = acme.begin_finalization(resource).body
         except messages.Error as error:
-            # This code means that the other replica has just taken the same step.
+            # The authority answers with this code if the other replica has sent the same request.
             if error.code != "orderNotReady":
                 raise
     if state.status == messages.STATUS_VALID and state.certificate:

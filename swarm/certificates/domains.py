@@ -21,7 +21,7 @@ _ROUTER_LABEL = re.compile(r"traefik\.((?:http|tcp)\.routers\.[^.]+)\.(.+)")
 _LISTED_DOMAINS = re.compile(r"tls\.domains\[\d+\]\.(main|sans)")
 _RULE_PART = re.compile(r'`[^`]*`|"[^"]*"|\w+|[!()]')
 _DNS_LABEL = r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?"
-# The last part starts with a letter, which excludes IP addresses.
+# A domain's last part must start with a letter, which excludes IP addresses.
 _DOMAIN = re.compile(rf"(?=.{{,253}}\Z)(?:{_DNS_LABEL}\.)+(?=[a-z]){_DNS_LABEL}")
 
 

@@ -8,7 +8,8 @@ import hashlib
 from cryptography.fernet import Fernet
 from cryptography.hazmat.primitives.asymmetric import ec
 
-# The account's public key is public, so a short secret could be found by trying.
+# The ACME account's key is derived from the secret `certificates-key`. If that secret were short,
+# anybody who knows the account's public key could find it by guessing.
 SECRET_BYTES_MIN = 32
 
 

@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 
 # An idle replica looks for new domains at this interval.
 IDLE_S = 5.0
-# These are the waits before each look at an order. They add up to about a minute.
+# The pauses between requests for the status of an ACME order. They add up to about a minute.
 _POLL_WAITS_S = (0.0, 1.0, 1.0, 2.0, 3.0, *[5.0] * 10)
 
 

@@ -26,7 +26,8 @@ def create_app(store: Store, authority: str, token: str, thumbprint: str) -> web
         except StoreError as error:
             # After an error, Traefik keeps its certificates. An empty list would delete them.
             response = web.Response(status=503, text=f"{error}\n")
-            # A new connection may lead Traefik to the other replica.
+            # Close the connection, so that Traefik's next request can reach the other replica of
+            # this service, whose manager may still work.
             response.force_close()
             return response
         served = choose_served(stored.certificates, authority)

@@ -16,7 +16,7 @@ from swarm.engine_api.protocol import Handler, Request
 from swarm.engine_api.tasks import FILTERS
 from swarm.model.docker.json_values import Json
 
-# Proxies refresh every 5 to 30 s, so this adds little to the age of what they know.
+# Cached answers may be this old. Proxies such as Traefik ask only every 5 to 30 s anyway.
 _AGE_MAX_S = 2.0
 _RUNNING = {"desired-state": ["running"]}
 

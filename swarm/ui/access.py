@@ -86,7 +86,7 @@ class BehindProxy:
         peer = _parse_address(credentials.peer_address)
         if peer is None or not any(peer in network for network in self.proxies):
             raise ForbiddenError("This dashboard accepts requests only through its proxy.")
-        # With two headers, one might be the user's own.
+        # If the header appears twice, the browser may have sent one copy to claim another name.
         if len(credentials.user_names) != 1 or not is_valid_name(credentials.user_names[0]):
             raise ForbiddenError(f"The proxy must send exactly one user name in {self.header}.")
         [name] = credentials.user_names

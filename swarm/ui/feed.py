@@ -22,7 +22,8 @@ _BATCH_S = 0.1
 BACKLOG_BYTES_MAX = 5 << 20
 # Managers report once a second, so one that is silent for this long is frozen or cut off.
 _SILENCE_S = 5.0
-# An election takes about a second. A manager that has no leader for longer may be cut off.
+# An election takes about a second. If our manager knows no leader for this long, it may be cut off
+# from the others, so we try the next one.
 _LEADERLESS_S = 3.0
 _RECONNECT_PAUSE_S = 0.1
 # The page shows the leaders of the last five minutes. Even an unstable cluster rarely has more.

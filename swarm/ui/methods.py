@@ -80,7 +80,8 @@ def _follow_stats(call: Call) -> Iterator[Json]:
 
 def _follow_logs(call: Call) -> Iterator[Json]:
     request = ParseDict(call.request, api.ServiceLogsRequest())
-    # Resuming would repeat lines, so the page starts again instead.
+    # If the manager is lost, the call fails. The page then clears its log view and calls again,
+    # so that no line is shown twice.
     for answer in call.client.follow(lambda s: s.control.ServiceLogs, request, resume=False):
         lines = [
             (line.task_id, line.timestamp_ns // NS_PER_MS, line.data.decode(errors="replace"))

@@ -194,7 +194,7 @@ async def test_server_exits_while_a_frozen_tab_has_open_calls(local, http):
 @pytest.mark.parametrize(
     ("flags", "advice"),
     [
-        (("--listen", "0.0.0.0:0"), "Add --read-only, or use a proxy and --user-header"),
+        (("--listen", "0.0.0.0:0"), "Add --read-only to let everybody look"),
         (("--user-header", "X-User"), "needs both --user-header and --proxy"),
         (("--read-only", "--admins", "anna"), "has no admins"),
         (("--grafana", "javascript:alert(1)"), "must begin with http://"),

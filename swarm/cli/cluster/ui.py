@@ -120,8 +120,9 @@ def _open_socket(listen: tuple[str, int] | None, policy: Policy) -> socket.socke
         family, *_, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
         if isinstance(policy, Login) and not ipaddress.ip_address(address[0]).is_loopback:
             raise CliError(
-                f"Other machines could reach {host}, and the login isn't encrypted. Add "
-                "--read-only, or use a proxy and --user-header.",
+                f"The login has no TLS, so it works only on loopback and not on {host}. Add "
+                "--read-only to let everybody look without a login. For a team, put a proxy with "
+                "HTTPS and logins in front, and name its header with --user-header.",
                 EXIT_USAGE,
             )
         return socket.create_server(address, family=family)

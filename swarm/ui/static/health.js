@@ -43,7 +43,7 @@ subscribe((change) => {
 /** @param {Service} service */
 export function healthOfService(service) {
   let health = healthByService.get(service.id);
-  // A failure may pass without any change, when the new task has run for long enough.
+  // A failing service is examined every time, because it also recovers by running long enough.
   if (!health || health.failure) healthByService.set(service.id, (health = examineService(service)));
   return health;
 }

@@ -46,9 +46,10 @@ class Reports:
         return unstored
 
     def defer_statuses(self, updates: Iterable[api.TaskStatusUpdate]) -> None:
-        """Keep statuses until this manager has caught up with the agent.
+        """Set statuses aside until this manager's store is as recent as the agent's assignments.
 
-        Before that, the manager can't tell a forged status from the status of a new task.
+        An agent may have got its tasks from another manager. Until the store has those tasks too,
+        this manager can't tell their statuses from forged ones.
         """
         self.deferred.update((update.task_id, update) for update in updates)
 

@@ -32,7 +32,7 @@ export function EventsPage() {
   const [node, setNode] = useState(query.get("node") ?? "");
   const [search, setSearch] = useState("");
   const [sinceNs] = useState(`${Math.round(now() - PAST_MS)}000000`);
-  // The page is rendered again with every report on the managers, so new events need no state.
+  // New events needn't trigger a render, because the whole page is rendered once a second.
   const events = useRef(/** @type {ReturnType<typeof toRow>[]} */ ([]));
   const addEvents = (batch) =>
     (events.current = [...(batch.events ?? []).map(toRow).reverse(), ...events.current].slice(

@@ -32,7 +32,7 @@ export function colourText(text) {
 
 function applyCodes({ colour, isBold }, codes) {
   for (const code of codes) {
-    // The codes after 38 and 48 are a colour's components, which aren't supported.
+    // The codes 38 and 48 begin a 256-colour or RGB colour. We don't show these, and skip the rest.
     if (code === 38 || code === 48) break;
     if (code === 0 || code === 39) colour = "";
     if (code === 0 || code === 1 || code === 22) isBold = code === 1;

@@ -4,7 +4,7 @@ import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { compareText } from "../format.js";
 import { html } from "../hooks.js";
 
-// app.css gives the rows the same height.
+// The height of a row in pixels. It must equal the height of `td` in app.css.
 const ROW_PX = 40;
 const ROWS_DRAWN = 60;
 const ROWS_ABOVE_VIEW = 15;
