@@ -27,7 +27,7 @@ _FRAMES_S = 10
 _MIB = 1 << 20
 # Resolves to the time since the page began to load, when the map has been drawn.
 _TIME_OF_MAP = """async () => {
-  const isDrawn = () => document.querySelector(".map canvas")?.height > 300;
+  const isDrawn = () => document.querySelector(".map canvas[height]");
   while (!isDrawn()) await new Promise(requestAnimationFrame);
   return performance.now();
 }"""
