@@ -170,7 +170,8 @@ Three commands to try:
 To remove it:
     {swarmctl} local down {option}
 
-Watch the cluster in your browser. The link works once, and `swarmctl ui` prints a new one:
+The link below works once. For a new one, run the `eval` above and then `{swarmctl} ui`.
+Watch the cluster in your browser:
     {dashboard_link}""")
 
 
