@@ -208,9 +208,9 @@ class Scheduler:
                 nodes = {key.node_id: touched[key.node_id]} if key.node_id in touched else {}
             with self._quarantine.guard(api.TABLE_SERVICE, key.service_id):
                 for node_id, row_changed in nodes.items():
-                    if key.slot and row_changed:
+                    if key.slot and (row_changed or node_id in blocked.rejected):
                         # The node may have gained or lost a volume, which changes where the task
-                        # can run.
+                        # can run. An abandoned volume is lost only when its last user there ends.
                         self._queue.setdefault(key, OrderedDict())
                     elif row_changed or blocked.rejected.get(node_id) in USAGE_REASONS:
                         self._recheck_node(key, blocked, node_id)
