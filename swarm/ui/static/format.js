@@ -32,6 +32,13 @@ export const ago = (at) => (now() - at < 1000 ? "just now" : `${duration(now() -
 
 export const timeOfDay = (at) => new Date(at).toTimeString().slice(0, 8);
 
+/** Return labels or attributes as sorted text, such as "disk=ssd, zone=a". */
+export const pairs = (values) =>
+  Object.entries(values)
+    .map((pair) => pair.join("="))
+    .sort()
+    .join(", ");
+
 /** Return the text as a sentence, with exactly one full stop at its end. */
 export const sentence = (text) => `${text.trim().replace(/\.$/, "")}.`;
 

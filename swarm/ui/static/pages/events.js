@@ -1,7 +1,7 @@
 // What has happened during the last hour, newest first. New events appear as they happen.
 
 import { useRef, useState } from "preact/hooks";
-import { compareText, matches, timeOfDay } from "../format.js";
+import { compareText, matches, pairs, timeOfDay } from "../format.js";
 import { html, useStream } from "../hooks.js";
 import { Badge, Filter } from "../parts/basics.js";
 import { Table } from "../parts/table.js";
@@ -79,9 +79,6 @@ function toRow({ kind, action, atNs, attributes: { name = "", service = "", node
     name,
     service: kind === "service" ? name : service,
     node: kind === "node" ? name : node,
-    details: Object.entries(others)
-      .map((pair) => pair.join("="))
-      .sort()
-      .join(", "),
+    details: pairs(others),
   };
 }

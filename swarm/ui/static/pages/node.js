@@ -1,7 +1,7 @@
 // One node: its state, resources and tasks, and the waiting tasks that it can't run.
 
 import { useState } from "preact/hooks";
-import { ago, bytes, compareText, count, cpus } from "../format.js";
+import { ago, bytes, compareText, count, cpus, pairs } from "../format.js";
 import { healthOfNode } from "../health.js";
 import { html, useAnswer, useStream } from "../hooks.js";
 import { Facts, MoreLinks, NotFound, ServiceLink, Summary, TaskState } from "../parts/basics.js";
@@ -69,12 +69,7 @@ export function NodePage({ name }) {
       ["Role", node.id === cluster.report?.leader ? "manager, leader" : node.role],
       ["Address", node.address],
       ["Runtime", node.runtime],
-      [
-        "Labels",
-        Object.entries(node.labels)
-          .map((pair) => pair.join("="))
-          .join(", "),
-      ],
+      ["Labels", pairs(node.labels)],
       ["ID", node.id],
     ]} />
     <section>

@@ -1,7 +1,7 @@
 // The table of all nodes, with the unhealthy ones first.
 
 import { useState } from "preact/hooks";
-import { bytes, compareText, cpus, matches } from "../format.js";
+import { bytes, compareText, cpus, matches, pairs } from "../format.js";
 import { healthOfNode, RANK } from "../health.js";
 import { html } from "../hooks.js";
 import { Badge, Filter, NodeLink } from "../parts/basics.js";
@@ -10,10 +10,7 @@ import { cluster, reservedOn, tasksOfNode } from "../store.js";
 
 const stateOf = (node) =>
   node.state === "ready" && node.availability !== "active" ? node.availability : node.state;
-const labelsOf = (node) =>
-  Object.entries(node.labels)
-    .map((pair) => pair.join("="))
-    .join(", ");
+const labelsOf = (node) => pairs(node.labels);
 
 const COLUMNS = [
   {

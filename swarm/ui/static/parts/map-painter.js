@@ -1,7 +1,7 @@
 // Draws the map. Nodes are on one canvas and are redrawn only when they change. Tasks that travel
 // between nodes are on a second canvas above it.
 
-import { matches } from "../format.js";
+import { matches, pairs } from "../format.js";
 import {
   cluster,
   countTasksOfNode,
@@ -129,14 +129,7 @@ export class MapPainter {
     if (!box || !node) return;
     const { filter } = this.#options;
     const tasks = this.#tasksIn(box);
-    const isMatch =
-      !filter ||
-      matches(
-        `${node.name} ${Object.entries(node.labels)
-          .map((pair) => pair.join("="))
-          .join(" ")}`,
-        filter,
-      );
+    const isMatch = !filter || matches(`${node.name} ${pairs(node.labels)}`, filter);
     const isBright = tasks.map((task) => isMatch || matches(nameOfTask(task), filter));
     const [word, colour] = describeNode(node);
     pen.clearRect(box.x, box.y, box.width, box.height);
