@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import cast
 from urllib.parse import urlsplit
 
-from playwright.sync_api import Page
+from playwright.sync_api import CDPSession, Page
 
 from benchmarks import processes
 from benchmarks.report import OURS, Report, Row, run_benchmark
@@ -24,6 +24,9 @@ from tests.made_up_cluster import MadeUpCluster
 
 _EMPTY_PAGE = "an empty page"
 _FRAMES_S = 10
+_MEMORY_EVERY_MIN = 10
+# The page keeps running while it is measured, so a single sample may include new garbage.
+_HEAP_SAMPLES = 9
 _MIB = 1 << 20
 # Resolves to the time since the page began to load, when the map has been drawn.
 _TIME_OF_MAP = """async () => {
@@ -78,13 +81,18 @@ def _measure_running(page: Page, dashboard: Dashboard, minutes: int, report: Rep
     share = (processes.cpu_seconds([dashboard.pid]) - cpu_before) / (time.monotonic() - began)
     report.add(Row("server's CPU", OURS, "% of a core", [100 * share]))
     devtools = page.context.new_cdp_session(page)
-    for minute in sorted({minutes // 12, minutes // 2, minutes}):
+    for minute in [*range(_MEMORY_EVERY_MIN, minutes, _MEMORY_EVERY_MIN), minutes]:
         page.wait_for_timeout(max(0.0, 1000 * (began + 60 * minute - time.monotonic())))
-        devtools.send("HeapProfiler.collectGarbage")
-        heap_mib = cast("int", devtools.send("Runtime.getHeapUsage")["usedSize"]) / _MIB
+        heaps_mib = [_measure_heap(devtools) for _ in range(_HEAP_SAMPLES)]
         server_mib = processes.resident_mib(dashboard.pid)
-        report.add(Row(f"page's heap after {minute} min", OURS, "MiB", [heap_mib]))
+        report.add(Row(f"page's heap after {minute} min", OURS, "MiB", heaps_mib))
         report.add(Row(f"server's memory after {minute} min", OURS, "MiB", [server_mib]))
+
+
+def _measure_heap(devtools: CDPSession) -> float:
+    """Collect the page's garbage, and return the size of its heap in MiB."""
+    devtools.send("HeapProfiler.collectGarbage")
+    return cast("int", devtools.send("Runtime.getHeapUsage")["usedSize"]) / _MIB
 
 
 def main() -> None:
