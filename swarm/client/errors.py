@@ -10,6 +10,11 @@ class SwarmError(Exception):
         super().__init__(message)
         self.message = message
 
+    @property
+    def reason(self) -> str:
+        """The message without Docker's prefix, for callers that add words of their own."""
+        return self.message.removeprefix("Error response from daemon: ").removeprefix("Error: ")
+
 
 class NotFoundError(SwarmError):
     """The requested object doesn't exist."""

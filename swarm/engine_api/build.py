@@ -131,7 +131,7 @@ def _run_build(
                 held.clear()
         reason = "The build ended without a result. Look in the manager's log."
     except SwarmError as error:
-        reason = error.message.removeprefix("Error response from daemon: ")
+        reason = error.reason
     yield from held
     yield {"errorDetail": {"message": reason}, "error": reason}
 

@@ -60,7 +60,7 @@ def _describe_as_ours(error: SwarmError | ApiError) -> tuple[int, str]:
     if isinstance(error, ApiError):
         return _OWN_STATUSES.get(type(error), 400), str(error)
     # Docker's client adds its own prefix.
-    message = error.message.removeprefix("Error response from daemon: ").removeprefix("Error: ")
+    message = error.reason
     cause = error.__cause__
     if not isinstance(cause, CallError):
         return 404 if isinstance(error, NotFoundError) else 400, message

@@ -30,10 +30,9 @@ def _pull_image(request: Request) -> Stream | Response:
     try:
         *_, result = request.client.images.pull(name, registry_auth=auth)
     except SwarmError as error:
-        why = error.message.removeprefix("Error response from daemon: ")
-        if "is not in the registry" in why:
-            return Response(404, {"message": f"No such image: {name}. {why}"})
-        return Response(500, {"message": why})
+        if "is not in the registry" in error.reason:
+            return Response(404, {"message": f"No such image: {name}. {error.reason}"})
+        return Response(500, {"message": error.reason})
     digest = result.images[0].id
     outcome = "Image is up to date" if digest in known else "Downloaded newer image"
     lines = (
@@ -56,8 +55,7 @@ def _push_image(request: Request) -> Stream:
                 for progress in client.images.push(name, registry_auth=auth):
                     yield {"status": progress.text.rstrip()}
         except SwarmError as error:
-            why = error.message.removeprefix("Error response from daemon: ")
-            yield {"errorDetail": {"message": why}, "error": why}
+            yield {"errorDetail": {"message": error.reason}, "error": error.reason}
 
     return Stream(client, "application/json", map(json_line, lines()))
 

@@ -22,7 +22,6 @@ from swarm.model.docker.versions import API_VERSION
 from swarm.model.docker.volume import volume_to_json
 from swarm.model.stacks import ANONYMOUS_LABEL
 
-_ERROR_PREFIX = "Error response from daemon: "
 # A node deletes a container shortly after it is removed from the cluster. No event reports this, so
 # we poll.
 _RELEASE_TIMEOUT_S, _RELEASE_POLL_S = 10.0, 0.1
@@ -68,7 +67,7 @@ def _remove_volume(request: Request) -> Response:
             raise
     except SwarmError as error:
         if "volume is in use" in error.message:
-            raise ConflictError(error.message.removeprefix(_ERROR_PREFIX)) from None
+            raise ConflictError(error.reason) from None
         raise
     return Response(204)
 

@@ -140,8 +140,10 @@ class Tab:
                     await call.has_room.wait()
         except ConnectionError:
             return
-        except (SwarmError, ApiError) as error:
-            ending = {"error": str(error).removeprefix("Error response from daemon: ")}
+        except SwarmError as error:
+            ending = {"error": error.reason}
+        except ApiError as error:
+            ending = {"error": str(error)}
         except _MALFORMED:
             ending = {"error": "The request is malformed."}
         except Exception:

@@ -23,7 +23,6 @@ from swarm.model.units import NS_PER_SECOND
 if TYPE_CHECKING:
     from swarm.compose.stack import Build, Stack
 
-_ERROR_PREFIX = re.compile(r"(?:Error response from daemon|Error): ")
 _OBJECT_NAME = re.compile(r"(?:service|network|secret|config) [^ :]+")
 _NOUNS = {
     api.TABLE_SERVICE: "service",
@@ -64,11 +63,10 @@ def locate_errors(stack: Stack) -> Generator[None]:
     try:
         yield
     except SwarmError as error:
-        reason = _ERROR_PREFIX.sub("", error.message, count=1)
-        named = _OBJECT_NAME.match(reason)
+        named = _OBJECT_NAME.match(error.reason)
         if named is None or named[0] not in stack.places:
             raise
-        raise CliError(f"{stack.places[named[0]]}: {reason}") from None
+        raise CliError(f"{stack.places[named[0]]}: {error.reason}") from None
 
 
 def resolve_images(

@@ -198,9 +198,8 @@ def _run_build(
         failed = _find_step(text.decode(errors="replace"), step)
         if failed is None:
             raise
-        reason = error.message.removeprefix("Error response from daemon: ")
         shown = " ".join([failed.keyword, *failed.rest.split()])
-        raise CliError(f"{source}:{failed.line}: {shown}: {reason}") from None
+        raise CliError(f"{source}:{failed.line}: {shown}: {error.reason}") from None
     raise CliError("The build ended without a result. Look in the manager's log.")
 
 
