@@ -16,8 +16,9 @@ from swarm.engine_api.protocol import Handler, Request
 from swarm.engine_api.tasks import FILTERS
 from swarm.model.docker.json_values import Json
 
-# Cached answers may be this old. Proxies such as Traefik ask only every 5 to 30 s anyway.
-_AGE_MAX_S = 2.0
+# A refresh of 1,000 services takes about 3 s, and should need each list only once. The next
+# refresh of deploy/traefik.yml begins after 5 s, and should get new lists.
+_AGE_MAX_S = 4.0
 _RUNNING = {"desired-state": ["running"]}
 
 
