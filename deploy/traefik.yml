@@ -81,6 +81,8 @@ services:
         - traefik.enable=true
         - traefik.swarm.lbswarm=true
         - traefik.http.middlewares.traefik-retry.retry.attempts=5
+        # Stack files from dockerswarm.rocks expect a middleware with this name.
+        - traefik.http.middlewares.https-redirect.redirectScheme.scheme=https
         - traefik.http.routers.traefik-ping.rule=Path(`/ping`)
         - traefik.http.routers.traefik-ping.entryPoints=traefik
         - traefik.http.routers.traefik-ping.service=ping@internal
