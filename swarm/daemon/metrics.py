@@ -51,8 +51,12 @@ class Definition:
         family_name = self.name.removesuffix("_total") if self.type == "counter" else self.name
         metric = Metric(family_name, self.help, self.type)
         for label_values, value in series:
-            metric.add_sample(self.name, dict(zip(self.labels, label_values, strict=True)), value)
+            self.add_series(metric, label_values, value)
         return metric
+
+    def add_series(self, metric: Metric, label_values: Sequence[str], value: float) -> None:
+        """Add one more series to a metric that `with_series` has returned."""
+        metric.add_sample(self.name, dict(zip(self.labels, label_values, strict=True)), value)
 
     def new_counter(self) -> Counter:
         """Return a counter that starts at zero and belongs to no registry."""

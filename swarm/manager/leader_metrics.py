@@ -16,6 +16,7 @@ from swarm.manager.core.scheduler.nodes import is_available
 from swarm.manager.core.store import Store, is_down
 from swarm.manager.manager import Manager
 from swarm.model.containers import is_container
+from swarm.model.docker.enum_names import UPDATE_STATE
 from swarm.model.modes import desired_tasks, is_job
 from swarm.model.stacks import stack_of
 from swarm.model.units import NANO_CPUS
@@ -125,8 +126,7 @@ class LeaderMetrics:
         async def measure(rows: Iterable[_Row], measure_row: Callable[[_Row], Iterator[_Series]]):
             async for row in cooperative_iter(rows, _ROWS_PER_TURN):
                 for known, label_values, value in measure_row(row):
-                    labels = dict(zip(known.labels, label_values, strict=True))
-                    metrics[known.name].add_sample(known.name, labels, value)
+                    known.add_series(metrics[known.name], label_values, value)
 
         await measure(store.members(), self._measure_member)
         await measure(store.services(), self._measure_service)
@@ -151,10 +151,9 @@ class LeaderMetrics:
         if spec is None:
             return  # The service was removed during this scrape.
         labels = (service.name, stack_of(spec.annotations.labels))
-        update_state = state_label(api.UpdateState.Name(service.update.state))
         yield _DESIRED, labels, _count_desired(service, spec, store)
         yield _RUNNING, labels, store.task_count(service.id).running
-        yield _UPDATE_STATE, (*labels, update_state), 1
+        yield _UPDATE_STATE, (*labels, UPDATE_STATE.name_of(service.update.state)), 1
         yield _WAITING, labels, store.count_unscheduled(service.id)
         yield _FAILURES, labels, self._failures_by_service_id[service.id]
 
@@ -167,11 +166,6 @@ class LeaderMetrics:
         if (reserved := self._manager.core.reserved_resources(node.id)) is not None:
             yield _CPU_RESERVED, labels, reserved.nano_cpus / NANO_CPUS
             yield _MEMORY_RESERVED, labels, reserved.memory_bytes
-
-
-def state_label(enum_name: str) -> str:
-    """Return the label for a state's name in our messages, such as "down" for NODE_STATE_DOWN."""
-    return enum_name.partition("_STATE_")[2].lower()
 
 
 def _count_desired(service: api.Service, spec: api.ServiceSpec, store: Store) -> int:

@@ -17,8 +17,9 @@ from swarm.manager.api.request_metrics import RequestMetrics
 from swarm.manager.api.requests import cooperative_iter
 from swarm.manager.core import effects as fx
 from swarm.manager.core.store import StoreChange
-from swarm.manager.leader_metrics import LeaderMetrics, state_label
+from swarm.manager.leader_metrics import LeaderMetrics
 from swarm.manager.manager import Manager, Unavailable
+from swarm.model.docker.enum_names import NODE_STATE, TASK_STATE
 from swarm.model.units import NS_PER_SECOND
 
 # The alert about slow disks needs a bucket that ends at 0.1 s.
@@ -201,11 +202,10 @@ class ManagerMetrics:
         nodes = Counter([node.status.state async for node in cooperative_iter(store.nodes())])
         return [
             _NODES.with_series(
-                ([state_label(name)], nodes[state]) for name, state in api.NodeState.items()
+                ([name], nodes[state]) for name, state in NODE_STATE.by_name.items()
             ),
             _TASKS.with_series(
-                ([state_label(name)], store.count_tasks_in(state))
-                for name, state in api.TaskState.items()
+                ([name], store.count_tasks_in(state)) for name, state in TASK_STATE.by_name.items()
             ),
             *(total.with_value(len(store.rows(row))) for row, total in _TOTAL_BY_ROW_TYPE.items()),
         ]

@@ -18,6 +18,7 @@ from swarm.model.docker.enum_names import (
     PROTOCOL,
     TASK_STATE,
     UPDATE_STATE,
+    EnumNames,
 )
 from swarm.model.docker.json_values import Json
 from swarm.model.stacks import stack_of
@@ -26,6 +27,7 @@ from swarm.model.units import NS_PER_MS, ellipsis
 WATCHED_TABLES = (api.TABLE_NODE, api.TABLE_SERVICE, api.TABLE_SERVICE_REVISION, api.TABLE_TASK)
 # Thousands of tasks may fail with the same long error, so rows hold only its beginning.
 _ERROR_WIDTH_MAX = 300
+_RAFT_ROLE = EnumNames(api.RaftRole, separator="_")
 
 # Maps a table's name to its rows by id. In a list of changes, None stands for a deleted row.
 Tables = dict[str, dict[str, Any]]
@@ -77,7 +79,7 @@ def manager_row(health: api.ManagerHealth) -> Json:
         "name": health.hostname or health.node_id,
         "isVoter": health.voter,
         "isReachable": health.reachable,
-        "role": api.RaftRole.Name(health.raft.role).removeprefix("RAFT_ROLE_").lower(),
+        "role": _RAFT_ROLE.name_of(health.raft.role),
         "term": health.raft.term,
         "commitIndex": health.raft.commit_index,
         "appliedIndex": health.raft.applied_index,

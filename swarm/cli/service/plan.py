@@ -22,10 +22,12 @@ _LINES_MAX = 50
 def show_plan(client: Client, changes: Sequence[api.PlannedChange], format: str | None) -> int:
     """Print a preview of the changes and return the exit code."""
     answer = client.cluster.plan(changes)
-    diffs, has_changes = _find_changes(answer)
     if format == "json":
-        click.echo(to_json(plan_to_json(answer), indent=4))
+        plan = plan_to_json(answer)
+        has_changes = plan["Changes"]
+        click.echo(to_json(plan, indent=4))
     else:
+        diffs, has_changes = _find_changes(answer)
         click.echo("\n".join(_plan_lines(answer, diffs, has_changes)))
     return EXIT_CHANGES if has_changes else EXIT_NOTHING_TO_DO
 
