@@ -275,6 +275,36 @@ async def test_platform_is_that_of_the_image(builder: Builder, base: Path, tmp_p
     assert image.architecture == "s390x"
 
 
+CROSS_COMPILING = """
+FROM --platform=$BUILDPLATFORM base:1 AS tools-s390x
+FROM foreign:1 AS runtime
+FROM tools-$TARGETARCH AS compiled
+ARG TARGETPLATFORM
+RUN echo $TARGETPLATFORM >/compiled
+FROM runtime
+COPY --from=compiled /compiled /
+"""
+
+
+@pytest.mark.timeout(300)
+async def test_each_stage_is_built_for_its_own_platform(
+    builder: Builder, base: Path, tmp_path: Path
+) -> None:
+    foreign = "FROM scratch\nCOPY deep/file /\n"
+    await built(builder, tmp_path / "1", foreign, base, platform="linux/s390x")
+    store = ImageStore(Layout(tmp_path / "foreign"))
+    name = "docker.io/library/foreign:1"
+    (image,) = await store.load(tmp_path / "1" / "result.tar", [name])
+    await store.save([(image.id, [name])], tmp_path / "foreign.tar")
+    await builder.load_base(name, tmp_path / "foreign.tar")
+    store, image, _ = await built(
+        builder, tmp_path / "2", CROSS_COMPILING, base, platform="linux/s390x"
+    )
+    assert image.architecture == "s390x"
+    assert files(store, image)["file"][5] == digest_of("content")
+    assert files(store, image)["compiled"][5] == digest_of("linux/s390x\n")
+
+
 @pytest.fixture
 def registry(tmp_path: Path) -> Iterator[str]:
     with serve_registry(tmp_path / "served") as address:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import platform
 import re
 import shutil
 from asyncio.subprocess import PIPE, STDOUT
@@ -15,6 +16,8 @@ from swarm import api
 from swarm.build.archives import UnusableArchive, unpack
 from swarm.build.dockerfile import registries_of
 from swarm.build.downgrade import is_unknown_syntax
+from swarm.build.platforms import pin_platforms
+from swarm.model.architectures import go_architecture
 from swarm.model.limits import BUILD_SECRET_BYTES_MAX
 from swarm.model.reference import is_loopback, parse
 from swarm.worker.images.builders import downgrade_for, load_inline_files, read_dockerfile
@@ -70,7 +73,7 @@ class BuildahBuilder:
         # Always rewrite the Dockerfile in older syntax, because some distributions remove
         # here-document support even from recent versions of buildah.
         older = await downgrade_for(settings, await read_dockerfile(context, settings))
-        await asyncio.to_thread(self._prepare, older.text, context, folder)
+        await asyncio.to_thread(self._prepare, older.text, settings, context, folder)
         await load_inline_files(self, older, context.parent)
         registries = context.with_name("registries.conf")
         bases = [base.rpartition("=")[0] for base in settings.bases]
@@ -88,13 +91,17 @@ class BuildahBuilder:
         image = await asyncio.to_thread(identity.read_text)
         await self._run_buildah("push", image.strip(), f"docker-archive:{result}")
 
-    def _prepare(self, text: str, context: Path, folder: Path) -> None:
+    def _prepare(self, text: str, settings: api.BuildSettings, context: Path, folder: Path) -> None:
         """Extract the build context into `folder`, and write the Dockerfile next to it.
 
         Also create symlinks to the persistent build cache, so that cache mounts survive between
         builds.
         """
         unpack_context(context, folder)
+        own = f"linux/{go_architecture(platform.machine())}"
+        text = pin_platforms(
+            text, settings.build_args, build_platform=own, target_platform=settings.platform or own
+        )
         context.with_name("Dockerfile").write_bytes(text.encode(errors="surrogateescape"))
         (self._folder / "cache").mkdir(parents=True, exist_ok=True)
         for name in _CACHE_NAMES:
