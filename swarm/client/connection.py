@@ -103,6 +103,7 @@ class Connection:
         self._attempt_s = attempt_s
         self._short_lived = short_lived
         self._acts_for = ""
+        self._accepts_local = False
         self._stubs: dict[int, Stubs] = {}
         self._current = 0
         self._answered = False
@@ -120,20 +121,24 @@ class Connection:
         for stubs in list(self._stubs.values()):
             stubs.channel.close()
 
-    def clone(self, endpoints: Sequence[Endpoint] = (), *, acts_for: str = "") -> Self:
+    def clone(
+        self, endpoints: Sequence[Endpoint] = (), *, acts_for: str = "", accepts_local: bool = False
+    ) -> Self:
         """Return a copy of this client that can be closed independently.
 
         The copy opens its own channels, to `endpoints` if they are given. Otherwise it starts with
         the manager that last responded. Managers record `acts_for` as an author of its changes.
+        With `accepts_local`, a worker's socket answers for the containers of its own node.
         """
         other = type(self)(
             endpoints or self.endpoints,
             self._certificates,
             deadline_s=self._deadline_s,
-            short_lived=self._short_lived and not acts_for,
+            short_lived=self._short_lived and not (acts_for or accepts_local),
         )
         other._current = 0 if endpoints else self._current  # noqa: SLF001 - same class
         other._acts_for = acts_for or self._acts_for  # noqa: SLF001
+        other._accepts_local = accepts_local or self._accepts_local  # noqa: SLF001
         return other
 
     def call(
@@ -263,7 +268,9 @@ class Connection:
         from swarm.client.channels.full import FullChannel
 
         if endpoint.is_unix:
-            return FullChannel(endpoint.target, acts_for=self._acts_for)
+            return FullChannel(
+                endpoint.target, acts_for=self._acts_for, accepts_local=self._accepts_local
+            )
         if self._certificates is None:
             raise UnusableEndpointError(
                 f"Connecting to {endpoint.name} needs a certificate. Create one on a manager with "

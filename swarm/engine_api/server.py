@@ -43,6 +43,11 @@ _NOUNS = (
     networks, images, registries, build, logs,
 )  # fmt: skip
 ROUTES = tuple(route for noun in _NOUNS for route in noun.ROUTES)
+# A worker answers these routes for its own containers (decision 34).
+_LOCAL_PATHS = (
+    "/containers/json", "/containers/{id}/json", "/containers/{id}/logs", "/containers/{id}/top",
+    "/containers/{id}/stats", "/containers/{id}/exec", "/exec/{id}/start",
+)  # fmt: skip
 log = logging.getLogger(__name__)
 # The thread pool sizes for ordinary requests and for long-lived streams (logs, events, exec).
 THREADS, FOLLOWERS = 64, 1024
@@ -58,6 +63,9 @@ class Server:
 
     def __init__(self, client: Client, access: Access) -> None:
         self._client = client
+        # With several endpoints, a worker must still refuse so that the client tries a manager.
+        is_only_node = len(client.endpoints) == 1 and client.endpoints[0].is_unix
+        self._local_client = client.clone(accepts_local=True) if is_only_node else client
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="engine-api")
         self._followers = ThreadPoolExecutor(FOLLOWERS, thread_name_prefix="engine-api-follower")
         self.app = web.Application(client_max_size=_BODY_BYTES_MAX)
@@ -80,11 +88,13 @@ class Server:
         return web.Response(text="OK", headers=headers)
 
     def _make_handler(self, route: Route) -> Callable[[web.Request], Any]:
+        client = self._local_client if route.path in _LOCAL_PATHS else self._client
+
         async def handle(request: web.Request) -> web.StreamResponse:
             try:
                 _check_version(request.match_info.get("version", API_VERSION))
                 parsed = Request(
-                    self._client,
+                    client,
                     request.match_info,
                     request.query,
                     request.headers,

@@ -15,6 +15,8 @@ from swarm.manager.backup import BackupError, BackupReader
 from swarm.manager.core.recovery import NothingToRecover
 from swarm.manager.core.validate import ErrorCode, InvalidRequest
 from swarm.manager.manager import Manager, Unavailable
+from swarm.model.local_calls import ACCEPTS_LOCAL, LOCAL_METHODS
+from swarm.node.agent_control import call_agent, stream_from_agent
 from swarm.node.errors import DISK_ERRORS, AddressError, NodeError
 from swarm.node.identity import LOCKED
 from swarm.node.manager_server import ManagerServer
@@ -143,7 +145,10 @@ class DaemonApi(DaemonServicer):
 
 
 class ControlOnSocket:
-    """Serves the control API on a manager, and returns a helpful error on any other node."""
+    """Serves the control API on a manager, and returns a helpful error on any other node.
+
+    On a worker, the agent answers callers that ask for the node's own containers (decision 34).
+    """
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -155,19 +160,33 @@ class ControlOnSocket:
 
     def _unary_handler(self, name: str) -> Any:
         async def call(request: Any, context: Context) -> Any:
+            if self._is_for_agent(name, context):
+                return await call_agent(self._node.identity.folder.worker, name, request)
             return await getattr(self._require_server().control, name)(request, context)
 
         return call
 
     def _stream_handler(self, name: str) -> Any:
         async def call(request: Any, context: Context) -> AsyncIterator[Any]:
-            server = self._require_server()
-            answers = getattr(server.control, name)(request, context)
-            async with aclosing(_stream_until(server.has_ended, answers)) as answers:
+            if self._is_for_agent(name, context):
+                answers = stream_from_agent(self._node.identity.folder.worker, name, request)
+            else:
+                server = self._require_server()
+                answers = getattr(server.control, name)(request, context)
+                answers = _stream_until(server.has_ended, answers)
+            async with aclosing(answers):
                 async for answer in answers:
                     yield answer
 
         return call
+
+    def _is_for_agent(self, name: str, context: Context) -> bool:
+        return (
+            self._node.manager_server is None
+            and self._node.identity.is_worker
+            and name in LOCAL_METHODS
+            and ACCEPTS_LOCAL in dict(context.invocation_metadata() or ())
+        )
 
     def _require_server(self) -> ManagerServer:
         server = self._node.manager_server

@@ -250,7 +250,7 @@ class Agent:
         try:
             found = await self._runtime.list()
         except Exception as error:
-            self.deliver(events.RuntimeListFailed(_error_text(error)))
+            self.deliver(events.RuntimeListFailed(error_text(error)))
         else:
             self.deliver(events.RuntimeListed(found))
 
@@ -265,7 +265,7 @@ class Agent:
                         await volumes.remove(name)
             found = await volumes.on_disk()
         except Exception as error:
-            self.deliver(events.VolumesListFailed(_error_text(error)))
+            self.deliver(events.VolumesListFailed(error_text(error)))
         else:
             self.deliver(events.VolumesListed(found))
 
@@ -282,7 +282,7 @@ class Agent:
             volumes = await self._runtime.volumes.on_disk(names) if names else ()
         except Exception as error:
             refused = isinstance(error, RuntimeRefused) and not await self._repair_image(run, error)
-            self.deliver(events.PrepareFailed(run.task_id, _error_text(error), refused))
+            self.deliver(events.PrepareFailed(run.task_id, error_text(error), refused))
         else:
             self.deliver(events.Prepared(run.task_id, volumes))
 
@@ -309,7 +309,7 @@ class Agent:
         except Exception as error:
             refused = isinstance(error, RuntimeRefused)
             exit_code = error.exit_code if isinstance(error, RuntimeFailed) else None
-            self.deliver(events.StartFailed(task_id, _error_text(error), refused, exit_code))
+            self.deliver(events.StartFailed(task_id, error_text(error), refused, exit_code))
         else:
             self.deliver(events.TaskStarted(task_id, started))
 
@@ -317,7 +317,7 @@ class Agent:
         try:
             end = await self._runtime.wait(task_id)
         except Exception as error:
-            self.deliver(events.WaitFailed(task_id, _error_text(error)))
+            self.deliver(events.WaitFailed(task_id, error_text(error)))
         else:
             self.deliver(events.Exited(task_id, end))
 
@@ -326,14 +326,14 @@ class Agent:
             async for health in self._runtime.health(task_id):
                 self.deliver(events.HealthReported(task_id, health))
         except Exception as error:
-            self.deliver(events.HealthFailed(task_id, _error_text(error)))
+            self.deliver(events.HealthFailed(task_id, error_text(error)))
 
     async def _stop_task(self, task_id: str, grace_s: float) -> None:
         try:
             with CONTAINER_ACTIONS["stop"].measure():
                 await self._runtime.stop(task_id, grace_s=grace_s)
         except Exception as error:
-            self.deliver(events.StopFailed(task_id, _error_text(error)))
+            self.deliver(events.StopFailed(task_id, error_text(error)))
         else:
             self._notify(Stopping(task_id, 0))
             self.deliver(events.Stopped(task_id))
@@ -343,7 +343,7 @@ class Agent:
             with CONTAINER_ACTIONS["delete"].measure():
                 await self._runtime.remove(task_id)
         except Exception as error:
-            self.deliver(events.RemoveFailed(task_id, _error_text(error)))
+            self.deliver(events.RemoveFailed(task_id, error_text(error)))
         else:
             self.deliver(events.Removed(task_id))
 
@@ -362,7 +362,7 @@ class Agent:
                 send,
             )
         except ExceptionGroup as group:
-            problem = f"task {effect.task_id}: {_error_text(group.exceptions[0])}"
+            problem = f"task {effect.task_id}: {error_text(group.exceptions[0])}"
         self.deliver(events.LogsEnded(effect.subscription_id, effect.task_id, problem))
 
     async def _attach_client(self, effect: effects.Attach) -> None:
@@ -371,10 +371,10 @@ class Agent:
             async with channel:
                 call = DispatcherStub(channel).Attach()
                 join = execute if effect.request.HasField("exec") else attach
-                await join(self._runtime, effect.request, call, _error_text)
+                await join(self._runtime, effect.request, call, error_text)
 
 
-def _error_text(error: Exception) -> str:
+def error_text(error: Exception) -> str:
     """Return an error message for the user, and log the traceback of unexpected exceptions."""
     if not isinstance(error, RuntimeRefused | RuntimeFailed | ConnectionError):
         log.error("unexpected error in the runtime driver", exc_info=error)

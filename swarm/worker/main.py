@@ -51,6 +51,7 @@ from swarm.worker.database import Database, DatabaseError
 from swarm.worker.docker_socket import TaskDockerSocket
 from swarm.worker.images.layout import Layout
 from swarm.worker.images.node import NodeImages
+from swarm.worker.local_control import LocalControl
 from swarm.worker.network.doctor import Doctor
 from swarm.worker.network.node import open_router
 from swarm.worker.network.router import Router, remove_router
@@ -263,6 +264,12 @@ class Process:
         description = self._describe_node()
         description.volumes.extend(volumes)
         background = Background()
+        control = LocalControl(  # pyright: ignore[reportAbstractUsage]
+            core.tasks,
+            choice.runtime,
+            lambda: api.Node(id=config.node_id, description=self._describe_node()),
+        )
+        background.spawn(control.serve(Path(config.state_dir)))
         if config.serves_metrics:
             from swarm.worker.metrics import AgentMetrics
 

@@ -1,9 +1,7 @@
 """Type Docker's "Getting started with Swarm mode" with the real `docker`, on three machines.
 
 The commands are those of https://docs.docker.com/engine/swarm/swarm-tutorial/, page by page.
-The page about the routing mesh comes last, and only its example `my-web` is typed. One step
-differs. The tutorial types `docker ps` on the task's node, but a worker refuses that command. We
-type it on the manager, which lists the containers of all nodes.
+The page about the routing mesh comes last, and only its example `my-web` is typed.
 """
 
 from __future__ import annotations
@@ -74,26 +72,33 @@ def deploy_a_service(manager: Host) -> None:
     assert re.search("helloworld +replicated +1/1 +alpine", type_on(manager, "docker service ls"))
 
 
-def inspect_the_service(manager: Host) -> None:
+def inspect_the_service(manager: Host, host_by_name: dict[str, Host]) -> None:
     pretty = type_on(manager, "docker service inspect --pretty helloworld")
     assert re.search(r"Args:\s+ping docker.com", pretty)
     assert '"Name": "helloworld"' in type_on(manager, "docker service inspect helloworld")
-    assert len(running_tasks(manager, "helloworld")) == 1
-    assert "helloworld.1." in type_on(manager, "docker ps")
+    [(_, node)] = running_tasks(manager, "helloworld")
+    assert "helloworld.1." in type_on(host_by_name[node], "docker ps")
 
 
-def scale_the_service(manager: Host) -> None:
+def scale_the_service(manager: Host, host_by_name: dict[str, Host]) -> None:
     assert "helloworld scaled to 5" in type_on(manager, "docker service scale helloworld=5")
     tasks = running_tasks(manager, "helloworld")
     assert len(tasks) == 5
     assert {node for _, node in tasks} == NODES
     assert type_on(manager, "docker ps").count(" helloworld.") == 5
+    for worker in ("worker1", "worker2"):
+        listed = type_on(host_by_name[worker], "docker ps").count(" helloworld.")
+        assert listed == [node for _, node in tasks].count(worker)
 
 
-def delete_the_service(manager: Host) -> None:
+def delete_the_service(manager: Host, nodes: list[Host]) -> None:
     assert type_on(manager, "docker service rm helloworld") == "helloworld\n"
     assert "no such service" in type_on(manager, "! docker service inspect helloworld 2>&1")
-    until(lambda: "helloworld" not in type_on(manager, "docker ps"), WAIT_S, "no containers")
+    until(
+        lambda: all("helloworld" not in type_on(node, "docker ps") for node in nodes),
+        WAIT_S,
+        "no containers",
+    )
 
 
 def apply_a_rolling_update(manager: Host) -> None:
@@ -137,6 +142,7 @@ def use_the_routing_mesh(manager: Host, nodes: list[Host]) -> None:
 def test_dockers_tutorial_works_as_it_stands() -> None:
     with installed_nodes("manager1", "worker1", "worker2") as nodes:
         manager, *workers = nodes
+        host_by_name = dict(zip(sorted(NODES), nodes, strict=True))
         manager.path("/root/dns.py").write_text(DNS_SERVER)
         manager.shell("python3 /root/dns.py >/dev/null 2>&1 &")
         for node in nodes:
@@ -144,9 +150,9 @@ def test_dockers_tutorial_works_as_it_stands() -> None:
         join = create_a_swarm(manager)
         add_nodes(manager, workers, join)
         deploy_a_service(manager)
-        inspect_the_service(manager)
-        scale_the_service(manager)
-        delete_the_service(manager)
+        inspect_the_service(manager, host_by_name)
+        scale_the_service(manager, host_by_name)
+        delete_the_service(manager, nodes)
         apply_a_rolling_update(manager)
         drain_a_node(manager)
         use_the_routing_mesh(manager, nodes)

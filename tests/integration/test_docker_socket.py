@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import os
 import signal
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from stat import S_IMODE
@@ -14,6 +16,8 @@ from daemons import Daemons
 from docker_cli import DockerCli
 from local_clusters import Local, Locals, until
 
+from swarm.daemon.sockets.unix_path import docker_socket_of
+from swarm.model.docker.access import Access
 from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import choose_runtime
 
@@ -76,6 +80,77 @@ def test_docker_creates_joins_and_leaves_a_cluster(daemons: Daemons) -> None:
     assert call(manager, "POST", "/swarm/leave")[0] == 503
     assert worker.do("swarm", "leave") == "Node left the swarm."
     assert swarm_header(worker) == "inactive"
+
+
+@pytest.mark.long
+def test_worker_answers_for_its_own_containers(daemons: Daemons) -> None:
+    first, second = daemons.cluster(1, 1)
+    manager, worker = DockerCli(first.docker_socket), DockerCli(second.docker_socket)
+    limited = DockerCli(docker_socket_of(second.socket, Access.READ))
+    program = ("swarm/demo", "sh", "-c", "echo out; echo err >&2; exec sleep 600")
+    manager.do("secret", "create", "key", "-", stdin="classified")
+    flags = ("--name=web", "--mode=global", "--secret=key", "--env=PASSWORD=hunter2")
+    manager.do("service", "create", "--detach", *flags, *program)
+    until(lambda: len(first.running()) == 2, saying="a task on each node")
+    manager.do("node", "update", "--availability=pause", first.name)
+    manager.do("run", "--detach", "--name=alone", *program)
+    assert manager.run("run", "--name=ended", "swarm/demo", "sh", "-c", "exit 3").returncode == 3
+    manager.do("create", "--name=unstarted", *program)
+    until(lambda: "unstarted" in worker.do("ps", "--all"), saying="the created container")
+    own = f"--filter=label=com.docker.swarm.node.id={second.info().node_id}"
+    [row] = manager.lines("ps", own, "--format={{.ID}} {{.Names}} {{.Image}} {{.Command}}")
+    short_id, name = row.split()[:2]
+
+    # The restarted worker has only its own database.
+    first.kill()
+    second.kill()
+    second.start()
+
+    assert worker.lines("ps", "--all", "--format={{.Names}} {{.State}}") == [
+        "unstarted created", "ended exited", "alone running", f"{name} running",
+    ]  # fmt: skip
+    assert worker.lines("ps", own, "--format={{.ID}} {{.Names}} {{.Image}} {{.Command}}") == [row]
+    assert worker.lines("ps", "--quiet", "--filter=name=web") == [short_id]
+    assert worker.do("inspect", "--format={{.State.ExitCode}}", "ended") == "3"
+    inspected = worker.do("inspect", short_id)
+    assert "PASSWORD=hunter2" in inspected
+    assert "classified" not in inspected
+    for container in (name, "alone"):
+        logs = worker.run("logs", container)
+        assert (logs.stdout, logs.stderr) == ("out\n", "err\n")
+    assert worker.do("logs", "--follow", "ended") == ""
+    with worker.get(f"/containers/{name}/logs?stdout=1&follow=1") as following:
+        assert following.read(12).endswith(b"out\n")
+    waiting = '{"Cmd": ["sh", "-c", "echo $$; exec sleep 600"]}'
+    with worker.get(f"/containers/{name}/exec", "POST", waiting) as created:
+        exec_id = json.load(created)["Id"]
+    with worker.get(f"/exec/{exec_id}/start", "POST", "{}") as output:
+        output.read(8)  # Skip the frame's header.
+        process = Path(f"/proc/{int(output.readline())}")
+    until(lambda: not process.exists(), saying="the end of the abandoned command")
+    assert worker.do("exec", "--tty", name, "tty").startswith("/dev/pts/")
+    done = worker.run("exec", "--interactive", name, "sh", "-c", "cat; exit 7", stdin="typed")
+    assert (done.returncode, done.stdout) == (7, "typed")
+    assert "sleep 600" in worker.do("top", name)
+    assert int(worker.do("stats", "--no-stream", "--format={{.PIDs}}", name)) > 0
+    assert call(worker, "GET", "/containers/nothing/json") == (404, "No such container: nothing")
+
+    for request in ("GET /tasks", "GET /services", "GET /nodes", "POST /containers/alone/kill"):
+        status, message = call(worker, *request.split())
+        assert (status, message[:33]) == (503, "This node is not a swarm manager.")
+    shown = limited.do("inspect", name) + limited.do("ps", "--no-trunc")
+    assert '"PASSWORD="' in shown
+    assert "hunter2" not in shown
+    assert "sleep" not in shown
+    for request in ("GET logs?stdout=1", "GET top", "GET stats", "POST exec"):
+        method, action = request.split()
+        assert call(limited, method, f"/containers/{name}/{action}")[0] == 403
+
+    for words in (["ps"], ["logs", "alone"]):
+        command = [sys.executable, "-m", "swarm.cli", "-H", f"unix://{second.socket}", *words]
+        refused = subprocess.run(command, capture_output=True, text=True, check=False)
+        assert refused.returncode == 1
+        assert f"`docker -H unix:///var/run/swarm/docker.sock {words[0]}" in refused.stderr
 
 
 def test_server_starts_on_demand_and_after_a_crash(daemons: Daemons) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 
 import click
 
@@ -32,6 +32,7 @@ from swarm.model.units import NS_PER_SECOND, ellipsis, human_duration, quote, tr
 
 _COMMAND_WIDTH = 20
 _PENDING_NOTICE_S = 3.0
+_WORKER_REFUSAL = "Worker nodes can't be used"
 FILTERS = ("ancestor", "id", "label", "name", "status")
 _COLUMNS = (
     Column("ID", "CONTAINER ID", truncate_id),
@@ -115,7 +116,8 @@ def ps(
     filters = flags.parse_filters(filter, FILTERS)
     flags.filter_choices(filters, "status", STATES)
     most = 1 if latest else max(last, 0)
-    nodes = hostnames(session.client)
+    with hint_on_worker("ps"):
+        nodes = hostnames(session.client)
     every = all or most or "status" in filters
     rows = [
         _container_row(container, nodes, no_trunc=no_trunc)
@@ -194,6 +196,20 @@ def prune_containers(
     for container in chosen:
         remove_if_exists(client, container.service.id)
     return chosen
+
+
+@contextlib.contextmanager
+def hint_on_worker(command: str) -> Generator[None]:
+    """If a worker refuses a call in the block, name the Docker command that works there."""
+    try:
+        yield
+    except SwarmError as error:
+        if _WORKER_REFUSAL not in error.message:
+            raise
+        raise CliError(
+            "This node is not a swarm manager. Run this command on a manager, or use `docker -H "
+            f"unix:///var/run/swarm/docker.sock {command}` for this node's containers."
+        ) from error
 
 
 class IsServiceError(NotFoundError):

@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.container.list import IsServiceError, find_container, watch_tasks
+from swarm.cli.container.list import IsServiceError, find_container, hint_on_worker, watch_tasks
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.session import Session
 from swarm.cli.service.logs import LogWriter, container_log_flags, print_logs
@@ -26,7 +26,8 @@ from swarm.model.tasks import is_terminal
 @click.pass_obj
 def logs(session: Session, reference: str, follow: bool, timestamps: bool, **flags: Any) -> None:
     try:
-        reference, is_container = find_container(session.client, reference).service.id, True
+        with hint_on_worker("logs CONTAINER"):
+            reference, is_container = find_container(session.client, reference).service.id, True
     except IsServiceError:
         is_container = False  # Service and task logs get a prefix on each line.
     except NotFoundError:

@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 from swarm.client.channels import CallError, StatusCode, parse_response, path_of
 from swarm.daemon.keepalive import CHANNEL_KEEPALIVE
 from swarm.model.acting import ACTS_FOR
+from swarm.model.local_calls import ACCEPTS_LOCAL
 
 _OPTIONS = (
     ("grpc.initial_reconnect_backoff_ms", 100),
@@ -31,13 +32,21 @@ class FullChannel:
     """A Channel to `target`.
 
     `tls` holds the root certificate, the private key and the client's certificate as PEM.
-    `acts_for` names the person on whose behalf all calls are made.
+    `acts_for` names the person on whose behalf all calls are made. With `accepts_local`, a worker
+    answers for its own containers.
     """
 
     def __init__(
-        self, target: str, tls: tuple[bytes, bytes, bytes] | None = None, acts_for: str = ""
+        self,
+        target: str,
+        tls: tuple[bytes, bytes, bytes] | None = None,
+        acts_for: str = "",
+        *,
+        accepts_local: bool = False,
     ) -> None:
-        self._metadata = ((ACTS_FOR, acts_for),) if acts_for else None
+        self._metadata = ((ACTS_FOR, acts_for),) if acts_for else ()
+        if accepts_local:
+            self._metadata += ((ACCEPTS_LOCAL, "true"),)
         if tls is None:
             self._channel = grpc.insecure_channel(target, options=_OPTIONS)
         else:

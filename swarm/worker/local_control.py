@@ -1,0 +1,222 @@
+"""The part of the control API that an agent serves for its own containers (decision 34).
+
+The answers look like those of a cluster with one node. They come from the agent's tasks and its
+runtime, so they need no manager. Only swarmd calls these methods.
+"""
+
+# pyright: reportIncompatibleMethodOverride=false
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any, NoReturn, cast
+
+import grpc.aio
+
+from swarm import api
+from swarm.api.v1.control_pb2_grpc import ControlServicer, add_ControlServicer_to_server
+from swarm.daemon.sockets.unix_path import short_path
+from swarm.model.containers import is_container, latest_run
+from swarm.model.local_calls import CONTROL_SOCKET
+from swarm.model.tasks import container_name_of, is_desired_running
+from swarm.worker.agent import error_text
+from swarm.worker.attach import Call, execute
+from swarm.worker.contents import ContainerNode
+from swarm.worker.core.task import Phase, TaskStateMachine
+from swarm.worker.logs import send_logs
+from swarm.worker.measuring import Context, TaskNode
+from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
+
+_STATS_INTERVAL_S = 1.0  # Docker measures this often.
+
+
+class LocalControl(ControlServicer):
+    """Answers the methods in `LOCAL_METHODS` and no others. `describe_node` returns this node."""
+
+    def __init__(
+        self,
+        tasks: Mapping[str, TaskStateMachine],
+        runtime: Runtime,
+        describe_node: Callable[[], api.Node],
+    ) -> None:
+        self._machine_by_id = tasks
+        self._runtime = runtime
+        self._describe_node = describe_node
+
+    async def serve(self, folder: Path) -> None:
+        """Serve on a socket in the agent's state folder until cancelled."""
+        server = grpc.aio.server()
+        add_ControlServicer_to_server(self, server)
+        with short_path(folder / CONTROL_SOCKET) as path:
+            server.add_insecure_port(f"unix:{path}")
+            path.chmod(0o600)
+            try:
+                await server.start()
+                await asyncio.Event().wait()
+            finally:
+                await server.stop(0)
+
+    async def ListTasks(
+        self, request: api.ListTasksRequest, context: Context
+    ) -> api.ListTasksResponse:
+        wanted = request.service_ids
+        views = (
+            view for view in self._task_views() if not wanted or view.task.service_id in wanted
+        )
+        return api.ListTasksResponse(tasks=views)
+
+    async def GetTask(self, request: api.GetTaskRequest, context: Context) -> api.GetTaskResponse:
+        for view in self._task_views():
+            if request.reference in (view.task.id, container_name_of(view.task)):
+                return api.GetTaskResponse(task=view)
+        return await _abort_not_found(context, "task", request.reference)
+
+    async def ListServices(
+        self, request: api.ListServicesRequest, context: Context
+    ) -> api.ListServicesResponse:
+        return api.ListServicesResponse(services=self._standalone_containers())
+
+    async def GetService(
+        self, request: api.GetServiceRequest, context: Context
+    ) -> api.GetServiceResponse:
+        for view in self._standalone_containers():
+            if request.reference in (view.service.id, view.service.name):
+                return api.GetServiceResponse(service=view)
+        return await _abort_not_found(context, "service", request.reference)
+
+    async def ListNodes(
+        self, request: api.ListNodesRequest, context: Context
+    ) -> api.ListNodesResponse:
+        return api.ListNodesResponse(nodes=[api.NodeView(node=self._describe_node())])
+
+    async def GetNode(self, request: api.GetNodeRequest, context: Context) -> api.GetNodeResponse:
+        node = self._describe_node()
+        if request.reference != node.id:
+            await _abort_not_found(context, "node", request.reference)
+        return api.GetNodeResponse(node=api.NodeView(node=node))
+
+    async def ListImages(
+        self, request: api.ListImagesRequest, context: Context
+    ) -> api.ListImagesResponse:
+        """Return no images, because only managers have the cluster's records of them."""
+        return api.ListImagesResponse()
+
+    async def GetImage(self, request: api.GetImageRequest, context: Context) -> NoReturn:
+        await _abort_not_found(context, "image", request.reference)
+
+    async def ServiceLogs(self, request: api.ServiceLogsRequest, context: Context) -> None:
+        """Send the logs of the referenced tasks, one task after the other."""
+
+        async def send(batch: api.LogBatch) -> None:
+            await context.write(api.ServiceLogsResponse(lines=batch.lines))
+
+        machines = await self._find_machines(request.references, context)
+        for task in [machine.task for machine in machines if machine.has_output]:
+            try:
+                await send_logs(self._runtime, task.node_id, task.id, "", request.options, send)
+            except* (RuntimeFailed, RuntimeRefused) as group:
+                warning = f"task {task.id}: {group.exceptions[0]}"
+                await context.write(api.ServiceLogsResponse(warnings=[warning]))
+
+    async def Stats(
+        self, request: api.StatsRequest, context: Context
+    ) -> AsyncIterator[api.StatsResponse]:
+        node = TaskNode(self._runtime, _report_runtime_errors)
+        while machines := await self._find_machines(request.references, context):
+            answer = api.StatsResponse()
+            if running := [machine.id for machine in machines if machine.running]:
+                measured = await node.Measure(api.MeasureRequest(task_ids=running), context)
+                answer.tasks.extend(measured.tasks)
+            yield answer
+            await asyncio.sleep(_STATS_INTERVAL_S)
+
+    async def ListProcesses(
+        self, request: api.ListProcessesRequest, context: Context
+    ) -> api.ListProcessesResponse:
+        await self._require_task(request.task_id, context)
+        node = ContainerNode(self._runtime, _report_runtime_errors)
+        return await node.ListProcesses(request, context)
+
+    async def Attach(self, request_iterator: object, context: Context) -> None:
+        """Run a command in a task. Signals and the main process's stdio are left to managers."""
+        first = await context.read()
+        start = first.start if isinstance(first, api.AttachInput) else api.AttachStart()
+        if not start.exec.command or start.exec.HasField("signal"):
+            await context.abort(grpc.StatusCode.INVALID_ARGUMENT, "no command given")
+        await self._require_task(start.reference, context)
+        request = api.AttachRequest(task_id=start.reference, exec=start.exec)
+        await execute(self._runtime, request, cast("Call", _IncomingCall(context)), error_text)
+
+    def _task_views(self) -> list[api.TaskView]:
+        machines = self._machine_by_id.values()
+        return [api.TaskView(task=m.task, spec=m.spec) for m in machines if m.spec is not None]
+
+    def _standalone_containers(self) -> list[api.ServiceView]:
+        runs_by_service: dict[str, list[api.TaskView]] = {}
+        for view in self._task_views():
+            if is_container(view.spec):
+                runs_by_service.setdefault(view.task.service_id, []).append(view)
+        return [_infer_service(runs) for runs in runs_by_service.values()]
+
+    async def _find_machines(
+        self, references: Iterable[str], context: Context
+    ) -> list[TaskStateMachine]:
+        """Return the tasks that have one of these task or service ids, oldest first."""
+        ids = set(references)
+        found = [m for m in self._machine_by_id.values() if ids & {m.id, m.task.service_id}]
+        if any(machine.phase is Phase.UNKNOWN for machine in found):
+            await context.abort(grpc.StatusCode.UNAVAILABLE, "the agent is starting")
+        return sorted(found, key=lambda machine: machine.task.meta.created_at_ns)
+
+    async def _require_task(self, task_id: str, context: Context) -> None:
+        if task_id not in self._machine_by_id:
+            await _abort_not_found(context, "task", task_id)
+
+
+def _infer_service(runs: list[api.TaskView]) -> api.ServiceView:
+    """Reconstruct a standalone container's service from its tasks, since agents get no services."""
+    latest = latest_run(runs) or runs[0]
+    task, spec = latest.task, latest.spec
+    # Starting or stopping a container changes its task's desired state, but not the task's spec.
+    spec.unstarted &= task.desired_state == api.TASK_STATE_READY and not task.start_after_ns
+    spec.replicated.replicas = int(is_desired_running(task))
+    service = api.Service(
+        id=task.service_id,
+        name=task.service_name,
+        meta=api.Meta(created_at_ns=min(run.task.meta.created_at_ns for run in runs)),
+        ports=[port for port in spec.endpoint.ports if port.published_port],
+    )
+    return api.ServiceView(service=service, spec=spec)
+
+
+class _IncomingCall:
+    """Lets `execute` use a call that the agent serves like one that the agent has made."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self.read = context.read
+        self.add_done_callback = context.add_done_callback
+
+    async def write(self, output: api.AttachOutput) -> None:
+        try:
+            await self._context.write(output)
+        except grpc.aio.BaseError as error:
+            raise asyncio.InvalidStateError("the call has ended") from error
+
+    async def done_writing(self) -> None:
+        """Do nothing, because a server's stream ends when its handler returns."""
+
+
+@asynccontextmanager
+async def _report_runtime_errors(context: Context, *_: Any) -> AsyncGenerator[None]:
+    try:
+        yield
+    except (RuntimeFailed, RuntimeRefused) as error:
+        await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
+
+
+async def _abort_not_found(context: Context, noun: str, reference: str) -> NoReturn:
+    await context.abort(grpc.StatusCode.NOT_FOUND, f"{noun} {reference} not found")
