@@ -72,6 +72,7 @@ def test_database_stays_with_its_volume(local: Local, tmp_path: Path) -> None:
     waits = f"volume blog_rows is on {home}, which is drained."
     until(lambda: waits in local.do("service", "ps", "--no-trunc", "blog_db"), saying=waits)
     assert waits in local.do("explain", "service", "blog_db")
+    assert waits in local.run("service", "ps", "blog_db").stderr
     local.do("node", "update", "--availability", "active", home)
     assert (node_of(local, "blog_db"), local.rows_of("blog_db")) == (home, 6)
 

@@ -6,6 +6,8 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
+import click
+
 from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.output.names import display_image, has_label, hostnames, natural_key
@@ -93,6 +95,15 @@ def print_tasks(
             rows[-1]["Ports"] = ports[view.task.service_id] or rows[-1]["Ports"]
         previous = name
     print_list(rows, COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc or quiet)
+    if not (format or quiet or no_trunc):
+        _explain_waiting(view.task for _, view in named)
+
+
+def _explain_waiting(tasks: Iterable[api.Task]) -> None:
+    """Print the full reasons why tasks have no node, because the table cuts them short."""
+    waiting = (t for t in tasks if t.status.state == api.TASK_STATE_PENDING and t.status.err)
+    for line in sorted({f"{task.service_name} waits: {task.status.err}" for task in waiting}):
+        click.echo(line, err=True)
 
 
 def _task_row(view: api.TaskView, name: str, node: str) -> dict[str, object]:
