@@ -14,6 +14,7 @@ from swarm.model.docker.codec import from_json
 from swarm.model.docker.container import CONFIG_KEYS, HOST_CONFIG_KEYS
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.docker.json_values import ApiError, Json
+from swarm.model.docker.original_settings import store_original_settings
 from swarm.model.docker.restart import parse_restart
 from swarm.model.limits import DURATION_NS_MAX
 from swarm.model.networks import (
@@ -87,6 +88,7 @@ def container_spec_from_json(body: Json, image: Json) -> tuple[api.ServiceSpec, 
         warnings.append("Published ports are discarded on the networks host and none.")
     else:
         spec.endpoint.ports.extend(ports)
+    store_original_settings(spec, body)
     return spec, warnings
 
 

@@ -10,6 +10,7 @@ from swarm.model.docker.codec import to_json
 from swarm.model.docker.enum_names import MOUNT_TYPE, PROTOCOL
 from swarm.model.docker.json_values import Json, map_to_json, rfc3339_nano
 from swarm.model.docker.network import endpoints_to_json
+from swarm.model.docker.original_settings import restore_original_settings
 from swarm.model.networks import predefined_network_of
 from swarm.model.security_options import format_security_options
 from swarm.model.units import NS_PER_SECOND
@@ -54,7 +55,7 @@ def container_to_json(container: Container, image: Json | None = None) -> Json:
     if not image:
         path, *arguments = container.command or [""]
     ports = _port_bindings(container.ports)
-    return {
+    shown: Json = {
         "Id": container.id,
         "Created": rfc3339_nano(container.service.meta.created_at_ns),
         "Path": path,
@@ -73,6 +74,8 @@ def container_to_json(container: Container, image: Json | None = None) -> Json:
             "Networks": _networks_to_json(container),
         },
     }
+    restore_original_settings(shown, container.spec)
+    return shown
 
 
 def container_summary(container: Container, image_id: str, now_ns: int) -> Json:

@@ -12,6 +12,7 @@ from copy import deepcopy
 from typing import Any, cast
 
 from swarm import api
+from swarm.model.docker.original_settings import ORIGINAL_SETTINGS_LABEL
 
 # A mapping names the keys of a JSON object that are kept. A function converts a whole value.
 Fields = Mapping[str, "Fields"] | Callable[[Any], Any]
@@ -36,6 +37,10 @@ def _without_value(variable: str) -> str:
     return f"{variable.partition('=')[0]}="
 
 
+def _without_settings(labels: Mapping[str, str]) -> dict[str, str]:
+    return {key: value for key, value in labels.items() if key != ORIGINAL_SETTINGS_LABEL}
+
+
 def _keep(keys: str, **partly: Fields) -> Fields:
     """Keep the space-separated `keys` whole, and only the given fields of the keys in `partly`."""
     return dict.fromkeys(keys.split(), _unchanged) | partly
@@ -48,7 +53,9 @@ _TASK_SPEC = _keep(
     Networks=_keep("Target Aliases"),
 )
 _SERVICE_SPEC = _keep(
-    "Name Labels Mode UpdateConfig RollbackConfig EndpointSpec", TaskTemplate=_TASK_SPEC
+    "Name Mode UpdateConfig RollbackConfig EndpointSpec",
+    Labels=_without_settings,
+    TaskTemplate=_TASK_SPEC,
 )
 _SERVICE = _keep(
     f"{_META} Endpoint ServiceStatus JobStatus",

@@ -4,11 +4,67 @@ import pytest
 
 from swarm import api
 from swarm.engine_api.containers.config import container_spec_from_json
+from swarm.model.containers import Container
+from swarm.model.docker.container import container_to_json
+from swarm.model.docker.json_values import Json
+from swarm.model.docker.original_settings import ORIGINAL_SETTINGS_LABEL
+from swarm.model.docker.public_fields import FIELDS_BY_PATH, select_fields
+from swarm.model.docker.service import service_to_json
 from swarm.model.stacks import ANONYMOUS_LABEL
 
 
 def spec_of(**host: object) -> api.ServiceSpec:
     return container_spec_from_json({"Image": "app", "HostConfig": host}, {})[0]
+
+
+def inspect(spec: api.ServiceSpec) -> Json:
+    return container_to_json(Container(api.Service(id="a"), spec, None))
+
+
+@pytest.mark.parametrize(
+    "host",
+    [
+        {"RestartPolicy": {"Name": "unless-stopped", "MaximumRetryCount": 0}},
+        {"RestartPolicy": {"Name": "always", "MaximumRetryCount": 0}},
+        {"Binds": ["data:/data:rw"], "Mounts": [{"Type": "tmpfs", "Target": "/t"}]},
+        {"Binds": ["/etc:/host:ro"], "Mounts": None},
+        {"Tmpfs": {"/run": "size=1m"}, "ShmSize": 2**20, "Mounts": None},
+        {"CpuQuota": 50_000, "CpuPeriod": 100_000, "NanoCpus": 0},
+        {"Memory": 2**26, "MemorySwap": -1, "MemorySwappiness": 0},
+        {"DeviceRequests": [{"Count": -1, "Capabilities": [["gpu"]]}], "PublishAllPorts": True},
+    ],
+)
+def test_inspect_returns_host_config_as_it_was_sent(host: Json) -> None:
+    shown = inspect(spec_of(**host))["HostConfig"]
+    assert {key: shown.get(key) for key in host} == host
+
+
+def test_inspect_returns_config_as_it_was_sent() -> None:
+    body: Json = {"Image": "app", "Hostname": "db", "Domainname": "lan", "Volumes": {"/cache": {}}}
+    spec, _ = container_spec_from_json(body, {})
+    spec.task.container.image = "app:latest"  # Managers add the tag.
+    shown = inspect(spec)["Config"]
+    assert {key: shown[key] for key in body} == body
+
+
+def test_inspect_lists_volumes_of_image_and_client() -> None:
+    spec, _ = container_spec_from_json({"Volumes": {"/cache": {}}}, {})
+    image: Json = {"Config": {"Volumes": {"/db": {}}}}
+    shown = container_to_json(Container(api.Service(id="a"), spec, None), image)
+    assert shown["Config"]["Volumes"] == {"/db": {}, "/cache": {}}
+
+
+@pytest.mark.parametrize("text", ["", "[1]", "{"])
+def test_inspect_ignores_damaged_settings_label(text: str) -> None:
+    spec = spec_of()
+    spec.annotations.labels[ORIGINAL_SETTINGS_LABEL] = text
+    assert inspect(spec) == inspect(spec_of())
+
+
+def test_limited_sockets_hide_original_settings() -> None:
+    shown = service_to_json(api.ServiceView(spec=spec_of(Binds=["/private:/data"])))
+    assert "/private" in str(shown["Spec"]["Labels"])
+    assert "/private" not in str(select_fields(shown, FIELDS_BY_PATH["/services/{id}"]))
 
 
 def test_access_to_the_host_is_passed_on() -> None:
