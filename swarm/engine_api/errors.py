@@ -38,6 +38,11 @@ _DOCKERS_ERRORS = (
         r"rpc error: code = AlreadyExists desc = \g<0>",
     ),
     (
+        r"service \S+ already exists(?=\.)",
+        409,
+        r"rpc error: code = AlreadyExists desc = name conflicts with an existing object: \g<0>",
+    ),
+    (
         "only updates to Labels are allowed",
         400,
         r"rpc error: code = InvalidArgument desc = \g<0>",

@@ -328,9 +328,20 @@ class Node:
         if self.identity.is_manager and not force:
             raise errors.NodeError(
                 "You are attempting to leave the swarm on a node that is participating as a "
-                "manager. Demote it first with `swarmctl node demote`, or use `--force` if "
-                "the other managers can do without it."
+                f"manager. {self._advise_leaving_manager()}"
             )
+
+    def _advise_leaving_manager(self) -> str:
+        server = self.manager_server
+        if server is not None and len(server.manager.store.members()) == 1:
+            return (
+                "Removing the last manager erases all current state of the swarm. "
+                "Use `--force` to leave anyway."
+            )
+        return (
+            "Demote it first with `swarmctl node demote`, or use `--force` if "
+            "the other managers can do without it."
+        )
 
     async def start(self) -> None:
         """Resume the role that is saved in the state folder.

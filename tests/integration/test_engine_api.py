@@ -103,6 +103,14 @@ def test_a_service_made_by_swarmctl_is_scaled_without_a_new_task(docker: Docker)
     docker.do("service", "rm", "ours")
 
 
+def test_taken_service_name_gives_dockers_error(docker: Docker) -> None:
+    create = ("service", "create", "-d", "--name=taken", "--replicas=0", "swarm/demo")
+    docker.do(*create)
+    message = "name conflicts with an existing object: service taken already exists"
+    assert message in docker.run(*create).stderr
+    docker.do("service", "rm", "taken")
+
+
 def test_a_service_without_a_name_is_given_one(docker: Docker) -> None:
     service_id = docker.do("service", "create", "--detach", "--no-resolve-image", "swarm/demo")
     name = docker.do("service", "inspect", "--format={{.Spec.Name}}", service_id)
@@ -306,6 +314,9 @@ def test_volumes_are_those_of_all_nodes(docker: Docker) -> None:
         (("service", "create", "--name=a b", "swarm/demo"), "name"),
         (("pause", "nobody"), "this socket serves the whole cluster"),
         (("swarm", "leave"), "you are attempting to leave the swarm"),
+        (("swarm", "leave"), "removing the last manager erases all current state"),
+        (("node", "ls", "--filter=role=boss"), "invalid role filter: 'boss'"),
+        (("node", "ls", "--filter=membership=no"), "invalid membership filter: 'no'"),
     ],
 )
 def test_what_is_refused_is_said_in_a_line(
