@@ -91,7 +91,7 @@ def info_to_json(
     """
     peers = [{"NodeID": node, "Addr": address} for node, address in (managers or {}).items()]
     if not peers:
-        peers = [{"NodeID": "", "Addr": address} for address in info.manager_addresses]
+        peers = [{"NodeID": "", "Addr": _join_address(one)} for one in info.manager_addresses]
     shown: Json = {
         "NodeID": info.node_id,
         "NodeAddr": info.node_address,
@@ -104,6 +104,12 @@ def info_to_json(
         shown |= {"Nodes": view.nodes, "Managers": view.managers}
         shown["Cluster"] = cluster_to_json(view.cluster, tls_info)
     return shown
+
+
+def _join_address(node_address: str) -> str:
+    """Return the address for `swarm join`, whose port is one below the port that nodes use."""
+    host, _, port = node_address.rpartition(":")
+    return f"{host}:{int(port) - 1}"
 
 
 def tls_info_to_json(root_pem: bytes) -> Json:

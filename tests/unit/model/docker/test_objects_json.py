@@ -215,3 +215,9 @@ def test_maps_are_written_by_key() -> None:
     labels = {f"com.example.{number:03}": "" for number in range(50)}
     spec = api.NodeSpec(annotations=api.Annotations(labels=labels))
     assert list(node_spec_to_json(spec)["Labels"]) == sorted(labels)
+
+
+def test_info_of_worker_shows_addresses_for_joining() -> None:
+    info = api.InfoResponse(manager_addresses=["10.0.0.1:2378", "[fd00::1]:4001"])
+    addresses = [peer["Addr"] for peer in info_to_json(info)["RemoteManagers"]]
+    assert addresses == ["10.0.0.1:2377", "[fd00::1]:4000"]
