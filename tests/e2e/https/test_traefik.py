@@ -28,6 +28,10 @@ scrape_configs:
     relabel_configs:
       - {source_labels: [__meta_dockerswarm_service_name], regex: shop_web, action: keep}
       - {source_labels: [__meta_dockerswarm_task_desired_state], regex: running, action: keep}
+  - job_name: services
+    dockerswarm_sd_configs: [{host: "unix:///var/run/docker.sock", role: services}]
+    relabel_configs:
+      - {source_labels: [__meta_dockerswarm_service_name], regex: shop_web, action: keep}
 """
 
 
@@ -66,7 +70,7 @@ def test_application_sees_the_address_of_the_visitor(site: Site) -> None:
     assert clients == {site.cluster.outside.address}
 
 
-def test_prometheus_scrapes_each_task(site: Site) -> None:
+def test_prometheus_scrapes_each_task_and_the_service(site: Site) -> None:
     cluster, settings = site.cluster, site.cluster.outside.path("/run/prometheus.yml")
     settings.write_text(PROMETHEUS_SETTINGS)
     cluster.swarmctl(f"config create prometheus.yml {settings}")
@@ -79,13 +83,18 @@ def test_prometheus_scrapes_each_task(site: Site) -> None:
     [prometheus] = cluster.wait_for_tasks("prometheus", 1)
     tasks = cluster.wait_for_tasks(WEB, 3)
 
-    def list_scraped() -> dict[str, str]:
-        text = prometheus.run("curl -sf 'http://127.0.0.1:9090/api/v1/query?query=task' || true")
+    def list_scraped(job: str = "shop") -> dict[str, str]:
+        query = quote(f'task{{job="{job}"}}')
+        text = prometheus.run(f"curl -sf http://127.0.0.1:9090/api/v1/query?query={query} || true")
         series: list[Any] = json.loads(text)["data"]["result"] if text else []
         return {one["metric"]["id"]: one["metric"]["instance"] for one in series}
 
     until(lambda: len(list_scraped()) == len(tasks), WAIT_S, "all tasks are scraped")
     assert list_scraped() == {task.id: f"{task.address_by_network[NETWORK]}:80" for task in tasks}
+    until(lambda: list_scraped("services"), WAIT_S, "the service is scraped")
+    address = "{{(index .Endpoint.VirtualIPs 0).Addr}}"
+    virtual_ip = connect_docker(cluster).do("service", "inspect", "-f", address, WEB).split("/")[0]
+    assert set(list_scraped("services").values()) == {f"{virtual_ip}:80"}
     cluster.client.services.remove("prometheus")
 
 
