@@ -13,7 +13,7 @@ from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.flags import STRING, inspect_format_option
 from swarm.cli.framework.session import Session
 from swarm.cli.network.list import inspect_network
-from swarm.cli.node.group import node_json
+from swarm.cli.node.inspect import node_json
 from swarm.cli.output.inspect import print_inspect
 from swarm.cli.secrets_configs import CONFIG, SECRET
 from swarm.client import AmbiguousError, Client, NotFoundError

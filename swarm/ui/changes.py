@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 from swarm import api
 from swarm.cli.compose.deploy import deploy_request, locate_errors, services_of
 from swarm.cli.compose.files import read_stack
+from swarm.cli.service.change import with_replicas
 from swarm.cli.service.plan import plan_to_json
 from swarm.cli.service.resolve import pin_images, pin_new_image
-from swarm.cli.service.spec import with_replicas
 from swarm.client import Client, SwarmError
 from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError

@@ -22,10 +22,11 @@ from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError, act_on_each
 from swarm.cli.framework.flags import INT, STRING, docker_bool_option, ignored_option
 from swarm.cli.output.terminal import DetachKeys
+from swarm.cli.service.change import Change, change_service
 from swarm.cli.service.change_flags import wait_timeout_flag
 from swarm.cli.service.create import read_env_flags
 from swarm.cli.service.flags import ENV
-from swarm.cli.service.update import Change, change_service, scale_to
+from swarm.cli.service.scale import scale_to
 from swarm.client import Client, SwarmError
 from swarm.model.containers import Container
 

@@ -22,8 +22,8 @@ from swarm.cli.output.names import (
     matches_name,
     passes_filters,
 )
+from swarm.cli.output.ports import format_port
 from swarm.cli.output.tables import Column, print_list
-from swarm.cli.service.port_flag import format_port
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.containers import list_containers, read_container
 from swarm.model.containers import ALIVE_STATES, STATES, Container, is_container, object_id_of
@@ -237,7 +237,8 @@ def newest_task(client: Client, service_id: str) -> api.TaskView | None:
 
 
 def scale_to_zero(client: Client, service_id: str) -> None:
-    from swarm.cli.service.update import change_service, scale_to
+    from swarm.cli.service.change import change_service
+    from swarm.cli.service.scale import scale_to
 
     change_service(client, service_id, scale_to(0))
 

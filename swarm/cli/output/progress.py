@@ -6,8 +6,8 @@ place. Otherwise only changed lines are printed.
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Sequence
-from textwrap import wrap
 from typing import NamedTuple, TextIO
 
 MAX_SLOTS_SHOWN = 20
@@ -70,7 +70,7 @@ def render(view: ServiceView, width: int = 80, *, bars: bool = True) -> list[str
     message = " ".join(view.message.split())
     if message and not any(line.endswith(f": {message}") for line in lines):
         # Wrap the message, because truncating it could cut off a hint at the end.
-        lines += wrap(f"pending: {message}", max(width, 1), subsequent_indent="  ")
+        lines += textwrap.wrap(f"pending: {message}", max(width, 1), subsequent_indent="  ")
     if view.rollback_message:
         lines.append(f"rollback: {_one_line(view.rollback_message, longest)}")
     if view.verify_seconds is not None:

@@ -5,11 +5,8 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import groupby
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from swarm.cli.framework.errors import CliError
-from swarm.client import SwarmError
-from swarm.gotemplate import Template, TemplateError, to_json
 from swarm.model.units import display_width
 
 _MINIMUM_WIDTH = 10
@@ -46,20 +43,33 @@ def print_list(
     CliError and print nothing.
     """
     shown = [_truncate_row(row, columns, no_trunc) for row in rows]
-    chosen = format or _TABLE
-    if chosen == _JSON:
-        text = "".join(f"{to_json(row)}\n" for row in shown)
-    elif chosen == _TABLE and quiet:
+    if format and format != _TABLE:
+        text = _format_rows(format, shown, columns)
+    elif quiet:
         text = "".join(f"{row.get(quiet_field, '')}\n" for row in shown)
-    elif chosen == _TABLE:
+    else:
         fields = [column.field for column in columns if column.default]
         headers = [column.header for column in columns if column.default]
         text = tabulate([headers, *([_to_cell(row.get(f)) for f in fields] for row in shown)])
-    elif chosen.startswith(_TABLE):
-        text = _table_by_template(chosen.removeprefix(_TABLE), shown, columns)
-    else:
-        text = "".join(f"{line}\n" for line in _lines_by_template(chosen, shown))
     sys.stdout.write(text)
+
+
+def _format_rows(
+    format: str, rows: Sequence[Mapping[str, object]], columns: Sequence[Column]
+) -> str:
+    """Return the rows as JSON lines, or rendered through a template."""
+    # The default table doesn't need these modules, and they are slow to import.
+    from swarm.cli.output.row_templates import render_header, render_rows
+    from swarm.gotemplate import to_json
+
+    if format == _JSON:
+        return "".join(f"{to_json(row)}\n" for row in rows)
+    if not format.startswith(_TABLE):
+        return "".join(f"{line}\n" for line in render_rows(format, rows))
+    source = format.removeprefix(_TABLE)
+    header = render_header(source, {column.field: column.header for column in columns})
+    lines = [header, *render_rows(source, rows)]
+    return tabulate(cells.split("\t") for line in lines for cells in line.split("\n"))
 
 
 def tabulate(lines: Iterable[Sequence[str]]) -> str:
@@ -109,57 +119,3 @@ def _to_cell(value: object) -> str:
     if isinstance(value, bool):
         return str(value).lower()
     return "" if value is None else str(value)
-
-
-def _parse_template(source: str) -> Template:
-    unescaped = source.strip(" ").replace("\\t", "\t").replace("\\n", "\n")
-    try:
-        return Template.parse(unescaped)
-    except TemplateError as error:
-        raise _bad_template(error) from error
-
-
-def _lines_by_template(source: str, rows: Sequence[Mapping[str, object]]) -> list[str]:
-    template = _parse_template(source)
-    try:
-        return [template.render(row, strict=True) for row in rows]
-    except TemplateError as error:
-        raise _bad_template(error) from error
-
-
-def _bad_template(error: TemplateError) -> SwarmError:
-    return CliError(f"template parsing error: {error}")
-
-
-def _table_by_template(
-    source: str, rows: Sequence[Mapping[str, object]], columns: Sequence[Column]
-) -> str:
-    lines = [_render_header(source, columns), *_lines_by_template(source, rows)]
-    return tabulate(cells.split("\t") for line in lines for cells in line.split("\n"))
-
-
-def _render_header(source: str, columns: Sequence[Column]) -> str:
-    """Render the header row of a table template. Functions such as `lower` leave headers as is."""
-    headers: dict[str, object] = {column.field: column.header for column in columns}
-    headers["Label"] = _label_header
-    functions: dict[str, Callable[..., Any]] = dict.fromkeys(_SHAPING_FUNCTIONS, _first_text)
-    try:
-        return _parse_template(source).render(headers, functions=functions)
-    except TemplateError:
-        return ""
-
-
-_SHAPING_FUNCTIONS = ("json", "split", "join", "title", "lower", "upper", "truncate")
-
-
-def _first_text(*arguments: Any) -> str:
-    """Return the first argument as a string.
-
-    Table headers use this in place of template functions, so that column titles stay unchanged.
-    """
-    return str(arguments[0]) if arguments else ""
-
-
-def _label_header(name: str) -> str:
-    """Return the header for a label column, such as "team name" for "com.example.team-name"."""
-    return name.rpartition(".")[2].replace("-", " ").replace("_", " ")

@@ -15,8 +15,10 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.names import random_name
 from swarm.cli.service.change_flags import check_format, plan_flags, seconds, waiting_flags
 from swarm.cli.service.flags import CREATE, UNSUPPORTED_IN_BOTH, spec_flags
+from swarm.cli.service.resolve import pin_images
 from swarm.cli.service.spec import create_spec
 from swarm.cli.service.values import resolve_env
+from swarm.cli.service.wait import wait_for_service
 from swarm.compose import envfile
 
 
@@ -39,12 +41,11 @@ def create(session: Session, image: str, command: tuple[str, ...], **flags: Any)
     flags["env"] = read_env_flags(flags, session.environment)
     flags["name"] = flags["name"] or random_name()
     spec = create_spec(flags, image, command)
+    auth = ""
+    if flags["with_registry_auth"]:
+        from swarm.client.registry_logins import registry_auth
 
-    from swarm.cli.service.resolve import pin_images
-    from swarm.cli.service.wait import wait_for_service
-    from swarm.client.registry_logins import registry_auth
-
-    auth = registry_auth(session.environment, image) if flags["with_registry_auth"] else ""
+        auth = registry_auth(session.environment, image)
     if not flags["no_resolve_image"]:
         for warning in pin_images(session.client, [spec], {}, lambda _: auth):
             click.echo(f"warning: {warning}", err=True)

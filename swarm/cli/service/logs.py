@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import groupby
 from typing import Any, NamedTuple, TextIO
 
@@ -193,21 +192,15 @@ def follow_logs(
         yield api.ServiceLogsResponse(lines=fresh, warnings=warnings)
 
 
-@dataclass
 class _Prefixer:
     """Builds the prefixes of log lines and caches them per task."""
 
-    client: Client
-    references: Sequence[str]
-    options: _PrefixOptions
-    _width: int = 1
-    _hostnames: Mapping[str, str] = field(default_factory=dict[str, str])
-    _prefixes: dict[str, str] = field(default_factory=dict[str, str])
-
-    def __post_init__(self) -> None:
-        self._width = max(map(self._slot_width, self.references))
-        if not (self.options.raw or self.options.no_resolve):
-            self._hostnames = hostnames(self.client)
+    def __init__(self, client: Client, references: Sequence[str], options: _PrefixOptions) -> None:
+        self.client = client
+        self.options = options
+        self._width = max(map(self._slot_width, references))
+        self._hostnames = {} if options.raw or options.no_resolve else hostnames(client)
+        self._prefixes: dict[str, str] = {}
 
     def line_prefix(self, line: api.LogLine) -> bytes:
         text = f"{fixed_nano(line.timestamp_ns)} " if self.options.timestamps else ""

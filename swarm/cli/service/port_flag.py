@@ -11,7 +11,7 @@ from swarm import api
 from swarm.cli.service.values import comma_separated
 from swarm.model.docker.enum_names import PROTOCOL, PUBLISH_MODE
 from swarm.model.docker.json_values import ApiError
-from swarm.model.networks import format_host_port, parse_host_ip
+from swarm.model.networks import parse_host_ip
 
 _PORT_MAX = 65_535
 _LONG_SYNTAX = re.compile(r"\w+=\w+(,\w+=\w+)*")
@@ -23,12 +23,6 @@ def parse_publish(text: str) -> list[api.PortConfig]:
     Examples: "8080:80/tcp", "127.0.0.1:8000-8002:80-82", "target=80,mode=host".
     """
     return [_parse_long(text)] if _LONG_SYNTAX.search(text) else _parse_short(text)
-
-
-def format_port(port: api.PortConfig) -> str:
-    """Format a published port for a table, such as "*:8080->80/tcp"."""
-    published = format_host_port(port.host_ip or "*", port.published_port)
-    return f"{published}->{port.target_port}/{PROTOCOL.name_of(port.protocol)}"
 
 
 def _parse_long(text: str) -> api.PortConfig:

@@ -13,6 +13,7 @@ from typing import Any
 
 from swarm import api
 from swarm.cli.framework.errors import CliError
+from swarm.cli.service.change import with_replicas
 from swarm.cli.service.flags import CREATE, FLAGS, UPDATE, Flag, ListFlag
 from swarm.cli.service.values import effective_capabilities, to_map, updated_capabilities
 from swarm.model import defaults
@@ -48,21 +49,6 @@ def update_spec(spec: api.ServiceSpec, flags: Flags) -> api.ServiceSpec:
     if flags["force"]:
         new.task.force_update += 1
     apply_flags(new, flags, UPDATE)
-    return new
-
-
-def with_replicas(spec: api.ServiceSpec, replicas: int) -> api.ServiceSpec:
-    """Return a copy of `spec` with a new replica count.
-
-    For a job, this sets the total number of completions.
-    """
-    new = copy.deepcopy(spec)
-    if spec.HasField("replicated_job"):
-        new.replicated_job.total_completions = replicas
-    elif spec.HasField("replicated"):
-        new.replicated.replicas = replicas
-    else:
-        raise CliError("replicas can only be used with replicated or replicated-job mode")
     return new
 
 

@@ -11,11 +11,11 @@ import click
 from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.output.names import display_image, has_label, hostnames, natural_key
+from swarm.cli.output.ports import format_port
 from swarm.cli.output.tables import Column, print_list
-from swarm.cli.service.port_flag import format_port
 from swarm.client import Client
 from swarm.model.docker.enum_names import TASK_STATE
-from swarm.model.docker.task import desired_state, error_of, host_ports
+from swarm.model.docker.task_status import desired_state, error_of, host_ports
 from swarm.model.units import ellipsis, human_duration, truncate_id
 
 task_flags = flags.option_group(

@@ -7,7 +7,6 @@ in `annotations` are flattened into the enclosing object.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
 from functools import cache, partial
 from typing import Any, NamedTuple, TypeVar
 
@@ -25,10 +24,10 @@ M = TypeVar("M", bound=Message)
 _INTEGER_BITS = {FieldDescriptor.CPPTYPE_INT32: 31, FieldDescriptor.CPPTYPE_UINT32: 32}
 
 
-@dataclass(frozen=True, slots=True)
 class _Converter:
-    encode: Callable[[Any], Any]
-    decode: Callable[[Json, str], Any]
+    def __init__(self, encode: Callable[[Any], Any], decode: Callable[[Json, str], Any]) -> None:
+        self.encode = encode
+        self.decode = decode
 
 
 class JsonField(NamedTuple):

@@ -7,7 +7,6 @@ the key is missing or null.
 from __future__ import annotations
 
 import base64
-import string
 import struct
 from collections.abc import Mapping
 from datetime import UTC, datetime
@@ -17,7 +16,7 @@ from swarm import api
 from swarm.model.units import NS_PER_SECOND
 
 Json = dict[str, Any]
-_BASE64_DIGITS = f"{string.ascii_letters}{string.digits}+/"
+_BASE64_DIGITS = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
 
 
 class ApiError(ValueError):

@@ -8,6 +8,7 @@ from swarm.model.docker.enum_names import TASK_STATE
 from swarm.model.docker.json_values import Json, meta_to_json, rfc3339_nano, without_empty
 from swarm.model.docker.network import attachments_to_json
 from swarm.model.docker.service import job_iteration, ports_to_json
+from swarm.model.docker.task_status import desired_state, error_of, host_ports
 from swarm.model.modes import is_job
 
 
@@ -27,29 +28,6 @@ def task_to_json(view: api.TaskView) -> Json:
     if is_job(view.spec):
         shown["JobIteration"] = job_iteration(task.revision)
     return shown
-
-
-def desired_state(view: api.TaskView) -> str:
-    """Return Docker's name for the desired state, which is "complete" for a job's tasks."""
-    task = view.task
-    done = (
-        task.status.state == api.TASK_STATE_COMPLETE and task.desired_state < api.TASK_STATE_REMOVE
-    )
-    if is_job(view.spec) and (done or task.desired_state == api.TASK_STATE_RUNNING):
-        return TASK_STATE.name_of(api.TASK_STATE_COMPLETE)
-    return TASK_STATE.name_of(task.desired_state)
-
-
-def host_ports(view: api.TaskView) -> list[api.PortConfig]:
-    """Return the ports that a running task publishes in host mode."""
-    if view.task.status.state != api.TASK_STATE_RUNNING:
-        return []
-    return [p for p in view.spec.endpoint.ports if p.publish_mode == api.PUBLISH_MODE_HOST]
-
-
-def error_of(task: api.Task) -> str:
-    """Return the task's error, or else the reason why it was evicted from its node."""
-    return task.status.err or task.evicted
 
 
 def _status_to_json(task: api.Task, ports: list[api.PortConfig]) -> Json:

@@ -10,9 +10,9 @@ import pytest
 
 from swarm import api
 from swarm.cli.framework.errors import CliError
+from swarm.cli.output.ports import display_ports
 from swarm.cli.service.create import create
 from swarm.cli.service.flags import FLAGS
-from swarm.cli.service.list import display_ports
 from swarm.cli.service.mount_flag import parse_mount, parse_tmpfs
 from swarm.cli.service.port_flag import parse_publish
 from swarm.cli.service.spec import create_spec, removals_without_effect, update_spec

@@ -1,0 +1,103 @@
+"""The `swarmctl service scale` command."""
+
+from __future__ import annotations
+
+import click
+
+from swarm import api
+from swarm.cli.framework.command import DockerCommand
+from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.flags import UINT
+from swarm.cli.framework.session import Session
+from swarm.cli.service import change_flags
+from swarm.cli.service.change import Change, change_service, plan_change, print_plan, with_replicas
+from swarm.cli.service.wait import wait_for_service
+from swarm.client import SwarmError
+
+_NOT_SCALABLE = "scale can only be used with replicated or replicated-job mode"
+
+
+@click.command(
+    "scale",
+    cls=DockerCommand,
+    usage="[OPTIONS] SERVICE=REPLICAS [SERVICE=REPLICAS...]",
+    help="Scale one or multiple replicated services",
+)
+@change_flags.detach_flag
+@change_flags.wait_timeout_flag
+@change_flags.plan_flags
+@click.argument("services", nargs=-1, required=True)
+@click.pass_obj
+def scale(
+    session: Session,
+    services: tuple[str, ...],
+    detach: bool,
+    wait_timeout: int | None,
+    plan: bool,
+    check_index: int | None,
+    format: str | None,
+) -> int | None:
+    change_flags.check_format(plan, format)
+    wanted = _parse_scales(services)
+    if plan:
+        client = session.client
+        changes = [
+            plan_change(client, name, scale_to(count), check_index) for name, count in wanted
+        ]
+        return print_plan(client, changes, format)
+    errors: list[str] = []
+    done: list[tuple[str, str]] = []
+    for name, replicas in wanted:
+        try:
+            answer = change_service(
+                session.client, name, scale_to(replicas), check_index=check_index
+            )
+        except SwarmError as error:
+            errors.append(f"{name}: {error.message}")
+            continue
+        done.append((name, answer.service.service.id))
+        click.echo(f"{name} scaled to {replicas}")
+    for name, service_id in () if detach else done:
+        try:
+            if not wait_for_service(
+                session.client, service_id, name, timeout_s=change_flags.seconds(wait_timeout)
+            ):
+                break
+        except SwarmError as error:
+            errors.append(error.message)
+    if errors:
+        raise CliError("\n".join(errors))
+    return None
+
+
+def _parse_scales(texts: tuple[str, ...]) -> list[tuple[str, int]]:
+    """Parse all SERVICE=REPLICAS arguments. Raise CliError if one is invalid."""
+    wanted: list[tuple[str, int]] = []
+    for text in texts:
+        name, equals, number = text.partition("=")
+        if not equals:
+            raise CliError(
+                f"invalid scale specifier '{text}'.\nSee 'swarmctl service scale --help'.\n\n"
+                "Usage:  swarmctl service scale SERVICE=REPLICAS [SERVICE=REPLICAS...]\n\n"
+                "Scale one or multiple replicated services"
+            )
+        try:
+            wanted.append((name, UINT.convert(number, None, None)))
+        except click.BadParameter as error:
+            raise CliError(f"{name}: invalid replicas value {number}: {error.message}") from error
+    return wanted
+
+
+def scale_to(replicas: int, refusal: str = _NOT_SCALABLE) -> Change:
+    """Return a function that sets the number of replicas in a spec.
+
+    `refusal` is the error message for a global service, with {} in place of its name.
+    """
+
+    def change(spec: api.ServiceSpec) -> api.ServiceSpec:
+        try:
+            return with_replicas(spec, replicas)
+        except CliError as error:
+            raise CliError(refusal.format(spec.annotations.name)) from error
+
+    return change
