@@ -16,8 +16,8 @@ from swarm.engine_api.protocol import Handler, Request
 from swarm.engine_api.tasks import FILTERS
 from swarm.model.docker.json_values import Json
 
-# A refresh of 1,000 services takes about 3 s, and should need each list only once. The next
-# refresh of deploy/traefik.yml begins after 5 s, and should get new lists.
+# Traefik needs about 3 s to read 1,000 services, and a list should last that long. Traefik reads
+# them again every 5 s, and should then get a new list.
 _AGE_MAX_S = 4.0
 _RUNNING = {"desired-state": ["running"]}
 

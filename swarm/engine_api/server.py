@@ -63,7 +63,7 @@ class Server:
 
     def __init__(self, client: Client, access: Access) -> None:
         self._client = client
-        # With several endpoints, a worker must still refuse so that the client tries a manager.
+        # If the client knows several nodes, it should skip the workers and ask a manager.
         is_only_node = len(client.endpoints) == 1 and client.endpoints[0].is_unix
         self._local_client = client.clone(accepts_local=True) if is_only_node else client
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="engine-api")

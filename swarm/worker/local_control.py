@@ -193,7 +193,7 @@ def _infer_service(runs: list[api.TaskView]) -> api.ServiceView:
 
 
 class _IncomingCall:
-    """Lets `execute` use a call that the agent serves like one that the agent has made."""
+    """Gives an incoming gRPC call the methods of an outgoing one, which `execute` expects."""
 
     def __init__(self, context: Context) -> None:
         self._context = context

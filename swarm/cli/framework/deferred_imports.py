@@ -37,8 +37,8 @@ def _translate_plural(singular: str, plural: str, count: int) -> str:
     return singular if count == 1 else plural
 
 
-# click calls these functions in every command, directly or by importing `uuid`. They need so little
-# of their modules that the proxy provides them itself.
+# click calls these functions in every command, which would import their modules after all. So
+# `_StandIn` offers these small replacements. `platform.system` is called when click imports `uuid`.
 _SHORTCUTS: dict[str, dict[str, object]] = {
     "gettext": {"gettext": _translate, "ngettext": _translate_plural},
     "inspect": {"cleandoc": _clean_doc},

@@ -1,8 +1,8 @@
-"""Remembers the settings of a container that its spec doesn't hold in the client's own form.
+"""Keeps some settings of a new container exactly as the client sent them, for `docker inspect`.
 
-For example, `Binds` become mounts, and "unless-stopped" becomes the same policy as "always". Docker
-returns these settings as they were sent. Ansible compares them with its own, and would otherwise
-fail, or replace the container at every run.
+Our spec rewrites them. For example, `Binds` become mounts, and "unless-stopped" becomes "always".
+Ansible compares the result of `inspect` with its request. If they differ, it fails or replaces the
+container at every run.
 """
 
 from __future__ import annotations
