@@ -55,7 +55,7 @@ async def refresh(socket: Path) -> None:
     try:
         await wait_until(has_read, _TIMEOUT_S, 0.1)
     finally:
-        processes.stop_process(traefik)
+        await asyncio.to_thread(processes.stop_process, traefik)
 
 
 async def find_longest_wait_s(cluster: Cluster, socket: Path) -> float:
