@@ -67,24 +67,30 @@ def find_mutant(mutant: str, first: int, count: int, faults: Sequence[str]) -> R
     return None
 
 
-def _run_seeds(
-    seeds: Iterable[int], mutant: str, faults: Sequence[str], jobs: int
-) -> Generator[Result]:
-    """Yield results in seed order, so that the output is reproducible."""
+def _run_seeds(seeds: range, mutant: str, faults: Sequence[str], jobs: int) -> Generator[Result]:
+    """Yield results in seed order, so that the output is reproducible. Exit if a process dies."""
     jobs = jobs or os.cpu_count() or 1
     if jobs == 1:
         yield from (_run_seed(seed, mutant, tuple(faults)) for seed in seeds)
         return
     # Don't use the process pool in a `with` block, which would wait for its jobs after Ctrl-C.
     pool = ProcessPoolExecutor(jobs, mp_context=get_context("fork"))
-    waiting: list[tuple[int, Future[Result]]] = []
+    waiting: list[Future[Result]] = []
+    finished = 0
     try:
         for seed in seeds:
-            waiting.append((seed, pool.submit(_run_seed, seed, mutant, tuple(faults))))
-            if len(waiting) >= jobs * _AHEAD:
-                yield _await_result(*waiting.pop(0))
-        while waiting:
-            yield _await_result(*waiting.pop(0))
+            waiting.append(pool.submit(_run_seed, seed, mutant, tuple(faults)))
+            while waiting and (len(waiting) >= jobs * _AHEAD or seed == seeds[-1]):
+                yield waiting.pop(0).result()
+                finished += 1
+    except BrokenProcessPool:
+        # Both `submit` and `result` raise this, whichever comes first after the death.
+        print(
+            f"a process of the simulator died, at seed {seeds[finished]} or a few after it. It may "
+            f"have run out of memory. To find the seed, use JOBS=1 SEED_START={seeds[finished]}",
+            file=sys.stderr,
+        )
+        sys.exit(3)
     finally:
         pool.shutdown(wait=False, cancel_futures=True)
 
@@ -99,19 +105,6 @@ def _with_progress(results: Iterable[Result], count: int) -> Generator[Result]:
             if result.failed and not hidden:
                 print(file=sys.stderr)
             yield result
-
-
-def _await_result(seed: int, future: Future[Result]) -> Result:
-    """Wait for a seed's result, and exit with an error if its worker process died."""
-    try:
-        return future.result()
-    except BrokenProcessPool:
-        print(
-            f"a process of the simulator died, at seed {seed} or a few after it "
-            f"(killed? out of memory?): run them one by one with JOBS=1 SEED_START={seed}",
-            file=sys.stderr,
-        )
-        sys.exit(3)
 
 
 def _run_seed(seed: int, mutant: str, faults: tuple[str, ...]) -> Result:
