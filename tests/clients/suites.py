@@ -6,7 +6,6 @@ import shlex
 import shutil
 import subprocess
 import sys
-import tarfile
 import tempfile
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -77,9 +76,8 @@ class Results:
 def run_suite(suite: Suite, host: Host) -> Results:
     """Run the suite on `host`, and repeat the tests that fail unexpectedly."""
     folder = host.path("/root")
-    with tarfile.open(suite.source.download(folder, as_source=True)) as archive:
-        tests = [member for member in archive if member.name.split("/")[1:2] == ["tests"]]
-        archive.extractall(folder, tests, filter="data")
+    source = suite.source.download(folder, as_source=True)
+    host.shell(f"cd /root; tar -xf {source.name} --wildcards --no-wildcards-match-slash '*/tests'")
     wheels = [f"/root/{wheel.download(folder).name}" for wheel in suite.wheels]
     results, selected = Results(set(), {}), suite.files
     for _ in range(_ATTEMPTS):
