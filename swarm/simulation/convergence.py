@@ -19,6 +19,7 @@ from swarm.simulation.invariants import files, ingress
 from swarm.simulation.invariants.routers import find_routing_problems
 from swarm.simulation.invariants.tasks import status_problem
 from swarm.simulation.trace import short_id, state
+from swarm.worker.core.volumes import REMOVED_SERVICE
 
 if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
@@ -186,6 +187,8 @@ def _machines_problem(cluster: Cluster, store: Store) -> str | None:
         surplus += [t for t in machine.containers.by_task if t not in assigned]
         if surplus:
             return f"{name} holds {short_id(surplus[0])}, which is not assigned"
+        if any(kind == REMOVED_SERVICE for kind, _ in machine.agent.rows):
+            return f"{name} still has to delete the volumes of a removed service"
         problem = (
             files.holdings_problem(name, machine.agent.core, store)
             # A compromised worker forges task statuses, so the store may disagree with its agent.
