@@ -1412,7 +1412,7 @@ class Service(_message.Message):
 
     @_builtins.property
     def addresses(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.NetworkAddress]:
-        """One virtual address for each of its networks. There are none in endpoint mode dnsrr."""
+        """One virtual address on each network that its tasks join. There are none in endpoint mode dnsrr."""
 
     @_builtins.property
     def reserved_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:

@@ -197,6 +197,8 @@ def _walk_to_service(
     backends = [link for link in links if link.task_id in task_ids]
     for virtual in service.addresses:
         expected = sorted(b.arrival for b in backends if b.network_id == virtual.network_id)
+        if (store.get(api.Network, virtual.network_id) or api.Network()).spec.ingress:
+            expected = []
         for source in links:
             if source.network_id == virtual.network_id:
                 found = walk_from_task(routers, source.node_id, source.address, ip_of(virtual))

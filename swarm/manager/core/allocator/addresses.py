@@ -22,10 +22,12 @@ class AddressUnavailable(Exception):  # noqa: N818  # an expected outcome
 
 
 def pick_service_addresses(
-    view: View, service: api.Service, spec: api.ServiceSpec
+    view: View, service: api.Service, spec: api.ServiceSpec, *, publishes: bool
 ) -> list[api.NetworkAddress]:
-    """Return the service's virtual IP address on each of its networks, reusing existing ones."""
+    """Return the service's virtual IP on each network that its tasks join. Reuse existing ones."""
     networks = _require_networks(view, overlay_networks_of(spec.task))
+    if publishes:
+        networks = _with_ingress(view, networks)
     if not has_virtual_addresses(spec):
         return []
     fixed = fixed_addresses_of(spec.task.networks)
@@ -52,15 +54,11 @@ def reserve_addresses(view: View, service: api.Service, spec: api.ServiceSpec) -
 def pick_task_addresses(
     view: View, task_id: str, references: Collection[api.NetworkReference], *, publishes: bool
 ) -> list[api.NetworkAddress]:
-    """Return a task's address on each of its networks, with the primary address first.
-
-    Published ports don't work over internal or encrypted networks. A task that publishes ports and
-    has no other kind of network therefore also joins the ingress network.
-    """
+    """Return a task's address on each of its networks, with the primary address first."""
     networks = _require_networks(view, references)
     networks.sort(key=lambda n: (n.spec.internal, n.spec.encrypted, n.spec.annotations.name))
-    if publishes and all(row.spec.internal or row.spec.encrypted for row in networks):
-        networks[:0] = filter(None, [view.ingress_network()])
+    if publishes:
+        networks = _with_ingress(view, networks)
     fixed = {reference.network_id: reference.fixed_address for reference in references}
     addresses = [
         _take_address(view, row, ip)
@@ -87,6 +85,16 @@ def _require_networks(view: View, references: Iterable[api.NetworkReference]) ->
             raise AddressUnavailable(f"network {reference.network_name} was removed")
         networks.append(network)
     return networks
+
+
+def _with_ingress(view: View, networks: list[api.Network]) -> list[api.Network]:
+    """Put the ingress network first if none of the networks can carry published ports.
+
+    Published ports don't work over internal or encrypted networks.
+    """
+    is_needed = all(row.spec.internal or row.spec.encrypted for row in networks)
+    ingress = view.ingress_network() if is_needed else None
+    return [ingress, *networks] if ingress else networks
 
 
 def _take_address(view: View, network: api.Network, ip: str) -> api.NetworkAddress:

@@ -12,6 +12,7 @@ from swarm.manager.core.store.retention import prunable_revisions
 from swarm.model.containers import is_stopped
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
+from swarm.model.networks import ingress_ports, predefined_network_of
 from swarm.model.tasks import is_desired_running
 
 
@@ -86,10 +87,10 @@ def with_endpoints(view: View, current: api.Service, spec: api.ServiceSpec) -> a
     service.ports.extend(filled)
     service.ClearField("addresses")
     service.ClearField("reserved_addresses")
-    if spec.task.networks:
-        if may_run:
-            service.reserved_addresses.extend(reserve_addresses(view, current, spec))
-        service.addresses.extend(pick_service_addresses(view, current, spec))
+    if may_run:
+        service.reserved_addresses.extend(reserve_addresses(view, current, spec))
+    publishes = bool(ingress_ports(filled)) and not predefined_network_of(spec.task)
+    service.addresses.extend(pick_service_addresses(view, current, spec, publishes=publishes))
     return service
 
 

@@ -195,8 +195,10 @@ def _build_service(service_id: str, view: View, network_ids: Container[str]) -> 
         spec = view.spec(service.id, service.revision) or api.ServiceSpec()
         entry.service_name = service.name
         entry.ports.extend(ingress_ports(service.ports))
-        entry.addresses.extend(service.addresses)
         entry.networks.extend(overlay_networks_of(spec.task))
+        # Tasks can't reach each other over the ingress network, so its virtual IP needs no rules.
+        joined = {reference.network_id for reference in entry.networks}
+        entry.addresses.extend(a for a in service.addresses if a.network_id in joined)
         entry.each_task = not has_virtual_addresses(spec)
     has_ports = bool(entry.ports)
     for task in view.tasks_of_service(service_id):

@@ -13,6 +13,7 @@ from swarm.manager.core.store import Draft
 from swarm.manager.core.store.snapshot import FEATURE_LEVEL
 from swarm.manager.core.validate import InvalidRequest, networks, service, stack
 from swarm.model.messages import copy_with
+from swarm.model.networks import ip_of
 from swarm.model.stacks import RUN_LABEL, STACK_LABEL
 
 FULL = "network back has no free address: 5 of 5 in use"
@@ -322,10 +323,23 @@ def test_primary_address_is_on_a_network_with_a_way_out(routed, on, endpoint, ex
     report_path(routed, "a", wireguard_key=b"k" * 32)
     for name in ("x", "y", "inner", "secret"):
         create_network(routed, name, internal=name == "inner", encrypted=name == "secret")
-    (task,) = routed.tasks(create_service(routed, "web", on, 1, endpoint))
+    web = create_service(routed, "web", on, 1, endpoint)
+    (task,) = routed.tasks(web)
     rows = [routed.store.get(api.Network, address.network_id) for address in task.addresses]
     assert [row.spec.annotations.name for row in rows] == expected.split()
     assert [address for address in task.addresses if address.primary] == task.addresses[:1]
+    virtual_ips = routed.store.service(web).addresses
+    assert sorted(each.network_id for each in virtual_ips) == sorted(row.id for row in rows)
+
+
+def test_virtual_ip_on_ingress_lasts_as_long_as_the_port(routed):
+    web = create_service(routed, "web", "", 1, PUBLISHED)
+    (virtual,) = routed.store.service(web).addresses
+    assert not Agent(routed, "a").services[web].addresses
+    update_service(routed, web, "", 2, PUBLISHED)
+    assert routed.store.service(web).addresses == [virtual]
+    update_service(routed, web, "", 2)
+    assert routed.store.addresses.is_free(ip_of(virtual))
 
 
 def test_node_without_networks_runs_only_implicit_members(routed):
