@@ -27,6 +27,7 @@ class RouterSync:
         self._plan = plan
         self._started_round = 0
         self._is_reading = False
+        self._is_read_outdated = False
         self._has_read = False
         self._repair_at = 0.0
         self._retry_s = RETRY_MIN_S
@@ -55,6 +56,14 @@ class RouterSync:
         """Schedule a full resync of the router, to run after any update in progress."""
         self._repair_at = 0.0
 
+    def request_reconfiguration(self) -> None:
+        """Schedule a full resync after the node's number or the VXLAN port has changed.
+
+        A read in progress has set up the router with the old values, so its result is ignored.
+        """
+        self._is_read_outdated = True
+        self.request_repair()
+
     def trust_plan(self) -> None:
         """Allow a resync to delete unexpected routes and nftables entries from the kernel.
 
@@ -73,7 +82,7 @@ class RouterSync:
         if self._is_busy:
             return []
         if now >= self._repair_at:
-            self._is_reading = True
+            self._is_reading, self._is_read_outdated = True, False
             self._repair_at = now + REPAIR_PERIOD_S
             return [effects.ReadRouter(number, port)]
         changes = self._plan.take_changes()
@@ -87,7 +96,7 @@ class RouterSync:
         self._is_reading = False
         match result:
             case events.RouterRead(facts):
-                return self._start_repair(facts)
+                return [] if self._is_read_outdated else self._start_repair(facts)
             case events.RouterChanged():
                 assert self._changes is not None
                 self._doubtful -= self._changes.added

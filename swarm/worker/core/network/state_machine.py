@@ -81,7 +81,7 @@ class NetworkCore:
         self._spread_assignments(assignments)
         self._sync.trust_plan()
         if settings != self._get_router_settings():
-            self._sync.request_repair()
+            self._sync.request_reconfiguration()
 
     def handle_event(self, event: events.NetworkEvent, now: float) -> None:
         match event:

@@ -80,6 +80,19 @@ def node(new_world: Callable[[int], World]) -> World:
     return world
 
 
+def test_router_gets_its_number_before_routes_to_peers(new_world: Callable[[int], World]) -> None:
+    world = new_world(1)
+    world.manager.nodes = [make_node(1), make_node(2)]
+    world.data_path = make_node(1).data_path
+    world.held.add(effects.ReadRouter)  # The number arrives during the first read.
+    world.start()
+    world.settle()
+    world.release(effects.ReadRouter)
+    requests = [e for e in world.done if isinstance(e, effects.ReadRouter | effects.ChangeRouter)]
+    assert requests[:2] == [effects.ReadRouter(0, 0), effects.ReadRouter(1, 0)]
+    assert any(isinstance(fact, Forward) for fact in world.kernel)
+
+
 def test_task_is_created_only_after_its_facts(node: World) -> None:
     node.held.add(effects.ChangeRouter)
     node.assign("t2", addresses=on_front("10.0.1.12"))
