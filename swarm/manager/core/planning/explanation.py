@@ -268,10 +268,12 @@ def _failing_slot(
         if task.status.state in (api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
     ]
     current = next((task for task in reversed(tasks) if is_desired_running(task)), None)
-    steady = current is not None and current.status.state == api.TASK_STATE_RUNNING
-    if not failed or (steady and failed[-1].status.timestamp_ns < now_ns - _STEADY_NS):
+    if not failed:
         return None
     last = failed[-1]
+    later = tasks[tasks.index(last) + 1 :]
+    if _is_repaired(last, later, current, now_ns):
+        return None
     spec = view.spec(last.service_id, last.revision)
     policy = spec.task.restart if spec is not None else api.RestartPolicy()
     slot = api.FailingSlot(
@@ -282,14 +284,30 @@ def _failing_slot(
             api.TaskAttempt(task_id=t.id, hostname=node_name(view, t.node_id), status=t.status)
             for t in reversed(failed[-_ATTEMPTS_MAX:])
         ],
-        outlook=_restart_outlook(current, last, policy),
+        outlook=_restart_outlook(current, last, later, policy),
     )
     if current is not None and _is_delayed(current, now_ns):
         slot.next_attempt_at_ns = current.start_after_ns
     return slot
 
 
-def _restart_outlook(current: api.Task | None, last: api.Task, policy: api.RestartPolicy) -> str:
+def _is_repaired(
+    failed: api.Task, later: Sequence[api.Task], current: api.Task | None, now_ns: int
+) -> bool:
+    """Return True if a failure no longer explains the state of its slot.
+
+    `later` holds the slot's tasks that were created after the failed one.
+    """
+    restarted = next((task for task in later if task.running_at_ns), None)
+    if restarted is not None and (restarted is not current or is_terminal(restarted)):
+        return True  # The task has completed, or a drain, an update or a lost node replaces it.
+    is_running = current is not None and current.status.state == api.TASK_STATE_RUNNING
+    return is_running and failed.status.timestamp_ns < now_ns - _STEADY_NS
+
+
+def _restart_outlook(
+    current: api.Task | None, last: api.Task, later: Sequence[api.Task], policy: api.RestartPolicy
+) -> str:
     if current is None or is_terminal(current):
         if restart.should_restart(last, policy):
             return "It restarts now."
@@ -297,6 +315,8 @@ def _restart_outlook(current: api.Task | None, last: api.Task, policy: api.Resta
             return "It isn't restarted, because its restart condition is none."
         return f"It isn't restarted again, because only {policy.max_attempts} restarts are allowed."
     if current.status.state == api.TASK_STATE_RUNNING:
+        if current not in later:
+            return "The task that it should replace is still running."
         return "It is running again."
     if needs_node(current) and current.desired_state == api.TASK_STATE_RUNNING:
         return "It restarts when a node can run it."

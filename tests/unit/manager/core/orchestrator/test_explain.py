@@ -228,6 +228,44 @@ def test_a_failing_slot_says_when_it_tries_next(cluster) -> None:
     assert [attempt.status.state for attempt in failing.attempts] == [api.TASK_STATE_FAILED] * 3
 
 
+def start_rolling_drain(cluster, task: api.Task) -> None:
+    def drain(node: api.Node) -> None:
+        node.spec.availability = api.NODE_AVAILABILITY_DRAIN
+        node.spec.drain.max_unavailable = 1
+
+    cluster.change_node(task.node_id, drain)
+
+
+REPLACEMENTS = {
+    "drain": lambda c, task: c.set_availability(task.node_id, api.NODE_AVAILABILITY_DRAIN),
+    "rolling drain": start_rolling_drain,
+    "lost node": lambda c, task: c.say_goodbye(task.node_id),
+    "update": lambda c, _: c.update_service("web", c.spec(1, image="two")),
+}
+
+
+@pytest.mark.parametrize("cause", REPLACEMENTS)
+def test_replacement_does_not_bring_back_a_repaired_crash(cluster, cause: str) -> None:
+    cluster.create_service("web", cluster.spec(1))
+    cluster.obey()
+    cluster.report(cluster.running("web")[0], api.TASK_STATE_FAILED)
+    cluster.pass_time(8)
+    (repaired,) = cluster.running("web")
+    REPLACEMENTS[cause](cluster, repaired)
+    assert cluster.live("web")[-1].status.state < api.TASK_STATE_RUNNING
+    assert not ask(cluster, service="web").failing
+    assert not ask(cluster, task=repaired.id).failing
+
+
+def test_failed_replacement_is_not_said_to_run_again(cluster) -> None:
+    cluster.create_service("web", cluster.spec(1))
+    cluster.obey()
+    start_rolling_drain(cluster, cluster.running("web")[0])
+    cluster.report(cluster.live("web")[-1], api.TASK_STATE_REJECTED)
+    (failing,) = ask(cluster, service="web").failing
+    assert failing.outlook == "The task that it should replace is still running."
+
+
 def test_what_a_node_has(cluster) -> None:
     fill(cluster, "a", nano_cpus=CPU, memory_bytes=2 * GIB)
     answer = ask(cluster, node="a")
