@@ -215,7 +215,9 @@ class Liveness:
         held = [i for i in overdue if self._nodes[i].held]
         fresh = [i for i in overdue if not self._nodes[i].held]
         if fresh and self._most_are_silent(now):
-            report.notices.append(self._mass_notice(len(fresh)))
+            # A new node that is slow to start has never answered, so the network isn't to blame.
+            if any(self._nodes[i].stored == api.NODE_STATE_READY for i in fresh):
+                report.notices.append(self._mass_notice(now))
             for node_id in fresh:
                 node = self._nodes[node_id]
                 # Start the grace period now, as the heartbeat deadline may have passed long ago.
@@ -253,19 +255,23 @@ class Liveness:
             self.forget_node(node_id)
 
     def _most_are_silent(self, now: float) -> bool:
-        """Return True if over half of the live nodes will time out within one period."""
+        silent, up = self._count_silent(now)
+        return up > 1 and silent * 2 > up
+
+    def _count_silent(self, now: float) -> tuple[int, int]:
+        """Return how many live nodes will time out within one period, and how many are live."""
         up = silent = 0
         for node in self._nodes.values():
             if node.down:
                 continue
             up += 1
             silent += node.held > 0 or self._deadline_of(node) <= now + self._period
-        return up > 1 and silent * 2 > up
+        return silent, up
 
-    def _mass_notice(self, count: int) -> str:
+    def _mass_notice(self, now: float) -> str:
         wait = MASS_DOWN_PERIODS * self._period
-        up = sum(not node.down for node in self._nodes.values())
+        silent, up = self._count_silent(now)
         return (
-            f"{count} of {up} nodes stopped answering at the same time. They will be marked "
+            f"{silent} of {up} nodes stopped answering at the same time. They will be marked "
             f"down in {wait:g} s. Check this manager's network."
         )

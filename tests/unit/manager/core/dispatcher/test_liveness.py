@@ -140,6 +140,19 @@ def test_most_nodes_at_once_are_given_two_periods_more(leader):
     assert sorted(leader.due(107.0)) == ["d", "e"]
 
 
+def test_notice_counts_nodes_that_are_about_to_time_out(leader):
+    leader.hear("ab", 104.0)
+    leader.hear("de", 100.5)
+    (notice,) = leader.liveness.due_transitions(104.5).notices
+    assert notice.startswith("3 of 5 nodes")
+
+
+def test_new_nodes_that_start_slowly_cause_no_notice():
+    leader = Leader(state=api.NODE_STATE_UNKNOWN)
+    report = leader.liveness.due_transitions(105.0)
+    assert (report.notices, report.transitions) == ([], [])
+
+
 def test_half_of_the_nodes_is_not_most():
     leader = Leader(names="abcd")
     leader.hear("ab", 104.0)
