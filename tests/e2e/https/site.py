@@ -68,7 +68,11 @@ class Site:
         self.cluster.swarmctl(f"stack deploy --detach {' '.join(self.traefik_files())} traefik")
 
     def application_file(self, name: str, domain: str, replicas: int) -> Path:
-        """Write a stack whose service `web` runs the test server, with the documented labels."""
+        """Write a stack whose service `web` runs the test server.
+
+        It has the `certresolver` label that users bring from Docker Swarm. test_page.py covers the
+        documented `tls=true`.
+        """
         web = {
             "image": IMAGE,
             "volumes": ["/usr:/usr:ro"],
