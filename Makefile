@@ -3,23 +3,23 @@ VENV ?= .venv
 BIN = $(VENV)/bin
 
 .PHONY: help
-help:  ## this list
+help:  ## show this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## */\1\t/' | expand -t 18
 
 .PHONY: quickstart
-quickstart:  ## a cluster on this machine, with a service that outlives its leader
+quickstart:  ## start a cluster on this machine, and watch a service survive the loss of the leader
 	@./deploy/quickstart
 
 .PHONY: venv
-venv:  ## .venv with swarm from this checkout, and what tests and checks need
+venv:  ## create .venv with this checkout and the tools for tests and checks
 	@"$$(./deploy/python)" deploy/environment.py --dev --venv $(VENV)
 
 .PHONY: test
-test:  ## the tests: [ARGS="tests/unit -k raft"]
+test:  ## run the default tests: [ARGS="tests/unit -k raft"]
 	@./tests/run $(ARGS)
 
 .PHONY: lint
-lint: venv docs  ## format, lint, types, import rules, documentation
+lint: venv docs  ## check formatting, style, types, import rules and documentation
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/pyright --pythonpath $(BIN)/python
@@ -29,11 +29,11 @@ lint: venv docs  ## format, lint, types, import rules, documentation
 	@$(BIN)/python deploy/ui/vendor.py --check
 
 .PHONY: docs
-docs: venv  ## build the documentation site into .state/site; a broken link fails
+docs: venv  ## build the documentation site in .state/site, and fail if a link is broken
 	$(BIN)/zensical build --strict --clean
 
 .PHONY: pictures
-pictures: venv  ## record the pictures of the README and the docs from real runs (root, Docker, ten minutes)
+pictures: venv  ## record the pictures of the README and the docs from real runs (needs root and Docker, takes ten minutes)
 	$(BIN)/python deploy/pictures
 
 .PHONY: commands
@@ -49,22 +49,22 @@ ui-vendor: venv  ## copy the dashboard's libraries from their lock file, and for
 	$(BIN)/python deploy/ui/vendor.py
 
 .PHONY: test-long
-test-long:  ## the tests that take minutes: machines in namespaces, the guide word for word, whole stacks
+test-long:  ## run the slow tests, which `make test` leaves out
 	@./tests/run -m long
 
 .PHONY: test-networks
-test-networks:  ## the network tests at full size, as root (45 minutes): [ARGS="-k churn"]
+test-networks:  ## run the network tests at full size, as root (45 minutes): [ARGS="-k churn"]
 	@SWARM_TEST_FULL_SIZE=1 ./tests/run -m long --timeout 1800 tests/e2e/networks $(ARGS)
 
 .PHONY: protos-check
-protos-check: venv  ## whether swarm/api/v1 is what protos/ says
+protos-check: venv  ## check that the generated code in swarm/api/v1 matches protos/
 	@$(BIN)/python deploy/check_protos.py
 
 .PHONY: check
-check: lint protos-check test  ## all that must be clean before a commit lands
+check: lint protos-check test  ## run the checks and tests that must pass before you commit
 
 .PHONY: lock
-lock:  ## requirements*.txt anew from pyproject.toml, with hashes for all platforms (takes uv)
+lock:  ## regenerate requirements*.txt from pyproject.toml, with hashes for all platforms (needs uv)
 	uv pip compile $(LOCK_OPTIONS) pyproject.toml deploy/build.in -o requirements.txt
 	uv pip compile $(LOCK_OPTIONS) --extra dev -c requirements.txt pyproject.toml deploy/build.in -o requirements-dev.txt
 	uv pip compile $(LOCK_OPTIONS) -c requirements-dev.txt deploy/certificates/requirements.in -o deploy/certificates/requirements.txt
@@ -92,16 +92,16 @@ sim: sim-venv  ## simulate the whole cluster: SEEDS=N [SEED_START=S] [MUTANT=nam
 	@$(SIMULATION) --seeds '$(SEEDS)' --first '$(SEED_START)' $(if $(JOBS),--jobs '$(JOBS)')
 
 .PHONY: sim-replay
-sim-replay: sim-venv  ## the trace of one seed and its SHA-256: SEED=S [MUTANT=name] [FAULTS=a,b]
+sim-replay: sim-venv  ## print the trace of one seed and its SHA-256: SEED=S [MUTANT=name] [FAULTS=a,b]
 	@$(SIMULATION) --replay '$(SEED)'
 
 .PHONY: torture
-torture: venv  ## real managers killed, cut off, out of disk, as root: [MANAGERS=5] [MINUTES=10] [SEED=S] [FAULTS=a,b] [OUT=folder]
+torture: venv  ## kill real managers, cut them off and fill their disks, as root: [MANAGERS=5] [MINUTES=10] [SEED=S] [FAULTS=a,b] [OUT=folder]
 	@$(BIN)/python -m tests.torture --managers $(or $(MANAGERS),3) --minutes $(or $(MINUTES),10) \
 	  $(if $(SEED),--seed $(SEED)) $(if $(FAULTS),--faults $(FAULTS)) $(if $(OUT),--out $(OUT))
 
 .PHONY: bench
-bench:  ## measure beside Docker Swarm and etcd, as root: ROUNDS=N [OUT=folder for JSON]
+bench:  ## compare our speed with Docker Swarm and etcd, as root: ROUNDS=N [OUT=folder for JSON]
 	$(BIN)/python -m benchmarks.commands --swarm $(if $(OUT),--json $(OUT)/commands.json)
 	$(BIN)/python -m benchmarks.replicas --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/replicas.json)
 	$(BIN)/python -m benchmarks.writes --etcd --swarm --rounds $(or $(ROUNDS),3) $(if $(OUT),--json $(OUT)/writes.json)

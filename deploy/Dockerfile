@@ -1,10 +1,10 @@
-# swarmd as a container, with an OCI runtime of its own: tasks are containers within it.
+# This image runs swarmd in a container. It includes runc, so tasks run as nested containers.
 #
 #   docker build -f deploy/Dockerfile -t swarm .
 #   docker compose -f deploy/docker-compose.yml up
 #
-# It needs --privileged (it makes mounts, namespaces and control groups) and a volume on
-# /var/lib/swarm (overlay mounts do not lie on one another).
+# The container needs --privileged, because swarmd creates mounts, namespaces and cgroups. It also needs
+# a volume at /var/lib/swarm, because overlayfs can't keep its writable layer on another overlayfs.
 ARG BASE=docker.io/library/debian:bookworm-slim
 
 FROM ${BASE} AS build
@@ -17,15 +17,15 @@ RUN python3 /src/deploy/environment.py --venv /opt/swarm
 FROM ${BASE}
 RUN apt-get update -qq \
     && apt-get install -y -qq --no-install-recommends \
-        busybox-static iproute2 nftables python3 runc tini wireguard-tools wireguard-tools \
+        busybox-static iproute2 nftables python3 runc tini wireguard-tools \
     && rm -rf /var/lib/apt/lists/* \
     && ln -s /opt/swarm/bin/swarmd /opt/swarm/bin/swarmctl /usr/local/bin/
 COPY --from=build /opt/swarm /opt/swarm
 COPY deploy/container-entrypoint /usr/local/bin/
 VOLUME /var/lib/swarm
 EXPOSE 2377 2378 2381 2377/udp 2378/udp
-# A leader hands over first.
+# On SIGTERM, a leader transfers its leadership before it exits.
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=10s --timeout=5s --start-period=30s CMD ["swarmctl", "info", "--format", "{{.ID}}"]
-# tini takes orphans off the table: monitors of tasks outlive the agent that started them.
+# tini reaps orphaned processes. Task monitors become orphans when their agent exits.
 ENTRYPOINT ["tini", "--", "container-entrypoint"]

@@ -1,10 +1,10 @@
 #!/bin/sh
-# Take the leader's machine away, and show who takes over, after how long, and that a service lives.
+# Power off the leader's machine. Show how soon another manager takes over, and that a service survives.
 #
 #   deploy/demo-failover.sh REACH MANAGER MANAGER MANAGER...
 #
-# REACH is a program that knows how to get at the machines: `REACH on HOST COMMAND...` runs a command
-# there as root, with this stdin and stdout; `REACH halt HOST` cuts its power. vagrant/reach is one.
+# REACH is a program that controls the machines, such as vagrant/reach. `REACH on HOST COMMAND...` runs a
+# command there as root, and passes stdin and stdout through. `REACH halt HOST` cuts the machine's power.
 set -eu
 
 fail() { printf 'demo-failover: %s\n' "$1" >&2; exit 1; }
@@ -26,7 +26,7 @@ show() {
     on "$host" "$@"
 }
 
-# Until a command's output is what is wanted.
+# until_so TEXT COMMAND...: Repeat the command until it prints exactly TEXT.
 until_so() {
     wanted=$1
     shift
@@ -39,12 +39,12 @@ until_so() {
 }
 
 answer() {
-    # The service says itself on which node the task is that answers.
+    # The response names the node of the task that answered.
     on "$1" sh -c 'curl -fsS --max-time 5 http://127.0.0.1:8080/ || wget -qO- -T 5 http://127.0.0.1:8080/'
 }
 
 asked=$1
-# A manager that still catches up has no vote.
+# Wait for all managers, because a manager can't vote until it has caught up.
 voting() { on "$asked" swarmctl node ls --format '{{.ManagerStatus}}' | grep -c -e Reachable -e Leader; }
 until_so $# voting
 show "$asked" swarmctl node ls
@@ -63,7 +63,7 @@ say "$leader is the leader. Its machine is switched off now."
 
 on "$stays" sh -c 'cat >/tmp/watch_leader.py' <"$here/watch_leader.py"
 mkfifo "$folder/in" "$folder/out"
-# The environment's Python, beside swarmctl: found there, not here.
+# Use the Python next to swarmctl. The single quotes make the remote shell look up its path.
 # shellcheck disable=SC2016
 on "$stays" sh -c \
     'exec "$(dirname "$(readlink -f "$(command -v swarmctl)")")"/python -P /tmp/watch_leader.py' \

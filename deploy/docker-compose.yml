@@ -1,9 +1,9 @@
-# Three managers on one Docker host, to try things on: a lost container is a lost node.
+# Run three managers on one Docker host for experiments. Kill a container to simulate a lost node.
 #
 #   docker compose -f deploy/docker-compose.yml up --detach
 #   docker compose -f deploy/docker-compose.yml exec manager-1 swarmctl node ls
 #
-# Published ports of services are open in each container; 8080 of manager-1 on the host, too.
+# Published ports are open in each container. Port 8080 of manager-1 is also open on the host.
 name: swarm
 
 x-manager: &manager
@@ -37,6 +37,6 @@ volumes:
   state-1:
   state-2:
   state-3:
-  # The token goes from one to the others in memory.
+  # The managers share the join token through a tmpfs, so this volume never touches the disk.
   token:
     driver_opts: {type: tmpfs, device: tmpfs, o: "size=64k,mode=0700"}

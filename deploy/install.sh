@@ -1,15 +1,15 @@
 #!/bin/sh
-# Make this machine a node: swarmd in an environment of its own, a user and a group, folders, a
-# systemd unit. Debian, Ubuntu and Fedora; as root. Run twice, it changes nothing; run from a newer
-# checkout, it upgrades, and tasks go on.
+# Install swarmd on this machine, with its virtual environment, user, group, folders and systemd unit.
+# Run this as root on Debian, Ubuntu or Fedora. A second run changes nothing. If you run it from a
+# newer checkout, it upgrades the node, and tasks keep running.
 #
-#   deploy/install.sh --init                         the first manager of a new cluster
-#   deploy/install.sh --join TOKEN HOST[:PORT]       a node of a cluster; TOKEN - reads it from stdin
-#   deploy/install.sh                                installed and started, in no cluster yet
+#   deploy/install.sh --init                         create a new cluster
+#   deploy/install.sh --join TOKEN HOST[:PORT]       join a cluster. If TOKEN is -, read it from stdin
+#   deploy/install.sh                                only install and start swarmd
 set -eu
-# All that is asked is asked of this machine, whatever its administrator's shell names, ...
+# swarmctl must talk to this machine, even if your shell points it to another cluster.
 unset SWARM_HOST SWARM_LOCAL_DIR
-# ... and all users may run what is installed.
+# All users must be able to run the installed programs.
 umask 022
 
 usage() {
@@ -17,19 +17,19 @@ usage() {
 Usage:  deploy/install.sh [OPTIONS]
 
 Options:
-      --init                  Make a new cluster with this node as its first manager
+      --init                  Create a new cluster with this node as its first manager
       --join TOKEN HOST[:PORT]
-                              Join a cluster; TOKEN may be -, then it is read from stdin
+                              Join a cluster. If TOKEN is -, read it from stdin
       --advertise-addr ADDR   Address or interface at which other nodes reach this one
-      --wheelhouse DIR        Take packages from a folder of wheels, and ask no index
-      --venv DIR              Use an environment that is there (made by deploy/environment.py)
-      --root DIR              Install below DIR (for packages and images; DESTDIR is the same).
-                              Nothing is started
-      --no-start              Start nothing, enable nothing
-      --without-systemd       Start swarmd in the background, its log in /var/log/swarmd.log;
-                              so it is done, too, where systemd does not run
-      --no-packages           Install no system packages
-  -h, --help                  This text
+      --wheelhouse DIR        Install Python packages from this folder, without an index
+      --venv DIR              Use an environment that deploy/environment.py has created
+      --root DIR              Install under DIR and start nothing, to build a package or image.
+                              The default is $DESTDIR
+      --no-start              Don't start or enable swarmd
+      --without-systemd       Start swarmd in the background, and log to /var/log/swarmd.log.
+                              This is the default if systemd isn't running
+      --no-packages           Don't install system packages
+  -h, --help                  Show this help
 END
 }
 
@@ -64,15 +64,15 @@ elif [ "$(id -u)" != 0 ]; then
 fi
 [ -z "$mode" ] || [ $start = yes ] || fail "--$mode can't be used with --no-start or --root." 125
 [ -d "${venv:-/}" ] || fail "$venv doesn't exist. Create it with deploy/environment.py --venv $venv"
-# It is named by links and by the unit.
+# The path must be absolute, because the symlinks and the unit file contain it.
 [ -z "$venv" ] || venv=$(cd "$venv" && pwd)
 if [ -n "$root" ]; then
     mkdir -p "$root"
     root=$(cd "$root" && pwd)
 fi
 
-# What was changed is for a swarmd that starts after it: also where this is interrupted before that, or
-# was told to start nothing.
+# Changes take effect only after swarmd restarts. If this run is interrupted or has --no-start, a
+# marker file tells the next run to restart swarmd.
 changed=no mark=/run/swarm-changed
 [ -n "$root" ] || [ ! -e $mark ] || changed=yes
 note_change() {
@@ -80,7 +80,7 @@ note_change() {
     [ -n "$root" ] || : >$mark
 }
 
-# Write stdin to a file, where it differs from what is there.
+# put PATH MODE: Write stdin to the file, unless the file already has this content.
 put() {
     path=$root$1 mode_of_file=$2
     mkdir -p "$(dirname "$path")"
@@ -95,7 +95,7 @@ put() {
     fi
 }
 
-# Not by a pipe: that something was changed would be known to its own shell alone.
+# A pipe would run `put` in a subshell, and the new value of $changed would be lost.
 put_text() {
     put "$1" 0644 <<END
 $2
@@ -187,7 +187,7 @@ make_user() {
 write_files() {
     folder /etc/swarm 755
     folder /var/lib/swarm 700
-    # The administrator's own from then on.
+    # Never overwrite the configuration, because the administrator may have edited it.
     [ -e "$root/etc/swarm/swarmd.toml" ] || put /etc/swarm/swarmd.toml 0644 <"$here/swarmd.toml"
     link "$venv/bin/swarmd" /usr/local/bin/swarmd
     link "$venv/bin/swarmctl" /usr/local/bin/swarmctl
@@ -204,14 +204,14 @@ completion() { "$([ -d "$root$venv" ] && printf %s "$root")$venv/bin/python" -P 
 start_with_systemd() {
     if [ $changed = yes ]; then
         systemctl daemon-reload
-        # Tasks go on: see KillMode in the unit.
+        # Tasks keep running because of the unit's KillMode.
         systemctl try-restart swarmd
     fi
     systemctl is-enabled -q swarmd 2>/dev/null || systemctl enable -q swarmd
     systemctl is-active -q swarmd || systemctl start swarmd
 }
 
-# What the unit's ExecStart says, for a machine or a namespace with no systemd.
+# Run the unit's ExecStart command on a machine without systemd.
 start_in_background() {
     if pid=$(swarmctl info --format '{{.Pid}}' 2>/dev/null); then
         [ $changed = yes ] || return 0
@@ -245,14 +245,14 @@ enter_cluster() {
     elif [ "$token" = - ]; then
         swarmctl swarm join "$@" --token - "$remote"
     else
-        # Not in the list of processes, where everybody reads it.
+        # Pass the token on stdin, because every user can see arguments in the process list.
         printf '%s\n' "$token" | swarmctl swarm join "$@" --token - "$remote"
     fi
 }
 
 swarmctl() { "$venv/bin/swarmctl" "$@"; }
 
-# A token that comes by stdin is not for package managers.
+# stdin may hold the join token, so package managers must not read it.
 install_packages </dev/null
 make_environment </dev/null
 make_user

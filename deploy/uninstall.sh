@@ -1,8 +1,8 @@
 #!/bin/sh
-# Take swarm off this machine. The node leaves its cluster first, where it can; its state stays
-# unless --purge is given. Run twice, it changes nothing.
+# Remove swarm from this machine. The node first leaves its cluster, if it can. Its state is kept
+# unless you pass --purge. A second run changes nothing.
 set -eu
-# All that is asked is asked of this machine, whatever its administrator's shell names.
+# swarmctl must talk to this machine, even if your shell points it to another cluster.
 unset SWARM_HOST SWARM_LOCAL_DIR
 
 usage() {
@@ -10,10 +10,11 @@ usage() {
 Usage:  deploy/uninstall.sh [OPTIONS]
 
 Options:
-      --force      Also a manager, one whose cluster does not answer, and one whose engine is gone
-      --purge      Remove state, certificates and configuration, too, and the user
-      --root DIR   What was installed with --root DIR
-  -h, --help       This text
+      --force      Uninstall even if this node is a manager, can't reach its cluster,
+                   or can't remove its tasks
+      --purge      Also remove the state, certificates, configuration and user
+      --root DIR   Remove an installation that was made with --root DIR
+  -h, --help       Show this help
 END
 }
 
@@ -39,14 +40,14 @@ leave() {
     swarmctl swarm leave $force
 }
 
-# Of a swarmd that `install.sh --without-systemd` has started.
+# Stop a swarmd that `install.sh --without-systemd` started.
 stop_in_background() {
     pid=$(swarmctl info --format '{{.Pid}}' 2>/dev/null) || return 0
     kill "$pid"
     while kill -0 "$pid" 2>/dev/null; do sleep 0.1; done
 }
 
-# Those of a swarmd that did not run, and so could not leave: nobody else ends them.
+# If swarmd wasn't running, it couldn't leave the cluster, and nothing else would stop its tasks.
 remove_tasks() {
     [ -e /var/lib/swarm/node.json ] || return 0
     echo "swarmd was not running. Removing its tasks. Remove this node with \`swarmctl node rm\` on a manager."
@@ -57,7 +58,7 @@ if [ -z "$root" ] && [ -x /usr/local/bin/swarmctl ]; then
     swarmctl() { /usr/local/bin/swarmctl "$@"; }
     leave || fail "This node can't leave its cluster (see above). Fix that, or use --force."
     if [ -d /run/systemd/system ]; then
-        # One command for each unit, because a unit that is missing would fail the others too.
+        # Disable each unit separately, because one missing unit would fail the whole command.
         for unit in swarm-docker-api swarm-ui swarmd; do
             systemctl disable -q --now "$unit" 2>/dev/null || true
         done
@@ -77,7 +78,7 @@ rm -f "$root/usr/local/bin/swarmd" "$root/usr/local/bin/swarmctl" \
 rm -rf "$root/opt/swarm"
 if [ $purge = yes ]; then
     rm -rf "$root/etc/swarm" "$root/run/swarm" "$root/var/log/swarmd.log"
-    # It may be a disk of its own.
+    # The folder may be a mount point, which can be emptied but not removed.
     if [ -d "$root/var/lib/swarm" ]; then
         find "$root/var/lib/swarm" -mindepth 1 -delete
         rmdir "$root/var/lib/swarm" 2>/dev/null || true

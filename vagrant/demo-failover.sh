@@ -1,6 +1,6 @@
 #!/bin/sh
-# Halt the leader's machine, and show who takes over and that a service lives. After `vagrant up`,
-# with the same variables. `vagrant up NAME` brings the machine back.
+# Power off the leader's machine. Show that another manager takes over, and that a service survives.
+# Run this after `vagrant up`, with the same variables. `vagrant up NAME` brings the machine back.
 set -eu
 here=$(cd "$(dirname "$0")" && pwd)
 number=1

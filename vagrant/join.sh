@@ -1,6 +1,6 @@
 #!/bin/sh
-# The token goes from the first manager to the machine that joins, through a pipe.
-#   join.sh FIRST ITS_ADDRESS NAME ADDRESS
+# Join the machine NAME to the cluster, with a token from the manager FIRST.
+#   join.sh FIRST FIRST_ADDRESS NAME ADDRESS
 set -eu
 first=$1 manager=$2 name=$3 address=$4
 reach=$(dirname "$0")/reach

@@ -1,5 +1,5 @@
 #!/bin/sh
-# On a machine, as root: installed, and with --init the first manager. A second time nothing changes.
+# Install swarm. With --init, also create the cluster. Vagrant runs this as root on each machine.
 #   provision.sh ADDRESS [--init]
 set -eu
 address=$1
