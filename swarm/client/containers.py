@@ -69,7 +69,7 @@ def get_container(client: Client, reference: str) -> Container:
             task = client.tasks.get(wanted)
             if not is_container(task.spec):
                 return Container.of_task(task)
-    elif _HEX_DIGITS.issuperset(reference):
+    elif reference and _HEX_DIGITS.issuperset(reference):
         found = [c for c in list_containers(client, with_tasks=True) if c.id.startswith(reference)]
         if len(found) > 1:
             raise AmbiguousError(f"multiple IDs found with provided prefix: {reference}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from collections.abc import Iterable
 from contextlib import suppress
@@ -11,17 +12,21 @@ from swarm import api
 from swarm.cli.secrets_configs import CONFIG, FILTERS
 from swarm.client import AmbiguousError, NotFoundError
 from swarm.engine_api.logs import stream_events
-from swarm.engine_api.protocol import Handler, Request, Response, Route
+from swarm.engine_api.protocol import Handler, Request, Response, Route, parse_filters
 from swarm.engine_api.recent import use_recent_lists
 from swarm.model.docker import certificate_configs, codec
 from swarm.model.docker.access import Access
 from swarm.model.docker.certificate_configs import is_certificate_config
-from swarm.model.docker.json_values import Json
+from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.public_fields import FIELDS_BY_PATH, select_events, select_fields
 from swarm.model.docker.secrets_configs import config_to_json
 
 # Configs are created one at a time, so that parallel requests can't exceed their limit.
 _creating = threading.Lock()
+# The filter "name" of these routes is a regular expression.
+_PATHS_WITH_PATTERNS = ("/containers/json", "/networks")
+# These limits allow a filter such as "^/?(web|db)_.*", and keep a match within milliseconds.
+_OPERATORS_MAX, _PATTERN_LENGTH_MAX = 3, 200
 
 
 def limit_routes(routes: Iterable[Route], access: Access) -> list[Route]:
@@ -39,7 +44,29 @@ def limit_routes(routes: Iterable[Route], access: Access) -> list[Route]:
 
 def _hide_fields(route: Route) -> Handler:
     fields = FIELDS_BY_PATH[route.path]
-    return lambda request: select_fields(route.handler(request), fields)
+
+    def handle(request: Request) -> object:
+        if route.path in _PATHS_WITH_PATTERNS:
+            for pattern in parse_filters(request.query.get("filters", "")).get("name", ()):
+                _check_pattern(pattern)
+        return select_fields(route.handler(request), fields)
+
+    return handle
+
+
+def _check_pattern(pattern: str) -> None:
+    """Raise ApiError if a regular expression could take long to match.
+
+    Python needs years for some short patterns, and no other request is served in that time.
+    """
+    operators = sum(map(pattern.count, "*+?{("))
+    repeats_group = re.search(r"\)[*+{]", pattern)
+    if operators > _OPERATORS_MAX or repeats_group or len(pattern) > _PATTERN_LENGTH_MAX:
+        raise ApiError(
+            "This name filter is too complex for a limited socket. Use at most "
+            f"{_PATTERN_LENGTH_MAX} characters, at most {_OPERATORS_MAX} of *+?{{( and no "
+            "repeated group."
+        )
 
 
 def _list_configs(request: Request) -> list[Json]:

@@ -61,19 +61,10 @@ class Request:
     def get_filters(self, allowed: Collection[str]) -> Filters:
         """Parse the `filters` query parameter.
 
-        Both `{"name": ["web"]}` and `{"name": {"web": true}}` are accepted. Raise ApiError for a
-        key that isn't in `allowed`, because ignoring it would return too many results.
+        Raise ApiError for a key that isn't in `allowed`, because ignoring it would return too many
+        results.
         """
-        text = self.query.get("filters", "")
-        if not text:
-            return {}
-        try:
-            found = json.loads(text)
-        except ValueError:
-            found = None
-        if not isinstance(found, dict):
-            raise ApiError(f"invalid filters '{text[:200]}': they must be a JSON object")
-        filters = {key: _filter_values(key, value) for key, value in cast("Json", found).items()}
+        filters = parse_filters(self.query.get("filters", ""))
         for key in filters:
             if key not in allowed:
                 raise ApiError(f"invalid filter '{key}': choose from {', '.join(sorted(allowed))}")
@@ -90,6 +81,17 @@ class Request:
 
 
 Handler = Callable[[Request], Any]
+
+
+def parse_filters(text: str) -> Filters:
+    """Parse `{"name": ["web"]}` or `{"name": {"web": true}}`, or raise ApiError."""
+    try:
+        found = json.loads(text or "{}")
+    except ValueError:
+        found = None
+    if not isinstance(found, dict):
+        raise ApiError(f"invalid filters '{text[:200]}': they must be a JSON object")
+    return {key: _filter_values(key, value) for key, value in cast("Json", found).items()}
 
 
 def _filter_values(key: str, value: Any) -> list[str]:

@@ -112,6 +112,8 @@ class Server:
             except ValueError as error:
                 # Protobuf raises ValueError for out-of-range numbers and invalid Unicode.
                 return _json_response({"message": f"invalid request: {error}"}, 400)
+            except RecursionError:
+                return _json_response({"message": "invalid request: it is nested too deep"}, 400)
 
         return handle
 

@@ -160,6 +160,8 @@ FROM_USER = FieldLimits(
         # Subnet strings must be short, because managers cache them after parsing.
         "subnet": 64,
         "host_ip": 64,
+        # These arguments go onto the command line of ps(1), and its errors quote them.
+        "ps_args": 512,
     },
     # Keep networks and volumes small, so that a list of all of them fits in one message.
     message_bytes={"NetworkSpec": 8 << 10, "Volume": 8 << 10},

@@ -8,9 +8,11 @@ from typing import Any
 
 import grpc.aio
 
+from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.daemon.background import Background
 from swarm.daemon.sockets.unix_path import short_path
+from swarm.manager.core.validate import InvalidRequest
 from swarm.manager.manager import Unavailable
 from swarm.model.local_calls import CONTROL_SOCKET
 
@@ -30,8 +32,10 @@ async def stream_from_agent(folder: Path, method: str, request: Any) -> AsyncGen
     async with _connect(folder) as agent:
         background = Background()
         if method == "Attach":
+            # An invalid first message raises its error here, so that the client receives it.
+            first = await anext(request, api.AttachInput())
             call = agent.Attach()
-            background.spawn(_forward_input(request, call))
+            background.spawn(_forward_input(first, request, call))
         else:
             call = getattr(agent, method)(request)
         try:
@@ -41,10 +45,12 @@ async def stream_from_agent(folder: Path, method: str, request: Any) -> AsyncGen
             await background.cancel()
 
 
-async def _forward_input(inputs: AsyncIterator[Any], call: Any) -> None:
+async def _forward_input(first: api.AttachInput, others: AsyncIterator[Any], call: Any) -> None:
     with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):  # The reader reports these.
-        async for message in inputs:
-            await call.write(message)
+        await call.write(first)
+        with suppress(InvalidRequest):  # As on a manager, an invalid message ends the input.
+            async for message in others:
+                await call.write(message)
         await call.done_writing()
 
 

@@ -22,6 +22,7 @@ from swarm.daemon.sockets.unix_path import short_path
 from swarm.model.containers import is_container, latest_run
 from swarm.model.local_calls import CONTROL_SOCKET
 from swarm.model.tasks import container_name_of, is_desired_running
+from swarm.model.units import ellipsis
 from swarm.worker.agent import error_text
 from swarm.worker.attach import Call, execute
 from swarm.worker.contents import ContainerNode
@@ -31,6 +32,7 @@ from swarm.worker.measuring import Context, TaskNode
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
 
 _STATS_INTERVAL_S = 1.0  # Docker measures this often.
+_REFERENCE_WIDTH_MAX = 256  # gRPC drops an error whose encoded text exceeds 8 KiB.
 
 
 class LocalControl(ControlServicer):
@@ -219,4 +221,5 @@ async def _report_runtime_errors(context: Context, *_: Any) -> AsyncGenerator[No
 
 
 async def _abort_not_found(context: Context, noun: str, reference: str) -> NoReturn:
-    await context.abort(grpc.StatusCode.NOT_FOUND, f"{noun} {reference} not found")
+    shown = ellipsis(reference, _REFERENCE_WIDTH_MAX)
+    await context.abort(grpc.StatusCode.NOT_FOUND, f"{noun} {shown} not found")

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 from stat import S_IMODE
+from urllib.parse import quote
 
 import pytest
 from daemons import Daemons
 from docker_cli import DockerCli
 from local_clusters import Local, Locals, until
 
+from swarm import api
 from swarm.daemon.sockets.unix_path import docker_socket_of
 from swarm.model.docker.access import Access
 from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
@@ -151,6 +154,49 @@ def test_worker_answers_for_its_own_containers(daemons: Daemons) -> None:
         refused = subprocess.run(command, capture_output=True, text=True, check=False)
         assert refused.returncode == 1
         assert f"`docker -H unix:///var/run/swarm/docker.sock {words[0]}" in refused.stderr
+
+
+@pytest.mark.long
+@pytest.mark.skipif(
+    os.geteuid() != 0 or shutil.which("runc") is None, reason="the oci runtime needs root and runc"
+)
+def test_worker_on_oci_refuses_hostile_requests(daemons: Daemons) -> None:
+    first, second = daemons.new().start(), daemons.new(runtime="oci").start()
+    created = first.init(availability=api.NODE_AVAILABILITY_PAUSE)
+    second.join(created.worker_token, created.join_address)
+    manager, worker = DockerCli(first.docker_socket), DockerCli(second.docker_socket)
+    limited = DockerCli(docker_socket_of(second.socket, Access.READ))
+    manager.do("run", "--detach", "--name=web", "swarm/demo", "sh", "-c", "echo out; sleep 600")
+
+    def execute(**body: object) -> bytes:
+        with worker.get("/containers/web/exec", "POST", json.dumps(body)) as created:
+            exec_id = json.load(created)["Id"]
+        with worker.get(f"/exec/{exec_id}/start", "POST", "{}") as output:
+            return output.read()
+
+    def list_named(pattern: str) -> str:
+        return f"/containers/json?filters={quote(json.dumps({'name': [pattern]}))}"
+
+    assert b"characters are too many" in execute(Cmd=["x" * 300_000])
+    assert b"is not in the image" in execute(Cmd=["true"], User="\N{SUPERSCRIPT TWO}")
+    for docker, path, status in (
+        (worker, "/containers/%2F/json", 404),
+        (worker, "/containers/a." + quote("\N{EURO SIGN}" * 3000) + "/json", 404),
+        (worker, "/containers/web/top?ps_args=%00", 400),
+        (worker, "/containers/web/top?ps_args=" + "x" * 200_000, 400),
+        (limited, "/containers/json?filters=" + "[" * 100_000, 400),
+        (limited, list_named("(.|.)*!"), 400),
+        (limited, list_named(".*" * 50 + "!"), 400),
+    ):
+        assert call(docker, "GET", path)[0] == status, path[:50]
+    assert limited.lines("ps", "--format={{.Names}}", "--filter=name=^/?(web|db).*") == ["web"]
+    assert not limited.lines("ps", "--quiet", "--filter=name=a{99999999999999999999}")
+
+    assert worker.do("inspect", "--format={{.State.Status}}", "web") == "running"
+    assert until(lambda: worker.do("logs", "web"), saying="a log line") == "out"
+    assert worker.do("exec", "web", "echo", "in") == "in"
+    assert "sleep 600" in worker.do("top", "web")
+    assert int(worker.do("stats", "--no-stream", "--format={{.PIDs}}", "web")) > 0
 
 
 def test_server_starts_on_demand_and_after_a_crash(daemons: Daemons) -> None:

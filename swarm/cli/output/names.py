@@ -63,7 +63,7 @@ def matches_name(name: str, pattern: str) -> bool:
     """Return True if `pattern` matches the name as a substring or a regular expression."""
     try:
         return pattern in name or re.search(pattern, name) is not None
-    except re.error:
+    except (re.error, OverflowError):
         return False
 
 

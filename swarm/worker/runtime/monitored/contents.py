@@ -70,6 +70,8 @@ class LocalContents:
             raise RuntimeRefused(f"cannot copy {path}: {error.decode(errors='replace')}")
 
     async def list_processes(self, ps_args: str) -> api.ListProcessesResponse:
+        if "\0" in ps_args:
+            raise RuntimeRefused("the arguments of ps can't contain a null byte")
         pids = await self.list_pids()
         try:
             ps = await asyncio.create_subprocess_exec(
@@ -79,7 +81,8 @@ class LocalContents:
             raise RuntimeFailed("The task's node has no ps. Install procps there.") from None
         table, error = await ps.communicate()
         if ps.returncode:
-            raise RuntimeRefused("ps: " + error.decode(errors="replace").partition("\n")[0])
+            reason = error.decode(errors="replace").partition("\n")[0]
+            raise RuntimeRefused(f"ps: {reason or 'no process matches these arguments'}")
         return select_processes(table.decode(errors="replace"), pids)
 
 

@@ -23,7 +23,7 @@ def resolve_user(user: str, groups: tuple[str, ...], passwd: str, group: str) ->
     accounts = _parse_rows(passwd, 7)
     wanted = name or "0"
     account = next((row for row in accounts if wanted in (row[0], row[2])), None)
-    if account is None and not wanted.isdigit():
+    if account is None and not _is_id(wanted):
         raise RuntimeRefused(f'User "{name}" is not in the image.', "user")
     uid = int(account[2]) if account else int(wanted)
     gid = int(account[3]) if account else 0
@@ -43,7 +43,7 @@ def _group_id(name: str, group: str, field: str) -> int:
     for row in _parse_rows(group, 4):
         if row[0] == name:
             return int(row[2])
-    if name.isdigit():
+    if _is_id(name):
         return int(name)
     raise RuntimeRefused(f'Group "{name}" is not in the image.', field)
 
@@ -51,6 +51,9 @@ def _group_id(name: str, group: str, field: str) -> int:
 def _parse_rows(text: str, columns: int) -> list[list[str]]:
     rows = [line.strip().split(":") for line in text.splitlines()]
     ids = (2, 3) if columns == 7 else (2,)
-    return [
-        row for row in rows if len(row) >= columns and all(row[index].isdigit() for index in ids)
-    ]
+    return [row for row in rows if len(row) >= columns and all(_is_id(row[index]) for index in ids)]
+
+
+def _is_id(text: str) -> bool:
+    """Return True if the text is a number that Linux accepts as a user or group id."""
+    return text.isascii() and text.isdigit() and len(text) <= 10 and int(text) < 2**32 - 1
