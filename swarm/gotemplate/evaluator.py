@@ -8,7 +8,7 @@ from itertools import count
 from typing import Any
 
 from swarm.gotemplate import nodes, values
-from swarm.gotemplate.errors import TemplateError
+from swarm.gotemplate.errors import RenderAbortedError, TemplateError
 from swarm.gotemplate.formatting import Formatter
 from swarm.gotemplate.functions import GoFunction, Signature, standard_functions
 from swarm.gotemplate.limits import Limits
@@ -67,7 +67,9 @@ class Execution:
         self._run_block(self._tree.body, self._data)
         return "".join(self._output)
 
-    def _error(self, node: nodes.Node | None, reason: str) -> TemplateError:
+    def _error(
+        self, node: nodes.Node | None, reason: str, kind: type[TemplateError] = TemplateError
+    ) -> TemplateError:
         """Return an error located at `node`, or else at the most recently evaluated node."""
         node = node or self._current
         before = self._tree.source[: node.position]
@@ -77,13 +79,13 @@ class Execution:
         if len(quoted) > _LONGEST_QUOTE:
             quoted = quoted[:_LONGEST_QUOTE] + "..."
         place = f":{line}:{column}: executing {quote(self._name)} at <{quoted}>"
-        return TemplateError(f"template: {place}: {reason}")
+        return kind(f"template: {place}: {reason}")
 
     def _count_step(self, node: nodes.Node) -> None:
         self._current = node
         self._steps += 1
         if self._steps > self._limits.steps:
-            raise self._error(node, f"more than {self._limits.steps} steps")
+            raise self._error(node, f"more than {self._limits.steps} steps", RenderAbortedError)
 
     def _enter_level(self, node: nodes.Node) -> None:
         self._depth += 1
@@ -95,7 +97,7 @@ class Execution:
         try:
             return make()
         except TemplateError as error:
-            raise self._error(node, str(error)) from error
+            raise self._error(node, str(error), RenderAbortedError) from error
 
     def _run_block(self, block: nodes.Block, dot: Any) -> None:
         self._enter_level(block)
@@ -336,9 +338,10 @@ class Execution:
         try:
             return function(*arguments)
         except TemplateError as error:
-            raise self._error(node, str(error)) from error
+            raise self._error(node, str(error), RenderAbortedError) from error
         except Exception as error:
-            raise self._error(node, f"error calling {name}: {_one_line(error)}") from error
+            reason = f"error calling {name}: {_one_line(error)}"
+            raise self._error(node, reason, RenderAbortedError) from error
 
     def _short_circuit(
         self, command: nodes.Command, node: nodes.Function, dot: Any, final: Any

@@ -9,12 +9,16 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from swarm import api
-from swarm.gotemplate import UNTRUSTED_LIMITS, Template, TemplateError
+from swarm.gotemplate import UNTRUSTED_LIMITS, Limits, Template, TemplateError
+from swarm.gotemplate.errors import RenderAbortedError
 from swarm.gotemplate.values import StrictTextMap
+from swarm.model.messages import copy_with
 from swarm.model.tasks import container_name_of
 from swarm.model.units import ellipsis
 
 _SHOWN_WIDTH = 100
+# A manager checks this many characters of one spec's templates, which takes a few milliseconds.
+_CHECKED_LENGTH_MAX = 4096
 
 Values = Mapping[str, "str | Values"]
 
@@ -47,6 +51,36 @@ def expand_container(container: api.ContainerSpec, values: Values) -> None:
     _rewrite_container(container, lambda text: expand(text, values))
 
 
+def check_placeholders(spec: api.ServiceSpec) -> None:
+    """Raise PlaceholderError if a placeholder has a syntax error or names an unknown field.
+
+    Managers call this, so its work is limited. Only the task's node finds errors in very long or
+    slow templates, and errors that depend on the node or the task.
+    """
+    if b"{{" not in spec.task.container.SerializeToString():
+        return
+    task = api.Task(service_name=spec.annotations.name, slot=1)
+    values = placeholder_values(task, spec, "", "", api.Platform())
+    length_left = _CHECKED_LENGTH_MAX
+
+    def check(text: str) -> str:
+        nonlocal length_left
+        if "{{" in text and len(text) <= length_left:
+            length_left -= len(text)
+            limits = Limits(steps=len(text), characters=_CHECKED_LENGTH_MAX)
+            try:
+                Template.parse(text).render(values, strict=True, limits=limits)
+            except RenderAbortedError:
+                pass
+            except TemplateError as error:
+                # The value of an environment variable may be a password.
+                name, equals, _ = text.partition("=")
+                raise _describe_error(f"{name}=…" if equals else text, error) from None
+        return text
+
+    _rewrite_container(copy_with(spec.task.container), check)
+
+
 def escape_container(container: api.ContainerSpec) -> None:
     """Escape every "{{" in a container spec in place, so that it isn't treated as a placeholder."""
     _rewrite_container(container, lambda text: text.replace("{{", '{{"{{"}}'))
@@ -68,8 +102,12 @@ def expand(text: str, values: Values) -> str:
     try:
         return Template.parse(text).render(values, strict=True, limits=UNTRUSTED_LIMITS)
     except TemplateError as error:
-        raise PlaceholderError(
-            f"The placeholder in '{ellipsis(text, _SHOWN_WIDTH)}' is not valid ({error}). "
-            f"Use a field of .Service, .Node or .Task, such as {{{{.Node.Hostname}}}}. To "
-            f'write a literal {{{{, use {{{{"{{{{"}}}}.'
-        ) from None
+        raise _describe_error(text, error) from None
+
+
+def _describe_error(text: str, error: TemplateError) -> PlaceholderError:
+    return PlaceholderError(
+        f"The placeholder in '{ellipsis(text, _SHOWN_WIDTH)}' is not valid ({error}). "
+        f"Use a field of .Service, .Node or .Task, such as {{{{.Node.Hostname}}}}. To "
+        f'write a literal {{{{, use {{{{"{{{{"}}}}.'
+    )

@@ -10,6 +10,7 @@ from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import InvalidRequest
 from swarm.model import container_values
 from swarm.model.devices import ALL_DEVICES, check_device
+from swarm.model.placeholders import check_placeholders
 from swarm.model.reference import InvalidReference, parse
 from swarm.model.signals import signal_number
 
@@ -23,11 +24,12 @@ _OOM_SCORE_ADJ_MAX = 1000
 _HOST_GATEWAY = "host-gateway"
 # This is Docker's minimum for health check durations. Zero selects the default.
 _HEALTH_DURATION_MIN_NS = 1_000_000
-# Values that contain templates can't be checked here, because the node expands them for each task.
+# The node checks the result of a template, because it expands the template for each task.
 _TEMPLATE = "{{"
 
 
-def check(container: api.ContainerSpec) -> None:
+def check(spec: api.ServiceSpec) -> None:
+    container = spec.task.container
     _check_image(container.image)
     check_labels("container labels", container.labels)
     _check_env(container.env)
@@ -39,6 +41,7 @@ def check(container: api.ContainerSpec) -> None:
     _check_limits(container)
     _check_devices(container)
     _check_privileges(container.privileges)
+    _apply_rule(check_placeholders, spec)
 
 
 def _check_image(image: str) -> None:

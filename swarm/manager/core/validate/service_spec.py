@@ -32,7 +32,7 @@ def check(spec: api.ServiceSpec) -> None:
     check_name("service", spec.annotations.name)
     check_labels("service labels", spec.annotations.labels)
     _check_mode(spec)
-    container_spec.check(spec.task.container)
+    container_spec.check(spec)
     secret_config_references.check(spec.task.container)
     _check_resources(spec.task.resources)
     _check_restart(spec.task.restart)

@@ -35,6 +35,12 @@ def container(text: str) -> str:
         container('env: ["A=b", "EMPTY=", "PASSED"] hosts: "10.0.0.1 db database"'),
         container('hostname: "{{.Node.Hostname}}-x" user: "1000:1000" dir: "/srv"'),
         container('hostname: "shop_web-1"'),
+        container('env: "A={{.Service.Labels.a}}"')
+        + ' annotations { labels { key: "a" value: "b" } }',
+        # These results depend on the node, or would take the manager too long.
+        container("""env: 'A={{index (split .Node.Hostname "-") 1}}{{slice .Task.ID 0 12}}'"""),
+        container('env: "A={{range 99}}{{end}}{{.Nope}}"'),
+        container(f'env: "A={"x" * 5000}{{{{.Nope}}}}"'),
         container('mounts { source: "/data" target: "/data" } stop_signal: "SIGRTMIN+3"'),
         container('mounts { type: MOUNT_TYPE_VOLUME source: "v" target: "/v/" read_only: true }'),
         container('mounts { type: MOUNT_TYPE_TMPFS target: "/t" tmpfs_size_bytes: 1 }'),
@@ -57,6 +63,10 @@ def test_good(text: str) -> None:
     [
         ('annotations { labels { key: "" value: "x" } }', "a label has no key"),
         ("global_job {} update { parallelism: 1 }", "update and rollback options can't be used"),
+        (container('hostname: "{{.Nope}}"'), "placeholder in '{{.Nope}}' is not valid"),
+        (container('env: "A={{.Service.Labels.a}}"'), 'no entry for key "a"'),
+        (container('mounts { source: "/{{nope}}" target: "/a" }'), 'function "nope" not defined'),
+        (container('mounts { source: "/a" target: "/{{.Task.ID"}'), "unclosed action"),
         ("replicated { replicas: 1000001 }", "are too many"),
         (container('image: "Bad"'), "must be lowercase"),
         (container('env: "=x"'), "write NAME=VALUE"),
@@ -219,7 +229,8 @@ def test_an_image_must_be_given() -> None:
         check(without)
 
 
-def test_error_does_not_leak_environment_value() -> None:
+@pytest.mark.parametrize("entry", ["=hunter2", "PASSWORD=hunter2{{"])
+def test_error_does_not_leak_environment_value(entry: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
-        check(spec(container('env: "=hunter2"')))
+        check(spec(container(f'env: "{entry}"')))
     assert "hunter2" not in refused.value.message
