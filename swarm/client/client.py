@@ -7,7 +7,9 @@ caller last read. The messages and their fields are documented in `protos/`.
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import chain
 from typing import Any, Generic, Self, TypeVar
 
@@ -15,6 +17,7 @@ from swarm import api
 from swarm.client.connection import Connection, retry_on_conflict
 from swarm.client.contexts import find_managers
 from swarm.client.endpoints import Certificates, Endpoint
+from swarm.client.errors import SwarmError
 
 Item = TypeVar("Item")
 Spec = TypeVar("Spec")
@@ -25,6 +28,9 @@ _START_TIMEOUT_S = 120.0
 _LEAVE_TIMEOUT_S = 24 * 3600.0
 _RESTORE_TIMEOUT_S = 600.0
 _LOAD_TIMEOUT_S = 3600.0
+# A new node is ready once its agent has started a test container, which takes about a second.
+_READY_TIMEOUT_S = 20.0
+_READY_POLL_S = 0.05
 
 
 class Client(Connection):
@@ -370,6 +376,19 @@ class Daemon(_Calls):
         self, request: api.InitRequest, timeout_s: float = _START_TIMEOUT_S
     ) -> api.InitResponse:
         return self._connection.call_once(lambda s: s.daemon.Init(request, timeout_s))
+
+    def await_ready(self, node_id: str) -> None:
+        """Wait briefly until a new manager's node can take tasks, or until it reports a problem.
+
+        This never raises an error, because the cluster exists anyway.
+        """
+        deadline = time.monotonic() + _READY_TIMEOUT_S
+        nodes = Nodes(self._connection, "Node")
+        with suppress(SwarmError):
+            while nodes.get(node_id).node.status.state != api.NODE_STATE_READY:
+                if self.info().error or time.monotonic() > deadline:
+                    return
+                time.sleep(_READY_POLL_S)
 
     def join(
         self, request: api.JoinRequest, timeout_s: float = _START_TIMEOUT_S

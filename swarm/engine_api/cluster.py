@@ -31,6 +31,7 @@ def _init_swarm(request: Request) -> str:
 
     if spec.annotations.labels or spec.slow_follower_entries:
         retry_on_conflict(add_other_settings)
+    client.daemon.await_ready(node_id)
     return node_id
 
 

@@ -70,6 +70,7 @@ def test_docker_creates_joins_and_leaves_a_cluster(daemons: Daemons) -> None:
     assert call(manager, "POST", "/swarm/leave") == (503, "This node is not part of a swarm")
 
     [join] = [line for line in manager.lines("swarm", "init") if "--token" in line]
+    assert manager.do("node", "ls", "--format={{.Status}}") == "Ready"
     status, message = call(manager, "POST", "/swarm/init")
     assert status == 503
     assert message.startswith('This node is already part of a swarm. Use "docker swarm leave" to')

@@ -162,6 +162,7 @@ def init(
         ),
     )
     answer = session.client.daemon.init(request)
+    session.client.daemon.await_ready(answer.node_id)
     click.echo(f"Swarm initialized: current node ({answer.node_id}) is now a manager.\n")
     _print_join_line("worker", answer.worker_token, answer.join_address)
     click.echo(
