@@ -23,7 +23,9 @@ from swarm.client.errors import (
     InUseError,
     NotFoundError,
     OutdatedError,
+    OutdatedPlanError,
     SwarmError,
+    UnavailableError,
     UnusableEndpointError,
 )
 
@@ -399,6 +401,10 @@ def from_rpc_error(error: CallError) -> SwarmError:
             return InUseError(f"Error response from daemon: {details}")
         case StatusCode.ABORTED:
             return OutdatedError(f"Error response from daemon: {details}")
+        case StatusCode.OUT_OF_RANGE:
+            return OutdatedPlanError(f"Error response from daemon: {details}")
+        case StatusCode.UNAVAILABLE:
+            return UnavailableError(f"Error response from daemon: {details or error.code.name}")
         case StatusCode.UNIMPLEMENTED:
             return SwarmError(
                 "swarmd doesn't support this request. If you used -H with port 2377, try port "

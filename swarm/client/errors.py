@@ -28,6 +28,14 @@ class OutdatedError(SwarmError):
     """The object changed after it was read. Read it again and repeat the update."""
 
 
+class OutdatedPlanError(SwarmError):
+    """The object changed after the request's `check_index`. Make a new plan."""
+
+
+class UnavailableError(SwarmError):
+    """The manager stopped, or the connection to it broke during a call."""
+
+
 class InUseError(SwarmError):
     """A network, secret or config can't be removed, because a service still needs it."""
 

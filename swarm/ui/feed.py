@@ -11,7 +11,7 @@ from itertools import cycle
 
 from swarm import api
 from swarm.client import Client, SwarmError
-from swarm.client.channels import CallError, StatusCode
+from swarm.client.errors import UnavailableError
 from swarm.model.units import NS_PER_MS
 from swarm.ui.rows import WATCHED_TABLES, Mirror, Tables, manager_row
 from swarm.ui.threads import iterate_in_thread
@@ -162,9 +162,7 @@ class _Backlog:
 
 def _describe_problem(error: BaseException) -> str:
     """Return the error's message, unless it only quotes gRPC's words for a broken connection."""
-    cause = error.__cause__
-    is_broken = isinstance(cause, CallError) and cause.code is StatusCode.UNAVAILABLE
-    if is_broken and str(error).startswith("Error response from daemon"):
+    if isinstance(error, UnavailableError):
         return "The connection to the manager was lost."
     return str(error)
 

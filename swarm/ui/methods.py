@@ -6,7 +6,6 @@ Methods that are named after the control API return its messages in protobuf's J
 from __future__ import annotations
 
 import queue
-import re
 import secrets
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -18,6 +17,7 @@ from swarm import api
 from swarm.cli.history import author_of
 from swarm.cli.output.specdiff import Difference, diff_specs
 from swarm.client import Client, SwarmError
+from swarm.client.errors import OutdatedPlanError
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.service import readable_spec_to_json
 from swarm.model.units import NS_PER_MS
@@ -26,7 +26,6 @@ from swarm.ui.changes import Change, apply_change, plan_change, prepare_change
 
 # Everybody sees the history of these fields. Other fields may hold passwords, so only admins do.
 _PUBLIC_PATHS = ("ContainerSpec.Image", "Mode.")
-_CHANGED = re.compile(r"(\w+ \S+) has changed since --check-index")
 
 
 @dataclass(slots=True)
@@ -138,11 +137,9 @@ def _apply(call: Call) -> Iterator[Json]:
         raise SwarmError("The plan has expired. Nothing was changed.")
     try:
         apply_change(call.client, change)
-    except SwarmError as error:
+    except OutdatedPlanError as error:
         # The managers' message names command-line flags, which the page doesn't have.
-        if found := _CHANGED.search(error.message):
-            raise SwarmError(f"Somebody else has changed {found[1]} meanwhile.") from error
-        raise
+        raise SwarmError("Somebody else has made a change since you saw the plan.") from error
     yield {}
 
 

@@ -110,7 +110,7 @@ def test_change_by_somebody_else_is_answered_with_new_plan(page, local, button):
     expect(dialog).to_contain_text(", 1 to stop.")
     local.do("service", "scale", "web=2")
     press(page, "Do it")
-    expect(dialog.get_by_role("alert")).to_contain_text("Somebody else has changed service web")
+    expect(dialog.get_by_role("alert")).to_contain_text("Somebody else has made a change")
     expect(dialog).to_contain_text(", 2 to stop.")
     assert len(local.rows("history", "service", "web")) == 2
     press(page, "Do it")

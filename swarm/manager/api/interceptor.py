@@ -14,6 +14,7 @@ import grpc.aio
 
 from swarm.manager.api.incoming import check_request, check_stream, safe_parser
 from swarm.manager.core.validate import ErrorCode, InvalidRequest
+from swarm.manager.core.validate.errors import ChangedSincePlan
 from swarm.manager.manager import Unavailable
 from swarm.security.errors import AccessDenied, SecurityError
 
@@ -132,6 +133,8 @@ def status_of(error: Exception, method: str) -> tuple[grpc.StatusCode, str]:
 def expected_status(error: BaseException) -> tuple[grpc.StatusCode, str] | None:
     """Return the code and message for an error, or None if the error points to a bug."""
     match error:
+        case ChangedSincePlan():
+            return grpc.StatusCode.OUT_OF_RANGE, str(error)
         case InvalidRequest():
             return _STATUS[error.code], str(error)
         case Unavailable():

@@ -33,15 +33,17 @@ def out_of_sequence(what: str) -> InvalidRequest:
     return InvalidRequest(message, ErrorCode.CONFLICT)
 
 
-def changed_since(noun: str, name: str, written: int, check_index: int) -> str:
-    """Return the error message for an object that was modified since the given `--check-index`.
+class ChangedSincePlan(InvalidRequest):
+    """An object was modified since the given `--check-index`.
 
-    Don't use this message with ErrorCode.CONFLICT, or clients would retry in vain.
+    The code isn't ErrorCode.CONFLICT, because clients would then retry in vain.
     """
-    return (
-        f"{noun} {name} has changed since --check-index {check_index} (at index {written}). "
-        "Look at the new plan with --plan."
-    )
+
+    def __init__(self, noun: str, name: str, written: int, check_index: int) -> None:
+        super().__init__(
+            f"{noun} {name} has changed since --check-index {check_index} (at index {written}). "
+            "Look at the new plan with --plan."
+        )
 
 
 _CODES = {

@@ -123,9 +123,7 @@ def check_version(
     node = objects.require(view, api.Node, node_id)
     written = node.meta.spec_version
     if check_index is not None and written > check_index:
-        raise errors.InvalidRequest(
-            errors.changed_since("node", _name_of(node), written, check_index)
-        )
+        raise errors.ChangedSincePlan("node", _name_of(node), written, check_index)
     if version and not written <= version <= node.meta.version:
         raise errors.out_of_sequence(f"node {_name_of(node)}")
     return node

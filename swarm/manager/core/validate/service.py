@@ -24,9 +24,9 @@ from swarm.manager.core.validate import (
     volumes,
 )
 from swarm.manager.core.validate.errors import (
+    ChangedSincePlan,
     ErrorCode,
     InvalidRequest,
-    changed_since,
     out_of_sequence,
 )
 from swarm.model import defaults
@@ -152,7 +152,7 @@ def check_version(
     row = view.revision_row(service.id, service.revision)
     written = row.meta.version if row is not None else service.meta.version
     if check_index is not None and written > check_index:
-        raise InvalidRequest(changed_since("service", service.name, written, check_index))
+        raise ChangedSincePlan("service", service.name, written, check_index)
     if version and not written <= version <= service.meta.version:
         raise out_of_sequence(f"service {service.name}")
     return service
