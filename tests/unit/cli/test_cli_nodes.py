@@ -106,7 +106,8 @@ def test_init(manager, swarmctl, words) -> None:
         "To add a manager to this swarm, run 'swarmctl swarm join-token manager' and follow the "
         "instructions.\n"
     )
-    (request,) = manager.requests
+    assert manager.calls[:2] == ["Init", "GetNode"]
+    request = manager.requests[0]
     assert (request.advertise_address, request.task_history_limit) == ("10.0.0.1", 0)
     assert (request.heartbeat_period_ns, request.snapshot_interval) == (1_000_000_000, 10_000)
 
