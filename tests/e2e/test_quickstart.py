@@ -17,10 +17,6 @@ from local_clusters import Local, Locals, processes_of, until
 
 pytestmark = pytest.mark.timeout(240)
 
-DOCKER = pytest.param("docker", marks=pytest.mark.long)
-# The demo's test already covers failover on oci in the default suite.
-OCI = pytest.param("oci", marks=pytest.mark.long)
-
 
 @pytest.fixture
 def locals_() -> Iterator[Locals]:
@@ -58,7 +54,8 @@ def ended(local: Local, number: signal.Signals) -> int:
         return process.wait(60)
 
 
-@pytest.mark.parametrize("runtime", ["process", OCI, DOCKER], indirect=True)
+@pytest.mark.long
+@pytest.mark.parametrize("runtime", ["process", "oci", "docker"], indirect=True)
 def test_the_quickstart_ends_with_a_cluster_that_lost_its_leader(
     locals_: Locals, runtime: str
 ) -> None:
@@ -105,13 +102,16 @@ def shows_a_failover(told: str) -> None:
     assert re.search(r"All \d+ changes that were confirmed are still there", told)
 
 
-@pytest.mark.parametrize("runtime", ["oci", DOCKER], indirect=True)
+@pytest.mark.parametrize(
+    "runtime", ["oci", pytest.param("docker", marks=pytest.mark.long)], indirect=True
+)
 def test_the_failover_demonstration(locals_: Locals, runtime: str) -> None:
     local = locals_.folder()
     shows_a_failover(local.do("local", "demo", "failover", "--runtime", runtime, timeout_s=200))
     assert not local.folder.exists()
 
 
+@pytest.mark.long
 def test_the_demonstration_leaves_an_existing_cluster_as_it_was(locals_: Locals) -> None:
     local = locals_.up(3, 1)
     local.do("service", "create", "--name", "web", "swarm/demo")
@@ -120,7 +120,8 @@ def test_the_demonstration_leaves_an_existing_cluster_as_it_was(locals_: Locals)
     assert {row["State"] for row in local.nodes().values()} == {"running"}
 
 
-@pytest.mark.parametrize("runtime", ["oci", DOCKER], indirect=True)
+@pytest.mark.long
+@pytest.mark.parametrize("runtime", ["oci", "docker"], indirect=True)
 def test_containers_survive_daemons_but_not_power_loss(locals_: Locals, runtime: str) -> None:
     local = locals_.up(3, 1, runtime)
     # A long heartbeat keeps nodes from being marked down while their agents restart.

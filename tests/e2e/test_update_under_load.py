@@ -102,6 +102,7 @@ def test_no_request_fails_in_update_rollback_or_drain(locals_: Locals) -> None:
     assert seen.failures == []
 
 
+@pytest.mark.long
 def test_an_update_that_fails_is_rolled_back_and_nobody_notices(locals_: Locals) -> None:
     local = locals_.up(1, 1)
     words = ("--name=web", "--replicas=2", f"-p={PORT}:8000", *UPDATE, "swarm/demo")

@@ -128,6 +128,7 @@ def the_end_of_a_pipe_is_the_end_of_stdin(local: Local, host: str) -> None:
     assert local.do("ps", "-aq") == ""
 
 
+@pytest.mark.long
 def test_a_command_in_a_container_through_any_manager(locals_: Locals) -> None:
     local = locals_.up(3, 0)
     hosts = local.hosts()

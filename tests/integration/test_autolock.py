@@ -91,6 +91,7 @@ def test_a_manager_is_out_until_somebody_gives_the_key(daemons: Daemons) -> None
     assert code == 0, said
 
 
+@pytest.mark.long
 def test_the_lock_follows_the_swarms_settings_on_every_manager(daemons: Daemons) -> None:
     nodes = daemons.cluster(3)
     assert all(secrets_in(node.state_dir) for node in nodes)
@@ -134,6 +135,7 @@ def test_the_lock_follows_the_swarms_settings_on_every_manager(daemons: Daemons)
     until(here[0].nodes)
 
 
+@pytest.mark.long
 def test_a_manager_that_finds_no_others_stays_locked(daemons: Daemons) -> None:
     """The manager's local state may be older than the decision to enable autolock."""
     nodes = daemons.cluster(2)

@@ -40,6 +40,7 @@ def node_of(local: Local, service: str) -> str:
     return node
 
 
+@pytest.mark.long
 def test_database_stays_with_its_volume(local: Local, tmp_path: Path) -> None:
     file = tmp_path / "compose.yaml"
     file.write_text(BLOG)

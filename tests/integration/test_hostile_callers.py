@@ -21,6 +21,7 @@ pytestmark = pytest.mark.timeout(240)
 MIB = 1 << 20
 
 
+@pytest.mark.long
 async def test_extreme_values_in_every_message_stop_nobody() -> None:
     figures, wrong = await attack(Settings(messages=3_000, seed=5))
     assert wrong == []

@@ -131,6 +131,7 @@ def config(store: ImageStore, image: api.Image) -> dict[str, Any]:
     return {**found, "Env": sorted(found["Env"] or [])}
 
 
+@pytest.mark.long
 @pytest.mark.timeout(300)
 def test_both_builders_make_the_same_image(dockerd: Path, tmp_path: Path) -> None:
     asyncio.run(_both_build(dockerd, tmp_path))
@@ -177,7 +178,7 @@ async def _both_build(dockerd: Path, tmp_path: Path) -> None:
         await runtime.close()
 
 
-@pytest.fixture(params=["docker", "buildah"])
+@pytest.fixture(params=[pytest.param("docker", marks=pytest.mark.long), "buildah"])
 async def builder(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Builder]:
     if request.param == "buildah":
         yield BuildahBuilder(tmp_path / "buildah")

@@ -55,6 +55,7 @@ def test_a_cluster_is_ready_when_up_returns(locals_: Locals) -> None:
     assert mounts_of(local.folder) == []
 
 
+@pytest.mark.long
 def test_two_clusters_at_once(locals_: Locals) -> None:
     with ThreadPoolExecutor(2) as threads:
         one, other = threads.map(lambda _: locals_.up(1, 1), range(2))
@@ -88,6 +89,7 @@ def test_kill_stops_tasks_and_start_restores_node(locals_: Locals) -> None:
     until(lambda: sorted(local.running("web").values()) == ["manager-1", "worker-1"])
 
 
+@pytest.mark.long
 def test_a_paused_leader_is_replaced_and_comes_back(locals_: Locals) -> None:
     local = locals_.up(3, 0)
     leader = local.leader()

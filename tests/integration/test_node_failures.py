@@ -123,6 +123,7 @@ def test_sigterm_of_what_is_alone_waits_for_nobody(daemons: Daemons) -> None:
         assert "SIGTERM: swarmd ends" in node.log()
 
 
+@pytest.mark.long
 def test_a_frozen_leader_and_a_frozen_worker(daemons: Daemons) -> None:
     *managers, worker = nodes = daemons.cluster(3, 1)
     leader = leader_of(managers)
@@ -173,6 +174,7 @@ def leader_of_running(managers: list[Daemon]) -> int:
     return next(iter(leaders)) if len(leaders) == 1 and leaders <= own else 0
 
 
+@pytest.mark.long
 def test_without_a_quorum_it_says_so_and_tasks_go_on(daemons: Daemons) -> None:
     managers = daemons.cluster(3)
     managers[0].create_service("web", 3)

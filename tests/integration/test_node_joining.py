@@ -274,7 +274,10 @@ def test_interrupted_join_keeps_node_id_on_retry(daemons: Daemons) -> None:
     assert json.loads((node.state_dir / "node.json").read_text())["raft_id"]
 
 
-@pytest.mark.parametrize("role", ["init", "worker", "manager"])
+@pytest.mark.parametrize(
+    "role",
+    ["worker", *(pytest.param(role, marks=pytest.mark.long) for role in ("init", "manager"))],
+)
 def test_killed_at_any_moment_it_is_in_no_swarm_or_in_it_whole(daemons: Daemons, role: str) -> None:
     """Kill the daemon after increasing delays that span the duration of an init or join."""
     manager = daemons.new().start()

@@ -20,6 +20,7 @@ def daemons() -> Iterator[Daemons]:
     running.close()
 
 
+@pytest.mark.long
 def test_followed_logs_go_on_when_the_leader_is_killed(daemons: Daemons) -> None:
     nodes = daemons.cluster(3)
     spec = service("ticks", TICKS)

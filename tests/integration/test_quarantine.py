@@ -53,6 +53,7 @@ def local(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Local]:
     made.close()
 
 
+@pytest.mark.long
 def test_others_are_updated_while_a_service_is_in_quarantine(local: Local, tmp_path: Path) -> None:
     deploy_others(local, tmp_path, 0)
     managers = {name: row["PID"] for name, row in local.nodes().items()}

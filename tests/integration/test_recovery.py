@@ -137,6 +137,7 @@ def test_force_new_cluster_recovers_from_lost_quorum(
     until(lambda: set(processes([*managers, worker])) == survivor.running())
 
 
+@pytest.mark.long
 def test_interrupted_force_new_cluster_resumes_on_start(daemons: Daemons) -> None:
     managers = daemons.cluster(2)
     survivor, other = managers
@@ -270,6 +271,7 @@ def test_a_backup_goes_to_stdout_and_is_for_users_alone(daemons: Daemons) -> Non
     assert "can't be typed here" in swarmctl(manager, "cluster", "backup", str(folder), fails=True)
 
 
+@pytest.mark.long
 def test_a_damaged_log_is_refused_with_a_way_out_that_works(daemons: Daemons) -> None:
     managers = daemons.cluster(3)
     damaged = next(one for one in managers if one is not leader_of(managers))
@@ -312,6 +314,7 @@ def test_the_backup_method_is_for_users_and_not_for_nodes(daemons: Daemons) -> N
         assert caught.value.code() is grpc.StatusCode.PERMISSION_DENIED
 
 
+@pytest.mark.long
 def test_a_disk_from_the_past_brings_no_removed_member_back(daemons: Daemons) -> None:
     """Simulate rolling a machine back to a snapshot from before its Raft member was removed."""
     managers = daemons.cluster(3)

@@ -175,6 +175,7 @@ def test_a_database_without_a_volume_option_keeps_its_rows(locals_: Locals, tmp_
     loses_its_volume_when_it_is_removed(local)
 
 
+@pytest.mark.long
 def test_a_database_keeps_its_rows_on_an_engine(
     locals_: Locals, dockerd: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

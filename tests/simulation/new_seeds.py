@@ -8,6 +8,8 @@ import subprocess
 from pathlib import Path
 
 COUNT = 240
+# The default suite runs this many of the seeds, and the long suite runs the rest.
+DEFAULT_COUNT = 40
 CHUNK = 20
 
 

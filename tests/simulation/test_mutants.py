@@ -11,7 +11,8 @@ import sys
 import pytest
 from simulation.cluster_searches import CLUSTER_SEARCHES, IN_USE
 from simulation.host_searches import HOST_SEARCHES
-from simulation.network_searches import CONVERGES, NETWORK_SEARCHES
+from simulation.network_searches import NETWORK_SEARCHES
+from simulation.sampling import mark_others_long
 from simulation.search import Search
 
 from swarm.simulation import runner
@@ -180,27 +181,39 @@ SEARCHES = {
     **NETWORK_SEARCHES,
 }
 
+# The default suite looks for a few bugs in each part of the code. The long suite has the rest.
+DEFAULT_MUTANTS = (
+    "ack-before-fsync",
+    "counts-itself-early",
+    "stale-reads",
+    "fsync-retried",
+    "dropped-snapshot-chunk",
+    "request-twice",
+    "undo-leaves-index",
+    "double-slot",
+    "parallelism-off-by-one",
+    "drain-one-more",
+    "restart-delay-from-start",
+    "constraints-ignored",
+    "volumes-ignored",
+    "half-decided",
+    "start-not-saved",
+    "acknowledged-on-receipt",
+    "ingress-of-removed",
+    "secret-kept",
+    "host-access-ignored",
+    "port-address-given-twice",
+    "subnet-inside-another",
+    "start-before-router",
+)
+
 
 def test_every_mutant_is_searched_for() -> None:
     assert set(SEARCHES) == set(MUTANTS)
+    assert set(DEFAULT_MUTANTS) <= set(SEARCHES)
 
 
-# These bugs take up to 40 seconds each to find, because their simulations run for a long time.
-SLOW = (
-    "abandoned-volume-binds",
-    "excess-stays",
-    "ingress-of-old-snapshot",
-    "secrets-of-paused-update",
-    "stop-awaited-a-minute",
-    *(name for name, search in NETWORK_SEARCHES.items() if CONVERGES[0] in search.invariants),
-    *(name for name, search in HOST_SEARCHES.items() if search.invariants == CONVERGES),
-)
-
-
-@pytest.mark.parametrize(
-    "mutant",
-    [pytest.param(name, marks=pytest.mark.long if name in SLOW else ()) for name in SEARCHES],
-)
+@pytest.mark.parametrize("mutant", mark_others_long(SEARCHES, default=DEFAULT_MUTANTS))
 def test_a_mutant_is_found(mutant: str) -> None:
     search = SEARCHES[mutant]
     found = search.find(mutant)

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import NoReturn
 
 import pytest
+from simulation.sampling import mark_others_long
 
 from swarm.simulation import runner
 from swarm.simulation.scenario import EVERY_FAULT, FAULTS, WITHOUT_NETWORKS, draw_scenario
@@ -44,13 +45,13 @@ def run(*arguments: str, hash_seed: str = "0") -> subprocess.CompletedProcess[st
     )
 
 
-@pytest.mark.parametrize("seed", regressions())
+@pytest.mark.parametrize("seed", mark_others_long(regressions(), default=[*regressions()][::5]))
 def test_a_seed_that_failed_once(seed: int) -> None:
     result, _ = simulate(seed, regressions()[seed])
     assert not result.failed, why(result)
 
 
-@pytest.mark.parametrize("seed", range(5000, 5010))
+@pytest.mark.parametrize("seed", mark_others_long(range(5000, 5010), default=range(5000, 5003)))
 def test_a_calm_cluster_does_what_it_is_asked(seed: int) -> None:
     result, _ = simulate(seed, allowed=())
     assert not result.failed, why(result)
