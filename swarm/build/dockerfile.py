@@ -10,6 +10,7 @@ import shlex
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from itertools import takewhile
 
 from swarm.model import reference
 
@@ -40,7 +41,8 @@ _DIRECTIVE = re.compile(r"#\s*(\w+)\s*=\s*(\S+)\s*")
 _HEREDOC = re.compile(r"""[0-9]*<<(?P<dash>-?)(?P<quote>['"]?)(?P<name>[\w.-]+)(?P=quote)""")
 # Matches one shell word, which may contain spaces inside quotes.
 _WORD = re.compile(r"""(?:\\.|"(?:\\.|[^"\\])*"|'[^']*'|\S)+""")
-_VARIABLE = re.compile(r"\$(?:\{(\w+)(?::([-+])([^}]*))?\}|(\w+))")
+# Matches $A, ${A}, ${A:-word} and ${A:+word}. The word may contain further ${...} forms.
+_VARIABLE = re.compile(r"\$(?:\{(\w+)(?::([-+])((?:\{[^{}]*\}|[^{}])*))?\}|(\w+))")
 _FROM_FLAG = re.compile(r"(?:--|--mount=|--mount=.*,)from=([^,]+)")
 
 
@@ -121,20 +123,33 @@ def parse(text: str) -> list[Instruction]:
     return found
 
 
-def base_images(instructions: list[Instruction], build_args: Mapping[str, str]) -> list[str]:
+def global_arguments(
+    instructions: list[Instruction], build_args: Mapping[str, str], automatic: Mapping[str, str]
+) -> dict[str, str]:
+    """Return the variables that FROM lines see: `automatic`, and the ARGs before the first stage.
+
+    `automatic` holds the arguments that need no ARG line, such as TARGETARCH.
+    """
+    values = {name: build_args.get(name, value) for name, value in automatic.items()}
+    for one in takewhile(lambda one: one.keyword == "ARG", instructions):
+        for name, equals, default in (word.partition("=") for word in split_words(one.rest)):
+            default = expand(default, values) if equals else values.get(name, "")
+            values[name] = build_args.get(name, default)
+    return values
+
+
+def base_images(
+    instructions: list[Instruction],
+    build_args: Mapping[str, str],
+    automatic: Mapping[str, str] | None = None,
+) -> list[str]:
     """Return the distinct images that FROM, COPY and RUN use, excluding build stages."""
-    values: dict[str, str] = {}
+    values = global_arguments(instructions, build_args, automatic or {})
     stages: set[str] = {"scratch"}
     found: dict[str, None] = {}
-    is_before = True
     for one in instructions:
-        if one.keyword == "ARG" and is_before:
-            for word in split_words(one.rest):
-                name, _, default = word.partition("=")
-                values[name] = build_args.get(name, expand(default, values))
-        elif one.keyword == "FROM":
-            is_before = False
-            words = [word for word in one.rest.split() if not word.startswith("--")]
+        if one.keyword == "FROM":
+            words = split_words(one.split_flags()[1])
             if words:
                 name = expand(words[0], values)
                 if name.lower() not in stages:
@@ -210,7 +225,7 @@ def _parse_instruction(line: int, last_line: int, logical: str) -> Instruction:
 
 
 def split_words(text: str) -> list[str]:
-    """Split the arguments of ARG or ENV, and remove their quotes."""
+    """Split the arguments of ARG, ENV or FROM, and remove their quotes."""
     try:
         return shlex.split(text)
     except ValueError:
@@ -234,9 +249,9 @@ def expand(text: str, values: Mapping[str, str]) -> str:
     def look_up(match: re.Match[str]) -> str:
         known = values.get(match[1] or match[4], "")
         if match[2] == "-":
-            return known or match[3]
+            return known or expand(match[3], values)
         if match[2] == "+":
-            return match[3] if known else ""
+            return expand(match[3], values) if known else ""
         return known
 
     return _VARIABLE.sub(look_up, text)

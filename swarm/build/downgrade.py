@@ -47,7 +47,13 @@ class Downgraded:
     files: dict[str, str] = field(default_factory=dict[str, str])
 
 
-def downgrade(text: str, build_args: Mapping[str, str], *, pull: bool = False) -> Downgraded:
+def downgrade(
+    text: str,
+    build_args: Mapping[str, str],
+    automatic: Mapping[str, str] | None = None,
+    *,
+    pull: bool = False,
+) -> Downgraded:
     """Return a Dockerfile that builds the same image with older syntax.
 
     `COPY <<END` is rewritten to copy from a local helper image. It is left unchanged if it uses a
@@ -58,12 +64,12 @@ def downgrade(text: str, build_args: Mapping[str, str], *, pull: bool = False) -
         instructions = parse(text)
     except DockerfileError:
         return Downgraded(text)
-    files = {} if pull else _inline_files(instructions, build_args)
+    files = {} if pull else _inline_files(instructions, Variables(build_args, automatic or {}))
     # The reserved domain .invalid never resolves, so this name can't refer to a real registry.
     image = f"heredocs.invalid/files:{hashlib.sha256(ascii(files).encode()).hexdigest()[:32]}"
     original = split_lines(text)
     lines = list(original)
-    variables = Variables(build_args)
+    variables = Variables(build_args, automatic or {})
     for one in instructions:
         variables.apply(one)
         if older := _older_form(one, variables, image, files):
@@ -90,12 +96,11 @@ def _remove_syntax_line(lines: list[str]) -> None:
     lines.insert(end, "")
 
 
-def _inline_files(instructions: list[Instruction], build_args: Mapping[str, str]) -> dict[str, str]:
+def _inline_files(instructions: list[Instruction], variables: Variables) -> dict[str, str]:
     """Return the contents of the `COPY <<NAME` here-documents, keyed by "LINE/NAME".
 
     A here-document is skipped if it uses a variable whose value is unknown.
     """
-    variables = Variables(build_args)
     files: dict[str, str] = {}
     for one in instructions:
         variables.apply(one)

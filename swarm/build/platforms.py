@@ -1,48 +1,62 @@
-"""Writes each stage's platform into a Dockerfile, so that buildah uses the same ones as BuildKit.
-
-In a FROM line, buildah 1.28 expands `$BUILDPLATFORM` and `$TARGETARCH` to nothing. It also keeps
-using one stage's `--platform` for later stages, so their base images have the wrong architecture.
+"""BuildKit's automatic arguments, such as TARGETARCH, and the platform of each build stage.
 
 Source: docs.docker.com/reference/dockerfile, "Automatic platform ARGs in the global scope".
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 
-from swarm.build.dockerfile import DockerfileError, Instruction, parse, split_lines
-from swarm.build.variables import Variables
+from swarm.build.dockerfile import (
+    DockerfileError,
+    Instruction,
+    expand,
+    global_arguments,
+    parse,
+    split_lines,
+    split_words,
+)
+from swarm.model.architectures import go_architecture
 
 _PLATFORM_FLAG = "--platform="
+_AUTOMATIC_NAME = re.compile("(BUILD|TARGET)(PLATFORM|OS|ARCH|VARIANT)")
 
 
-def pin_platforms(
-    text: str, build_args: Mapping[str, str], *, build_platform: str, target_platform: str
-) -> str:
+def automatic_arguments(machine: str, target_platform: str) -> dict[str, str]:
+    """Return the values of BUILDARCH, TARGETARCH and the other automatic arguments.
+
+    `machine` is `uname -m` of the node that builds. `target_platform` is written
+    OS/ARCHITECTURE[/VARIANT]. If it is empty, the image is built for that node.
+    """
+    own = f"linux/{go_architecture(machine)}"
+    return _arguments("BUILD", own) | _arguments("TARGET", target_platform or own)
+
+
+def uses_automatic_arguments(instructions: list[Instruction]) -> bool:
+    return any(_AUTOMATIC_NAME.search(one.rest) for one in instructions)
+
+
+def pin_platforms(text: str, build_args: Mapping[str, str], automatic: Mapping[str, str]) -> str:
     """Return the Dockerfile with the variables of its FROM lines expanded, keeping line numbers.
 
-    If one stage has `--platform`, every stage gets that flag. Platforms are written
-    OS/ARCHITECTURE[/VARIANT]. An invalid Dockerfile is returned unchanged, so that the builder
-    reports the error.
+    buildah 1.28 needs this, because it expands automatic arguments in a FROM line to nothing. It
+    also keeps using one stage's `--platform` for later stages. So if one stage has that flag, every
+    stage gets it. An invalid Dockerfile is returned unchanged, and the builder reports the error.
     """
     try:
         instructions = parse(text)
     except DockerfileError:
         return text
-    automatic = f"{_arguments('BUILD', build_platform)} {_arguments('TARGET', target_platform)}"
-    variables = Variables(build_args)
-    # FROM lines see only the ARGs before the first stage.
-    for one in [Instruction(0, 0, "ARG", automatic), *instructions]:
-        if one.keyword == "FROM":
-            break
-        variables.apply(one)
+    values = global_arguments(instructions, build_args, automatic)
     stages = [one for one in instructions if one.keyword == "FROM"]
-    default = target_platform if any(_PLATFORM_FLAG in one.rest for one in stages) else ""
+    has_flag = any(_PLATFORM_FLAG in one.rest for one in stages)
+    default = automatic["TARGETPLATFORM"] if has_flag else ""
     platform_by_stage: dict[str, str] = {}
     original = split_lines(text)
     lines = list(original)
     for one in stages:
-        words = _pin_stage(one, variables, platform_by_stage, default)
+        words = _pin_stage(one, values, platform_by_stage, default)
         if words != one.rest.split():
             blanks = [""] * (one.last_line - one.line)
             lines[one.line - 1 : one.last_line] = [" ".join(["FROM", *words]), *blanks]
@@ -50,20 +64,18 @@ def pin_platforms(
 
 
 def _pin_stage(
-    stage: Instruction, variables: Variables, platform_by_stage: dict[str, str], default: str
+    stage: Instruction, values: Mapping[str, str], platform_by_stage: dict[str, str], default: str
 ) -> list[str]:
     """Return the expanded words after FROM, and record the platform if the stage has a name."""
     flags, arguments = stage.split_flags()
-    base, *alias = [variables.expand(word) or word for word in arguments.split()] or [""]
+    base, *alias = [expand(word, values) or word for word in split_words(arguments)] or [""]
     if base.lower() in platform_by_stage:
         base = base.lower()
     platform = platform_by_stage.get(base, default)
     kept: list[str] = []
     for flag in flags:
         if flag.startswith(_PLATFORM_FLAG):
-            written = flag.removeprefix(_PLATFORM_FLAG).strip("\"'")
-            expanded = variables.expand(written)
-            platform = written if expanded is None else expanded or platform
+            platform = expand(flag.removeprefix(_PLATFORM_FLAG).strip("\"'"), values) or platform
         else:
             kept.append(flag)
     if alias:
@@ -71,8 +83,8 @@ def _pin_stage(
     return [*kept, *([_PLATFORM_FLAG + platform] if platform else []), base, *alias]
 
 
-def _arguments(prefix: str, platform: str) -> str:
-    """Return the assignments of BuildKit's four automatic ARGs whose names start with `prefix`."""
+def _arguments(prefix: str, platform: str) -> dict[str, str]:
+    """Return BuildKit's four automatic ARGs whose names start with `prefix`."""
     system, architecture, variant, *_ = [*platform.split("/"), "", ""]
     values = {"PLATFORM": platform, "OS": system, "ARCH": architecture, "VARIANT": variant}
-    return " ".join(f"{prefix}{name}={value}" for name, value in values.items())
+    return {prefix + name: value for name, value in values.items()}

@@ -18,9 +18,9 @@ _WORKDIR = "/"
 
 
 class Variables:
-    def __init__(self, build_args: Mapping[str, str]) -> None:
+    def __init__(self, build_args: Mapping[str, str], automatic: Mapping[str, str]) -> None:
         self._build_args = build_args
-        self._before_first_stage: dict[str, str] = {}
+        self._before_first_stage = dict(automatic)
         self._values = self._before_first_stage
         self._values_by_stage: dict[str, dict[str, str]] = {}
 

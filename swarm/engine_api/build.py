@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import json
+import platform
 import tempfile
 from collections.abc import Iterator
 from typing import IO
@@ -15,6 +16,7 @@ from typing import IO
 from swarm import api
 from swarm.build import dockerfile
 from swarm.build.archives import UnusableArchive, copy_as_root, open_archive, read_file
+from swarm.build.platforms import automatic_arguments
 from swarm.cli.image.build import build_requests
 from swarm.client import Client, SwarmError
 from swarm.engine_api.protocol import Request, Route, Stream, UnsupportedError, json_line
@@ -103,7 +105,8 @@ def _receive_context(upload: IO[bytes], archive: IO[bytes], settings: api.BuildS
         raise ApiError(f"The build context can't be used: {error}") from None
     except dockerfile.DockerfileError as error:
         raise ApiError(f"dockerfile parse error line {error}") from None
-    settings.bases[:] = dockerfile.base_images(instructions, dict(settings.build_args))
+    automatic = automatic_arguments(platform.machine(), settings.platform)
+    settings.bases[:] = dockerfile.base_images(instructions, settings.build_args, automatic)
     archive.seek(0)
 
 

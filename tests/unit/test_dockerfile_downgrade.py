@@ -129,3 +129,8 @@ def test_heredoc_without_an_end_is_refused():
 def test_images_that_run_mounts_are_base_images():
     text = "FROM a AS s\nFROM s\nRUN --mount=from=b,dst=/b --mount=type=bind,from=s cp --from=c\n"
     assert base_images(parse(text), {}) == ["a", "b"]
+
+
+def test_inline_file_gets_automatic_arguments():
+    text = "FROM a\nARG TARGETARCH\nCOPY <<END /arch\n$TARGETARCH\nEND\n"
+    assert downgrade(text, {}, {"TARGETARCH": "arm64"}).files == {"3/END": "arm64\n"}

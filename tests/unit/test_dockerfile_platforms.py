@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.build.platforms import pin_platforms
+from swarm.build.platforms import automatic_arguments, pin_platforms
 
 
 def pinned(text: str, **build_args: str) -> str:
-    return pin_platforms(
-        text, build_args, build_platform="linux/amd64", target_platform="linux/arm/v7"
-    )
+    return pin_platforms(text, build_args, automatic_arguments("x86_64", "linux/arm/v7"))
 
 
 @pytest.mark.parametrize(
@@ -18,7 +16,9 @@ def pinned(text: str, **build_args: str) -> str:
     [
         ("--platform=$BUILDPLATFORM a", "--platform=linux/amd64 a"),
         ('--platform="${BUILDOS}/${TARGETARCH}" a', "--platform=linux/arm a"),
-        ("--platform=$UNKNOWN a", "--platform=$UNKNOWN a"),
+        ("--platform=$UNKNOWN a", "--platform=linux/arm/v7 a"),
+        ("a:${UNSET:-1}-$TARGETARCH", "a:1-arm"),
+        ('"a:${TARGETARCH}${TARGETVARIANT:+-${TARGETVARIANT}}"', "a:arm-v7"),
         ("a:$TARGETARCH$TARGETVARIANT$BUILDVARIANT AS b", "a:armv7 AS b"),
     ],
 )

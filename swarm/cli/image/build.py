@@ -20,6 +20,7 @@ from swarm.build.archives import UnusableArchive, add_file, unpack
 from swarm.build.dockerfile import DockerfileError, Instruction
 from swarm.build.dockerignore import BadPattern, Ignore
 from swarm.build.downgrade import downgrade
+from swarm.build.platforms import automatic_arguments, uses_automatic_arguments
 from swarm.cli import regular_file
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
@@ -151,7 +152,7 @@ def build_image(
         text, instructions = _read_dockerfile(source)
     ignore = load_ignore(context, source)
     settings.names[:] = [_normalize_tag(name) for name in settings.names]
-    settings.bases[:] = dockerfile.base_images(instructions, dict(settings.build_args))
+    settings.bases[:] = _list_bases(client, instructions, settings)
     _add_logins(settings)
     within = "" if inline or file == _STDIN else _path_in_context(source, context)
     settings.dockerfile = within or _FROM_OUTSIDE
@@ -159,6 +160,17 @@ def build_image(
         _pack_context(archive, context, ignore, {settings.dockerfile: text})
         archive.seek(0)
         return _run_build(client, settings, archive, source, text, quiet=quiet)
+
+
+def _list_bases(
+    client: Client, instructions: list[Instruction], settings: api.BuildSettings
+) -> list[str]:
+    """Return the base images as the manager's node will name them, whatever CPU the client has."""
+    automatic: dict[str, str] = {}
+    if uses_automatic_arguments(instructions):
+        machine = client.nodes.get("self").node.description.platform.architecture
+        automatic = automatic_arguments(machine, settings.platform)
+    return dockerfile.base_images(instructions, settings.build_args, automatic)
 
 
 def _add_logins(settings: api.BuildSettings) -> None:

@@ -16,8 +16,7 @@ from swarm import api
 from swarm.build.archives import UnusableArchive, unpack
 from swarm.build.dockerfile import registries_of
 from swarm.build.downgrade import is_unknown_syntax
-from swarm.build.platforms import pin_platforms
-from swarm.model.architectures import go_architecture
+from swarm.build.platforms import automatic_arguments, pin_platforms
 from swarm.model.limits import BUILD_SECRET_BYTES_MAX
 from swarm.model.reference import is_loopback, parse
 from swarm.worker.images.builders import downgrade_for, load_inline_files, read_dockerfile
@@ -98,10 +97,8 @@ class BuildahBuilder:
         builds.
         """
         unpack_context(context, folder)
-        own = f"linux/{go_architecture(platform.machine())}"
-        text = pin_platforms(
-            text, settings.build_args, build_platform=own, target_platform=settings.platform or own
-        )
+        automatic = automatic_arguments(platform.machine(), settings.platform)
+        text = pin_platforms(text, settings.build_args, automatic)
         context.with_name("Dockerfile").write_bytes(text.encode(errors="surrogateescape"))
         (self._folder / "cache").mkdir(parents=True, exist_ok=True)
         for name in _CACHE_NAMES:

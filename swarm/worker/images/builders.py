@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import platform
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Protocol, cast
@@ -10,6 +11,7 @@ from typing import Protocol, cast
 from swarm import api
 from swarm.build.archives import UnusableArchive, open_archive, read_file
 from swarm.build.downgrade import Downgraded, downgrade
+from swarm.build.platforms import automatic_arguments
 from swarm.model.limits import DOCKERFILE_BYTES_MAX
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.port import Images, Runtime, RuntimeRefused
@@ -69,7 +71,9 @@ async def read_dockerfile(context: Path, settings: api.BuildSettings) -> str:
 
 
 async def downgrade_for(settings: api.BuildSettings, text: str) -> Downgraded:
-    return await asyncio.to_thread(downgrade, text, dict(settings.build_args), pull=settings.pull)
+    automatic = automatic_arguments(platform.machine(), settings.platform)
+    arguments = dict(settings.build_args)
+    return await asyncio.to_thread(downgrade, text, arguments, automatic, pull=settings.pull)
 
 
 async def load_inline_files(builder: Builder, older: Downgraded, folder: Path) -> None:

@@ -128,3 +128,22 @@ def test_only_the_logins_of_base_images_are_sent(tmp_path, monkeypatch):
     settings = api.BuildSettings()
     build_image(None, settings, tmp_path, None, inline="FROM a.example/x\nFROM alpine\nFROM $X\n")
     assert settings.registry_auths == {"a.example": Login("me", "a.example").to_header("a.example")}
+
+
+@pytest.mark.parametrize(
+    ("target", "text", "bases"),
+    [
+        ("", "FROM a:$TARGETARCH\n", ["a:arm64"]),
+        ("linux/arm/v7", "FROM a:$BUILDARCH-$TARGETARCH$TARGETVARIANT\n", ["a:arm64-armv7"]),
+        ("", 'ARG TARGETOS\nARG B=a:$TARGETOS\nFROM "$B"\n', ["a:linux"]),
+        ("", "FROM a AS on-arm64\nFROM on-$TARGETARCH\n", ["a"]),
+    ],
+)
+def test_bases_are_named_for_the_node_that_builds(target, text, bases, tmp_path, monkeypatch):
+    monkeypatch.setattr("swarm.cli.image.build._run_build", lambda *_, **__: None)
+    own = api.NodeView()
+    own.node.description.platform.architecture = "aarch64"
+    client = SimpleNamespace(nodes={"self": own})
+    settings = api.BuildSettings(platform=target)
+    build_image(client, settings, tmp_path, None, inline=text)
+    assert settings.bases == bases
