@@ -7,6 +7,7 @@ the same services.
 from __future__ import annotations
 
 import json
+import time
 from collections import Counter
 from typing import Any
 
@@ -17,7 +18,7 @@ from swarm.cli.compose.deploy import (
     stack_name,
 )
 from swarm.cli.compose.files import ComposeOptions, file_flags, print_notes, read_stack
-from swarm.cli.compose.state import read_states
+from swarm.cli.compose.state import ServiceState, read_states
 from swarm.cli.framework.command import DockerGroup, lazy_verb
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import (
@@ -36,7 +37,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.names import hostnames, matches_name, natural_key
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.logs import log_flags, print_logs
-from swarm.cli.service.tasks import print_tasks
+from swarm.cli.service.tasks import COLUMNS, print_tasks
 from swarm.gotemplate import to_json
 from swarm.model.containers import STATES, Container
 from swarm.model.docker.container import published_ports
@@ -46,6 +47,13 @@ _UNSUPPORTED = (
     "commit", "export", "pause", "publish", "push", "unpause",
     "--all-resources", "--dry-run", "--parallel", "--verbose",
 )  # fmt: skip
+_PORT_FORMAT = "{URL}:{PublishedPort}->{TargetPort}/{Protocol}"
+_PS_COLUMNS = (
+    *COLUMNS,
+    *(Column(name, name.upper(), default=False) for name in ("Project", "Service", "State")),
+    *(Column(name, name.upper(), default=False) for name in ("Status", "Health", "Publishers")),
+    Column("ExitCode", "EXIT CODE", default=False),
+)
 
 
 @click.group(
@@ -141,8 +149,16 @@ def ps(
         if (Container.of_task(view).state in statuses if statuses else all or _is_active(view))
     ]
     if not names_only:
-        ports = {state.view.service.id: _describe_ports(state.view) for state in states}
-        print_tasks(tasks, hostnames(client), filters={}, no_resolve=False, ports=ports, **flags)
+        state_by_id = {state.view.service.id: state for state in states}
+        print_tasks(
+            tasks,
+            hostnames(client),
+            filters={},
+            no_resolve=False,
+            columns=_PS_COLUMNS,
+            more_fields=lambda view: _compose_fields(state_by_id[view.task.service_id], view),
+            **flags,
+        )
         return
     shown = {view.task.service_id for view in tasks}
     for state in states:
@@ -150,12 +166,36 @@ def ps(
             click.echo(state.short_name)
 
 
-def _describe_ports(view: api.ServiceView) -> str:
-    return ", ".join(
-        f"{address['HostIp']}:{address['HostPort']}->{target}"
+def _compose_fields(state: ServiceState, view: api.TaskView) -> dict[str, object]:
+    """Return the fields of `docker compose ps` that scripts read with `--format`."""
+    container = Container.of_task(view)
+    ports = _publishers(state.view) if view.task.status.state == api.TASK_STATE_RUNNING else []
+    has_health = container.state == "running" and container.health != "none"
+    fields: dict[str, object] = {
+        "Project": stack_name(state.view),
+        "Service": state.short_name,
+        "State": container.state,
+        "Status": container.describe_status(time.time_ns()),
+        "Health": container.health if has_health else "",
+        "ExitCode": container.exit_code,
+        "Publishers": ports,
+    }
+    if ports:
+        fields["Ports"] = ", ".join(map(_PORT_FORMAT.format_map, ports))
+    return fields
+
+
+def _publishers(view: api.ServiceView) -> list[dict[str, object]]:
+    return [
+        {
+            "URL": address["HostIp"],
+            "TargetPort": int(target.partition("/")[0]),
+            "PublishedPort": int(address["HostPort"] or 0),
+            "Protocol": target.partition("/")[2],
+        }
         for target, addresses in published_ports(view).items()
         for address in addresses
-    )
+    ]
 
 
 def _is_active(view: api.TaskView) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 import click
@@ -73,12 +73,13 @@ def print_tasks(
     quiet: bool,
     no_trunc: bool,
     no_resolve: bool,
-    ports: Mapping[str, str] | None = None,
+    columns: Sequence[Column] = COLUMNS,
+    more_fields: Callable[[api.TaskView], Mapping[str, object]] = lambda _: {},
 ) -> None:
     """Print a table of the tasks that match the filters.
 
-    `nodes` maps node IDs to hostnames. `ports` maps service IDs to the ports to show for their
-    running tasks. Raise CliError if a filter or the format is invalid.
+    `nodes` maps node IDs to hostnames. `more_fields` returns fields to add to a task's row, or to
+    replace in it. Raise CliError if a filter or the format is invalid.
     """
     chosen = filter_tasks(tasks, filters)
     named = [(_task_name(view.task, no_resolve), view) for view in chosen]
@@ -91,10 +92,9 @@ def print_tasks(
         shown = f"{indent}{name}" if name == previous else name
         node = view.task.node_id
         rows.append(_task_row(view, shown, node if no_resolve else nodes.get(node, node)))
-        if ports and view.task.status.state == api.TASK_STATE_RUNNING:
-            rows[-1]["Ports"] = ports[view.task.service_id] or rows[-1]["Ports"]
+        rows[-1] |= more_fields(view)
         previous = name
-    print_list(rows, COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc or quiet)
+    print_list(rows, columns, format=format, quiet=quiet, no_trunc=no_trunc or quiet)
     if not (format or quiet or no_trunc):
         _explain_waiting(view.task for _, view in named)
 

@@ -120,6 +120,14 @@ def test_ps_lists_the_projects_tasks(shop, swarmctl):
     assert swarmctl("compose", "ps", "--services").out == "db\nweb\n"
 
 
+def test_ps_has_the_fields_of_docker_compose(shop, swarmctl):
+    fields = "{{.Project}} {{.Service}} {{.State}} [{{.Health}}] {{.ExitCode}} {{.Status}}"
+    shown = swarmctl("compose", "ps", "--format", fields, "db").out
+    assert shown.startswith("shop db running [] 0 Up ")
+    table = swarmctl("compose", "ps", "--format", "table {{.Service}}\t{{.State}}").out
+    assert table.split() == ["SERVICE", "STATE", "db", "running", "web", "running"]
+
+
 def test_ps_lists_a_job_while_it_runs(shop, swarmctl):
     spec = api.ServiceSpec(
         annotations=api.Annotations(name="shop_job", labels={STACK_LABEL: "shop"})
@@ -361,6 +369,9 @@ def test_port_and_version(shop, swarmctl):
     shop.services["svc0000000000000000000000"].ports.add(target_port=80, published_port=8080)
     assert swarmctl("compose", "port", "web", "80").out == "0.0.0.0:8080\n"
     assert swarmctl("compose", "ps", "--format", "{{.Ports}}").out == "\n0.0.0.0:8080->80/tcp\n"
+    assert json.loads(swarmctl("compose", "ps", "--format", "json", "web").out)["Publishers"] == [
+        {"URL": "0.0.0.0", "TargetPort": 80, "PublishedPort": 8080, "Protocol": "tcp"}
+    ]
     assert swarmctl("compose", "port", "web", "81").err == "no port 81/tcp for shop_web\n"
     assert swarmctl("compose", "version", "--short").out[0].isdigit()
 
