@@ -117,6 +117,29 @@ def test_server_with_port_volume_network_and_health(docker: DockerCli, local: Lo
     assert not docker.lines("volume", "ls", "--quiet")
 
 
+@pytest.mark.long
+def test_update_restarts_a_container_only_for_new_limits(docker: DockerCli) -> None:
+    def inspect(fields: str) -> str:
+        return docker.do("inspect", f"--format={fields}", "tuned")
+
+    docker.do("create", "--name=tuned", "--cpu-quota=50000", "--memory=32m", "swarm/demo")
+    docker.do("update", "--pids-limit=50", "tuned")
+    docker.do("start", "tuned")
+    pid = inspect("{{.State.Pid}}")
+    assert docker.do("update", "--restart=unless-stopped", "--memory=32m", "tuned") == "tuned"
+    assert "at least 4MiB" in docker.run("update", "--memory=1k", "tuned").stderr
+    assert inspect("{{.State.Pid}} {{.HostConfig.RestartPolicy.Name}}") == f"{pid} unless-stopped"
+
+    assert "was restarted" in docker.do("update", "--memory=64m", "tuned")
+    assert docker.do("stats", "--no-stream", "--format={{.MemUsage}}", "tuned").endswith("/ 64MiB")
+    docker.do("kill", "tuned")
+    docker.do("wait", "tuned")
+    assert docker.do("update", "--cpus=1", "--restart=always", "tuned") == "tuned"
+    limits = "{{with .HostConfig}}{{.NanoCpus}} {{.PidsLimit}} {{.RestartPolicy.Name}}{{end}}"
+    assert inspect("{{.State.Status}} " + limits) == "exited 1000000000 50 always"
+    docker.do("rm", "tuned")
+
+
 def test_anonymous_volume_is_removed_only_by_rm_v(docker: DockerCli) -> None:
     docker.do("run", "--name=old", "-v/data", "swarm/demo", "sh", "-c", "echo rows > /data/db")
     volume = docker.do("inspect", "--format={{(index .Mounts 0).Name}}", "old")

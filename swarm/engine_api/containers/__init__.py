@@ -4,8 +4,10 @@ A standalone container is stored as a service (see `swarm.model.containers`). Th
 package is the open client connections and the exec instances.
 """
 
-from swarm.engine_api.containers import attach, contents, execs, lifecycle, listing, stats
+from swarm.engine_api.containers import attach, contents, execs, lifecycle, listing, stats, update
 
 ROUTES = tuple(
-    route for part in (listing, lifecycle, attach, execs, contents, stats) for route in part.ROUTES
+    route
+    for part in (listing, lifecycle, attach, execs, contents, stats, update)
+    for route in part.ROUTES
 )

@@ -1,4 +1,4 @@
-"""Convert a `POST /containers/create` body to the service spec that represents the container."""
+"""Convert the body of `POST /containers/create` or `update` to the container's service spec."""
 
 from __future__ import annotations
 
@@ -14,7 +14,11 @@ from swarm.model.docker.codec import from_json
 from swarm.model.docker.container import CONFIG_KEYS, HOST_CONFIG_KEYS
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.docker.json_values import ApiError, Json
-from swarm.model.docker.original_settings import store_original_settings
+from swarm.model.docker.original_settings import (
+    load_settings,
+    store_original_settings,
+    update_settings,
+)
 from swarm.model.docker.restart import parse_restart
 from swarm.model.limits import DURATION_NS_MAX
 from swarm.model.networks import (
@@ -51,6 +55,7 @@ _MODES = {
     "Runtime": ("", "runc"),
     "Isolation": ("", "default"),
 }
+_LIMITS = ("NanoCpus", "CpuQuota", "CpuPeriod", "Memory", "MemoryReservation", "MemorySwap")
 _NO_NETWORK = ("", "default", "bridge")
 _CPU_PERIOD_US = 100_000
 
@@ -78,11 +83,7 @@ def container_spec_from_json(body: Json, image: Json) -> tuple[api.ServiceSpec, 
         if not (joined := overlay_networks_of(spec.task)):
             raise ApiError("Links need a network that you created. Add --network.")
         joined[0].links[:] = dict.fromkeys([*joined[0].links, *links])
-    warnings = [
-        f"{key} is not supported, and was ignored."
-        for key in _IGNORED
-        if values.get_value(host, key)
-    ]
+    warnings = _warn_of_ignored(host)
     ports = list(_parse_ports(body, host, image))
     if ports and predefined_network_of(spec.task):
         warnings.append("Published ports are discarded on the networks host and none.")
@@ -90,6 +91,67 @@ def container_spec_from_json(body: Json, image: Json) -> tuple[api.ServiceSpec, 
         spec.endpoint.ports.extend(ports)
     store_original_settings(spec, body)
     return spec, warnings
+
+
+def update_host_config(spec: api.ServiceSpec, changes: Json) -> list[str]:
+    """Apply the body of `POST /containers/{id}/update` to `spec`, and return a list of warnings.
+
+    As in Docker, a setting that is missing or 0 stays as it is. Raise ApiError or ValueError if a
+    setting is invalid.
+    """
+    old = _limits_of(spec)
+    given = {key: number for key in _LIMITS if (number := values.get_int(changes, key, low=-1))}
+    if values.get_value(changes, "PidsLimit") is not None:
+        given["PidsLimit"] = max(values.get_int(changes, "PidsLimit", low=-1), 0)
+    # NanoCpus and CpuQuota are two ways to write the same limit, so each replaces the other.
+    if "NanoCpus" in given:
+        given |= {"CpuQuota": 0, "CpuPeriod": 0}
+    elif "CpuQuota" in given:
+        given["NanoCpus"] = 0
+    if (new := old | given) != old:
+        _set_limits(spec.task.resources, new)
+    policy = values.get_object(changes, "RestartPolicy") or {}
+    if values.get_text(policy, "Name"):
+        spec.task.restart.CopyFrom(_parse_restart_policy(policy))
+        is_restarted = spec.task.restart.condition != api.RESTART_CONDITION_NONE
+        if is_restarted and spec.HasField("remove_after_ns"):
+            raise ApiError(
+                "Restart policy cannot be updated because AutoRemove is enabled for the container"
+            )
+    update_settings(spec, given, values.get_text(policy, "Name"))
+    return _warn_of_ignored(changes)
+
+
+def _limits_of(spec: api.ServiceSpec) -> dict[str, int]:
+    """Return a container's limits under their names in HostConfig."""
+    resources, settings = spec.task.resources, load_settings(spec)
+    quota_us = values.get_int(settings, "CpuQuota", low=-1)
+    memory_bytes, swap_bytes = resources.limits.memory_bytes, resources.swap_bytes
+    total_bytes = memory_bytes + swap_bytes if swap_bytes >= 0 else -1
+    return {
+        "NanoCpus": 0 if quota_us > 0 else resources.limits.nano_cpus,
+        "CpuQuota": quota_us,
+        "CpuPeriod": values.get_int(settings, "CpuPeriod"),
+        "Memory": memory_bytes,
+        "MemoryReservation": resources.reservations.memory_bytes,
+        "MemorySwap": total_bytes if resources.HasField("swap_bytes") else 0,
+        "PidsLimit": max(resources.pids_limit, 0),
+    }
+
+
+def _set_limits(resources: api.ResourceRequirements, host: Json) -> None:
+    """Set the limits from HostConfig, and keep the settings that HostConfig doesn't have."""
+    parsed = _parse_resources(host)
+    resources.limits.CopyFrom(parsed.limits)
+    resources.reservations.memory_bytes = parsed.reservations.memory_bytes
+    resources.pids_limit = parsed.pids_limit
+    if parsed.HasField("swap_bytes"):
+        resources.swap_bytes = parsed.swap_bytes
+
+
+def _warn_of_ignored(host: Json) -> list[str]:
+    ignored = (key for key in _IGNORED if values.get_value(host, key))
+    return [f"{key} is not supported, and was ignored." for key in ignored]
 
 
 def network_reference(network: str, endpoint: Json) -> api.NetworkReference:
@@ -233,6 +295,8 @@ def _parse_resources(host: Json) -> api.ResourceRequirements:
         resources.limits.memory_bytes,
         values.get_int(host, "MemorySwap", -1),
     )
+    if 0 < total_bytes < memory_bytes:
+        raise ApiError("The limit on memory and swap can't be below the memory limit. Set both.")
     if total_bytes and memory_bytes:
         resources.swap_bytes = total_bytes - memory_bytes if total_bytes > 0 else -1
     if values.get_value(host, "MemorySwappiness") not in (None, -1):
@@ -240,11 +304,16 @@ def _parse_resources(host: Json) -> api.ResourceRequirements:
     return resources
 
 
+def _parse_restart_policy(policy: Json) -> api.RestartPolicy:
+    parsed = parse_restart(values.get_text(policy, "Name") or "no")
+    parsed.max_attempts = values.get_int(policy, "MaximumRetryCount")
+    return parsed
+
+
 def _set_policies(spec: api.ServiceSpec, host: Json) -> None:
     """Copy the restart policy, auto-remove flag and log driver from HostConfig to the spec."""
     policy = values.get_object(host, "RestartPolicy") or {}
-    spec.task.restart.CopyFrom(parse_restart(values.get_text(policy, "Name") or "no"))
-    spec.task.restart.max_attempts = values.get_int(policy, "MaximumRetryCount")
+    spec.task.restart.CopyFrom(_parse_restart_policy(policy))
     if values.get_bool(host, "AutoRemove"):
         if spec.task.restart.condition != api.RESTART_CONDITION_NONE:
             raise ApiError("can't create 'AutoRemove' container with restart policy")

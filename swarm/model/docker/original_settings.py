@@ -37,9 +37,20 @@ def store_original_settings(spec: api.ServiceSpec, body: Json) -> None:
         spec.annotations.labels[ORIGINAL_SETTINGS_LABEL] = json.dumps(settings)
 
 
+def update_settings(spec: api.ServiceSpec, limits: Json, restart_policy: str) -> None:
+    """Store the settings of `docker update`. An empty `restart_policy` keeps the current one."""
+    old = load_settings(spec)
+    new = old | {key: value for key, value in limits.items() if key in _HOST_CONFIG_KEYS}
+    if restart_policy:
+        new[_UNLESS_STOPPED] = restart_policy == _UNLESS_STOPPED
+    new = _select(new, new)
+    if new != old:
+        spec.annotations.labels[ORIGINAL_SETTINGS_LABEL] = json.dumps(new)
+
+
 def restore_original_settings(shown: Json, spec: api.ServiceSpec) -> None:
     """Put the settings that are stored in `spec` into `shown`, the JSON of `docker inspect`."""
-    settings = _load_settings(spec)
+    settings = load_settings(spec)
     config, host = shown["Config"], shown["HostConfig"]
     if settings.keys() & {"Binds", "Tmpfs", "ShmSize", "Volumes"}:
         # A client that copies this container must not send the same mount twice.
@@ -55,7 +66,7 @@ def restore_original_settings(shown: Json, spec: api.ServiceSpec) -> None:
         host["RestartPolicy"]["Name"] = _UNLESS_STOPPED
 
 
-def _load_settings(spec: api.ServiceSpec) -> Json:
+def load_settings(spec: api.ServiceSpec) -> Json:
     """Return the stored settings, or none if a user has put something else into the label."""
     try:
         settings = json.loads(spec.annotations.labels.get(ORIGINAL_SETTINGS_LABEL, "{}"))

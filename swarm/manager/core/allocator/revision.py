@@ -9,7 +9,7 @@ from swarm.manager.core.entry_order import keep_entry_order
 from swarm.manager.core.store import View, revision_id
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.store.retention import prunable_revisions
-from swarm.model.containers import is_stopped
+from swarm.model.containers import is_container, is_stopped
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
 from swarm.model.networks import ingress_ports, predefined_network_of
@@ -123,13 +123,18 @@ def task_revision(view: View, service_id: str, spec: api.ServiceSpec) -> int:
 
 
 def run_the_same(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
-    """Return True if two specs produce the same tasks, ignoring placement rules."""
-    return _run_the_same(_without_placement(one), _without_placement(other))
+    """Return True if two specs produce the same tasks, ignoring placement rules.
+
+    A container's restart policy is ignored too, because `docker update` changes it in place.
+    """
+    return _run_the_same(_without_rules(one), _without_rules(other))
 
 
-def _without_placement(spec: api.ServiceSpec) -> api.ServiceSpec:
+def _without_rules(spec: api.ServiceSpec) -> api.ServiceSpec:
     copy = copy_with(spec)
     copy.task.ClearField("placement")
+    if is_container(spec):
+        copy.task.ClearField("restart")
     return copy
 
 

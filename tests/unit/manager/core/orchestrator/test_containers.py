@@ -89,3 +89,17 @@ def test_container_returns_to_its_node_while_it_can(cluster):
     cluster.obey()
     [moved] = cluster.running("c")
     assert moved.node_id != first.node_id
+
+
+def test_new_restart_policy_applies_without_a_restart(cluster):
+    cluster.create_service("c", container())
+    cluster.obey()
+    [first] = cluster.running("c")
+    cluster.update_service("c", container(api.RESTART_CONDITION_ANY))
+    cluster.obey()
+    [kept] = cluster.running("c")
+    assert kept.id == first.id
+    cluster.report(kept, api.TASK_STATE_FAILED)
+    cluster.pass_time(60)
+    cluster.obey()
+    assert len(cluster.running("c")) == 1
