@@ -155,7 +155,7 @@ def test_init_and_join_send_data_path_and_pools(manager, swarmctl):
     pools = ("--default-addr-pool=10.8.0.0/16,10.9.0.0/16", "--default-addr-pool-mask-length=26")
     swarmctl("init", "--data-path-addr=eth1", "--data-path-port=4790", *pools)
     swarmctl("join", "--data-path-addr=eth2", "--token=t", "n1")
-    init, *_, join = manager.requests
+    *_, init, _get_node, join = manager.requests
     assert (init.data_path_address, join.data_path_address) == ("eth1", "eth2")
     assert init.network == api.NetworkSettings(
         address_pools=["10.8.0.0/16", "10.9.0.0/16"], subnet_length=26, data_path_port=4790
