@@ -207,6 +207,21 @@ class Tasks(_Calls):
         requests = chain([first], (api.WriteFilesRequest(data=data) for data in archive))
         self._connection.call_once(lambda s: s.control.WriteFiles(requests), current=True)
 
+    def read_root(self, task_id: str, *, list_changes: bool = False) -> Iterator[bytes]:
+        """Yield a tar archive of a task's files without its mounts.
+
+        With `list_changes`, yield Docker's JSON list of the differences from its image instead.
+        """
+        request = api.ReadRootRequest(task_id=task_id, list_changes=list_changes)
+        pieces = self._connection.follow(lambda s: s.control.ReadRoot, request, resume=False)
+        return (piece.data for piece in pieces)
+
+    def commit(self, request: api.CommitContainerRequest) -> api.Image:
+        """Create an image from a task's files, and add it to the cluster."""
+        return self._connection.call_once(
+            lambda s: s.control.CommitContainer(request, _LOAD_TIMEOUT_S), current=True
+        ).image
+
     def list_processes(self, task_id: str, ps_args: str = "") -> api.ListProcessesResponse:
         request = api.ListProcessesRequest(task_id=task_id, ps_args=ps_args)
         return self._connection.call(lambda s: s.control.ListProcesses, request)

@@ -230,7 +230,7 @@ async def _read_body(request: web.Request) -> Json:
     """Parse the request body. Raise ApiError unless it is empty or a JSON object."""
     text = await request.read()
     try:
-        found: Any = json.loads(text) if text.strip() else {}
+        found: Any = json.loads(text) if text.strip() not in (b"", b"null") else {}
     except (ValueError, RecursionError):
         found = None
     if not isinstance(found, dict):

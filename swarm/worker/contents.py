@@ -1,4 +1,4 @@
-"""The gRPC service that managers call to copy a task's files and to list its processes."""
+"""The gRPC service that gives managers access to a task's files and its list of processes."""
 
 from __future__ import annotations
 
@@ -7,13 +7,16 @@ from contextlib import aclosing
 
 from swarm import api
 from swarm.api.v1.container_pb2_grpc import ContainerNodeServicer
+from swarm.worker.images.commit import commit_container
+from swarm.worker.images.store import ImageStore
 from swarm.worker.measuring import Context, Guard
 from swarm.worker.runtime.port import Runtime
 
 
 class ContainerNode(ContainerNodeServicer):
-    def __init__(self, runtime: Runtime, guard: Guard) -> None:
+    def __init__(self, runtime: Runtime, store: ImageStore, guard: Guard) -> None:
         self._runtime = runtime
+        self._store = store
         self._guard = guard
 
     async def ReadFiles(  # type: ignore[override]
@@ -41,9 +44,32 @@ class ContainerNode(ContainerNodeServicer):
             await contents.write_files(first.path, archive())
             return api.WriteFilesResponse()
 
+    async def ReadRoot(  # type: ignore[override]
+        self, request: api.ReadRootRequest, context: Context
+    ) -> AsyncIterator[api.ReadRootResponse]:
+        async with self._guard(context, "ContainerNode", "ReadRoot"):
+            contents = await self._runtime.contents(request.task_id)
+            async with aclosing(contents.read_root(list_changes=request.list_changes)) as chunks:
+                async for data in chunks:
+                    yield api.ReadRootResponse(data=data)
+
+    async def CommitContainer(  # type: ignore[override]
+        self, request: api.CommitContainerRequest, context: Context
+    ) -> api.CommitContainerResponse:
+        async with self._guard(context, "ContainerNode", "CommitContainer"):
+            contents = await self._runtime.contents(request.task_id)
+            image = await commit_container(self._store, contents, request)
+            return api.CommitContainerResponse(image=image)
+
     async def ListProcesses(  # type: ignore[override]
         self, request: api.ListProcessesRequest, context: Context
     ) -> api.ListProcessesResponse:
         async with self._guard(context, "ContainerNode", "ListProcesses"):
-            contents = await self._runtime.contents(request.task_id)
-            return await contents.list_processes(request.ps_args or "-ef")
+            return await list_processes(self._runtime, request)
+
+
+async def list_processes(
+    runtime: Runtime, request: api.ListProcessesRequest
+) -> api.ListProcessesResponse:
+    contents = await runtime.contents(request.task_id)
+    return await contents.list_processes(request.ps_args or "-ef")

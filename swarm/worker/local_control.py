@@ -25,7 +25,7 @@ from swarm.model.tasks import container_name_of, is_desired_running
 from swarm.model.units import ellipsis
 from swarm.worker.agent import error_text
 from swarm.worker.attach import Call, execute
-from swarm.worker.contents import ContainerNode
+from swarm.worker.contents import list_processes
 from swarm.worker.core.task import Phase, TaskStateMachine
 from swarm.worker.logs import send_logs
 from swarm.worker.measuring import Context, TaskNode
@@ -139,8 +139,8 @@ class LocalControl(ControlServicer):
         self, request: api.ListProcessesRequest, context: Context
     ) -> api.ListProcessesResponse:
         await self._require_task(request.task_id, context)
-        node = ContainerNode(self._runtime, _report_runtime_errors)
-        return await node.ListProcesses(request, context)
+        async with _report_runtime_errors(context):
+            return await list_processes(self._runtime, request)
 
     async def Attach(self, request_iterator: object, context: Context) -> None:
         """Run a command in a task. Signals and the main process's stdio are left to managers."""

@@ -349,6 +349,16 @@ class ControlStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_container__pb2.WriteFilesRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_container__pb2.WriteFilesResponse.FromString,
                 _registered_method=True)
+        self.ReadRoot = channel.unary_stream(
+                '/swarm.api.v1.Control/ReadRoot',
+                request_serializer=swarm_dot_api_dot_v1_dot_container__pb2.ReadRootRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_container__pb2.ReadRootResponse.FromString,
+                _registered_method=True)
+        self.CommitContainer = channel.unary_unary(
+                '/swarm.api.v1.Control/CommitContainer',
+                request_serializer=swarm_dot_api_dot_v1_dot_container__pb2.CommitContainerRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_container__pb2.CommitContainerResponse.FromString,
+                _registered_method=True)
         self.ListProcesses = channel.unary_unary(
                 '/swarm.api.v1.Control/ListProcesses',
                 request_serializer=swarm_dot_api_dot_v1_dot_container__pb2.ListProcessesRequest.SerializeToString,
@@ -746,13 +756,25 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ReadFiles(self, request, context):
-        """The manager that receives one of these three requests calls the task's node directly.
+        """The manager that receives one of these five requests calls the task's node directly.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def WriteFiles(self, request_iterator, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadRoot(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CommitContainer(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1102,6 +1124,16 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.WriteFiles,
                     request_deserializer=swarm_dot_api_dot_v1_dot_container__pb2.WriteFilesRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_container__pb2.WriteFilesResponse.SerializeToString,
+            ),
+            'ReadRoot': grpc.unary_stream_rpc_method_handler(
+                    servicer.ReadRoot,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_container__pb2.ReadRootRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_container__pb2.ReadRootResponse.SerializeToString,
+            ),
+            'CommitContainer': grpc.unary_unary_rpc_method_handler(
+                    servicer.CommitContainer,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_container__pb2.CommitContainerRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_container__pb2.CommitContainerResponse.SerializeToString,
             ),
             'ListProcesses': grpc.unary_unary_rpc_method_handler(
                     servicer.ListProcesses,
@@ -2803,6 +2835,60 @@ class Control:
             '/swarm.api.v1.Control/WriteFiles',
             swarm_dot_api_dot_v1_dot_container__pb2.WriteFilesRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_container__pb2.WriteFilesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadRoot(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/swarm.api.v1.Control/ReadRoot',
+            swarm_dot_api_dot_v1_dot_container__pb2.ReadRootRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_container__pb2.ReadRootResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CommitContainer(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/CommitContainer',
+            swarm_dot_api_dot_v1_dot_container__pb2.CommitContainerRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_container__pb2.CommitContainerResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -106,8 +106,10 @@ class ControlStub:
     """Streams resource usage once a second."""
     Attach: _grpc.StreamStreamMultiCallable[_attach_pb2.AttachInput, _attach_pb2.AttachOutput]
     ReadFiles: _grpc.UnaryStreamMultiCallable[_container_pb2.ReadFilesRequest, _container_pb2.ReadFilesResponse]
-    """The manager that receives one of these three requests calls the task's node directly."""
+    """The manager that receives one of these five requests calls the task's node directly."""
     WriteFiles: _grpc.StreamUnaryMultiCallable[_container_pb2.WriteFilesRequest, _container_pb2.WriteFilesResponse]
+    ReadRoot: _grpc.UnaryStreamMultiCallable[_container_pb2.ReadRootRequest, _container_pb2.ReadRootResponse]
+    CommitContainer: _grpc.UnaryUnaryMultiCallable[_container_pb2.CommitContainerRequest, _container_pb2.CommitContainerResponse]
     ListProcesses: _grpc.UnaryUnaryMultiCallable[_container_pb2.ListProcessesRequest, _container_pb2.ListProcessesResponse]
     Watch: _grpc.UnaryStreamMultiCallable[_control_pb2.WatchRequest, _control_pb2.WatchResponse]
     Events: _grpc.UnaryStreamMultiCallable[_control_pb2.EventsRequest, _control_pb2.EventsResponse]
@@ -187,8 +189,10 @@ class ControlAsyncStub(ControlStub):
     """Streams resource usage once a second."""
     Attach: _aio.StreamStreamMultiCallable[_attach_pb2.AttachInput, _attach_pb2.AttachOutput]  # type: ignore[assignment]
     ReadFiles: _aio.UnaryStreamMultiCallable[_container_pb2.ReadFilesRequest, _container_pb2.ReadFilesResponse]  # type: ignore[assignment]
-    """The manager that receives one of these three requests calls the task's node directly."""
+    """The manager that receives one of these five requests calls the task's node directly."""
     WriteFiles: _aio.StreamUnaryMultiCallable[_container_pb2.WriteFilesRequest, _container_pb2.WriteFilesResponse]  # type: ignore[assignment]
+    ReadRoot: _aio.UnaryStreamMultiCallable[_container_pb2.ReadRootRequest, _container_pb2.ReadRootResponse]  # type: ignore[assignment]
+    CommitContainer: _aio.UnaryUnaryMultiCallable[_container_pb2.CommitContainerRequest, _container_pb2.CommitContainerResponse]  # type: ignore[assignment]
     ListProcesses: _aio.UnaryUnaryMultiCallable[_container_pb2.ListProcessesRequest, _container_pb2.ListProcessesResponse]  # type: ignore[assignment]
     Watch: _aio.UnaryStreamMultiCallable[_control_pb2.WatchRequest, _control_pb2.WatchResponse]  # type: ignore[assignment]
     Events: _aio.UnaryStreamMultiCallable[_control_pb2.EventsRequest, _control_pb2.EventsResponse]  # type: ignore[assignment]
@@ -631,7 +635,7 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _container_pb2.ReadFilesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_container_pb2.ReadFilesResponse], _abc.AsyncIterator[_container_pb2.ReadFilesResponse]]:
-        """The manager that receives one of these three requests calls the task's node directly."""
+        """The manager that receives one of these five requests calls the task's node directly."""
 
     @_abc_1.abstractmethod
     def WriteFiles(
@@ -639,6 +643,20 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request_iterator: _MaybeAsyncIterator[_container_pb2.WriteFilesRequest],
         context: _ServicerContext,
     ) -> _typing.Union[_container_pb2.WriteFilesResponse, _abc.Awaitable[_container_pb2.WriteFilesResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def ReadRoot(
+        self,
+        request: _container_pb2.ReadRootRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_container_pb2.ReadRootResponse], _abc.AsyncIterator[_container_pb2.ReadRootResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def CommitContainer(
+        self,
+        request: _container_pb2.CommitContainerRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_container_pb2.CommitContainerResponse, _abc.Awaitable[_container_pb2.CommitContainerResponse]]: ...
 
     @_abc_1.abstractmethod
     def ListProcesses(

@@ -1,16 +1,22 @@
-"""The files and processes of a container, for `docker cp` and `docker top`."""
+"""The files and processes of a container, for `docker cp`, `export`, `diff`, `commit` and `top`."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from itertools import chain
 
 from swarm import api
-from swarm.client import NotFoundError
-from swarm.client.containers import watch_briefly
+from swarm.build.image_settings import apply_changes, merge_settings, select_settings
+from swarm.client import Client, NotFoundError
+from swarm.client.containers import get_container, watch_briefly
+from swarm.engine_api.containers.listing import expand_placeholders, node_of
 from swarm.engine_api.containers.lookup import container_of, running_task
 from swarm.engine_api.protocol import ConflictError, Request, Response, Route, Stream
+from swarm.model.containers import Container
+from swarm.model.docker.container import container_to_json
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.path_stat import PATH_STAT_HEADER, path_stat_to_header
 from swarm.model.tasks import is_desired_running
@@ -31,7 +37,7 @@ def _open_files(request: Request) -> Generator[tuple[str, str]]:
     path = request.query.get("path")
     if not path:
         raise ApiError("bad parameter: path cannot be empty")
-    task_id = _await_prepared(request)
+    task_id = _await_prepared(request.client, container_of(request))
     try:
         yield task_id, path
     except NotFoundError:
@@ -39,11 +45,10 @@ def _open_files(request: Request) -> Generator[tuple[str, str]]:
         raise NotFoundError(f"Could not find the file {path} in container {name}") from None
 
 
-def _await_prepared(request: Request) -> str:
-    container = container_of(request)
+def _await_prepared(client: Client, container: Container) -> str:
     if container.task is not None and container.state != "created":
         return container.task.task.id
-    for runs in watch_briefly(request.client, container, _PREPARE_TIMEOUT_S):
+    for runs in watch_briefly(client, container, _PREPARE_TIMEOUT_S):
         for task in runs.tasks.values():
             if task.status.err and task.status.state > api.TASK_STATE_RUNNING:
                 raise ConflictError(task.status.err)
@@ -74,6 +79,43 @@ def _write_archive(request: Request) -> None:
         request.client.tasks.write_files(task_id, path, chunks)
 
 
+def _read_root(request: Request, *, list_changes: bool) -> Stream:
+    task_id = _await_prepared(request.client, container_of(request))
+    client = request.client.clone()
+    content_type = "application/json" if list_changes else "application/x-tar"
+    # Wait for the first chunk here, so that a refusal gets an error status even from a slow node.
+    with ExitStack() as on_error:
+        chunks = on_error.enter_context(client).tasks.read_root(task_id, list_changes=list_changes)
+        first = next(chunks, b"")
+        on_error.pop_all()
+    return Stream(client, content_type, chain([first], chunks))
+
+
+def _commit_container(request: Request) -> Response:
+    client, query = request.client, request.query
+    container = get_container(client, query.get("container", ""))
+    expanded = expand_placeholders(container, node_of(client, container))
+    # A task's labels are left out, because they would be wrong for the next container.
+    labels = {"Labels": dict(container.spec.task.container.labels)}
+    own = select_settings(container_to_json(expanded)["Config"] | labels)
+    settings, changes = (
+        merge_settings(own, select_settings(request.body)),
+        request.get_all("changes"),
+    )
+    apply_changes(settings, changes)  # Refuse an invalid change before any file is read.
+    repository, tag = query.get("repo", ""), query.get("tag")
+    commit = api.CommitContainerRequest(
+        task_id=_await_prepared(client, container),
+        name=f"{repository}:{tag}" if repository and tag else repository,
+        settings_json=json.dumps(settings),
+        changes=changes,
+        author=query.get("author", ""),
+        comment=query.get("comment", ""),
+        pause="pause" not in query or request.get_bool("pause"),
+    )
+    return Response(201, {"Id": client.tasks.commit(commit).config_digest})
+
+
 def _list_processes(request: Request) -> Json:
     task = running_task(container_of(request))
     table = request.client.tasks.list_processes(task.id, request.query.get("ps_args", ""))
@@ -84,5 +126,8 @@ ROUTES = (
     Route("HEAD", "/containers/{id}/archive", _stat_path),
     Route("GET", "/containers/{id}/archive", _read_archive),
     Route("PUT", "/containers/{id}/archive", _write_archive, upload_bytes_max=_ARCHIVE_BYTES_MAX),
+    Route("GET", "/containers/{id}/export", partial(_read_root, list_changes=False)),
+    Route("GET", "/containers/{id}/changes", partial(_read_root, list_changes=True)),
+    Route("POST", "/commit", _commit_container),
     Route("GET", "/containers/{id}/top", _list_processes),
 )

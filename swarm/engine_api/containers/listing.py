@@ -139,20 +139,25 @@ def _find_image(client: Client, reference: str) -> api.GetImageResponse:
 
 def _inspect_container(request: Request) -> Json:
     client, container = request.client, container_of(request)
-    node = api.Node()
-    if container.task is not None and container.task.task.node_id:
-        with suppress(NotFoundError):
-            node = client.nodes.get(container.task.task.node_id).node
+    node = node_of(client, container)
     image = None
     if _digest_of(container):
         found = _find_image(client, container.spec.task.container.image)
         image = image_to_json(found.image, found.config) if found.image.id else None
-    shown = container_to_json(_expand_placeholders(container, node), image)
+    shown = container_to_json(expand_placeholders(container, node), image)
     shown["Config"]["Labels"] |= _node_label(container, {node.id: node.description.hostname})
     return shown
 
 
-def _expand_placeholders(container: Container, node: api.Node) -> Container:
+def node_of(client: Client, container: Container) -> api.Node:
+    """Return the container's node, or an empty node if it has none."""
+    if container.task is not None and container.task.task.node_id:
+        with suppress(NotFoundError):
+            return client.nodes.get(container.task.task.node_id).node
+    return api.Node()
+
+
+def expand_placeholders(container: Container, node: api.Node) -> Container:
     """Return a copy of the container with template placeholders, such as {{.Node.ID}}, expanded."""
     spec, task = copy_with(container.spec), container.task.task if container.task else api.Task()
     machine = node.description

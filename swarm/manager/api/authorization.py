@@ -53,8 +53,8 @@ ALLOWED: Final[Mapping[str, Collection[Role]]] = {
         _CONTROL + name: _USERS
         for name in ("Backup", "Attach", "ReadFiles", "WriteFiles", "ListProcesses")
     },
-    _CONTROL + "WatchManagers": _USERS,
-    # Only managers may register an image. They do so once the image is stored on their own node.
+    **{_CONTROL + name: _USERS for name in ("ReadRoot", "CommitContainer", "WatchManagers")},
+    # Only managers may register an image. They do so once the image is stored on a node.
     _CONTROL + "RegisterImages": _MANAGERS,
     # The registry subprocess requests its TLS certificate from the manager on the same node.
     _CONTROL + "CreateRegistryCertificate": _ON_THE_NODE,

@@ -12,17 +12,19 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1.container_pb2_grpc import ContainerNodeStub
 from swarm.manager.agents import Agents
+from swarm.manager.api.images import ImageMethods
 from swarm.manager.api.interceptor import Context
-from swarm.manager.api.requests import ControlRequests
-from swarm.manager.core.validate import ErrorCode, InvalidRequest, objects
+from swarm.manager.core.validate import ErrorCode, InvalidRequest, images, objects
 from swarm.manager.image_nodes import Upload
+from swarm.model.limits import FROM_NODE
+from swarm.model.message_limits import clamp_message
 
 if TYPE_CHECKING:
     from swarm.api.v1.container_pb2_grpc import ContainerNodeAsyncStub
 
 
 @dataclass
-class ContainerMethods(ControlRequests):
+class ContainerMethods(ImageMethods):
     agents: Agents
 
     async def ReadFiles(
@@ -47,6 +49,27 @@ class ContainerMethods(ControlRequests):
             call = agent.WriteFiles(upload)
             with upload.watch_call(call):
                 return await call
+
+    async def ReadRoot(
+        self, request: api.ReadRootRequest, context: Context
+    ) -> AsyncIterator[api.ReadRootResponse]:
+        async with self._agent_of(request.task_id, context) as agent:
+            async for piece in agent.ReadRoot(request):
+                yield piece
+
+    async def CommitContainer(
+        self, request: api.CommitContainerRequest, context: Context
+    ) -> api.CommitContainerResponse:
+        names = [images.normal_name(request.name)] if request.name else []
+        async with self._agent_of(request.task_id, context) as agent:
+            node_id = objects.require(self.store, api.Task, request.task_id).node_id
+            answer = await agent.CommitContainer(request)
+        # A worker must not choose names, because it could then replace any image of the cluster.
+        answer.image.names[:] = names
+        answer.image.ClearField("registry_digests")
+        clamp_message(answer.image, FROM_NODE)
+        await self._register_images([answer.image], node_id, context)
+        return answer
 
     async def ListProcesses(
         self, request: api.ListProcessesRequest, context: Context

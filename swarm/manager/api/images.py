@@ -190,12 +190,15 @@ class ImageMethods(ControlRequests):
             yield request
 
     async def _register_local(self, found: Sequence[api.Image], context: Context) -> None:
-        if not found:
-            return
-        own = self.image_nodes.own_node_id
+        if found:
+            await self._register_images(found, self.image_nodes.own_node_id, context)
+
+    async def _register_images(
+        self, found: Sequence[api.Image], keeper_node_id: str, context: Context
+    ) -> None:
         request = api.RegisterImagesRequest(images=found)
         for image in request.images:
-            image.keeper_node_ids[:] = [own]
+            image.keeper_node_ids[:] = [keeper_node_id]
         await self.RegisterImages(request, context)
 
     async def _prune_images(

@@ -123,23 +123,27 @@ class _Archive:
 def _load_docker(layout: Layout, source: _Archive) -> list[Loaded]:
     loaded: list[Loaded] = []
     for image in source.read_json("manifest.json"):
-        config, config_size = layout.write_blob(source.open(image["Config"]))
         layers: list[Descriptor] = []
         for name in image["Layers"]:
             digest, size = layout.write_blob(source.open(name))
             layers.append({"mediaType": LAYER_TYPE, "digest": digest, "size": size})
-        manifest = {
-            "schemaVersion": 2,
-            "mediaType": MANIFEST_TYPE,
-            "config": {"mediaType": CONFIG_TYPE, "digest": config, "size": config_size},
-            "layers": layers,
-        }
-        content = json.dumps(manifest, sort_keys=True).encode()
-        digest, size = layout.write_blob(io.BytesIO(content))
-        descriptor: Descriptor = {"mediaType": MANIFEST_TYPE, "digest": digest, "size": size}
+        descriptor = write_manifest(layout, source.open(image["Config"]), layers)
         layout.read_image(descriptor)
         loaded.append(Loaded(descriptor, _short_names(image.get("RepoTags") or [])))
     return loaded
+
+
+def write_manifest(layout: Layout, config: BinaryIO, layers: list[Descriptor]) -> Descriptor:
+    """Store an image's configuration and manifest, and return the manifest's descriptor."""
+    config_digest, config_size = layout.write_blob(config)
+    manifest = {
+        "schemaVersion": 2,
+        "mediaType": MANIFEST_TYPE,
+        "config": {"mediaType": CONFIG_TYPE, "digest": config_digest, "size": config_size},
+        "layers": layers,
+    }
+    digest, size = layout.write_blob(io.BytesIO(json.dumps(manifest, sort_keys=True).encode()))
+    return {"mediaType": MANIFEST_TYPE, "digest": digest, "size": size}
 
 
 def _load_oci(layout: Layout, source: _Archive) -> list[Loaded]:

@@ -55,7 +55,13 @@ _READS_MAX = 8
 # Image pieces downloaded within this interval are announced to peers in a single message.
 _BATCH_DELAY_S = 0.02
 _NODES: Final = frozenset({Role.MANAGER, Role.WORKER})
-_CONTAINER_METHODS: Final = ("ReadFiles", "WriteFiles", "ListProcesses")
+_CONTAINER_METHODS: Final = (
+    "ReadFiles",
+    "WriteFiles",
+    "ReadRoot",
+    "CommitContainer",
+    "ListProcesses",
+)
 _ALLOWED: Final = {
     **{f"/swarm.api.v1.ImagePeer/{n}": _NODES for n in ("WatchPieces", "PieceList", "ReadPiece")},
     **{
@@ -97,7 +103,7 @@ class ImageServer:
         self._server = grpc.aio.server(options=_OPTIONS)
         image_pb2_grpc.add_ImagePeerServicer_to_server(_Peer(store, guard), self._server)
         add_TaskNodeServicer_to_server(TaskNode(runtime, guard), self._server)
-        add_ContainerNodeServicer_to_server(ContainerNode(runtime, guard), self._server)
+        add_ContainerNodeServicer_to_server(ContainerNode(runtime, store, guard), self._server)
         volumes = VolumeNode(runtime, guard, volumes_removed)
         add_VolumeNodeServicer_to_server(volumes, self._server)
         if doctor is not None:

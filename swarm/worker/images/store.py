@@ -103,8 +103,14 @@ class ImageStore:
 
         Raise RuntimeRefused if the archive is invalid, or RuntimeFailed for a disk error.
         """
+        return await self.add_images(lambda: load_archive(self.layout, archive), names)
+
+    async def add_images(
+        self, write: Callable[[], list[Loaded]], names: Sequence[str] | None = None
+    ) -> list[api.Image]:
+        """Call `write` in a thread to put images into the layout, and keep them as `load` does."""
         try:
-            images = await self.layout.run_locked(lambda: self._load_archive(archive, names))
+            images = await self.layout.run_locked(lambda: self._add_images(write, names))
         except ImageDamaged as error:
             raise RuntimeRefused(f"cannot load the image: {error}") from None
         except OSError as error:
@@ -112,10 +118,12 @@ class ImageStore:
         self.changed()
         return images
 
-    def _load_archive(self, archive: Path, names: Sequence[str] | None) -> list[api.Image]:
-        """Import all the images in an archive, or none if any of them is invalid."""
+    def _add_images(
+        self, write: Callable[[], list[Loaded]], names: Sequence[str] | None
+    ) -> list[api.Image]:
+        """Keep all the images that `write` stores, or none if any of them is invalid."""
         try:
-            loaded = load_archive(self.layout, archive)
+            loaded = write()
             images = [self._describe_image(one, names) for one in loaded]
         except MALFORMED as error:
             self.layout.remove_unreachable()

@@ -11,11 +11,12 @@ Timestamps are Unix nanoseconds (`*_ns`), and timeouts are seconds (`*_s`).
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from enum import Enum
 from pathlib import Path
-from typing import TYPE_CHECKING, ClassVar, Literal, NamedTuple, Protocol, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol, Self
 
 from swarm import api
 from swarm.worker.runtime.volumes import NoVolumes, Volumes
@@ -358,6 +359,19 @@ class ExecProcess(Stdio, Protocol):
         ...
 
 
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """A container's files without its mounts, as the chunks of a tar archive.
+
+    With `base_digest`, the archive is one layer on top of that image in `RuntimeConfig.layout`.
+    Otherwise it is a whole image, and `image_settings` replaces the `config` object in it.
+    """
+
+    chunks: AsyncIterator[bytes]
+    base_digest: str = ""
+    image_settings: Mapping[str, Any] | None = None
+
+
 class Contents(Protocol):
     """Access to one container's files and process list. Files remain accessible after it exits."""
 
@@ -370,6 +384,17 @@ class Contents(Protocol):
 
     async def write_files(self, path: str, archive: AsyncIterator[bytes]) -> None:
         """Unpack a tar archive into the folder `path`. Raise PathNotFound if it doesn't exist."""
+        ...
+
+    def read_root(self, *, list_changes: bool) -> AsyncGenerator[bytes]:
+        """Yield a tar archive of the container's files, without the contents of its mounts.
+
+        With `list_changes`, yield the JSON of Docker's `GET /containers/{id}/changes` instead.
+        """
+        ...
+
+    def take_snapshot(self, *, pause: bool) -> AbstractAsyncContextManager[Snapshot]:
+        """Open the container's files for a commit. A driver may ignore `pause`."""
         ...
 
     async def list_processes(self, ps_args: str) -> api.ListProcessesResponse:

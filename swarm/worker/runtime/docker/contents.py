@@ -3,24 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
 import aiohttp
-from aiodocker import Docker
+from aiodocker import Docker, DockerError
 
 from swarm import api
 from swarm.model.docker.path_stat import PATH_STAT_HEADER, path_stat_from_header
 from swarm.worker.runtime.docker.errors import engine_errors, raise_for_status
-from swarm.worker.runtime.port import PathNotFound, RuntimeFailed
+from swarm.worker.runtime.port import PathNotFound, RuntimeFailed, Snapshot
 
 _CHUNK_BYTES = 256 << 10
 
 
 @dataclass(frozen=True)
 class DockerContents:
-    """Implements `Contents` with the Docker engine's `archive` and `top` endpoints."""
+    """Implements `Contents` with the Docker engine's endpoints for containers."""
 
     docker: Docker
     container_id: str
@@ -38,6 +38,38 @@ class DockerContents:
     async def write_files(self, path: str, archive: AsyncIterator[bytes]) -> None:
         async with self._request_archive("PUT", path, archive):
             pass
+
+    def read_root(self, *, list_changes: bool) -> AsyncGenerator[bytes]:
+        noun = "changes" if list_changes else "export"
+        return self._download(f"containers/{self.container_id}/{noun}")
+
+    @asynccontextmanager
+    async def take_snapshot(self, *, pause: bool) -> AsyncGenerator[Snapshot]:
+        images = self.docker.images
+        query = {"container": self.container_id, "pause": str(int(pause))}
+        async with engine_errors("commit the container"):
+            shown = await self.docker.containers.container(self.container_id).show()
+            settings = (await images.inspect(shown["Image"]))["Config"]
+            async with self._request_path(
+                "POST", "commit", query, aiohttp.JsonPayload({})
+            ) as response:
+                await raise_for_status(response)
+                image_id = (await response.json())["Id"]
+        try:
+            async with aclosing(self._download(f"images/{image_id}/get")) as chunks:
+                yield Snapshot(chunks, image_settings=settings)
+        finally:
+            with suppress(DockerError, aiohttp.ClientError, OSError):
+                await images.delete(image_id, noprune=True)
+
+    async def _download(self, path: str) -> AsyncGenerator[bytes]:
+        async with (
+            engine_errors("read the container's files"),
+            self._request_path("GET", path, {}) as response,
+        ):
+            await raise_for_status(response)
+            async for data in response.content.iter_chunked(_CHUNK_BYTES):
+                yield data
 
     async def list_processes(self, ps_args: str) -> api.ListProcessesResponse:
         async with (
@@ -67,7 +99,12 @@ class DockerContents:
             yield response
 
     def _request(self, method: str, noun: str, query: dict[str, str], body: object = None) -> Any:
+        return self._request_path(method, f"containers/{self.container_id}/{noun}", query, body)
+
+    def _request_path(
+        self, method: str, path: str, query: dict[str, str], body: object = None
+    ) -> Any:
         docker = self.docker
-        url = f"{docker.docker_host}/{docker.api_version}/containers/{self.container_id}/{noun}"
+        url = f"{docker.docker_host}/{docker.api_version}/{path}"
         forever = aiohttp.ClientTimeout()
         return docker.session.request(method, url, params=query, data=body, timeout=forever)

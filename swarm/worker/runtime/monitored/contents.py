@@ -7,13 +7,13 @@ import json
 import sys
 from asyncio.subprocess import PIPE, Process
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection
-from contextlib import asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any
 
 from swarm import api
 from swarm.worker.runtime.monitored import copier
-from swarm.worker.runtime.port import PathNotFound, RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.port import PathNotFound, RuntimeFailed, RuntimeRefused, Snapshot
 
 _CHUNK_BYTES = 256 << 10
 
@@ -22,12 +22,13 @@ _CHUNK_BYTES = 256 << 10
 class LocalContents:
     """Implements `Contents` by running copier.py and ps(1) on this machine.
 
-    `file_system` describes the container's root and bind mounts, with the keys `root`, `read_only`
-    and `binds` that copier.py documents. If it is empty, paths refer to the host's files.
+    `file_system` describes the container's root and bind mounts, with the keys that copier.py
+    documents. If it is empty, paths refer to the host's files. `image_digest` is empty if unknown.
     """
 
     list_pids: Callable[[], Awaitable[Collection[int]]]
     file_system: dict[str, Any] = field(default_factory=dict[str, Any])
+    image_digest: str = ""
 
     async def read_files(
         self, path: str, *, stat_only: bool
@@ -48,6 +49,26 @@ class LocalContents:
                     process.stdin.write(data)
                     await process.stdin.drain()
             process.stdin.close()
+
+    def read_root(self, *, list_changes: bool) -> AsyncGenerator[bytes]:
+        return self._read_root("diff" if list_changes else "export")
+
+    @asynccontextmanager
+    async def take_snapshot(self, *, pause: bool) -> AsyncGenerator[Snapshot]:
+        # A paused container would fail its health checks, and stay frozen if the agent died.
+        del pause
+        if self.file_system and not self.image_digest:
+            raise RuntimeRefused("An older swarmd created this container. Restart it first.")
+        async with aclosing(self._read_root("layer")) as chunks:
+            yield Snapshot(chunks, self.image_digest)
+
+    async def _read_root(self, action: str) -> AsyncGenerator[bytes]:
+        if not self.file_system:
+            raise RuntimeRefused("This task is a plain process, so it has no files of its own.")
+        async with self._run_copier(action, "/") as process:
+            assert process.stdout is not None
+            while data := await process.stdout.read(_CHUNK_BYTES):
+                yield data
 
     @asynccontextmanager
     async def _run_copier(self, action: str, path: str) -> AsyncGenerator[Process]:

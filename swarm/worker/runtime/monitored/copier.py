@@ -8,7 +8,10 @@ mounted below the source of a bind mount.
 Its one argument is a JSON object with these keys:
 
 - `action`: "stat" prints a line of JSON about `path`. "read" prints an archive after that line.
-  "write" unpacks the archive on stdin into the folder `path`.
+  "write" unpacks the archive on stdin into the folder `path`. The other actions ignore `path`, and
+  don't see the contents of mounts. "export" prints an archive of all files. "diff" prints the
+  differences from the image as Docker's JSON, and "layer" prints them as a layer of an image.
+- `layers`: the folders with the image's unpacked layers, lowest first.
 - `root`, `read_only` and `binds`: the container's root and its [source, target, read_only] bind
   mounts. A source must not contain symbolic links. Without `root`, the copier works on the
   machine's own files.
@@ -24,9 +27,10 @@ import re
 import stat
 import sys
 import tarfile
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO, NamedTuple, cast
 
 EXIT_NOT_FOUND = 3
 EXIT_REFUSED = 4
@@ -37,6 +41,13 @@ _MS_REMOUNT, _MS_BIND, _MS_REC, _MS_PRIVATE = 0x20, 0x1000, 0x4000, 0x40000
 # and mount(2).
 _KEPT_FLAGS = os.ST_RDONLY | os.ST_NOSUID | os.ST_NOEXEC
 
+# Docker's API uses these numbers for the kinds of change.
+_CHANGED, _ADDED, _DELETED = 0, 1, 2
+# The runtime creates these mount points in every container, so they don't count as changes.
+_KERNEL_FOLDERS = ("/dev", "/proc", "/sys")
+# This attribute holds a program's capabilities. Docker keeps no other attribute in a layer.
+_CAPABILITY = "security.capability"
+
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -44,6 +55,9 @@ def main() -> int:
     job: dict[str, Any] = json.loads(sys.argv[1])
     _stop_loading_code()
     try:
+        if job["action"] in ("export", "diff", "layer"):
+            _print_root(job)
+            return 0
         if job.get("root"):
             _enter_container(job["root"], job["binds"], read_only=job["read_only"])
         os.chdir("/")
@@ -51,7 +65,7 @@ def main() -> int:
             _unpack(job["path"])
         else:
             _pack(job["path"], stat_only=job["action"] == "stat")
-    except (OSError, tarfile.TarError, ValueError, EOFError) as error:
+    except (OSError, tarfile.TarError, ValueError, EOFError, RecursionError) as error:
         sys.stderr.write(getattr(error, "strerror", None) or str(error))
         return EXIT_NOT_FOUND if isinstance(error, FileNotFoundError) else EXIT_REFUSED
     return 0
@@ -166,6 +180,115 @@ def _pack(path: str, *, stat_only: bool) -> None:
     if not stat_only:
         with tarfile.open(fileobj=sys.stdout.buffer, mode="w|") as archive:
             archive.add(path, name)
+
+
+class _ImageFile(NamedTuple):
+    status: os.stat_result
+    children: dict[str, _ImageFile]
+
+
+def _print_root(job: dict[str, Any]) -> None:
+    is_export = job["action"] == "export"
+    image: dict[str, _ImageFile] = {}
+    for layer in () if is_export else job["layers"]:
+        _apply_layer(layer, image)
+    _enter_container(job["root"], [], read_only=True)
+    os.chdir("/")
+    # The mount point of a file, such as a secret, is an empty file that the runtime has created.
+    targets = (Path("/", target).resolve() for _, target, _ in job["binds"])
+    hidden = {str(target) for target in targets if target.is_file()}
+    changes = _find_changes("/", image, {*hidden, *(() if is_export else _KERNEL_FOLDERS)})
+    if job["action"] == "diff":
+        json.dump([{"Path": path, "Kind": kind} for path, kind in changes], sys.stdout)
+    else:
+        _pack_changes(changes)
+
+
+def _apply_layer(folder: str, image: dict[str, _ImageFile]) -> None:
+    """Add the files of an unpacked layer to `image`, and remove those that it hides."""
+    if "trusted.overlay.opaque" in os.listxattr(folder):
+        image.clear()
+    for entry in list(os.scandir(folder)):
+        status, lower = entry.stat(follow_symlinks=False), image.pop(entry.name, None)
+        if stat.S_ISDIR(status.st_mode):
+            image[entry.name] = _ImageFile(status, lower.children if lower else {})
+            _apply_layer(entry.path, image[entry.name].children)
+        elif not stat.S_ISCHR(status.st_mode) or status.st_rdev:  # Device 0:0 marks a deletion.
+            image[entry.name] = _ImageFile(status, {})
+
+
+def _find_changes(
+    folder: str, image: dict[str, _ImageFile], hidden: Collection[str]
+) -> Iterator[tuple[str, int]]:
+    """Yield the path and the kind of each change below `folder`, parents first.
+
+    `image` holds the image's files in this folder. The paths in `hidden` never count as added.
+    """
+    try:
+        names = {path.name for path in Path(folder).iterdir()}
+    except (FileNotFoundError, NotADirectoryError):  # The container has just removed the folder.
+        return
+    for name in sorted(names | image.keys()):
+        path, old = f"{folder.rstrip('/')}/{name}", image.get(name)
+        try:
+            status = os.lstat(path)
+        except (FileNotFoundError, NotADirectoryError):
+            yield from [(path, _DELETED)] if old else ()
+            continue
+        if old is None and path in hidden:
+            continue
+        is_folder = stat.S_ISDIR(status.st_mode)
+        below = list(_find_changes(path, old.children if old else {}, hidden)) if is_folder else []
+        has_mount_point = is_folder and any(one.startswith(f"{path}/") for one in hidden)
+        if below or _has_changed(old, status, has_mount_point=has_mount_point):
+            yield path, _CHANGED if old else _ADDED
+            yield from below
+
+
+def _has_changed(old: _ImageFile | None, new: os.stat_result, *, has_mount_point: bool) -> bool:
+    """Compare a file with the image's. A folder doesn't change by getting a mount point."""
+    if old is None:
+        return not has_mount_point
+    fields = ["st_mode", "st_uid", "st_gid"]
+    if not has_mount_point:
+        fields += ["st_size", "st_mtime_ns", "st_ctime_ns"]
+    return any(getattr(old.status, field) != getattr(new, field) for field in fields)
+
+
+def _pack_changes(changes: Iterable[tuple[str, int]]) -> None:
+    with tarfile.open(fileobj=sys.stdout.buffer, mode="w|") as archive:
+        for path, kind in changes:
+            if kind == _DELETED:
+                folder, _, name = path.rpartition("/")
+                archive.addfile(tarfile.TarInfo(f"{folder}/.wh.{name}".lstrip("/")))
+            else:
+                with suppress(FileNotFoundError):  # The container has just removed the file.
+                    _pack_file(archive, path)
+
+
+def _pack_file(archive: tarfile.TarFile, path: str) -> None:
+    member = cast("tarfile.TarInfo | None", archive.gettarinfo(path))
+    if member is None:  # An archive can't hold a socket.
+        return
+    member.mtime = int(member.mtime)
+    if not member.isreg():
+        archive.addfile(member)
+        return
+    # O_NONBLOCK keeps us from waiting forever if the container has swapped in a FIFO.
+    with os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
+        with suppress(OSError):
+            value = os.getxattr(file.fileno(), _CAPABILITY).decode(errors="surrogateescape")
+            member.pax_headers = {f"SCHILY.xattr.{_CAPABILITY}": value}
+        archive.addfile(member, _PaddedFile(file))
+
+
+class _PaddedFile(NamedTuple):
+    """Reads zeros past the end of a file, because a running container may shorten it."""
+
+    file: BinaryIO
+
+    def read(self, size: int, /) -> bytes:
+        return (self.file.read(size) or b"").ljust(size, b"\0")
 
 
 def _unpack(folder: str) -> None:

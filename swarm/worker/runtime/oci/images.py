@@ -129,12 +129,15 @@ class OciImages:
         """
         paths: list[Path] = []
         for blob, diff_id in zip(image.layers, image.diff_ids, strict=True):
-            path = self._layers / layer_name(diff_id)
+            path = self.layer_path(layer_name(diff_id))
             async with self._unpacking.setdefault(diff_id, asyncio.Lock()):
                 if not await asyncio.to_thread(self._is_intact, path):
                     await self._unpack_layer(blob, diff_id, path)
             paths.append(path)
         return paths
+
+    def layer_path(self, name: str) -> Path:
+        return self._layers / name
 
     def _is_intact(self, layer: Path) -> bool:
         """Return True if the layer is unpacked and can be trusted.

@@ -156,7 +156,7 @@ class OciRuntime(MonitoredRuntime):
             stored = await self._get_image(run.container.image)
             image: dict[str, Any] = stored.config.get("config") or {}
             run = run.with_mounts(container_mounts(run, image))
-            record = _run_record(run, image)
+            record = _run_record(run, image) | {"image": stored.digest}
             bundle.check_supported(run, image)
             try:
                 layers = await self._images.unpack_layers(stored)
@@ -324,10 +324,11 @@ class OciRuntime(MonitoredRuntime):
 
     async def contents(self, task_id: str) -> Contents:
         task = self.task_dir(task_id)
-        if task.read_run() is None:
+        if (run := task.read_run()) is None:
             raise RuntimeFailed(f"Task {task_id} has no container on this node.")
         file_system = await asyncio.to_thread(bundle.read_file_system, task.path)
-        return LocalContents(partial(self._list_pids, task_id), file_system)
+        file_system["layers"] = [str(self._images.layer_path(name)) for name in run["layers"]]
+        return LocalContents(partial(self._list_pids, task_id), file_system, run.get("image", ""))
 
     async def _list_pids(self, task_id: str) -> list[int]:
         self.running_process(task_id)
