@@ -12,6 +12,7 @@ from swarm.compose.tree import Scalar, at_path
 from swarm.model import defaults
 from swarm.model.docker import enum_names
 from swarm.model.docker.restart import parse_restart
+from swarm.model.modes import drop_inapplicable_settings
 from swarm.model.units import parse_bytes, parse_cpus
 
 _DEPLOY_PATH_BY_LEGACY_KEY: dict[str, tuple[str, ...]] = {
@@ -61,6 +62,7 @@ def apply_deploy(spec: api.ServiceSpec, fields: Fields) -> None:
     _apply_resources(spec.task, deploy.section("resources"))
     _apply_restart_policy(spec.task.restart, deploy.section("restart_policy"))
     _apply_placement(spec.task, deploy.section("placement"))
+    drop_inapplicable_settings(spec)
 
 
 def _check_legacy_keys(fields: Fields) -> None:

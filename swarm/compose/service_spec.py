@@ -23,6 +23,7 @@ from swarm.compose.project import Note, Project
 from swarm.compose.secrets_configs import apply_files
 from swarm.compose.traefik import recommend_lbswarm
 from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text, at_path
+from swarm.model.defaults import LOG_DRIVER
 from swarm.model.stacks import CONTAINER_NAME_LABEL, IMAGE_LABEL, STACK_LABEL
 
 # Maps ignored Compose keys to the explanation shown in their warning.
@@ -244,7 +245,7 @@ def _apply_log_driver(task: api.TaskSpec, fields: Fields) -> None:
         return
     driver, options = logging.text("driver"), logging.text_map("options")
     if driver or options:
-        task.log_driver.CopyFrom(api.LogDriver(name=driver or "json-file", options=options))
+        task.log_driver.CopyFrom(api.LogDriver(name=driver or LOG_DRIVER, options=options))
 
 
 def _apply_dependencies(

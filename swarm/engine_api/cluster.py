@@ -14,23 +14,26 @@ from swarm.model.docker.cluster import (
 )
 from swarm.model.docker.json_values import Json, get_object, get_text
 from swarm.model.docker.preserve_fields import preserve_cluster_fields
+from swarm.model.messages import copy_with
 
 
 def _init_swarm(request: Request) -> str:
     client, init = request.client, init_request_from_json(request.body)
     spec = codec.from_json(api.ClusterSpec, get_object(request.body, "Spec") or {})
+    spec.auto_lock = init.auto_lock
     if client.daemon.info().state == api.LOCAL_NODE_STATE_INACTIVE:
         init.force_new_cluster = False  # Docker ignores it if there is no cluster to recover.
     node_id = client.daemon.init(init).node_id
 
-    def add_other_settings() -> None:
+    def apply_spec() -> None:
+        # InitRequest lacks some of the settings, and a recovered cluster keeps its old ones.
         cluster = client.cluster.get().cluster
-        cluster.spec.annotations.labels.update(spec.annotations.labels)
-        cluster.spec.slow_follower_entries = spec.slow_follower_entries
-        client.cluster.update(cluster.meta.version, cluster.spec)
+        merged = copy_with(cluster.spec)
+        merged.MergeFrom(spec)
+        if merged != cluster.spec:
+            client.cluster.update(cluster.meta.version, merged)
 
-    if spec.annotations.labels or spec.slow_follower_entries:
-        retry_on_conflict(add_other_settings)
+    retry_on_conflict(apply_spec)
     client.daemon.await_ready(node_id)
     return node_id
 

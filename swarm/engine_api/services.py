@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from swarm import api
 from swarm.cli.output.names import random_name
 from swarm.cli.service.list import FILTERS, matches_filters
 from swarm.cli.service.resolve import fall_back, is_pinned_to, needs_digest
-from swarm.client import Client
+from swarm.client import Client, NotFoundError
 from swarm.engine_api.protocol import Request, Response, Route
 from swarm.engine_api.registries import LOGIN_HEADER
 from swarm.model.containers import is_container
@@ -14,6 +16,8 @@ from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.preserve_fields import preserve_service_fields
 from swarm.model.docker.service import service_spec_from_json, service_to_json
 from swarm.model.docker.service_defaults import find_explicit_defaults, hide_defaults
+from swarm.model.modes import drop_inapplicable_settings
+from swarm.model.reference import short_name
 from swarm.model.stacks import DEFAULT_NETWORK, stack_of
 
 
@@ -44,6 +48,7 @@ def _create_service(request: Request) -> Response:
     spec = _parse_spec(request.body)
     # Docker's client expects the daemon to generate a name if none is given.
     spec.annotations.name = spec.annotations.name or random_name()
+    _pin_as_written(request.client, spec.task.container)
     answer = request.client.services.create(
         spec, registry_auth=request.headers.get(LOGIN_HEADER, "")
     )
@@ -67,6 +72,7 @@ def _update_service(request: Request) -> Json:
     else:
         message.spec.CopyFrom(updated_spec(request.body, current.spec))
     warnings = _keep_digest_if_unreachable(request.client, message, current.spec)
+    _pin_as_written(request.client, message.spec.task.container)
     warnings += request.client.services.update(message).warnings
     return {"Warnings": warnings or None}
 
@@ -90,6 +96,17 @@ def _keep_digest_if_unreachable(
     return [fall_back(update.spec, current, found)]
 
 
+def _pin_as_written(client: Client, container: api.ContainerSpec) -> None:
+    """Add the digest of an image that is stored in the cluster, and keep the name's spelling.
+
+    Managers would turn "app" into "app:latest" when they add the digest. Ansible compares the name
+    with the one that it sent, so it would update the service at every run.
+    """
+    if needs_digest(container.image) and (name := short_name(container.image)) != container.image:
+        with suppress(NotFoundError):
+            container.image += f"@{client.images.get(name).image.id}"
+
+
 def updated_spec(body: Json, current: api.ServiceSpec) -> api.ServiceSpec:
     """Build a service's new spec from an update request.
 
@@ -102,6 +119,7 @@ def updated_spec(body: Json, current: api.ServiceSpec) -> api.ServiceSpec:
 
 def _parse_spec(body: Json) -> api.ServiceSpec:
     spec = service_spec_from_json(body)
+    drop_inapplicable_settings(spec)
     spec.explicit_defaults.extend(find_explicit_defaults(body, spec))
     # `docker stack deploy` adds a default network even if the Compose file declares none. Mark it
     # as implicit, so that the stack can still run on nodes without overlay network support.

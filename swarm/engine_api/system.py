@@ -11,6 +11,7 @@ from swarm.cli.cluster.system import system_info
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.engine_api.protocol import Request, Route
 from swarm.model.architectures import go_architecture
+from swarm.model.defaults import LOG_DRIVER
 from swarm.model.docker.cluster import info_to_json
 from swarm.model.docker.json_values import Json, rfc3339_nano
 from swarm.model.docker.versions import API_VERSION, MIN_API_VERSION, PLATFORM_NAME, engine_version
@@ -43,7 +44,7 @@ def _get_info(request: Request) -> Json:
         "ExperimentalBuild": False,
         "SystemTime": rfc3339_nano(time.time_ns()),
         "Driver": "",
-        "LoggingDriver": "json-file",
+        "LoggingDriver": LOG_DRIVER,
         "CgroupDriver": "cgroupfs",
         "Runtimes": {shown["DefaultRuntime"]: {}},
         "OperatingSystem": PLATFORM_NAME,

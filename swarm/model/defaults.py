@@ -16,6 +16,7 @@ UPDATE_MONITOR_NS = 5 * NS_PER_SECOND
 UPDATE_PARALLELISM = 1
 FILE_MODE = 0o444  # By default, secrets and configs are world-readable inside the container.
 TMPFS_MODE = 0o1777
+LOG_DRIVER = "json-file"
 
 
 def with_defaults(spec: api.ServiceSpec) -> api.ServiceSpec:

@@ -5,6 +5,8 @@ import posixpath
 from swarm import api
 
 SECRETS_FOLDER = "/run/secrets"
+# As in Docker, only these bits of a file's mode have an effect.
+FILE_PERMISSIONS = 0o777
 CONFIGS_FOLDER = "/"
 
 

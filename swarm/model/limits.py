@@ -124,6 +124,8 @@ NOTICE_PERIOD_S = 600.0
 
 # Integers up to this size are exact in JSON, and the sum of 1,000 of them still fits in an int64.
 NUMBER_MAX = 2**53
+# Ansible forces an update with a timestamp of 17 digits. This leaves room to count up from it.
+FORCE_UPDATE_MAX = 2**62
 PORT_MAX = 65_535
 
 

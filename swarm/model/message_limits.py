@@ -8,7 +8,14 @@ from typing import Any
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 
-from swarm.model.limits import DURATION_NS_MAX, NUMBER_MAX, PORT_MAX, TIME_NS_MAX, FieldLimits
+from swarm.model.limits import (
+    DURATION_NS_MAX,
+    FORCE_UPDATE_MAX,
+    NUMBER_MAX,
+    PORT_MAX,
+    TIME_NS_MAX,
+    FieldLimits,
+)
 from swarm.model.messages import copy_with
 from swarm.model.units import format_duration
 
@@ -168,6 +175,8 @@ def _fit_number_of(field: FieldDescriptor, limits: FieldLimits) -> _Fit | None:
         most = TIME_NS_MAX
     elif name.endswith("_ns"):
         most, shown = DURATION_NS_MAX, format_duration
+    elif name == "force_update":
+        most = FORCE_UPDATE_MAX
     return functools.partial(_fit_number, 0 if limits.strict_numbers else -most, most, shown)
 
 

@@ -26,3 +26,14 @@ def desired_tasks(spec: api.ServiceSpec, wanted: int) -> int:
 def is_per_node(spec: api.ServiceSpec) -> bool:
     """Return True if the service runs one task on every eligible node."""
     return spec.WhichOneof("mode") in ("global_service", "global_job")
+
+
+def drop_inapplicable_settings(spec: api.ServiceSpec) -> None:
+    """Remove the settings that managers refuse, but that Docker accepts in a stack and ignores."""
+    if is_per_node(spec) and spec.task.placement.max_replicas_per_node:
+        spec.task.placement.max_replicas_per_node = 0
+    if is_job(spec):
+        spec.ClearField("rollback")
+    elif spec.rollback.failure_action == api.UPDATE_FAILURE_ACTION_ROLLBACK:
+        # Docker never rolls a rollback back. It pauses instead.
+        spec.rollback.failure_action = api.UPDATE_FAILURE_ACTION_PAUSE

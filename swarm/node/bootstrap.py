@@ -32,6 +32,7 @@ from swarm.security import certificates
 from swarm.security.key_lock import generate_unlock_key
 from swarm.security.node_keys import NodeBundle, NodeKeys
 from swarm.security.tokens import generate_token
+from swarm.version import VERSION
 
 log = logging.getLogger(__name__)
 
@@ -270,7 +271,9 @@ def describe_node(config: NodeConfig) -> api.NodeDescription:
             or os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
             generic=parse_generic_resources(config.node_generic_resource),
         ),
-        engine=api.EngineDescription(labels=config.labels, allowed=config.allow),
+        engine=api.EngineDescription(
+            engine_version=VERSION, labels=config.labels, allowed=config.allow
+        ),
     )
     if excess := clamp_message(description, FROM_NODE):
         log.warning("Managers don't accept all that this node reports about itself: %s", excess)

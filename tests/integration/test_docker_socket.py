@@ -11,6 +11,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 from stat import S_IMODE
+from typing import Any
 from urllib.parse import quote
 
 import pytest
@@ -84,6 +85,22 @@ def test_docker_creates_joins_and_leaves_a_cluster(daemons: Daemons) -> None:
     assert call(manager, "POST", "/swarm/leave")[0] == 503
     assert worker.do("swarm", "leave") == "Node left the swarm."
     assert swarm_header(worker) == "inactive"
+
+
+def test_init_and_recovery_store_the_spec_that_was_sent(daemons: Daemons) -> None:
+    manager = DockerCli(daemons.new("m1").start().docker_socket)
+
+    def init(**body: object) -> dict[str, Any]:
+        with manager.get("/swarm/init", "POST", json.dumps(body)) as created:
+            assert created.status == 200
+        with manager.get("/swarm") as cluster:
+            return json.load(cluster)["Spec"]
+
+    raft = {"SnapshotInterval": 99, "KeepOldSnapshots": 1, "ElectionTick": 20, "HeartbeatTick": 2}
+    assert init(Spec={"Raft": raft})["Raft"] == raft
+    recovered = init(ForceNewCluster=True, AutoLockManagers=True)
+    assert recovered["Raft"] == raft
+    assert recovered["EncryptionConfig"] == {"AutoLockManagers": True}
 
 
 @pytest.mark.long

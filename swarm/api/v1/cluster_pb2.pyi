@@ -33,6 +33,8 @@ class ClusterSpec(_message.Message):
     MAX_SNAPSHOTS_FIELD_NUMBER: _builtins.int
     AUTO_LOCK_FIELD_NUMBER: _builtins.int
     SLOW_FOLLOWER_ENTRIES_FIELD_NUMBER: _builtins.int
+    ELECTION_TICK_FIELD_NUMBER: _builtins.int
+    HEARTBEAT_TICK_FIELD_NUMBER: _builtins.int
     task_history_limit: _builtins.int
     """The number of tasks kept per slot, including the current task. Negative keeps all. Default: 5."""
     heartbeat_period_ns: _builtins.int
@@ -47,6 +49,11 @@ class ClusterSpec(_message.Message):
     """If set, managers encrypt their keys on disk and need the unlock key to start."""
     slow_follower_entries: _builtins.int
     """The log entries that a manager keeps behind a snapshot for slow followers, 500 unless set."""
+    election_tick: _builtins.int
+    """The ticks are only stored, so that Docker's clients read back what they have set. Each manager
+    takes its timing from swarmd's settings.
+    """
+    heartbeat_tick: _builtins.int
     @_builtins.property
     def annotations(self) -> _types_pb2.Annotations: ...
     def __init__(
@@ -60,10 +67,12 @@ class ClusterSpec(_message.Message):
         max_snapshots: _builtins.int = ...,
         auto_lock: _builtins.bool = ...,
         slow_follower_entries: _builtins.int = ...,
+        election_tick: _builtins.int = ...,
+        heartbeat_tick: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations", "auto_lock", b"auto_lock", "certificate_expiry_ns", b"certificate_expiry_ns", "heartbeat_period_ns", b"heartbeat_period_ns", "max_snapshots", b"max_snapshots", "slow_follower_entries", b"slow_follower_entries", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations", "auto_lock", b"auto_lock", "certificate_expiry_ns", b"certificate_expiry_ns", "election_tick", b"election_tick", "heartbeat_period_ns", b"heartbeat_period_ns", "heartbeat_tick", b"heartbeat_tick", "max_snapshots", b"max_snapshots", "slow_follower_entries", b"slow_follower_entries", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -83,6 +83,26 @@ class NetworkSpec(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class IpamOptionsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     ANNOTATIONS_FIELD_NUMBER: _builtins.int
     SUBNET_FIELD_NUMBER: _builtins.int
     GATEWAY_FIELD_NUMBER: _builtins.int
@@ -95,6 +115,7 @@ class NetworkSpec(_message.Message):
     IP_RANGE_FIELD_NUMBER: _builtins.int
     AUX_ADDRESSES_FIELD_NUMBER: _builtins.int
     LOCAL_SCOPE_FIELD_NUMBER: _builtins.int
+    IPAM_OPTIONS_FIELD_NUMBER: _builtins.int
     subnet: _builtins.str
     """An IPv4 subnet such as "10.0.1.0/24". If empty, one is taken from the cluster's address pool."""
     gateway: _builtins.str
@@ -127,6 +148,10 @@ class NetworkSpec(_message.Message):
     def aux_addresses(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """Maps a name to an address of the subnet that no service or task gets."""
 
+    @_builtins.property
+    def ipam_options(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """The options of Docker's IPAM driver. They have no effect, and are only shown."""
+
     def __init__(
         self,
         *,
@@ -142,10 +167,11 @@ class NetworkSpec(_message.Message):
         ip_range: _builtins.str = ...,
         aux_addresses: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         local_scope: _builtins.bool = ...,
+        ipam_options: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations", "attachable", b"attachable", "aux_addresses", b"aux_addresses", "bridge", b"bridge", "encrypted", b"encrypted", "gateway", b"gateway", "ingress", b"ingress", "internal", b"internal", "ip_range", b"ip_range", "local_scope", b"local_scope", "options", b"options", "subnet", b"subnet"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations", "attachable", b"attachable", "aux_addresses", b"aux_addresses", "bridge", b"bridge", "encrypted", b"encrypted", "gateway", b"gateway", "ingress", b"ingress", "internal", b"internal", "ip_range", b"ip_range", "ipam_options", b"ipam_options", "local_scope", b"local_scope", "options", b"options", "subnet", b"subnet"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -103,12 +103,15 @@ class ContainerStatus(_message.Message):
     EXIT_CODE_FIELD_NUMBER: _builtins.int
     HEALTH_FIELD_NUMBER: _builtins.int
     IMAGE_COMMAND_FIELD_NUMBER: _builtins.int
+    LOCAL_ADDRESS_FIELD_NUMBER: _builtins.int
     container_id: _builtins.str
     pid: _builtins.int
     exit_code: _builtins.int
     """Set once the container has ended."""
     health: _builtins.str
     """"starting", "healthy" or "unhealthy". Empty if the container has no health check."""
+    local_address: _builtins.str
+    """The container's IP address on its node's private subnet, if the task is on no network."""
     @_builtins.property
     def image_command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The start of the command line, if the image has given it. The spec's `args` follow."""
@@ -121,10 +124,11 @@ class ContainerStatus(_message.Message):
         exit_code: _builtins.int | None = ...,
         health: _builtins.str = ...,
         image_command: _abc.Iterable[_builtins.str] | None = ...,
+        local_address: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "container_id", b"container_id", "exit_code", b"exit_code", "health", b"health", "image_command", b"image_command", "pid", b"pid"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "container_id", b"container_id", "exit_code", b"exit_code", "health", b"health", "image_command", b"image_command", "local_address", b"local_address", "pid", b"pid"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015

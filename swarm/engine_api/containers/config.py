@@ -9,6 +9,7 @@ from pathlib import PurePosixPath
 from swarm import api
 from swarm.cli.service.mount_flag import parse_tmpfs, parse_volume
 from swarm.model.containers import REMOVE_AFTER_NS, new_container_spec
+from swarm.model.defaults import LOG_DRIVER
 from swarm.model.docker import json_values as values
 from swarm.model.docker.codec import from_json
 from swarm.model.docker.container import CONFIG_KEYS, HOST_CONFIG_KEYS
@@ -321,7 +322,7 @@ def _set_policies(spec: api.ServiceSpec, host: Json) -> None:
     log = values.get_object(host, "LogConfig") or {}
     name, options = values.get_text(log, "Type"), values.get_map(log, "Config")
     if name or options:
-        spec.task.log_driver.CopyFrom(api.LogDriver(name=name or "json-file", options=options))
+        spec.task.log_driver.CopyFrom(api.LogDriver(name=name or LOG_DRIVER, options=options))
 
 
 def _endpoints_of(body: Json, host: Json) -> dict[str, Json]:

@@ -6,10 +6,11 @@ from collections.abc import Iterable, Mapping
 
 from swarm import api
 from swarm.model.containers import Container
+from swarm.model.defaults import LOG_DRIVER
 from swarm.model.docker.codec import to_json
 from swarm.model.docker.enum_names import MOUNT_TYPE, PROTOCOL
 from swarm.model.docker.json_values import Json, map_to_json, rfc3339_nano
-from swarm.model.docker.network import endpoints_to_json
+from swarm.model.docker.network import BRIDGE, endpoints_to_json
 from swarm.model.docker.original_settings import restore_original_settings
 from swarm.model.networks import predefined_network_of
 from swarm.model.security_options import format_security_options
@@ -54,7 +55,7 @@ def container_to_json(container: Container, image: Json | None = None) -> Json:
     path, *arguments = [*(config["Entrypoint"] or ()), *(config["Cmd"] or ())] or [""]
     if not image:
         path, *arguments = container.command or [""]
-    ports = _port_bindings(container.ports)
+    ports, networks = _port_bindings(container.ports), _networks_to_json(container)
     shown: Json = {
         "Id": container.id,
         "Created": rfc3339_nano(container.service.meta.created_at_ns),
@@ -71,7 +72,8 @@ def container_to_json(container: Container, image: Json | None = None) -> Json:
         "NetworkSettings": {
             "Ports": dict.fromkeys(config["ExposedPorts"] if container.state == "running" else ())
             | ports,
-            "Networks": _networks_to_json(container),
+            "IPAddress": networks[BRIDGE]["IPAddress"] if BRIDGE in networks else "",
+            "Networks": networks,
         },
     }
     restore_original_settings(shown, container.spec)
@@ -180,7 +182,7 @@ def _host_config_to_json(service: api.ServiceSpec) -> Json:
         "RestartPolicy": _restart_to_json(task.restart),
         "AutoRemove": service.HasField("remove_after_ns"),
         "LogConfig": {
-            "Type": task.log_driver.name or "json-file",
+            "Type": task.log_driver.name or LOG_DRIVER,
             "Config": map_to_json(task.log_driver.options),
         },
         "Dns": list(spec.dns.nameservers),

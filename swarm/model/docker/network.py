@@ -75,6 +75,7 @@ def network_spec_from_json(source: Json) -> api.NetworkSpec:
         ingress=get_bool(source, "Ingress"),
         encrypted=ENCRYPTED_OPTION in options,
         options=options,
+        ipam_options=get_map(ipam, "Options"),
         bridge=is_bridge,
         local_scope=is_bridge and scope != "swarm",
     )
@@ -85,6 +86,7 @@ def network_to_json(network: api.Network, containers: Iterable[Container] = ()) 
     spec = network.spec
     subnets = [_subnet_to_json(network)] if network.subnet else []
     implied_options = {ENCRYPTED_OPTION: ""} if spec.encrypted else {}
+    ipam_options = map_to_json(spec.ipam_options) or None
     return {
         "Name": spec.annotations.name,
         "Id": network.id,
@@ -93,7 +95,7 @@ def network_to_json(network: api.Network, containers: Iterable[Container] = ()) 
         "Driver": driver_of(network),
         "EnableIPv4": True,
         "EnableIPv6": False,
-        "IPAM": {"Driver": "default", "Options": None, "Config": subnets},
+        "IPAM": {"Driver": "default", "Options": ipam_options, "Config": subnets},
         "Internal": spec.internal,
         "Attachable": spec.attachable,
         "Ingress": spec.ingress,
@@ -190,6 +192,9 @@ def endpoints_to_json(view: api.TaskView) -> Json:
     for address in () if is_terminal(view.task) else view.task.addresses:
         reference = _find_reference(view, address)
         shown[reference.network_name] = _endpoint_to_json(reference, address.address)
+    if not is_terminal(view.task) and (local_address := view.task.status.container.local_address):
+        # Docker puts a container without networks on its default bridge, and tools look there.
+        shown[BRIDGE] = _endpoint_to_json(api.NetworkReference(), local_address)
     return shown
 
 

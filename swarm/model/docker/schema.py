@@ -148,6 +148,8 @@ LAYOUTS: Mapping[type[Message], tuple[str | Field | Constant, ...]] = {
         Field("snapshot_interval", "Raft.SnapshotInterval", always=True),
         Field("max_snapshots", "Raft.KeepOldSnapshots", always=True),
         Field("slow_follower_entries", "Raft.LogEntriesForSlowFollowers"),
+        Field("election_tick", "Raft.ElectionTick"),
+        Field("heartbeat_tick", "Raft.HeartbeatTick"),
         Field("heartbeat_period_ns", "Dispatcher.HeartbeatPeriod", always=True),
         Field("certificate_expiry_ns", "CAConfig.NodeCertExpiry", always=True),
         Field("auto_lock", "EncryptionConfig.AutoLockManagers", always=True),

@@ -109,6 +109,8 @@ def service_spec_from_json(source: Json) -> api.ServiceSpec:
     if not spec.task.container.privileges.ByteSize():
         # Docker's CLI always sends this object. An empty one must not count as a change.
         spec.task.container.ClearField("privileges")
+    if spec.task.log_driver.options and not spec.task.log_driver.name:
+        spec.task.log_driver.name = defaults.LOG_DRIVER
     if not spec.task.networks:
         # Clients older than API 1.44 may send the networks outside the task template.
         spec.task.networks.extend(

@@ -612,6 +612,8 @@ class TaskStateMachine:
         if self._started is not None and self.spec is not None:
             own = self.spec.task.container
             status.container.image_command[:] = image_command(self._started.command, own)
+            if not self.task.addresses:
+                status.container.local_address = self._started.address
         return status
 
     def _put_status(self, status: api.TaskStatus) -> None:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from swarm.model.file_target import FILE_PERMISSIONS
 from swarm.worker.runtime.mounts import file_system_type
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused, TaskFile
 
@@ -129,7 +130,7 @@ def _write_file(path: Path, file: TaskFile) -> None:
             left = left[os.write(descriptor, left) :]
         if os.geteuid() == 0:
             os.fchown(descriptor, file.uid, file.gid)
-        os.fchmod(descriptor, file.mode)
+        os.fchmod(descriptor, file.mode & FILE_PERMISSIONS)
     finally:
         os.close(descriptor)
 

@@ -13,6 +13,7 @@ from swarm.client.endpoints import parse_endpoints
 from swarm.engine_api.protocol import Request
 from swarm.engine_api.services import updated_spec
 from swarm.engine_api.tasks import task_for_clients
+from swarm.manager.core.validate import service_spec
 from swarm.model.containers import container_id_of
 from swarm.model.docker.json_values import ApiError
 from swarm.model.stacks import STACK_LABEL
@@ -28,6 +29,15 @@ def test_only_default_network_of_stack_is_implicit(target: str, implicit: bool) 
     body = {"Labels": {STACK_LABEL: "shop"}, "TaskTemplate": {"Networks": networks}}
     expected = api.NetworkReference(network_id=target, aliases=["api"], implicit=implicit)
     assert list(updated_spec(body, current).task.networks) == [expected]
+
+
+def test_settings_that_docker_ignores_are_not_refused() -> None:
+    task = {"ContainerSpec": {"Image": "app"}, "Placement": {"MaxReplicas": 1}}
+    body = {"Name": "web", "TaskTemplate": task, "RollbackConfig": {"FailureAction": "rollback"}}
+    for mode in ("Global", "GlobalJob", "Replicated"):
+        spec = updated_spec(body | {"Mode": {mode: {}}}, api.ServiceSpec())
+        service_spec.check(spec)
+        assert spec.task.placement.max_replicas_per_node == (mode == "Replicated")
 
 
 def test_a_task_names_the_container_that_clients_find() -> None:

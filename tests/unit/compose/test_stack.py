@@ -119,6 +119,12 @@ def test_all_of_deploy(files):
     assert resources.reservations.generic[0].count == 2
 
 
+def test_global_service_ignores_its_limit_per_node(files):
+    deploy = "{mode: global, placement: {max_replicas_per_node: 1}}"
+    spec = files.spec(f"services: {{web: {{image: nginx, deploy: {deploy}}}}}")
+    assert not spec.task.placement.max_replicas_per_node
+
+
 def test_a_container_in_full(files):
     container = files.spec(
         """\

@@ -40,12 +40,13 @@ def test_long_text_is_cut_and_named() -> None:
 def test_numbers_that_would_overflow_are_clamped() -> None:
     request = api.CreateServiceRequest()
     request.spec.task.restart.delay_ns = 2_200_000 * 3600 * 10**9
-    request.spec.task.force_update = 2**64 - 1
+    request.spec.task.force_update = request.spec.replicated.replicas = 2**64 - 1
     request.spec.update.max_failure_ratio = math.nan
     said = clamp_message(request, FROM_USER)
     assert said == "spec.task.restart.delay_ns: 2200000h0m0s is too large (at most 876000h0m0s)"
     assert request.spec.task.restart.delay_ns == DURATION_NS_MAX
-    assert request.spec.task.force_update == 2**53
+    assert request.spec.task.force_update == 2**62
+    assert request.spec.replicated.replicas == 2**53
     assert request.spec.update.max_failure_ratio == 0
 
 

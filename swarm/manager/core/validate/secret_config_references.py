@@ -4,16 +4,15 @@ Source: swarmkit manager/controlapi/service.go (validateSecretRefsSpec, checkSec
 """
 
 import posixpath
+from collections.abc import Iterator
 
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.validate.stack_versions import newest
 from swarm.model import defaults
-from swarm.model.file_target import SECRETS_FOLDER, target_path
+from swarm.model.file_target import FILE_PERMISSIONS, SECRETS_FOLDER, target_path
 from swarm.model.stacks import STACK_LABEL
-
-_MODE_MAX = 0o777
 
 
 def resolve(view: View, container: api.ContainerSpec) -> None:
@@ -59,15 +58,10 @@ def check_exist(view: View, service: api.Service, revision: int, earlier: api.Se
 
 
 def check(container: api.ContainerSpec) -> None:
-    """Raise InvalidRequest for invalid file modes or targets. Call `resolve` first."""
+    """Raise InvalidRequest for invalid file targets. Call `resolve` first."""
     taken: dict[str, str] = {}
     for reference in (*container.secrets, *container.configs):
         noun, _, _, name = _describe_reference(reference)
-        if reference.file.mode > _MODE_MAX:
-            raise InvalidRequest(
-                f"{noun} {name}: mode {reference.file.mode:o} is invalid: it is at most "
-                f"{_MODE_MAX:o}"
-            )
         target = target_path(reference)
         if "\0" in target or target in ("/", SECRETS_FOLDER):
             raise InvalidRequest(
@@ -83,6 +77,17 @@ def check(container: api.ContainerSpec) -> None:
         if (path := posixpath.normpath(mount.target)) in taken:
             raise InvalidRequest(
                 f"duplicate mount point: {taken[path]} is already mounted at {path}"
+            )
+
+
+def warnings_about(container: api.ContainerSpec) -> Iterator[str]:
+    """Yield a warning for each file mode that was probably written in decimal, such as 600."""
+    for reference in (*container.secrets, *container.configs):
+        noun, _, _, name = _describe_reference(reference)
+        if (mode := reference.file.mode) > FILE_PERMISSIONS:
+            yield (
+                f"The {noun} {name} gets the mode 0{mode & FILE_PERMISSIONS:o}, because "
+                f"0{mode:o} is too large. Write modes in octal, such as 0600."
             )
 
 

@@ -56,7 +56,8 @@ def warnings_about(spec: api.ServiceSpec) -> list[str]:
         for preference in spec.task.placement.preferences
         if not label_key(preference.spread_descriptor)
     ]
-    return ignored + _restart_warnings(spec.task.restart)
+    modes = secret_config_references.warnings_about(spec.task.container)
+    return [*ignored, *modes, *_restart_warnings(spec.task.restart)]
 
 
 def _restart_warnings(policy: api.RestartPolicy) -> list[str]:

@@ -319,3 +319,8 @@ def test_unsupported_key_is_rejected_in_any_case() -> None:
 def test_number_too_large_for_its_field_is_rejected() -> None:
     with pytest.raises(ApiError, match="TargetPort is out of range"):
         service_spec_from_json({"EndpointSpec": {"Ports": [{"TargetPort": 2**32}]}})
+
+
+def test_log_options_without_a_driver_apply_to_the_default() -> None:
+    spec = service_spec_from_json({"TaskTemplate": {"LogDriver": {"Options": {"max-size": "1m"}}}})
+    assert spec.task.log_driver == api.LogDriver(name="json-file", options={"max-size": "1m"})

@@ -212,7 +212,7 @@ class World:
             assert container.starts == 1, "started twice"
         endpoints = {Port(80): Endpoint("127.0.0.1", 40000)}
         return events.TaskStarted(
-            task_id, Started(f"c-{task_id}", 4711, self.now_ns, "", endpoints)
+            task_id, Started(f"c-{task_id}", 4711, self.now_ns, "10.213.0.2", endpoints)
         )
 
     def _do_Wait(self, effect: effects.Wait) -> events.Event | None:

@@ -104,6 +104,14 @@ def test_task_is_created_only_after_its_facts(node: World) -> None:
     assert run.container.dns.nameservers == [DNS_ADDRESS]
 
 
+def test_only_task_without_networks_reports_a_local_address(node: World) -> None:
+    node.assign("t2")
+    node.pass_time(1)
+    assert node.status("t1").state == api.TASK_STATE_RUNNING
+    assert not node.status("t1").container.local_address
+    assert node.status("t2").container.local_address == "10.213.0.2"
+
+
 def test_task_waits_for_the_services_on_its_network(node: World) -> None:
     spec = api.ServiceSpec()
     spec.task.networks.add(network_id="n1")

@@ -11,7 +11,7 @@ from swarm.worker.runtime.port import RuntimeRefused, TaskFile
 from swarm.worker.runtime.task_files import TaskFiles
 
 _NOBODY = 65534
-FILES = (TaskFile("/run/secrets/a", b"one", mode=0o400), TaskFile("/b", b"x" * 1_000_000))
+FILES = (TaskFile("/run/secrets/a", b"one", mode=0o4400), TaskFile("/b", b"x" * 1_000_000))
 
 
 @pytest.fixture
@@ -26,7 +26,7 @@ def test_they_are_laid_and_laid_again_and_removed(files: TaskFiles) -> None:
         (b"one", "/run/secrets/a"),
         (b"x" * 1_000_000, "/b"),
     ]
-    assert [file.path.stat().st_mode & 0o777 for file in laid] == [0o400, 0o444]
+    assert [file.path.stat().st_mode & 0o7777 for file in laid] == [0o400, 0o444]
     directory = laid[0].path.parent
     assert directory.stat().st_mode & 0o777 == 0o700
     assert directory.parent.stat().st_mode & 0o777 == 0o711

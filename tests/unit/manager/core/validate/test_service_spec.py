@@ -234,3 +234,11 @@ def test_error_does_not_leak_environment_value(entry: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
         check(spec(container(f'env: "{entry}"')))
     assert "hunter2" not in refused.value.message
+
+
+def test_decimal_file_mode_is_accepted_with_a_warning() -> None:
+    service = spec("")
+    service.task.container.secrets.add(secret_name="key", file=api.FileTarget(name="key", mode=600))
+    check(service)
+    [warning] = warnings_about(service)
+    assert warning.startswith("The secret key gets the mode 0130, because 01130 is too large.")
