@@ -18,12 +18,15 @@ def find(view: View, reference: str, nodes: Collection[str]) -> tuple[str, Seque
     If `nodes` is not empty, search only those nodes. Raise InvalidRequest if the volume is not
     found or the prefix is ambiguous.
     """
-    candidates = [resolve.node(view, node) for node in nodes] or list(view.nodes())
-    found: dict[str, list[api.Node]] = {}
+    named = (resolve.node(view, node) for node in dict.fromkeys(nodes))
+    # A request can name a node many times, and a node can report a volume many times. Each node
+    # counts once, because `abandon` copies the whole node.
+    candidates = {node.id: node for node in named}.values() or view.nodes()
+    found: dict[str, dict[str, api.Node]] = {}
     for node in candidates:
         for volume in node.description.volumes:
             if _is_named(volume.name, reference, is_anonymous=bool(volume.service_id)):
-                found.setdefault(volume.name, []).append(node)
+                found.setdefault(volume.name, {})[node.id] = node
     if not found:
         where = f"on {', '.join(nodes)}" if nodes else "on any node"
         raise InvalidRequest(
@@ -32,7 +35,8 @@ def find(view: View, reference: str, nodes: Collection[str]) -> tuple[str, Seque
         )
     if len(found) > 1:
         raise InvalidRequest(f"{len(found)} volumes begin with {reference}. Type more of the name.")
-    return next(iter(found.items()))
+    name, holders = found.popitem()
+    return name, list(holders.values())
 
 
 def abandon(

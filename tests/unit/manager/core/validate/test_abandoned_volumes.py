@@ -57,3 +57,12 @@ def test_anonymous_volume_is_found_by_its_first_digits(store) -> None:
 def test_unknown_volume_is_an_error(store, reference, nodes, message) -> None:
     with pytest.raises(InvalidRequest, match=message):
         abandon(store, reference, *nodes)
+
+
+def test_repeated_node_and_volume_make_one_change() -> None:
+    """The leader used to copy the node once for each pair, which took seconds and 800 MiB."""
+    view = Draft(Store())
+    description = api.NodeDescription(hostname="host", volumes=[api.NodeVolume(name="data")] * 3)
+    view.create(api.Node(id="abc", description=description))
+    name, found = abandoned_volumes.find(view, "data", ["abc", "abc", "ab", "host"])
+    assert len(abandoned_volumes.abandon(view, name, found, "user", undo=False).changes) == 1
