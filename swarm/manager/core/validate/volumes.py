@@ -5,7 +5,8 @@ Anonymous volumes aren't named in any spec, so each node reports which replica t
 
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from functools import cache, partial
 from itertools import chain
 
 from swarm import api
@@ -16,11 +17,15 @@ from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model.limits import VOLUME_DEFINITIONS_MAX
 from swarm.model.messages import copy_with
-from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.tasks import is_desired_running, is_terminal, slot_key_of
 
-_PLACEHOLDER = re.compile(r"\{\{.*?\}\}")
+# An unclosed placeholder extends to the end. Otherwise the search would restart at every "{{".
+_PLACEHOLDER = re.compile(r"\{\{.*?(?:\}\}|\Z)", re.DOTALL)
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,199}")
 _LOCAL_DRIVER = "local"
+
+# Maps a node id to the tasks and services that use a volume there. The id "" means any node.
+_UsersByNode = dict[str, list[str]]
 
 
 def create(view: View, wanted: api.Volume, ids: Ids, who: str) -> api.Transaction:
@@ -99,15 +104,38 @@ class VolumeNames:
             for mount in spec.task.container.mounts
             if mount.type == api.MOUNT_TYPE_VOLUME and mount.source
         }
-        self._patterns = [
-            re.compile(".*".join(map(re.escape, _PLACEHOLDER.split(source))))
-            for source in sources
-            if "{{" in source
-        ]
+        self._templates = [_literal_parts(source) for source in sources if "{{" in source]
         self._plain = sources
 
     def __contains__(self, name: str) -> bool:
-        return name in self._plain or any(p.fullmatch(name) for p in self._patterns)
+        return name in self._plain or any(_has_parts(name, parts) for parts in self._templates)
+
+    def select(self, names: Collection[str]) -> list[str]:
+        """Return the given names that are mounted."""
+        candidates = names if self._templates else self._plain
+        return [name for name in candidates if name in names and name in self]
+
+
+def _literal_parts(template: str) -> list[str]:
+    """Return the texts around a template's placeholders. Only the first and last can be empty."""
+    first, *middle, last = _PLACEHOLDER.split(template)
+    return [first, *filter(None, middle), last]
+
+
+def _has_parts(name: str, parts: Sequence[str]) -> bool:
+    """Return True if the name consists of these parts in order, with any text between them.
+
+    A regular expression would need exponential time for a template with many placeholders.
+    """
+    start, end = len(parts[0]), len(name) - len(parts[-1])
+    if start > end or not name.startswith(parts[0]) or not name.endswith(parts[-1]):
+        return False
+    for number in range(1, len(parts) - 1):
+        found_at = name.find(parts[number], start, end)
+        if found_at < 0:
+            return False
+        start = found_at + len(parts[number])
+    return True
 
 
 def referenced_names(view: View) -> VolumeNames:
@@ -151,19 +179,19 @@ def _anonymous_volumes(view: View, node_id: str) -> dict[str, api.NodeVolume]:
 
 def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:
     """Raise InvalidRequest if any of the volumes is in use."""
-    nodes: defaultdict[str, list[str]] = defaultdict(list)
+    nodes_by_name: defaultdict[str, dict[str, None]] = defaultdict(dict)
     for place in places:
-        nodes[place.name].append(place.node_id)
-    for name, node_ids in nodes.items():
-        found = (_anonymous_volumes(view, node_id).get(name) for node_id in node_ids)
+        nodes_by_name[place.name][place.node_id] = None
+    all_node_ids = dict.fromkeys(chain(*nodes_by_name.values()))
+    users_by_name = _users_by_name(view, nodes_by_name, all_node_ids)
+    anonymous_volumes_of = cache(partial(_anonymous_volumes, view))
+    for name, node_ids in nodes_by_name.items():
+        found = (anonymous_volumes_of(node_id).get(name) for node_id in node_ids)
         anonymous = next(filter(None, found), None)
         if anonymous is not None:
             users = [*_users_of_slot(view, anonymous, node_ids)]
         else:
-            # An empty node id means that the volume is defined but doesn't exist on a node yet. A
-            # task on any node may be about to create it, so check all nodes.
-            where = node_ids if all(node_ids) else [node.id for node in view.nodes()]
-            users = [*_tasks_with(view, name, where), *_stopped_services_with(view, name)]
+            users = [*_users_on_nodes(users_by_name.get(name, ()), node_ids)]
         if users:
             raise InvalidRequest(
                 f"remove {name}: volume is in use - [{', '.join(users)}]",
@@ -176,34 +204,51 @@ def _users_of_slot(view: View, volume: api.NodeVolume, node_ids: Collection[str]
 
     If the volume's service has no active tasks, yield "service NAME" instead.
     """
-    tasks = [task for task in view.tasks_of_service(volume.service_id) if _is_active(task)]
-    for task in tasks:
-        if task.slot == volume.slot and task.node_id in ("", *node_ids):
-            yield task.id
+    places = dict.fromkeys(("", *node_ids))
+    for slot in dict.fromkeys(slot_key_of(volume.service_id, volume.slot, at) for at in places):
+        for task in view.tasks_of_slot(*slot):
+            if _is_active(task) and task.node_id in places:
+                yield task.id
     service = view.service(volume.service_id)
-    if service is not None and not tasks:
+    if service is not None and _is_stopped(view, service):
         yield f"service {service.name}"
 
 
-def _tasks_with(view: View, name: str, node_ids: Iterable[str]) -> Iterator[str]:
-    """Yield the ids of the active tasks that mount the volume on the given nodes.
+def _users_by_name(
+    view: View, names: Collection[str], node_ids: Collection[str]
+) -> dict[str, list[_UsersByNode]]:
+    """Map each volume name to its users, with one item for each service revision that mounts it.
 
-    Tasks that are still waiting for a node are included.
+    Users are the active tasks on the given nodes, tasks that wait for a node, and stopped services.
+    Each spec is read once, however many names there are.
     """
-    there = (task for node_id in node_ids for task in view.tasks_of_node(node_id))
+    if "" in node_ids:
+        node_ids = [node.id for node in view.nodes()]
+    placed = (task for node_id in node_ids for task in view.tasks_of_node(node_id))
     waiting = (task for task in view.tasks_unassigned() if not task.node_id)
-    for task in chain(there, waiting):
-        if _is_active(task) and name in VolumeNames([view.spec(task.service_id, task.revision)]):
-            yield task.id
-
-
-def _stopped_services_with(view: View, name: str) -> Iterator[str]:
-    """Yield the stopped services that mount the volume. They could restart on any node."""
+    by_revision: defaultdict[tuple[str, int], _UsersByNode] = defaultdict(dict)
+    for task in filter(_is_active, chain(placed, waiting)):
+        by_revision[task.service_id, task.revision].setdefault(task.node_id, []).append(task.id)
     for service in view.services():
-        if name in VolumeNames([view.spec(service.id, service.revision)]) and not any(
-            map(_is_active, view.tasks_of_service(service.id))
-        ):
-            yield f"service {service.name}"
+        if _is_stopped(view, service):
+            by_revision[service.id, service.revision][""] = [f"service {service.name}"]
+    by_name: dict[str, list[_UsersByNode]] = {}
+    for revision, users in by_revision.items():
+        for name in VolumeNames([view.spec(*revision)]).select(names):
+            by_name.setdefault(name, []).append(users)
+    return by_name
+
+
+def _users_on_nodes(users: Iterable[_UsersByNode], node_ids: Collection[str]) -> Iterator[str]:
+    for by_node in users:
+        # An empty node id means that the volume is defined but doesn't exist on a node yet. A task
+        # on any node may be about to create it, so all nodes count.
+        for node_id in by_node if "" in node_ids else (*node_ids, ""):
+            yield from by_node.get(node_id, ())
+
+
+def _is_stopped(view: View, service: api.Service) -> bool:
+    return not any(map(_is_active, view.tasks_of_service(service.id)))
 
 
 def _is_active(task: api.Task) -> bool:

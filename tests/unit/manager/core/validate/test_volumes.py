@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from swarm import api
@@ -133,3 +135,32 @@ def test_anonymous_volume_of_moved_slot_can_be_removed() -> None:
     cluster.view.create(api.Node(id="n1", description=api.NodeDescription(volumes=described)))
     cluster.run("t1", "n2")
     assert [cluster.users(name, "n1") for name in ("cafe1", "cafe2")] == ["", ""]
+
+
+@pytest.mark.parametrize(
+    ("source", "name", "is_mounted"),
+    [
+        ("ab{{x}}ba", "aba", False),
+        ("{{x}}a{{x}}a", "a", False),
+        ("{{x}}b{{x}}a{{x}}", "ab", False),
+        ("{{x}}{{y}}", "", True),
+        ("{{x}}a" * 30 + "{{x}}b{{x}}", "a" * 200, False),
+        ("{{x}}a" * 30 + "{{x}}b{{x}}", "a" * 200 + "b", True),
+        ("a" + "{" * 200_000, "b", False),
+    ],
+    ids=range(7),
+)
+def test_template_is_matched_without_backtracking(source: str, name: str, is_mounted: bool) -> None:
+    assert (name in volumes.VolumeNames([spec(source)])) == is_mounted
+
+
+def test_spec_is_read_once_for_many_volumes(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Cluster("data-{{.Task.Slot}}")
+    for number in range(3):
+        cluster.run(f"t{number}", "n1")
+    read_spec = Mock(wraps=cluster.view.spec)
+    monkeypatch.setattr(cluster.view, "spec", read_spec)
+    names = ["a", "b", "c", "data-1", "data-1"]
+    with pytest.raises(InvalidRequest, match=r"remove data-1: .* \[t0, t1, t2\]"):
+        volumes.check_free(cluster.view, [api.VolumePlace(name=n, node_id="n1") for n in names])
+    assert read_spec.call_count == 1
