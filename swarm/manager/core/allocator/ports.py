@@ -5,7 +5,7 @@ and picks ports that are unlikely to collide.
 """
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from swarm import api
 from swarm.manager.core.data_paths import data_path_port
@@ -54,12 +54,15 @@ def allocate_ports(
         _check_free(view, port, own_id)
         taken[port_key(port)] = None
     picked_before = _picked_before(current, taken)
+    free = {
+        protocol: _free_ports(view, protocol, start, taken) for protocol in api.Protocol.values()
+    }
     ports: list[api.PortConfig] = []
     for port in wanted:
         filled = copy_with(port)
         if port.publish_mode == api.PUBLISH_MODE_INGRESS and not port.published_port:
             number = picked_before.pop((port.protocol, port.target_port), 0)
-            filled.published_port = number or _pick_port(view, port.protocol, start, taken)
+            filled.published_port = number or next(free[port.protocol])
             taken[port_key(filled)] = None
         ports.append(filled)
     return ports
@@ -104,14 +107,16 @@ def _picked_before(current: api.Service | None, taken: Collection[PortKey]) -> d
     }
 
 
-def _pick_port(
+def _free_ports(
     view: View, protocol: api.Protocol.ValueType, start: int, taken: Collection[PortKey]
-) -> int:
+) -> Iterator[int]:
+    """Yield the free ports from offset `start` on. Raise PortUnavailable after the last one."""
+    modes = (api.PUBLISH_MODE_INGRESS, api.PUBLISH_MODE_HOST)
     for step in range(_COUNT):
         number = FIRST + (start + step) % _COUNT
-        free = api.PortConfig(protocol=protocol, published_port=number)
-        if port_key(free) not in taken and conflicting_service(view, free, "") is None:
-            return number
+        is_held = any(view.port_holders(mode, protocol, number) for mode in modes)
+        if not is_held and (protocol, number) not in taken:
+            yield number
     raise PortUnavailable(
         f"All ports from {FIRST} to {LAST} are in use. Choose a published port yourself."
     )

@@ -7,6 +7,7 @@ Later failures of a dependency don't affect the service.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from graphlib import CycleError, TopologicalSorter
 
 from swarm import api
 from swarm.manager.core.store import View
@@ -55,25 +56,15 @@ def _describe_wait(dependency: api.ServiceDependency) -> str:
 
 def find_cycle(specs: Sequence[api.ServiceSpec]) -> list[str]:
     """Return the service names in a dependency cycle, such as [a, b, a], or an empty list."""
-    needs = {s.annotations.name: [d.service_name for d in s.depends_on] for s in specs}
-    done: set[str] = set()
-
-    def visit(name: str, chain: list[str]) -> list[str]:
-        if name in chain:
-            return [*chain[chain.index(name) :], name]
-        if name in done or name not in needs:
-            return []
-        for other in needs[name]:
-            found = visit(other, [*chain, name])
-            if found:
-                return found
-        done.add(name)
-        return []
-
-    for name in needs:
-        cycle = visit(name, [])
-        if cycle:
-            return cycle
+    graph = TopologicalSorter[str]({spec.annotations.name: () for spec in specs})
+    for spec in specs:
+        for dependency in spec.depends_on:
+            # With edges in this direction, each name in the cycle depends on the next one.
+            graph.add(dependency.service_name, spec.annotations.name)
+    try:
+        graph.prepare()
+    except CycleError as error:
+        return error.args[1]
     return []
 
 

@@ -17,6 +17,7 @@ from swarm.model.signals import signal_number
 _Value = TypeVar("_Value")
 
 _CAPABILITY = re.compile(r"[A-Z0-9_]+", re.IGNORECASE)
+_SPACE_OR_NUL = re.compile(r"[\s\0]")
 _PROPAGATIONS = ("", "rprivate", "private", "rshared", "shared", "rslave", "slave")
 _HEALTH_TESTS = ("NONE", "CMD", "CMD-SHELL")
 _OOM_SCORE_ADJ_MAX = 1000
@@ -97,7 +98,7 @@ def _check_identity(container: api.ContainerSpec) -> None:
     if container.hostname and _TEMPLATE not in container.hostname:
         _apply_rule(container_values.check_hostname, container.hostname)
     for what, value in (("user", container.user), *(("group", g) for g in container.groups)):
-        if any(character.isspace() or character == "\0" for character in value):
+        if _SPACE_OR_NUL.search(value):
             raise InvalidRequest(f"invalid {what} '{value}': it can't contain spaces")
     if "" in container.groups:
         raise InvalidRequest("A group has no name.")

@@ -6,6 +6,7 @@ Each of the stack's objects is validated as if the ones before it were already d
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Collection, Generator, Sequence
 from contextlib import contextmanager
 from copy import deepcopy
@@ -16,7 +17,7 @@ from typing import TypeVar
 from swarm import api
 from swarm.manager.core.orchestrator.depends_on import find_cycle
 from swarm.manager.core.store import Draft, Ids, View, files_of_container, noun_of, table_of
-from swarm.manager.core.store.kinds import KIND_BY_TABLE
+from swarm.manager.core.store.kinds import KIND_BY_TABLE, KIND_BY_TYPE
 from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.store.ports import PortKey, port_key
 from swarm.manager.core.validate import networks, objects, secrets_configs, service, stack_versions
@@ -27,6 +28,7 @@ from swarm.model.restart import has_run
 from swarm.model.stacks import ONE_OFF_OF_LABEL, STACK_LABEL
 
 _Spec = TypeVar("_Spec", api.ServiceSpec, api.NetworkSpec, api.SecretSpec, api.ConfigSpec)
+_FileSpec = TypeVar("_FileSpec", api.SecretSpec, api.ConfigSpec)
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
 
 
@@ -38,20 +40,15 @@ def deploy(
     Raise InvalidRequest if any service, network, secret or config is invalid.
     """
     check_name(request.name)
+    _check_unique(request.services)
     work = _Deployment(view, request.name, ids, now_ns, who)
     # Create networks with explicit subnets first, so that their subnets aren't allocated to other
     # networks.
     for network in sorted(request.networks, key=lambda network: not network.subnet):
         with _prefix_errors(f"network {network.annotations.name}"):
             work.deploy_network(_of_stack(network, request.name), request.services)
-    for secret in request.secrets:
-        with _prefix_errors(f"secret {secret.annotations.name}"):
-            name = work.deploy_version(api.Secret, _of_stack(secret, request.name))
-            work.secrets[secret.annotations.name] = name
-    for config in request.configs:
-        with _prefix_errors(f"config {config.annotations.name}"):
-            name = work.deploy_version(api.Config, _of_stack(config, request.name))
-            work.configs[config.annotations.name] = name
+    work.secrets = work.deploy_versions(api.Secret, request.secrets)
+    work.configs = work.deploy_versions(api.Config, request.configs)
     specs = [_of_stack(spec, request.name) for spec in request.services]
     if request.HasField("check_index"):
         for old in services_of(view, request.name):
@@ -75,6 +72,12 @@ def deploy(
     work.done.sort(key=lambda c: order.get(c.name, -1) if c.table == api.TABLE_SERVICE else -1)
     _check_dependencies(work.draft, request.name, specs)
     return work.to_transaction(), work.done
+
+
+def _check_unique(specs: Sequence[api.ServiceSpec]) -> None:
+    for name, count in Counter(spec.annotations.name for spec in specs).items():
+        if count > 1:
+            raise InvalidRequest(f"The stack has {count} services named {name}. Rename them.")
 
 
 @contextmanager
@@ -135,7 +138,10 @@ class _Deployment:
     draft: Draft = field(init=False)
     done: list[api.StackChange] = field(default_factory=list[api.StackChange])
     changes: list[api.Change] = field(default_factory=list[api.Change])
-    preconditions: list[api.Precondition] = field(default_factory=list[api.Precondition])
+    # Maps a row's table, id and version to the precondition that requires them.
+    preconditions: dict[tuple[int, str, int], api.Precondition] = field(
+        default_factory=dict[tuple[int, str, int], api.Precondition]
+    )
     # Map each secret or config name in the Compose file to a versioned name such as `site_v2`.
     secrets: dict[str, str] = field(default_factory=dict[str, str])
     configs: dict[str, str] = field(default_factory=dict[str, str])
@@ -163,13 +169,33 @@ class _Deployment:
         else:
             self._add_part(networks.update(old, spec, self.who))
 
-    def deploy_version(
-        self, row_type: type[api.Secret | api.Config], spec: api.SecretSpec | api.ConfigSpec
+    def deploy_versions(
+        self, row_type: type[api.Secret | api.Config], specs: Sequence[_FileSpec]
+    ) -> dict[str, str]:
+        """Deploy secrets or configs, and map each declared name to the name of its version."""
+        noun = noun_of(KIND_BY_TYPE[row_type].table)
+        versions = stack_versions.versions_by_name(self.view.rows(row_type), self.stack)
+        # Several entries of a Compose file can have the same `name`.
+        spec_by_name = {spec.annotations.name: spec for spec in specs}
+        for spec in specs:
+            if spec.data != spec_by_name[name := spec.annotations.name].data:
+                raise InvalidRequest(f"Two {noun}s named {name} differ in content. Rename one.")
+        names: dict[str, str] = {}
+        for name, spec in spec_by_name.items():
+            with _prefix_errors(f"{noun} {name}"):
+                labelled = _of_stack(spec, self.stack)
+                names[name] = self._deploy_version(row_type, labelled, versions.get(name, []))
+        return names
+
+    def _deploy_version(
+        self,
+        row_type: type[api.Secret | api.Config],
+        spec: api.SecretSpec | api.ConfigSpec,
+        versions: Sequence[api.Secret | api.Config],
     ) -> str:
         """Return the name of a secret or config with this content, creating one if needed."""
         declared = spec.annotations.name
         by_name = partial(self.draft.get_by_name, row_type)
-        versions = stack_versions.versions_of(self.draft.rows(row_type), self.stack, declared)
         holder = by_name(declared)
         if holder is not None and not versions:
             stack = holder.spec.annotations.labels.get(STACK_LABEL)
@@ -270,7 +296,8 @@ class _Deployment:
         self._add_part(objects.delete_row(row, self.who))
 
     def to_transaction(self) -> api.Transaction:
-        return api.Transaction(who=self.who, preconditions=self.preconditions, changes=self.changes)
+        preconditions = self.preconditions.values()
+        return api.Transaction(who=self.who, preconditions=preconditions, changes=self.changes)
 
     def _check_ours(self, noun: str, name: str, stack: str | None) -> None:
         if stack == self.stack:
@@ -303,9 +330,9 @@ class _Deployment:
                 self.done[-1].after.CopyFrom(row.spec)
         self.changes += part.changes
         # Skip preconditions on rows that this transaction creates, because they don't exist yet.
-        self.preconditions += [
-            g for g in part.preconditions if g.version and g not in self.preconditions
-        ]
+        self.preconditions |= {
+            (p.table, p.id, p.version): p for p in part.preconditions if p.version
+        }
 
     def _record_row(self, row: object, action: api.StackAction.ValueType) -> None:
         if isinstance(row, api.Service):

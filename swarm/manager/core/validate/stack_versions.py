@@ -18,13 +18,13 @@ _Version = api.Secret | api.Config
 _NUMBER = re.compile(r"_v([0-9]{1,9})\Z")
 
 
-def versions_of(rows: Iterable[_Version], stack: str, name: str) -> list[_Version]:
-    """Return all versions of the secret or config that the stack declares as `name`."""
-    return [
-        row
-        for row in rows
-        if row.spec.annotations.labels.get(STACK_LABEL) == stack and _declared_name(row) == name
-    ]
+def versions_by_name(rows: Iterable[_Version], stack: str) -> dict[str, list[_Version]]:
+    """Map the name under which the stack declares a secret or config to all its versions."""
+    versions: dict[str, list[_Version]] = {}
+    for row in rows:
+        if row.spec.annotations.labels.get(STACK_LABEL) == stack:
+            versions.setdefault(_declared_name(row), []).append(row)
+    return versions
 
 
 def with_content(
@@ -37,10 +37,8 @@ def with_content(
 
 def newest(rows: Iterable[_Version], stack: str, name: str) -> _Version | None:
     """Return the stack's latest version of a secret or config, given any version's name."""
-    of_stack = list(rows) if stack else []
-    found = versions_of(of_stack, stack, name) or versions_of(
-        of_stack, stack, _NUMBER.sub("", name)
-    )
+    versions = versions_by_name(rows, stack) if stack else {}
+    found = versions.get(name) or versions.get(_NUMBER.sub("", name), [])
     return max(found, key=_version_number, default=None)
 
 

@@ -2,12 +2,14 @@
 
 import itertools
 import random
+from unittest.mock import Mock
 
 import pytest
 
 from swarm import api
+from swarm.manager.core.orchestrator.depends_on import find_cycle
 from swarm.manager.core.store import RandomIds, Store, redacted
-from swarm.manager.core.validate import InvalidRequest, service, stack
+from swarm.manager.core.validate import InvalidRequest, service, stack, stack_versions
 
 
 class Cluster:
@@ -306,3 +308,30 @@ def test_rollback_error_names_removed_and_newest_secret(cluster, revision, name)
         "(its newest version is s_key_v4). See its other revisions with `swarmctl history "
         "service s_web`."
     )
+
+
+def test_two_services_with_one_name_are_rejected(cluster):
+    with pytest.raises(InvalidRequest, match="2 services named s_web"):
+        cluster.deploy(spec("s_web"), spec("s_web", image="y"))
+
+
+def test_secret_can_be_repeated_only_with_same_content(cluster):
+    assert cluster.deploy(secret("s_key"), secret("s_key")) == [("s_key", CREATED)]
+    with pytest.raises(InvalidRequest, match="Two secrets named s_key differ"):
+        cluster.deploy(secret("s_key"), secret("s_key", b"other"))
+
+
+def test_each_stored_secret_is_examined_once(cluster, monkeypatch):
+    secrets = [secret(f"s_{number}") for number in range(20)]
+    cluster.deploy(*secrets)
+    declared_name = Mock(wraps=stack_versions._declared_name)
+    monkeypatch.setattr(stack_versions, "_declared_name", declared_name)
+    cluster.deploy(*secrets)
+    assert declared_name.call_count == len(secrets)
+
+
+def test_cycle_is_found_in_a_long_chain_of_dependencies():
+    names = [f"s{number}" for number in range(2_000)]
+    chain = [spec(name, needs=[other]) for name, other in itertools.pairwise(names)]
+    assert find_cycle(chain) == []
+    assert find_cycle([*chain, spec(names[-1], needs=["s1"])]) == [*names[1:], "s1"]
