@@ -25,6 +25,10 @@ ENTRY_BYTES_MAX = 8 << 20
 # The size limit for messages between managers must allow for a Raft log entry plus headers. It also
 # leaves room for the larger entries that earlier releases wrote.
 MESSAGE_BYTES_MAX = 32 << 20
+# A user's request has gRPC's default size limit. Parsing can take 40 times as much memory.
+REQUEST_BYTES_MAX = 4 << 20
+# Error messages quote user input, and managers remember the last 50,000 results.
+ERROR_LENGTH_MAX = 2_000
 # The size limit for agent messages leaves room for 60 maximum-size task statuses.
 AGENT_MESSAGE_BYTES_MAX = 4 << 20
 
@@ -50,6 +54,9 @@ TASKS_PER_NODE_MAX = 2_000
 PLANNED_CHANGES_MAX = 100_000
 # The maximum total size of the config data included in a list response.
 LISTED_DATA_BYTES_MAX = 16 << 20
+# A list of tasks repeats the service's spec for every task. This limit on the copies leaves room
+# for 100,000 tasks with a spec of 2.6 KiB.
+LISTED_SPECS_BYTES_MAX = 256 << 20
 # The number of retained snapshots is capped because each is as large as the whole store.
 SNAPSHOTS_KEPT_MAX = 100
 
@@ -83,6 +90,11 @@ REGISTRY_UPLOADS_MAX = 1_000
 # object.
 REGISTRY_TOKENS_MAX = 200
 REGISTRY_HOSTS_MAX = 16
+
+# The parts of a stack are capped because the leader validates them in one step, during which it
+# sends no heartbeats. Services, secrets and configs each have the first limit.
+OBJECTS_PER_STACK_MAX = 1_000
+NETWORKS_PER_STACK_MAX = 100
 
 # Volume definitions are capped because `volume ls` returns them all in one message.
 VOLUME_DEFINITIONS_MAX = 10_000
@@ -137,11 +149,15 @@ class FieldLimits:
     data_bytes: int
     # The maximum number of entries in a list or map.
     items: int
+    # The maximum number of entries in all lists and maps together, because lists can be nested.
+    items_total: int
     # If True, numbers must be non-negative and ports must be at most 65535. This is off for user
     # input, because `swarm.manager.core.validate` gives better error messages.
     strict_numbers: bool = False
     # Length limits for specific text fields, keyed by field name or by "Message.field".
     text_lengths: dict[str, int] = field(default_factory=dict[str, int])
+    # Limits on the number of entries in specific lists, keyed by "Message.field".
+    list_items: dict[str, int] = field(default_factory=dict[str, int])
     # Maps each message type's name to its maximum serialised size.
     message_bytes: dict[str, int] = field(default_factory=dict[str, int])
 
@@ -150,8 +166,9 @@ FROM_USER = FieldLimits(
     # Leave room for the longest argument or environment variable that Linux allows (128 KiB).
     text_length=256 << 10,
     # Leave room for a config (1,000 KiB) or one chunk of an image or backup (1 MiB).
-    data_bytes=8 << 20,
+    data_bytes=REQUEST_BYTES_MAX,
     items=10_000,
+    items_total=100_000,
     text_lengths={
         # Request IDs must be short, because managers remember the last 50,000 of them.
         "request_id": 128,
@@ -165,6 +182,14 @@ FROM_USER = FieldLimits(
         # These arguments go onto the command line of ps(1), and its errors quote them.
         "ps_args": 512,
     },
+    list_items={
+        "DeployStackRequest.services": OBJECTS_PER_STACK_MAX,
+        "DeployStackRequest.secrets": OBJECTS_PER_STACK_MAX,
+        "DeployStackRequest.configs": OBJECTS_PER_STACK_MAX,
+        "DeployStackRequest.networks": NETWORKS_PER_STACK_MAX,
+        # A client looks up one image for each service of a stack.
+        "ResolveImagesRequest.queries": OBJECTS_PER_STACK_MAX,
+    },
     # Keep networks and volumes small, so that a list of all of them fits in one message.
     message_bytes={"NetworkSpec": 8 << 10, "Volume": 8 << 10},
 )
@@ -173,6 +198,8 @@ FROM_NODE = FieldLimits(
     text_length=4 << 10,
     data_bytes=16 << 10,
     items=2_000,
+    # Leave room for 60 task statuses with 2,000 published ports each.
+    items_total=130_000,
     strict_numbers=True,
     text_lengths={
         # A DNS name has at most 253 characters.

@@ -1,8 +1,10 @@
 """Apply `swarm.model.limits` to every field of any protobuf message."""
 
 import functools
+import heapq
 import math
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
@@ -26,11 +28,35 @@ _ANY_NUMBER = frozenset({"raft_id", "last_raft_id", "soft", "hard"})
 _INTEGERS_32 = (FieldDescriptor.CPPTYPE_INT32, FieldDescriptor.CPPTYPE_UINT32)
 _FLOATS = (FieldDescriptor.CPPTYPE_FLOAT, FieldDescriptor.CPPTYPE_DOUBLE)
 
+
+@dataclass(slots=True)
+class _Walk:
+    """The state of one pass over a message and all its parts."""
+
+    limits: FieldLimits
+    items_seen: int = 0
+    first_excess: str = ""
+
+    def report_excess(self, path: str, excess: str) -> None:
+        self.first_excess = self.first_excess or f"{path}: {excess}"
+
+    def admit_items(self, path: str, count: int, count_max: int) -> int:
+        """Count the entries of a list or map, and return how many of them may stay."""
+        total_max = self.limits.items_total
+        kept = min(count, count_max, total_max - self.items_seen)
+        self.items_seen += kept
+        if count > count_max:
+            self.report_excess(path, f"{count} entries are too many (at most {count_max})")
+        elif count > kept:
+            self.report_excess(path, f"all lists together are too long (at most {total_max})")
+        return kept
+
+
 # A function that returns a clamped value and an error message. The message is empty if the value
 # was already within limits.
 _Fit = Callable[[Any], tuple[Any, str]]
-# A function that clamps one field of a message and appends any violation to a list.
-_Visit = Callable[[Any, Any, str, list[str]], None]
+# A function that clamps one field of a message and reports any violation.
+_Visit = Callable[[Any, Any, str, _Walk], None]
 
 
 def clamp_message(message: Message, limits: FieldLimits) -> str:
@@ -38,21 +64,22 @@ def clamp_message(message: Message, limits: FieldLimits) -> str:
 
     Return a description of the first field that exceeded its limit, or "" if none did.
     """
-    excesses: list[str] = []
-    _visit_message(message, limits, "", excesses)
-    return excesses[0] if excesses else ""
+    walk = _Walk(limits)
+    _visit_message(message, "", walk)
+    return walk.first_excess
 
 
-def _visit_message(message: Message, limits: FieldLimits, path: str, excesses: list[str]) -> None:
-    plan = _field_visitors(message.DESCRIPTOR, limits)
+def _visit_message(message: Message, path: str, walk: _Walk) -> None:
+    descriptor = message.DESCRIPTOR
+    plan = _field_visitors(descriptor, walk.limits)
     for field, value in message.ListFields():
         visit = plan.get(field.name)
         if visit is not None:
-            visit(message, value, path, excesses)
-    bytes_max = limits.message_bytes.get(message.DESCRIPTOR.name)
+            visit(message, value, path, walk)
+    bytes_max = walk.limits.message_bytes.get(descriptor.name)
     if bytes_max is not None and (size := message.ByteSize()) > bytes_max:
-        whole = path.rstrip(".") or message.DESCRIPTOR.name
-        excesses.append(f"{whole}: {size} bytes are too many (at most {bytes_max})")
+        whole = path.rstrip(".") or descriptor.name
+        walk.report_excess(whole, f"{size} bytes are too many (at most {bytes_max})")
         _shrink_message(message, bytes_max)
 
 
@@ -81,17 +108,15 @@ def _visit_of(field: FieldDescriptor, limits: FieldLimits) -> _Visit | None:
         return _map_visit(field, limits) if is_map else _list_visit(field, limits)
     name = field.name
     if field.message_type is not None:
-        return lambda _, value, path, excesses: _visit_message(
-            value, limits, f"{path}{name}.", excesses
-        )
+        return lambda _, value, path, walk: _visit_message(value, f"{path}{name}.", walk)
     fit = _fit_of(field, limits)
     if fit is None:
         return None
 
-    def visit(message: Any, value: Any, path: str, excesses: list[str]) -> None:
+    def visit(message: Any, value: Any, path: str, walk: _Walk) -> None:
         fitting, excess = fit(value)
         if excess:
-            excesses.append(f"{path}{name}: {excess}")
+            walk.report_excess(path + name, excess)
             setattr(message, name, fitting)
 
     return visit
@@ -99,18 +124,21 @@ def _visit_of(field: FieldDescriptor, limits: FieldLimits) -> _Visit | None:
 
 def _list_visit(field: FieldDescriptor, limits: FieldLimits) -> _Visit:
     fit = None if field.message_type is not None else _fit_of(field, limits)
+    items_max = limits.list_items.get(_qualified_name(field), limits.items)
 
-    def visit(_: Any, items: Any, path: str, excesses: list[str]) -> None:
-        if len(items) > limits.items:
-            excesses.append(f"{path}{field.name}: {_too_many(items, limits.items)}")
-            del items[limits.items :]
-        for number, item in enumerate(items):
-            if field.message_type is not None:
-                _visit_message(item, limits, f"{path}{field.name}.", excesses)
-            elif fit is not None:
+    def visit(_: Any, items: Any, path: str, walk: _Walk) -> None:
+        path += field.name
+        if (kept := walk.admit_items(path, len(items), items_max)) < len(items):
+            del items[kept:]
+        if field.message_type is not None:
+            path += "."
+            for item in items:
+                _visit_message(item, path, walk)
+        elif fit is not None:
+            for number, item in enumerate(items):
                 fitting, excess = fit(item)
                 if excess:
-                    excesses.append(f"{path}{field.name}: {excess}")
+                    walk.report_excess(path, excess)
                     items[number] = fitting
 
     return visit
@@ -123,11 +151,12 @@ def _map_visit(field: FieldDescriptor, limits: FieldLimits) -> _Visit:
     fit_key = _fit_of(fields["key"], limits) or _no_limit
     fit_value = _fit_of(fields["value"], limits) or _no_limit
 
-    def visit(_: Any, items: Any, path: str, excesses: list[str]) -> None:
-        if len(items) > limits.items:
-            excesses.append(f"{path}{field.name}: {_too_many(items, limits.items)}")
-            for key in sorted(items)[limits.items :]:
-                del items[key]
+    def visit(_: Any, items: Any, path: str, walk: _Walk) -> None:
+        path += field.name
+        if (kept := walk.admit_items(path, len(items), limits.items)) < len(items):
+            first = {key: items[key] for key in heapq.nsmallest(kept, items)}
+            items.clear()
+            items.update(first)
         for key, value in list(items.items()):
             _, excess = fit_key(key)
             if excess:
@@ -137,7 +166,7 @@ def _map_visit(field: FieldDescriptor, limits: FieldLimits) -> _Visit:
                 if excess:
                     items[key] = fitting
             if excess:
-                excesses.append(f"{path}{field.name}: {excess}")
+                walk.report_excess(path, excess)
 
     return visit
 
@@ -156,8 +185,7 @@ def _fit_of(field: FieldDescriptor, limits: FieldLimits) -> _Fit | None:
             return functools.partial(_fit_data, limits.data_bytes)
         lengths = limits.text_lengths
         by_name = lengths.get(field.name, limits.text_length)
-        full_name = ".".join(field.full_name.rsplit(".", 2)[1:])
-        return functools.partial(_fit_text, lengths.get(full_name, by_name))
+        return functools.partial(_fit_text, lengths.get(_qualified_name(field), by_name))
     return _fit_number_of(field, limits)
 
 
@@ -205,5 +233,6 @@ def _fit_number(least: int, most: int, shown: Callable[[int], str], number: int)
     return least, f"{shown(number)} is too small (at least {shown(least)})"
 
 
-def _too_many(items: Any, most: int) -> str:
-    return f"{len(items)} entries are too many (at most {most})"
+def _qualified_name(field: FieldDescriptor) -> str:
+    """Return the field's name as "Message.field"."""
+    return ".".join(field.full_name.rsplit(".", 2)[1:])

@@ -58,7 +58,7 @@ class EventMethods(ControlRequests):
         self, changes: Sequence[StoreChange], request: api.EventsRequest
     ) -> api.EventsResponse:
         until_ns = request.until_ns or float("inf")
-        events = events_of(changes, self.store, request.kinds)
+        events = events_of(changes, self.store, frozenset(request.kinds))
         return api.EventsResponse(events=[event for event in events if event.at_ns <= until_ns])
 
 

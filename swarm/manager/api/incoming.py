@@ -6,7 +6,7 @@ from typing import Any
 from google.protobuf.message import DecodeError, Message
 
 from swarm.manager.core.validate import InvalidRequest
-from swarm.model.limits import AGENT_MESSAGE_BYTES_MAX, FROM_NODE, FROM_USER
+from swarm.model.limits import AGENT_MESSAGE_BYTES_MAX, FROM_NODE, FROM_USER, REQUEST_BYTES_MAX
 from swarm.model.message_limits import clamp_message
 
 # Oversized requests are rejected if they come from a user, and truncated if they come from a node.
@@ -28,16 +28,27 @@ def safe_parser(parse: Callable[[bytes], Any], method: str) -> Callable[[bytes],
     gRPC logs a traceback whenever a deserializer raises, so any caller could fill the disk by
     sending malformed requests.
     """
+    bytes_max = _size_limit_of(method)
 
     def parse_or_refuse(data: bytes) -> Any:
-        if method.startswith(_FROM_AGENTS) and len(data) > AGENT_MESSAGE_BYTES_MAX:
-            return InvalidRequest(f"a message of {len(data)} bytes is too large")
+        if bytes_max is not None and len(data) > bytes_max:
+            return InvalidRequest(
+                f"The request is too large ({len(data)} bytes). At most {bytes_max >> 20} MiB are "
+                "possible."
+            )
         try:
             return parse(data)
         except DecodeError:
             return InvalidRequest("The request is damaged, or contains invalid UTF-8.")
 
     return parse_or_refuse
+
+
+def _size_limit_of(method: str) -> int | None:
+    """Return the limit in bytes, or None for messages between managers, which only gRPC limits."""
+    if method.startswith(_FROM_AGENTS):
+        return AGENT_MESSAGE_BYTES_MAX
+    return REQUEST_BYTES_MAX if method.startswith(_REFUSED + _CUT) else None
 
 
 def check_request(request: Any, method: str) -> Any:

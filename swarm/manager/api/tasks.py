@@ -1,8 +1,9 @@
 """Control API methods for tasks, their logs and their resource usage."""
 
+from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import aclosing
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import TypeVar
 
 from swarm import api
@@ -13,6 +14,7 @@ from swarm.manager.api.views import task_view
 from swarm.manager.core.store import View
 from swarm.manager.core.validate import InvalidRequest, resolve
 from swarm.manager.logs import LogBroker
+from swarm.model.limits import LISTED_SPECS_BYTES_MAX
 from swarm.model.restart import has_run
 from swarm.model.tasks import is_terminal
 
@@ -20,21 +22,21 @@ _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
-class _LogSource:
-    """The ids of the services and tasks to read logs from. Unlike names, ids are never reused."""
+class _Selection:
+    """The ids of the requested services and tasks. Unlike names, ids are never reused."""
 
     store: View
-    service_ids: list[str] = field(default_factory=list[str])
-    task_ids: list[str] = field(default_factory=list[str])
+    service_ids: Collection[str]
+    task_ids: Collection[str]
 
     def tasks(self) -> list[api.Task]:
-        """Return the tasks that can have logs, which excludes unscheduled and rejected tasks."""
-        found = [self.store.task(task_id) for task_id in self.task_ids]
+        """Return the tasks that can have logs or usage. Unscheduled and rejected tasks can't."""
+        found = {task_id: self.store.task(task_id) for task_id in self.task_ids}
         for service_id in self.service_ids:
-            found += self.store.tasks_of_service(service_id)
+            found |= {task.id: task for task in self.store.tasks_of_service(service_id)}
         return [
             task
-            for task in found
+            for task in found.values()
             if task is not None and task.node_id and task.status.state != api.TASK_STATE_REJECTED
         ]
 
@@ -72,7 +74,9 @@ class TaskMethods(ControlRequests):
         await self.read(context)
         store = self.store
         answer = api.ListTasksResponse()
-        async for task in cooperative_iter(self._filter_tasks(request)):
+        tasks = list(self._filter_tasks(request))
+        _check_list_size(tasks, store)
+        async for task in cooperative_iter(tasks):
             answer.tasks.append(task_view(task, store))
         return answer
 
@@ -81,7 +85,7 @@ class TaskMethods(ControlRequests):
     ) -> AsyncIterator[api.ServiceLogsResponse]:
         """Stream the tasks' log lines. Unavailable logs produce a warning, not an error."""
         await self.read(context)
-        source = self._log_source(request.references)
+        source = self._select_tasks(request.references)
         options = request.options
         tasks = source.tasks()
         batches = (
@@ -109,12 +113,12 @@ class TaskMethods(ControlRequests):
     ) -> AsyncIterator[api.StatsResponse]:
         await self.read(context)
         references = request.references
-        self._resolve_tasks(references)
+        self._select_tasks(references)
 
         def running() -> list[api.Task] | None:
             """Return the running tasks that were requested, or None to measure all tasks."""
-            found = {task.id: task for task in self._resolve_tasks(references) if _is_running(task)}
-            return list(found.values()) if references else None
+            found = filter(_is_running, self._select_tasks(references).tasks())
+            return list(found) if references else None
 
         async with aclosing(self.usages.follow(running)) as usages:
             async for tasks in _until_gone(usages):
@@ -122,40 +126,34 @@ class TaskMethods(ControlRequests):
 
     def _filter_tasks(self, request: api.ListTasksRequest) -> Iterable[api.Task]:
         store = self.store
-        services, nodes = set(request.service_ids), set(request.node_ids)
+        services, nodes = dict.fromkeys(request.service_ids), dict.fromkeys(request.node_ids)
         if services:
-            found = (task for sid in request.service_ids for task in store.tasks_of_service(sid))
+            found = (task for service_id in services for task in store.tasks_of_service(service_id))
             return (task for task in found if not nodes or task.node_id in nodes)
         if nodes:
-            return (task for nid in request.node_ids for task in store.tasks_of_node(nid))
+            return (task for node_id in nodes for task in store.tasks_of_node(node_id))
         return store.tasks()
 
-    def _log_source(self, references: Iterable[str]) -> "_LogSource":
-        """Resolve service and task references. Raise InvalidRequest for an unknown one."""
-        store = self.store
-        source = _LogSource(store)
-        for reference in references:
-            try:
-                source.service_ids.append(resolve.service(store, reference).id)
-            except InvalidRequest:
-                source.task_ids.extend(task.id for task in self._resolve_tasks([reference]))
-        return source
+    def _select_tasks(self, references: Iterable[str]) -> _Selection:
+        """Resolve service and task references. Raise InvalidRequest for an unknown one.
 
-    def _resolve_tasks(self, references: Iterable[str]) -> list[api.Task]:
-        """Return the referenced tasks, expanding each service to all of its tasks."""
+        Each service and task appears once, however many references name it.
+        """
         store = self.store
-        tasks: list[api.Task] = []
-        for reference in references:
+        service_ids: dict[str, None] = {}
+        task_ids: dict[str, None] = {}
+        for reference in dict.fromkeys(references):
             try:
-                tasks.extend(store.tasks_of_service(resolve.service(store, reference).id))
+                service_ids[resolve.service(store, reference).id] = None
             except InvalidRequest as no_service:
                 try:
                     # A name can match two tasks while one is replacing the other.
                     named = resolve.tasks_named(store, reference)
-                    tasks.extend(named or [resolve.task(store, reference)])
+                    tasks = named or [resolve.task(store, reference)]
                 except InvalidRequest:
                     raise no_service from None
-        return tasks
+                task_ids |= dict.fromkeys(task.id for task in tasks)
+        return _Selection(store, service_ids, task_ids)
 
     def _nodes_up(self, tasks: Iterable[api.Task]) -> set[str]:
         return {task.node_id for task in tasks if self.manager.core.is_up(task.node_id)}
@@ -171,6 +169,21 @@ class TaskMethods(ControlRequests):
             for node_id, node in nodes
             if node_id not in answered
         ]
+
+
+def _check_list_size(tasks: Iterable[api.Task], view: View) -> None:
+    """Raise InvalidRequest if the tasks' copies of their specs would take too much memory."""
+    copies = Counter((task.service_id, task.revision) for task in tasks)
+    size = sum(
+        count * spec.ByteSize()
+        for revision, count in copies.items()
+        if (spec := view.spec(*revision)) is not None
+    )
+    if size > LISTED_SPECS_BYTES_MAX:
+        raise InvalidRequest(
+            f"The list of tasks is too large ({size >> 20} MiB). List the tasks of one service or "
+            "one node."
+        )
 
 
 def _is_running(task: api.Task) -> bool:

@@ -15,6 +15,7 @@ from swarm.manager.api.services import ServiceMethods
 from swarm.manager.api.tasks import TaskMethods
 from swarm.manager.api.watch import WatchMethods
 from swarm.manager.core.store.task_counts import TaskCount
+from swarm.manager.core.validate import InvalidRequest
 from swarm.manager.watches import Watches
 
 TASKS = [api.Task(id=f"t{number}") for number in range(2000)]
@@ -52,6 +53,29 @@ async def test_a_list_of_tasks_is_made_in_turns(
     asked = asyncio.create_task(methods.ListTasks(api.ListTasksRequest(), cast("Any", None)))
     assert await turns_of(asked) > 3
     assert [view.task.id for view in asked.result().tasks] == [task.id for task in TASKS]
+
+
+@pytest.mark.parametrize("field", ["service_ids", "node_ids"])
+async def test_repeated_filter_lists_each_task_once(
+    manager: Any, monkeypatch: pytest.MonkeyPatch, field: str
+) -> None:
+    manager.store.tasks_of_service = manager.store.tasks_of_node = lambda _: TASKS[:2]
+    methods = TaskMethods(manager, *[cast("Any", None)] * 3)
+    monkeypatch.setattr(methods, "read", no_read)
+    request = api.ListTasksRequest()
+    getattr(request, field).extend(["a"] * 3)
+    assert len((await methods.ListTasks(request, cast("Any", None))).tasks) == 2
+
+
+async def test_task_list_with_large_specs_is_rejected(
+    manager: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    spec = api.ServiceSpec(aliases=["x" * 140_000])
+    manager.store.spec = lambda *_: spec
+    methods = TaskMethods(manager, *[cast("Any", None)] * 3)
+    monkeypatch.setattr(methods, "read", no_read)
+    with pytest.raises(InvalidRequest, match=r"too large \(267 MiB\)"):
+        await methods.ListTasks(api.ListTasksRequest(), cast("Any", None))
 
 
 async def test_service_list_yields_and_skips_removed_services(

@@ -14,6 +14,7 @@ from swarm.api.v1.dispatcher_pb2_grpc import (
 )
 from swarm.manager.api.interceptor import Interceptor
 from swarm.manager.core.validate import InvalidRequest
+from swarm.model.limits import ERROR_LENGTH_MAX
 
 
 class Dispatcher(DispatcherServicer):
@@ -43,3 +44,12 @@ async def test_the_beginning_of_a_long_error_is_said(letter: str) -> None:
                 assert set(said.removeprefix("no image ")) == {letter, " ", "."}
     finally:
         await server.stop(None)
+
+
+@pytest.mark.parametrize("letter", ["a", "\0"])
+def test_long_error_keeps_its_beginning_and_its_advice(letter: str) -> None:
+    """Managers store rejections, so a client could otherwise fill their memory with errors."""
+    message = InvalidRequest(f"No volume {letter * 100_000}. List the volumes.").message
+    assert len(message) <= ERROR_LENGTH_MAX
+    assert message.startswith("No volume ")
+    assert message.endswith(". List the volumes.")

@@ -71,6 +71,7 @@ async def test_a_replica_is_followed_while_the_next_task_takes_over(
     def run(task_id: str) -> None:
         status = api.TaskStatus(state=api.TASK_STATE_RUNNING)
         task = api.Task(id=task_id, service_id="s1", service_name="web", slot=1, status=status)
+        task.node_id = "n1"
         task.desired_state = api.TASK_STATE_RUNNING
         store.create(task)
 
@@ -83,7 +84,7 @@ async def test_a_replica_is_followed_while_the_next_task_takes_over(
     manager = cast("Any", SimpleNamespace(store=store))
     methods = TaskMethods(manager, nothing, nothing, cast("Any", Running()))
     monkeypatch.setattr(methods, "read", no_read)
-    answers = methods.Stats(api.StatsRequest(references=["web.1"]), nothing)
+    answers = methods.Stats(api.StatsRequest(references=["web.1", "t1", "web.1"]), nothing)
     assert [usage.task_id for usage in (await anext(answers)).tasks] == ["t1"]
     run("t2")
     assert {usage.task_id for usage in (await anext(answers)).tasks} == {"t1", "t2"}

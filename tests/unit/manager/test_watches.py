@@ -1,30 +1,32 @@
 """Tests for watchers that fall behind the store."""
 
-from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 
+from swarm import api
 from swarm.manager import watches
 from swarm.manager.core.effects import Changed
+from swarm.manager.core.store import StoreChange
 from swarm.manager.watches import Watches
 
 
 def changed(count: int, *, replaced: bool = False) -> Changed:
-    changes = [cast("Any", SimpleNamespace(store_version=1))] * count
+    config = api.Config(spec=api.ConfigSpec(data=bytes(100_000)))
+    changes = [StoreChange(1, api.TABLE_CONFIG, None, config)] * count
     return Changed(changes, cast("Any", None), replaced=replaced)
 
 
 async def test_who_takes_nothing_is_cut_off_and_holds_no_memory(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(watches, "_BEHIND_MAX", 10)
+    monkeypatch.setattr(watches, "_BEHIND_BYTES_MAX", 1_000_000)
     all_of_them = Watches()
     slow, quick = all_of_them.open(), all_of_them.open()
     for _ in range(5):
         all_of_them.publish(changed(4))
         assert len(await quick.next() or ()) == 4
-    assert slow.behind == 0
+    assert slow.behind_bytes == 0
     assert await slow.next() is None
 
 

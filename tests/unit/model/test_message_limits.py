@@ -1,6 +1,7 @@
 """Every field of every message is brought within its limits."""
 
 import math
+from dataclasses import replace
 
 import pytest
 
@@ -96,3 +97,20 @@ def test_bucket_allows_a_burst_and_then_its_rate() -> None:
     assert bucket.try_acquire(0.5)
     assert not bucket.try_acquire(0.5)
     assert bucket.wait_s(9.0, tokens=99) == 0, "a full bucket is enough"
+
+
+def test_nested_lists_share_one_limit() -> None:
+    limits = replace(FROM_NODE, items_total=10)
+    report = api.StatusReport()
+    for _ in range(4):
+        report.updates.add().status.endpoints.extend([api.PortEndpoint()] * 4)
+    said = clamp_message(report, limits)
+    assert said == "updates.status.endpoints: all lists together are too long (at most 10)"
+    assert [len(update.status.endpoints) for update in report.updates] == [4, 2, 0, 0]
+
+
+def test_parts_of_a_planned_stack_are_limited() -> None:
+    request = api.PlanRequest()
+    request.changes.add().deploy_stack.networks.extend([api.NetworkSpec()] * 101)
+    said = clamp_message(request, FROM_USER)
+    assert said == "changes.deploy_stack.networks: 101 entries are too many (at most 100)"

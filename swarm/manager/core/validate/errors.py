@@ -3,6 +3,9 @@
 from enum import Enum
 
 from swarm import api
+from swarm.model.limits import ERROR_LENGTH_MAX
+
+_GAP = " ... "
 
 
 class ErrorCode(Enum):
@@ -20,11 +23,20 @@ class InvalidRequest(Exception):  # noqa: N818
 
     def __init__(self, message: str, code: ErrorCode = ErrorCode.INVALID) -> None:
         # The message may quote user input, so escape control characters to keep it on one line.
-        self.message = "".join(
-            c if c.isprintable() else c.encode("unicode_escape").decode() for c in message
+        escaped = (
+            c if c.isprintable() else c.encode("unicode_escape").decode() for c in _shorten(message)
         )
+        self.message = _shorten("".join(escaped))
         super().__init__(self.message)
         self.code = code
+
+
+def _shorten(message: str) -> str:
+    """Cut the middle out of a long message, because its end says what to do."""
+    if len(message) <= ERROR_LENGTH_MAX:
+        return message
+    kept = (ERROR_LENGTH_MAX - len(_GAP)) // 2
+    return message[:kept] + _GAP + message[-kept:]
 
 
 def out_of_sequence(what: str) -> InvalidRequest:
