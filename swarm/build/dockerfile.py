@@ -148,19 +148,50 @@ def base_images(
     stages: set[str] = {"scratch"}
     found: dict[str, None] = {}
     for one in instructions:
+        for source in _sources(one, values):
+            if source.lower() not in stages and not source.isdecimal():
+                found[source] = None
         if one.keyword == "FROM":
-            words = split_words(one.split_flags()[1])
-            if words:
-                name = expand(words[0], values)
-                if name.lower() not in stages:
-                    found[name] = None
-            if len(words) == 3 and words[1].lower() == "as":
-                stages.add(words[2].lower())
-        else:
-            for source in filter(None, map(_FROM_FLAG.match, one.split_flags()[0])):
-                if source[1].lower() not in stages and not source[1].isdecimal():
-                    found[source[1]] = None
+            stages.update(split_words(one.split_flags()[1].lower())[2:])
     return list(found)
+
+
+def unused_lines(
+    instructions: list[Instruction], target: str, values: Mapping[str, str]
+) -> set[int]:
+    """Return the lines after FROM in the stages that the stage `target` doesn't need.
+
+    An empty `target` means the last stage. `values` are the `global_arguments`.
+    """
+    if any(one.keyword == "ONBUILD" for one in instructions):
+        return set()  # Its trigger could copy from any stage.
+    stages: list[list[Instruction]] = []
+    index_by_name: dict[str, int] = {}
+    for one in instructions:
+        if one.keyword == "FROM":
+            words = split_words(one.split_flags()[1].lower())
+            index_by_name |= dict.fromkeys([str(len(stages)), *words[2:]], len(stages))
+            stages.append([])
+        if stages:
+            stages[-1].append(one)
+    needed: set[int] = set()
+    pending = [index_by_name.get(target.lower(), len(stages) - 1)]
+    while pending:
+        if (index := pending.pop()) not in needed:
+            needed.add(index)
+            for source in (name for one in stages[index] for name in _sources(one, values)):
+                if "$" in source:
+                    return set()  # The variable could name any stage.
+                pending.append(index_by_name.get(source.lower(), index))
+    return {one.line for at, stage in enumerate(stages) if at not in needed for one in stage[1:]}
+
+
+def _sources(one: Instruction, values: Mapping[str, str]) -> list[str]:
+    """Return the images and stages that an instruction reads from."""
+    flags, arguments = one.split_flags()
+    if one.keyword == "FROM":
+        return [expand(word, values) for word in split_words(arguments)[:1]]
+    return [found[1].strip("\"'") for found in map(_FROM_FLAG.match, flags) if found]
 
 
 def registries_of(images: Iterable[str]) -> list[str]:

@@ -14,7 +14,15 @@ import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from swarm.build.dockerfile import DockerfileError, Instruction, parse, split_lines, syntax_image
+from swarm.build.dockerfile import (
+    DockerfileError,
+    Instruction,
+    global_arguments,
+    parse,
+    split_lines,
+    syntax_image,
+    unused_lines,
+)
 from swarm.build.variables import Variables
 
 _OFFICIAL_SYNTAX = re.compile(r"(docker\.io/)?docker/dockerfile(-upstream)?([:@].*)?")
@@ -22,6 +30,10 @@ _SYNTAX_LINE = re.compile(r"#\s*syntax\s*=", re.IGNORECASE)
 # These flags are optimizations, so it is safe to drop them. `--link` lets BuildKit reuse a layer on
 # a different base image, and `--start-interval` makes the first health checks more frequent.
 _OPTIONAL_FLAGS = ("--link", "--start-interval")
+# Matches the flags that Docker 20.10 and buildah 1.28 can parse, or that are rewritten for them.
+_KNOWN_FLAG = re.compile(
+    r"--(platform|from|chown|link|mount|interval|timeout|retries|start-\w+)(=.*)?|--chmod=[0-7]+"
+)
 # Maps `--mount` options that buildah 1.28 rejects or crashes on to replacements that it accepts.
 _OLDER_OPTIONS = {"required": "required=true", "sharing=private": "sharing=locked"}
 # Matches instructions that Docker 20.10 misinterprets without an error: a non-octal `--chmod`, and
@@ -52,6 +64,7 @@ def downgrade(
     build_args: Mapping[str, str],
     automatic: Mapping[str, str] | None = None,
     *,
+    target: str = "",
     pull: bool = False,
 ) -> Downgraded:
     """Return a Dockerfile that builds the same image with older syntax.
@@ -59,20 +72,28 @@ def downgrade(
     `COPY <<END` is rewritten to copy from a local helper image. It is left unchanged if it uses a
     variable whose value is unknown, or if `pull` is set, since the helper image can't be pulled. An
     invalid Dockerfile is returned unchanged, so that the builder reports the error.
+
+    An older builder refuses unknown flags even in a stage that it skips. So instructions with such
+    flags are left out if the stage `target` doesn't need them.
     """
     try:
         instructions = parse(text)
     except DockerfileError:
         return Downgraded(text)
-    files = {} if pull else _inline_files(instructions, Variables(build_args, automatic or {}))
+    automatic = automatic or {}
+    files = {} if pull else _inline_files(instructions, Variables(build_args, automatic))
     # The reserved domain .invalid never resolves, so this name can't refer to a real registry.
     image = f"heredocs.invalid/files:{hashlib.sha256(ascii(files).encode()).hexdigest()[:32]}"
     original = split_lines(text)
     lines = list(original)
-    variables = Variables(build_args, automatic or {})
+    variables = Variables(build_args, automatic)
+    values = global_arguments(instructions, build_args, automatic)
+    unused = unused_lines(instructions, target, values)
     for one in instructions:
         variables.apply(one)
-        if older := _older_form(one, variables, image, files):
+        if one.line in unused and not all(map(_KNOWN_FLAG.fullmatch, one.split_flags()[0])):
+            lines[one.line - 1 : one.last_line] = [""] * (one.last_line - one.line + 1)
+        elif older := _older_form(one, variables, image, files):
             lines[one.line - 1 : one.last_line] = [older] + [""] * (one.last_line - one.line)
     if _OFFICIAL_SYNTAX.fullmatch(syntax_image(text)) and not any(map(_MISREAD.match, lines)):
         _remove_syntax_line(lines)

@@ -29,7 +29,7 @@ def automatic_arguments(machine: str, target_platform: str) -> dict[str, str]:
     `machine` is `uname -m` of the node that builds. `target_platform` is written
     OS/ARCHITECTURE[/VARIANT]. If it is empty, the image is built for that node.
     """
-    own = f"linux/{go_architecture(machine)}"
+    own = f"linux/{machine}"
     return _arguments("BUILD", own) | _arguments("TARGET", target_platform or own)
 
 
@@ -86,5 +86,8 @@ def _pin_stage(
 def _arguments(prefix: str, platform: str) -> dict[str, str]:
     """Return BuildKit's four automatic ARGs whose names start with `prefix`."""
     system, architecture, variant, *_ = [*platform.split("/"), "", ""]
+    # Compose files often have `platform: linux/x86_64`, which BuildKit reads as linux/amd64.
+    architecture = go_architecture(architecture)
+    platform = "/".join(filter(None, (system, architecture, variant)))
     values = {"PLATFORM": platform, "OS": system, "ARCH": architecture, "VARIANT": variant}
     return {prefix + name: value for name, value in values.items()}

@@ -98,6 +98,10 @@ def _receive_context(upload: IO[bytes], archive: IO[bytes], settings: api.BuildS
         archive.seek(0)
         with open_archive(archive) as tar:
             text = read_file(tar, settings.dockerfile, DOCKERFILE_BYTES_MAX)
+            # Docker also accepts the default name in lowercase.
+            if text is None and settings.dockerfile == "Dockerfile":
+                text = read_file(tar, "dockerfile", DOCKERFILE_BYTES_MAX)
+                settings.dockerfile = "Dockerfile" if text is None else "dockerfile"
         if text is None:
             raise ApiError(f"Cannot locate specified Dockerfile: {settings.dockerfile}")
         instructions = dockerfile.parse(text.decode(errors="replace"))

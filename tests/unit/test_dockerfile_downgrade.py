@@ -134,3 +134,21 @@ def test_images_that_run_mounts_are_base_images():
 def test_inline_file_gets_automatic_arguments():
     text = "FROM a\nARG TARGETARCH\nCOPY <<END /arch\n$TARGETARCH\nEND\n"
     assert downgrade(text, {}, {"TARGETARCH": "arm64"}).files == {"3/END": "arm64\n"}
+
+
+@pytest.mark.parametrize(
+    ("last_stage", "target", "is_kept"),
+    [
+        ("FROM b", "", False),
+        ("FROM b", "FIRST", True),
+        ("FROM first AS last", "second", False),
+        ("FROM ${UNSET:-First}", "", True),
+        ("FROM b\nCOPY --from=0 / /", "", True),
+        ("FROM b\nRUN --mount=from=first,target=/x true", "", True),
+        ("FROM b\nCOPY --from=$STAGE / /", "", True),
+    ],
+)
+def test_newer_flags_are_dropped_only_from_unused_stages(last_stage, target, is_kept):
+    text = f"FROM a AS first\nCOPY --exclude=x \\\n . .\nFROM a AS second\n{last_stage}\n"
+    older = downgrade(text, {}, target=target).text
+    assert (". ." in older, older.count("\n")) == (is_kept, text.count("\n"))

@@ -148,7 +148,7 @@ def build_image(
         source = Path(file or "dockerfile_inline")
         text, instructions = inline.encode(), _parse_dockerfile(source, inline)
     else:
-        source = Path(file) if file else context / "Dockerfile"
+        source = _find_dockerfile(Path(file) if file else context / "Dockerfile")
         text, instructions = _read_dockerfile(source)
     ignore = load_ignore(context, source)
     settings.names[:] = [_normalize_tag(name) for name in settings.names]
@@ -233,6 +233,13 @@ def build_requests(
     yield api.BuildImageRequest(settings=settings, context_bytes=os.fstat(archive.fileno()).st_size)
     for data in read_chunks(archive):
         yield api.BuildImageRequest(data=data)
+
+
+def _find_dockerfile(source: Path) -> Path:
+    """Return `source`, or the file "dockerfile" if only that spelling exists, as Docker does."""
+    lower = source.parent / "dockerfile"
+    is_missing = source.name == "Dockerfile" and not os.path.lexists(source)
+    return lower if is_missing and os.path.lexists(lower) else source
 
 
 def _read_dockerfile(source: Path) -> tuple[bytes, list[Instruction]]:

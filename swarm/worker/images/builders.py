@@ -73,7 +73,9 @@ async def read_dockerfile(context: Path, settings: api.BuildSettings) -> str:
 async def downgrade_for(settings: api.BuildSettings, text: str) -> Downgraded:
     automatic = automatic_arguments(platform.machine(), settings.platform)
     arguments = dict(settings.build_args)
-    return await asyncio.to_thread(downgrade, text, arguments, automatic, pull=settings.pull)
+    return await asyncio.to_thread(
+        downgrade, text, arguments, automatic, target=settings.target, pull=settings.pull
+    )
 
 
 async def load_inline_files(builder: Builder, older: Downgraded, folder: Path) -> None:

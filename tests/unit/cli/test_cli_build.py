@@ -54,6 +54,12 @@ def sent(monkeypatch) -> dict[str, bytes]:
     return files
 
 
+def test_dockerfile_may_be_named_in_lowercase(sent, tmp_path):
+    (tmp_path / "dockerfile").write_text("FROM lower\n")
+    build_image(None, api.BuildSettings(), tmp_path, None)
+    assert sent == {"dockerfile": b"FROM lower\n"}
+
+
 def test_a_dockerfile_alone(sent, manager, swarmctl, monkeypatch):
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"FROM scratch\n")))
     assert swarmctl("build", "-q", "-").out == "sha256:1\n"
@@ -135,6 +141,7 @@ def test_only_the_logins_of_base_images_are_sent(tmp_path, monkeypatch):
     [
         ("", "FROM a:$TARGETARCH\n", ["a:arm64"]),
         ("linux/arm/v7", "FROM a:$BUILDARCH-$TARGETARCH$TARGETVARIANT\n", ["a:arm64-armv7"]),
+        ("linux/x86_64", "FROM a:$TARGETARCH\n", ["a:amd64"]),
         ("", 'ARG TARGETOS\nARG B=a:$TARGETOS\nFROM "$B"\n', ["a:linux"]),
         ("", "FROM a AS on-arm64\nFROM on-$TARGETARCH\n", ["a"]),
     ],

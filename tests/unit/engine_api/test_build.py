@@ -18,7 +18,7 @@ from swarm.model.login import Login
 DIGEST = "sha256:" + "a" * 64
 
 
-def post(query, headers=None, text=b"ARG TAG=1\nFROM alpine:$TAG\n"):
+def post(query, headers=None, text=b"ARG TAG=1\nFROM alpine:$TAG\n", name="Dockerfile"):
     """Return the settings that reach the cluster, and the messages that reach the client."""
     asked = []
 
@@ -29,7 +29,7 @@ def post(query, headers=None, text=b"ARG TAG=1\nFROM alpine:$TAG\n"):
 
     context = io.BytesIO()
     with tarfile.open(fileobj=context, mode="w") as tar:
-        add_file(tar, "Dockerfile", text)
+        add_file(tar, name, text)
     context.seek(0)
     client = SimpleNamespace(clone=lambda: SimpleNamespace(images=SimpleNamespace(build=build)))
     stream = ROUTES[0].handler(Request(client, {}, query, headers or {}, {}, context))
@@ -56,6 +56,11 @@ def test_base_images_get_their_arguments_and_logins():
 def test_base_images_get_automatic_arguments():
     settings, _ = post({"platform": "linux/arm64"}, text=b"FROM alpine:$BUILDOS-$TARGETARCH\n")
     assert settings.bases == ["alpine:linux-arm64"]
+
+
+def test_dockerfile_may_be_named_in_lowercase():
+    settings, _ = post({"dockerfile": "Dockerfile"}, name="dockerfile")
+    assert (settings.dockerfile, settings.bases) == ("dockerfile", ["alpine:1"])
 
 
 def test_unused_option_is_named():
