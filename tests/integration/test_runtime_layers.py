@@ -67,12 +67,15 @@ def unpacked(data: bytes, directory: Path) -> str:
 
 @pytest.fixture
 def mounted(tmp_path: Path):
-    """Yield a function that mounts layers, lowest first, and returns the root directory."""
+    """Yield a function that mounts layers, lowest first, and returns the root directory.
+
+    Equal layers share one folder, as they do on a node.
+    """
     roots: list[Path] = []
 
     def mount(*layers: bytes) -> Path:
-        paths = [tmp_path / f"layer{number}" for number in range(len(layers))]
-        for data, path in zip(layers, paths, strict=True):
+        paths = [tmp_path / f"layer{layers.index(data)}" for data in layers]
+        for path, data in dict(zip(paths, layers, strict=True)).items():
             unpacked(data, path)
         for name in ("root", "upper", "work"):
             (tmp_path / name).mkdir()
@@ -94,6 +97,25 @@ def test_owner_mode_time_and_digest(tmp_path: Path):
     assert (found.st_uid, found.st_gid, found.st_mode & 0o7777) == (12, 34, 0o4755)
     assert found.st_nlink == 2
     assert (tmp_path / "a" / "d").stat().st_mtime == 1_000_000
+
+
+def test_image_may_have_the_same_layer_twice(mounted):
+    repeated = layer(("a", b"repeated"))
+    root = mounted(repeated, layer(("a", b"middle"), ("b", b"middle")), repeated, layer(), layer())
+    assert ((root / "a").read_text(), (root / "b").read_text()) == ("repeated", "middle")
+
+
+def test_image_may_have_as_many_layers_as_in_docker(tmp_path: Path):
+    layers = [tmp_path / f"{number:020}" for number in range(125)]
+    for folder in (*layers, tmp_path / "root", tmp_path / "upper", tmp_path / "work"):
+        folder.mkdir()
+    for folder in layers:
+        (folder / folder.name).touch()
+    mount_overlay(tmp_path / "root", layers, tmp_path / "upper", tmp_path / "work")
+    try:
+        assert len(list((tmp_path / "root").iterdir())) == 125
+    finally:
+        unmount(tmp_path / "root")
 
 
 def test_all_mounts_below_a_folder_go(tmp_path: Path):

@@ -23,14 +23,30 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 def mount_overlay(target: Path, layers: list[Path], upper: Path, work: Path) -> None:
     """Mount `layers` (lowest first) with `upper` as the writable layer, or raise RuntimeFailed."""
-    lower = ":".join(str(layer) for layer in reversed(layers))
-    options = f"lowerdir={lower},upperdir={upper},workdir={work}"
-    if len(options) > OPTIONS_BYTES_MAX:
-        raise RuntimeRefused(f"the image has too many layers ({len(layers)})", "image")
-    found = _libc.mount(b"overlay", os.fsencode(target), b"overlay", 0, options.encode())
-    if found != 0:
-        why = os.strerror(ctypes.get_errno())
-        raise RuntimeFailed(f"cannot mount an overlay at {target}: {why}")
+    # The kernel refuses a layer that is listed twice, as in an image with two empty layers. The
+    # top copy hides all of a lower one, so only the top copy is mounted.
+    lower = [str(layer) for layer in dict.fromkeys(reversed(layers))]
+    writable = f"upperdir={upper},workdir={work}"
+    with ExitStack() as opened:
+        options = f"lowerdir={':'.join(lower)},{writable}".encode()
+        if len(options) > OPTIONS_BYTES_MAX:
+            short = [_short_path(layer, opened) for layer in lower]
+            options = f"lowerdir={':'.join(short)},{writable}".encode()
+        if len(options) > OPTIONS_BYTES_MAX:
+            raise RuntimeRefused(f"the image has too many layers ({len(layers)})", "image")
+        if _libc.mount(b"overlay", os.fsencode(target), b"overlay", 0, options) != 0:
+            why = os.strerror(ctypes.get_errno())
+            raise RuntimeFailed(f"cannot mount an overlay at {target}: {why}")
+
+
+def _short_path(folder: str, opened: ExitStack) -> str:
+    """Return a short path to the folder, which is valid until `opened` is closed."""
+    try:
+        descriptor = os.open(folder, os.O_PATH | os.O_DIRECTORY)
+    except OSError as error:
+        raise RuntimeFailed(f"cannot open the layer {folder}: {error.strerror}") from None
+    opened.callback(os.close, descriptor)
+    return f"/proc/self/fd/{descriptor}"
 
 
 def bind_folder(source: Path, target: Path) -> None:
