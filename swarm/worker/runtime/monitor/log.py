@@ -78,7 +78,10 @@ def complete_utf8_length(text: bytes | bytearray) -> int:
 
 
 class Log:
-    """A log file that rotates to `log.1`, `log.2` and so on when it reaches its size limit."""
+    """A log file that rotates to `log.1`, `log.2` and so on when it reaches its size limit.
+
+    If `files_max` is 0, the log stays empty.
+    """
 
     def __init__(self, path: str, bytes_max: int, files_max: int) -> None:
         self._path = path
@@ -90,7 +93,7 @@ class Log:
         self._is_torn = False
 
     def append(self, records: bytes) -> None:
-        if not records:
+        if not records or not self._files_max:
             return
         try:
             if self._size and self._size + len(records) > self.bytes_max:

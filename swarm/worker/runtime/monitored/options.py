@@ -51,11 +51,14 @@ def launch_options(run: dict[str, Any]) -> dict[str, Any]:
 def log_limits(driver: str, options: dict[str, str]) -> tuple[int, int]:
     """Parse Docker's json-file log options into the maximum file size and file count.
 
-    Raise RuntimeRefused for another log driver, an unknown option or an invalid value.
+    The driver "none" gets no files. Raise RuntimeRefused for another log driver, an unknown option
+    or an invalid value.
     """
+    if driver == "none":
+        return LOG_BYTES_MAX, 0
     if driver not in ("", "json-file", "local"):
         raise RuntimeRefused(
-            f'Log driver "{driver}" needs the docker runtime. This node supports only json-file.',
+            f'Log driver "{driver}" needs the docker runtime. Use json-file, local or none.',
             "log_driver",
         )
     unknown = sorted(set(options) - {"max-size", "max-file"})

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from swarm.worker.runtime.monitor.log import Log
 from swarm.worker.runtime.monitored.options import (
     LOG_BYTES_MAX,
     LOG_FILES_MAX,
@@ -17,6 +18,13 @@ def test_log_limits():
     assert log_limits("json-file", {"max-size": "5k", "max-file": "2"}) == (5120, 2)
     assert log_limits("local", {"max-size": "2MB"})[0] == 2 * 1024 * 1024
     assert log_limits("", {"max-size": "100"})[0] == 100
+
+
+def test_log_driver_none_keeps_no_output(tmp_path):
+    log = Log(str(tmp_path / "log"), *log_limits("none", {}))
+    log.append(b"line\n")
+    log.close()
+    assert [file.read_bytes() for file in tmp_path.iterdir()] == [b""]
 
 
 @pytest.mark.parametrize(
