@@ -18,5 +18,5 @@ HOST_SEARCHES = {
     "revoked-access-stays": Search(ACCESS, 20, CONVERGES, at=2),
     "port-address-given-twice": Search(ACCESS, 10, ("a port has one owner on each address",)),
     "port-on-every-address": Search(ROUTED, 20, CONVERGES, at=2),
-    "shared-port-mixed": Search(ROUTED, 40, CONVERGES, at=3),
+    "shared-port-mixed": Search(ROUTED, 40, CONVERGES, at=9),
 }

@@ -17,7 +17,7 @@ NETWORK_SEARCHES = {
     "repair-adds-everything": Search(CALM, 10, ("a restart changes no router",)),
     "step-lost": Search(CALM, 10, ("a task starts after its router is ready", *CONVERGES)),
     "network-changes-unsent": Search(
-        CALM, 10, ("nothing is sent to a task that has ended or is lost", *CONVERGES)
+        CALM, 10, ("nothing is sent to a task that has ended or is lost", *CONVERGES), at=1
     ),
     "failed-step-not-retried": Search(("failed_steps",), 10, CONVERGES),
     "repair-removes-nothing": Search(("interrupted_steps",), 20, (UNROUTED, *CONVERGES)),
