@@ -48,13 +48,28 @@ _DOCKERS_ERRORS = (
         r"rpc error: code = InvalidArgument desc = \g<0>",
     ),
 )
-_SWARMCTL_COMMAND = re.compile(r"`swarmctl (?:swarm )?(init|join|leave|unlock)`")
+_NOUNS = "service|node|network|secret|config|volume|swarm"
+_VERBS = "create|update|inspect|ls|rm|prune|promote|demote"
+# Our advice names swarmctl. Each row holds a regex for commands that Docker's client has too, and a
+# template for Docker's spelling.
+_DOCKERS_COMMANDS = (
+    (
+        r"`swarmctl (?:swarm )?((?:init|join|join-token|leave|unlock)(?: [^`]*)?)`",
+        r'"docker swarm \1"',
+    ),
+    (
+        rf"`swarmctl ((?:(?:{_NOUNS}) (?:{_VERBS})|run|login)(?: [^`]*)?)`",
+        r'"docker \1"',
+    ),
+)
 
 
 def describe_error(error: SwarmError | ApiError) -> tuple[int, str]:
     """Return the HTTP status and the one-line message that Docker would use for this error."""
     status, message = _describe_as_ours(error)
-    message = _SWARMCTL_COMMAND.sub(r'"docker swarm \1"', " ".join(message.split()))
+    message = " ".join(message.split())
+    for pattern, dockers_command in _DOCKERS_COMMANDS:
+        message = re.sub(pattern, dockers_command, message)
     for pattern, dockers_status, dockers_message in _DOCKERS_ERRORS:
         if found := re.match(pattern, message):
             return dockers_status, found.expand(dockers_message) or message

@@ -103,10 +103,12 @@ def stream_events(
 ) -> protocol.Stream:
     """Stream the events that pass the request's filters. `select` can hide events or attributes."""
     filters, now_ns = request.get_filters(FILTERS), time.time_ns()
+    kinds = kinds_of(filters) or DOCKER_KINDS
     message = api.EventsRequest(
         since_ns=parse_time("since", request.query.get("since"), now_ns),
         until_ns=parse_time("until", request.query.get("until"), now_ns),
-        kinds=kinds_of(filters) or DOCKER_KINDS,
+        # Unless we ask for containers too, managers report a standalone container as a service.
+        kinds={*kinds, "container"} if "service" in kinds else kinds,
     )
     client: Client = request.client.clone()
 
@@ -114,7 +116,8 @@ def stream_events(
         # The first gRPC response has no events, and its empty chunk flushes the HTTP headers.
         # Clients wait for the headers before they trigger the events that they want to observe.
         for answer in client.cluster.events(message):
-            chosen = (event for event in select(answer.events) if matches_filters(event, filters))
+            events = select(event for event in answer.events if event.kind in kinds)
+            chosen = (event for event in events if matches_filters(event, filters))
             yield b"".join(json.dumps(event_to_json(e)).encode() + b"\n" for e in chosen)
 
     return protocol.Stream(client, "application/json", lines())

@@ -43,10 +43,11 @@ _NOUNS = (
     networks, images, registries, build, logs,
 )  # fmt: skip
 ROUTES = tuple(route for noun in _NOUNS for route in noun.ROUTES)
-# A worker answers these routes for its own containers (decision 34).
+# A worker answers these routes for its own containers, networks and volumes (decision 34).
 _LOCAL_PATHS = (
     "/containers/json", "/containers/{id}/json", "/containers/{id}/logs", "/containers/{id}/top",
     "/containers/{id}/stats", "/containers/{id}/exec", "/exec/{id}/start",
+    "/networks", "/networks/{id}", "/volumes", "/volumes/{id}",
 )  # fmt: skip
 log = logging.getLogger(__name__)
 # The thread pool sizes for ordinary requests and for long-lived streams (logs, events, exec).
@@ -88,7 +89,8 @@ class Server:
         return web.Response(text="OK", headers=headers)
 
     def _make_handler(self, route: Route) -> Callable[[web.Request], Any]:
-        client = self._local_client if route.path in _LOCAL_PATHS else self._client
+        is_local = route.path in _LOCAL_PATHS and route.method != "DELETE"
+        client = self._local_client if is_local else self._client
 
         async def handle(request: web.Request) -> web.StreamResponse:
             try:

@@ -16,7 +16,9 @@ from swarm.cli.volume import (
     remove_volumes,
 )
 from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client.containers import list_containers
 from swarm.engine_api.protocol import ConflictError, Request, Response, Route
+from swarm.model.containers import ALIVE_STATES
 from swarm.model.docker.json_values import Json, get_map, get_text, reject_keys
 from swarm.model.docker.versions import API_VERSION
 from swarm.model.docker.volume import volume_to_json
@@ -60,16 +62,30 @@ def _create_volume(request: Request) -> Response:
 
 def _remove_volume(request: Request) -> Response:
     """Remove a volume from all nodes. With `force`, a missing volume isn't an error."""
+    client, name = request.client, request.path["id"]
     try:
-        remove_volumes(request.client, _await_release(request.client, request.path["id"]))
+        remove_volumes(client, _await_release(client, name))
     except NotFoundError:
         if not request.get_bool("force"):
             raise
     except SwarmError as error:
-        if "volume is in use" in error.message:
-            raise ConflictError(error.reason) from None
-        raise
+        if "volume is in use" not in error.message:
+            raise
+        # Our error names tasks. Docker's names containers, which users then pass to `docker rm`.
+        users = ", ".join(_containers_with(client, name))
+        reason = f"remove {name}: volume is in use - [{users}]" if users else error.reason
+        raise ConflictError(reason) from None
     return Response(204)
+
+
+def _containers_with(client: Client, name: str) -> list[str]:
+    """Return the ids of the containers that keep the volume from being removed."""
+    return [
+        container.id
+        for container in list_containers(client, with_tasks=True)
+        if (container.is_standalone or container.state in ALIVE_STATES)
+        and any(mount.source == name for mount in container.spec.task.container.mounts)
+    ]
 
 
 def remove_anonymous_volumes(client: Client, container: api.ContainerSpec) -> None:

@@ -6,5 +6,6 @@ ACCEPTS_LOCAL = "swarm-accepts-local"
 CONTROL_SOCKET = "control.sock"
 LOCAL_METHODS = (
     "GetTask", "ListTasks", "GetService", "ListServices", "GetNode", "ListNodes", "GetImage",
-    "ListImages", "ServiceLogs", "Stats", "ListProcesses", "Attach",
+    "ListImages", "GetNetwork", "ListNetworks", "ListVolumes", "ServiceLogs", "Stats",
+    "ListProcesses", "Attach",
 )  # fmt: skip

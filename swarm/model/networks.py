@@ -48,6 +48,14 @@ def has_networks(data_path: api.DataPath) -> bool:
     return bool(data_path.address) and not data_path.lacks
 
 
+def predefined_networks() -> list[api.Network]:
+    """Return the networks "host" and "none". They aren't stored, and their names are their ids."""
+    return [
+        api.Network(id=name, spec=api.NetworkSpec(annotations=api.Annotations(name=name)))
+        for name in PREDEFINED
+    ]
+
+
 def predefined_network_of(task: api.TaskSpec) -> str:
     """Return the task's built-in network ("host" or "none"), or "" if it uses neither."""
     return next((n.network_id for n in task.networks if n.network_id in PREDEFINED), "")

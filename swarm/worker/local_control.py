@@ -21,6 +21,7 @@ from swarm.api.v1.control_pb2_grpc import ControlServicer, add_ControlServicer_t
 from swarm.daemon.sockets.unix_path import short_path
 from swarm.model.containers import is_container, latest_run
 from swarm.model.local_calls import CONTROL_SOCKET
+from swarm.model.networks import predefined_networks
 from swarm.model.tasks import container_name_of, is_desired_running
 from swarm.model.units import ellipsis
 from swarm.worker.agent import error_text
@@ -41,10 +42,12 @@ class LocalControl(ControlServicer):
     def __init__(
         self,
         tasks: Mapping[str, TaskStateMachine],
+        list_networks: Callable[[], list[api.Network]],
         runtime: Runtime,
         describe_node: Callable[[], api.Node],
     ) -> None:
         self._machine_by_id = tasks
+        self._list_networks = list_networks
         self._runtime = runtime
         self._describe_node = describe_node
 
@@ -109,6 +112,31 @@ class LocalControl(ControlServicer):
     async def GetImage(self, request: api.GetImageRequest, context: Context) -> NoReturn:
         await _abort_not_found(context, "image", request.reference)
 
+    async def ListNetworks(
+        self, request: api.ListNetworksRequest, context: Context
+    ) -> api.ListNetworksResponse:
+        return api.ListNetworksResponse(networks=self._networks())
+
+    async def GetNetwork(
+        self, request: api.GetNetworkRequest, context: Context
+    ) -> api.GetNetworkResponse:
+        """Return the network with this name, or the only one whose id begins with it."""
+        wanted, networks = request.reference, self._networks()
+        found = [network for network in networks if network.spec.annotations.name == wanted]
+        found = found or [network for network in networks if network.id.startswith(wanted)]
+        if len(found) != 1:
+            await _abort_not_found(context, "network", wanted)
+        return api.GetNetworkResponse(network=found[0])
+
+    async def ListVolumes(
+        self, request: api.ListVolumesRequest, context: Context
+    ) -> api.ListVolumesResponse:
+        async with _report_runtime_errors(context):
+            answer = api.ListVolumesResponse(volumes=await self._runtime.volumes.list())
+        for volume in answer.volumes:
+            volume.dangling = not volume.in_use
+        return answer
+
     async def ServiceLogs(self, request: api.ServiceLogsRequest, context: Context) -> None:
         """Send the logs of the referenced tasks, one task after the other."""
 
@@ -151,6 +179,9 @@ class LocalControl(ControlServicer):
         await self._require_task(start.reference, context)
         request = api.AttachRequest(task_id=start.reference, exec=start.exec)
         await execute(self._runtime, request, cast("Call", _IncomingCall(context)), error_text)
+
+    def _networks(self) -> list[api.Network]:
+        return [*predefined_networks(), *self._list_networks()]
 
     def _task_views(self) -> list[api.TaskView]:
         machines = self._machine_by_id.values()

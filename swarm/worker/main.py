@@ -266,6 +266,7 @@ class Process:
         background = Background()
         control = LocalControl(  # pyright: ignore[reportAbstractUsage]
             core.tasks,
+            core.network.list_networks,
             choice.runtime,
             lambda: api.Node(id=config.node_id, description=self._describe_node()),
         )

@@ -68,7 +68,7 @@ def test_run_passes_streams_and_exit_code_and_removes(docker: DockerCli) -> None
 def test_container_keeps_its_files_from_create_to_rm(docker: DockerCli, tmp_path: Path) -> None:
     script = "echo ran >> /log; cat /log; hostname >&2"
     container_id = docker.do("create", "--name=once", "swarm/demo", "sh", "-c", script)
-    assert docker.lines("ps", "-a", "--format={{.Names}} {{.State}}") == ["once created"]
+    assert docker.lines("ps", "-a", "--format={{.Image}} {{.State}}") == ["swarm/demo created"]
     (tmp_path / "log").write_text("copied\n")
     docker.do("cp", str(tmp_path / "log"), "once:/")
     first = docker.run("start", "--attach", "once")
@@ -84,6 +84,7 @@ def test_container_keeps_its_files_from_create_to_rm(docker: DockerCli, tmp_path
     past = ("--since=1", f"--until={time.time():.9f}", f"--filter=container={container_id}")
     actions = docker.lines("events", *past, "--format={{.Action}}")
     assert actions == ["create", "start", "die", "rename", "start", "die", "destroy"]
+    assert not docker.lines("events", *past[:2], "--filter=type=service")
 
 
 def test_server_with_port_volume_network_and_health(docker: DockerCli, local: Local) -> None:
@@ -91,7 +92,7 @@ def test_server_with_port_volume_network_and_health(docker: DockerCli, local: Lo
     docker.do("volume", "create", "--label=team=shop", "data")
     flags = ("--network=front", "-p8000", "-vdata:/data", "--restart=always", "--name=web")
     check = ("--health-cmd=test -e /data/ok", "--health-interval=100ms", "--health-retries=1")
-    docker.do("run", "--detach", *flags, *check, "swarm/demo")
+    container_id = docker.do("run", "--detach", *flags, *check, "swarm/demo")
     assert [row["Command"] for row in local.rows("ps")] == ['"/bin/demo"']
     until(lambda: docker.lines("ps", "-q", "--filter=health=unhealthy"), saying="a failed check")
     docker.do("exec", "web", "touch", "/data/ok")
@@ -103,7 +104,7 @@ def test_server_with_port_volume_network_and_health(docker: DockerCli, local: Lo
         assert not docker.lines("ps", "-q", f"--filter={text}", "--filter=is-task=true")
     assert "httpd" in docker.do("top", "web")
     assert not docker.lines("service", "ls", "--quiet")
-    assert "volume is in use" in docker.run("volume", "rm", "data").stderr
+    assert f"volume is in use - [{container_id}]" in docker.run("volume", "rm", "data").stderr
     assert "stop the container before" in docker.run("rm", "web").stderr
 
     docker.do("stop", "web")

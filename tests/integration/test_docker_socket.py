@@ -110,6 +110,7 @@ def test_worker_answers_for_its_own_containers(daemons: Daemons) -> None:
     limited = DockerCli(docker_socket_of(second.socket, Access.READ))
     program = ("swarm/demo", "sh", "-c", "echo out; echo err >&2; exec sleep 600")
     manager.do("secret", "create", "key", "-", stdin="classified")
+    network_id = manager.do("network", "create", "--driver=overlay", "back")
     flags = ("--name=web", "--mode=global", "--secret=key", "--env=PASSWORD=hunter2")
     manager.do("service", "create", "--detach", *flags, *program)
     until(lambda: len(first.running()) == 2, saying="a task on each node")
@@ -155,6 +156,15 @@ def test_worker_answers_for_its_own_containers(daemons: Daemons) -> None:
     assert "sleep 600" in worker.do("top", name)
     assert int(worker.do("stats", "--no-stream", "--format={{.PIDs}}", name)) > 0
     assert call(worker, "GET", "/containers/nothing/json") == (404, "No such container: nothing")
+    assert worker.lines("network", "ls", "--format={{.Name}}") == [
+        "back", "host", "ingress", "none",
+    ]  # fmt: skip
+    for reference in ("back", network_id[:12]):
+        assert worker.do("network", "inspect", "--format={{.Id}}", reference) == network_id
+    assert call(worker, "GET", "/networks/nothing") == (404, "network nothing not found")
+    assert call(worker, "DELETE", "/networks/back")[0] == 503
+    assert worker.lines("volume", "ls", "--quiet") == []
+    assert call(worker, "DELETE", "/volumes/nothing")[0] == 503
 
     for request in ("GET /tasks", "GET /services", "GET /nodes", "POST /containers/alone/kill"):
         status, message = call(worker, *request.split())

@@ -8,7 +8,7 @@ from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.network_diagnosis import list_faults
 from swarm.manager.core.validate import networks, resolve
-from swarm.model.networks import PREDEFINED
+from swarm.model.networks import predefined_networks
 
 
 @dataclass
@@ -35,8 +35,8 @@ class NetworkMethods(ControlRequests):
         self, request: api.ListNetworksRequest, context: Context
     ) -> api.ListNetworksResponse:
         await self.read(context)
-        predefined = [networks.find_network(self.store, name) for name in PREDEFINED]
-        return api.ListNetworksResponse(networks=[*predefined, *self.store.rows(api.Network)])
+        stored = self.store.rows(api.Network)
+        return api.ListNetworksResponse(networks=[*predefined_networks(), *stored])
 
     @on_leader
     async def RemoveNetwork(

@@ -11,7 +11,7 @@ from swarm.model.docker.codec import to_json
 from swarm.model.docker.enum_names import MOUNT_TYPE, PROTOCOL
 from swarm.model.docker.json_values import Json, map_to_json, rfc3339_nano
 from swarm.model.docker.network import BRIDGE, endpoints_to_json
-from swarm.model.docker.original_settings import restore_original_settings
+from swarm.model.docker.original_settings import original_image, restore_original_settings
 from swarm.model.networks import predefined_network_of
 from swarm.model.security_options import format_security_options
 from swarm.model.units import NS_PER_SECOND
@@ -87,7 +87,7 @@ def container_summary(container: Container, image_id: str, now_ns: int) -> Json:
     return {
         "Id": container.id,
         "Names": [f"/{container.service.name}"],
-        "Image": spec.container.image.partition("@")[0],
+        "Image": original_image(container.spec),
         "ImageID": image_id,
         "Command": " ".join(container.command),
         "Created": container.service.meta.created_at_ns // NS_PER_SECOND,

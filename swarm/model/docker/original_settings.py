@@ -66,6 +66,11 @@ def restore_original_settings(shown: Json, spec: api.ServiceSpec) -> None:
         host["RestartPolicy"]["Name"] = _UNLESS_STOPPED
 
 
+def original_image(spec: api.ServiceSpec) -> str:
+    """Return the container's image as the client named it, or else without its digest."""
+    return str(load_settings(spec).get("Image") or spec.task.container.image.partition("@")[0])
+
+
 def load_settings(spec: api.ServiceSpec) -> Json:
     """Return the stored settings, or none if a user has put something else into the label."""
     try:

@@ -76,8 +76,7 @@ def remove(view: View, network_id: str, who: str) -> api.Transaction:
 def find_network(view: View, reference: str) -> api.Network:
     """Return the stored or predefined network with this id, name or id prefix."""
     if reference in networks.PREDEFINED:
-        spec = api.NetworkSpec(annotations=api.Annotations(name=reference))
-        return api.Network(id=reference, spec=spec)
+        return next(found for found in networks.predefined_networks() if found.id == reference)
     return resolve.find_object(view, api.Network, reference)
 
 

@@ -61,6 +61,10 @@ class NetworkCore:
         self._watched_id_by_number: dict[int, str] = {}
         self._out: list[effects.Effect | Connected] = []
 
+    def list_networks(self) -> list[api.Network]:
+        """Return the cluster's networks, as a manager last sent them."""
+        return list(self._stored.networks.rows.values())
+
     def next_wakeup(self) -> float | None:
         if not self.has_router:
             return None

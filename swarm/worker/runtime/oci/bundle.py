@@ -43,6 +43,8 @@ VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
 # With systemd-resolved, /etc/resolv.conf lists only a loopback server that containers can't reach.
 # The real DNS servers are then listed under /run/systemd.
 RESOLV_CONFS = (Path("/etc/resolv.conf"), Path("/run/systemd/resolve/resolv.conf"))
+# Stacks such as Portainer's mount this folder, because every machine with Docker has it.
+DOCKERS_VOLUMES = Path("/var/lib/docker/volumes")
 # This file in a bundle maps the source of each bind mount to its path without symlinks.
 _REAL_PATHS_FILE = "real_paths.json"
 _making_volume = threading.Lock()
@@ -66,7 +68,7 @@ def check_supported(run: TaskRun, image: Mapping[str, Any]) -> None:
     """Raise RuntimeRefused if the task needs something that this runtime can't provide."""
     command_line(run, image)
     for mount in run.container.mounts:
-        must_exist = mount.type == api.MOUNT_TYPE_BIND and not mount.bind_create_source
+        must_exist = mount.type == api.MOUNT_TYPE_BIND and not _creates_source(mount)
         if must_exist and not Path(mount.source).exists():
             raise RuntimeRefused(f"bind source path does not exist: {mount.source}", "mounts")
         if mount.type == api.MOUNT_TYPE_VOLUME:
@@ -76,6 +78,10 @@ def check_supported(run: TaskRun, image: Mapping[str, Any]) -> None:
     asked = run.container.privileges
     if asked.selinux_user or asked.selinux_role or asked.selinux_type or asked.selinux_level:
         raise RuntimeRefused("SELinux labels need the docker runtime.", "security_opt")
+
+
+def _creates_source(mount: api.Mount) -> bool:
+    return mount.bind_create_source or Path(mount.source) == DOCKERS_VOLUMES
 
 
 def _check_volume(mount: api.Mount) -> None:
@@ -178,7 +184,7 @@ def _bind_mounts(run: TaskRun, inputs: BundleInputs, root: Path) -> list[BindMou
     binds: list[BindMount] = []
     for number, mount in enumerate(run.container.mounts):
         if mount.type == api.MOUNT_TYPE_BIND:
-            if mount.bind_create_source:
+            if _creates_source(mount):
                 _create_host_folder(Path(mount.source))
             propagation = mount.bind_propagation or "rprivate"
             binds.append(BindMount(mount.source, mount.target, mount.read_only, propagation))

@@ -186,3 +186,14 @@ def test_created_bind_folder_cannot_be_swapped_for_a_link(
     with pytest.raises(NotADirectoryError):
         write_bundle(make_run("t1", "t1", "image", mounts=[mount]), surroundings(tmp_path, "t1"))
     assert private.stat().st_mode & 0o777 == 0o700
+
+
+def test_missing_folder_of_dockers_volumes_is_created(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder = tmp_path / "docker/volumes"
+    monkeypatch.setattr(bundle, "DOCKERS_VOLUMES", folder)
+    run = make_run("t1", "t1", "image", mounts=[api.Mount(source=f"{folder}/", target="/data")])
+    bundle.check_supported(run, IMAGE)
+    write_bundle(run, surroundings(tmp_path, "t1"))
+    assert folder.is_dir()
