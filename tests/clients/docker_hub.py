@@ -35,6 +35,18 @@ docker-registry serve config.yml >log 2>&1 &
 export {TRUST}
 curl -fsS --retry 20 --retry-delay 1 --retry-all-errors https://docker.io/v2/
 """
+# This server answers every query for an IPv4 address with the address of the first host.
+_DNS_SERVER = r"""
+import socket
+server = socket.socket(type=socket.SOCK_DGRAM)
+server.bind(("10.77.0.1", 53))
+while True:
+    query, client = server.recvfrom(512)
+    question = query[12 : query.index(0, 12) + 5]
+    record = bytes.fromhex("c00c 0001 0001 0000003c 0004 0a4d0001") * (question[-3] == 1)
+    counts = bytes([0, 1, 0, bool(record), 0, 0, 0, 0])
+    server.sendto(query[:2] + b"\x81\x80" + counts + question + record, client)
+"""
 
 
 def start_docker_hub(hosts: Sequence[Host]) -> None:
@@ -51,6 +63,14 @@ def start_docker_hub(hosts: Sequence[Host]) -> None:
     hub.shell("\n".join([_START, *pushes]))
     for host in others:
         shutil.copy(hub.path(_CERTIFICATE), host.path(_CERTIFICATE))
+
+
+def start_dns_server(hosts: Sequence[Host]) -> None:
+    """Make every name lead to the first host, because Docker's manual pings docker.com."""
+    hosts[0].path("/root/dns.py").write_text(_DNS_SERVER)
+    hosts[0].shell("python3 /root/dns.py >/dev/null 2>&1 &")
+    for host in hosts:
+        host.shell(f"echo nameserver {hosts[0].address} >/etc/resolv.conf")
 
 
 def _write_archives(folder: Path) -> None:

@@ -14,7 +14,7 @@ from tests.clients.docker_hub import TRUST, start_docker_hub
 from tests.hosts import Host, Hosts
 
 DOCKER_HOST = "DOCKER_HOST=unix:///var/run/swarm/docker.sock"
-_INSTALL = Path(__file__).resolve().parents[2] / "deploy/install.sh"
+INSTALL = Path(__file__).resolve().parents[2] / "deploy/install.sh"
 
 
 @contextmanager
@@ -26,5 +26,5 @@ def installed_nodes(*names: str) -> Generator[list[Host]]:
         nodes = list(hosts.all.values())
         start_docker_hub(nodes)
         for node in nodes:
-            node.shell(f"{TRUST} SWARMD_RUNTIME=oci {_INSTALL} --venv {sys.prefix}")
+            node.shell(f"{TRUST} SWARMD_RUNTIME=oci {INSTALL} --venv {sys.prefix}")
         yield nodes

@@ -11,6 +11,7 @@ import re
 
 import pytest
 
+from tests.clients.docker_hub import start_dns_server
 from tests.clients.nodes import DOCKER_HOST, installed_nodes
 from tests.hosts import Host
 from tests.local_clusters import until
@@ -19,19 +20,6 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 WAIT_S = 90.0
 NODES = {"manager1", "worker1", "worker2"}
-# The tutorial pings docker.com. This DNS server answers every query for an IPv4 address with the
-# address of manager1.
-DNS_SERVER = r"""
-import socket
-server = socket.socket(type=socket.SOCK_DGRAM)
-server.bind(("10.77.0.1", 53))
-while True:
-    query, client = server.recvfrom(512)
-    question = query[12 : query.index(0, 12) + 5]
-    record = bytes.fromhex("c00c 0001 0001 0000003c 0004 0a4d0001") * (question[-3] == 1)
-    counts = bytes([0, 1, 0, bool(record), 0, 0, 0, 0])
-    server.sendto(query[:2] + b"\x81\x80" + counts + question + record, client)
-"""
 
 
 def type_on(host: Host, command: str) -> str:
@@ -143,10 +131,7 @@ def test_dockers_tutorial_works_as_it_stands() -> None:
     with installed_nodes("manager1", "worker1", "worker2") as nodes:
         manager, *workers = nodes
         host_by_name = dict(zip(sorted(NODES), nodes, strict=True))
-        manager.path("/root/dns.py").write_text(DNS_SERVER)
-        manager.shell("python3 /root/dns.py >/dev/null 2>&1 &")
-        for node in nodes:
-            node.shell(f"echo nameserver {manager.address} >/etc/resolv.conf")
+        start_dns_server(nodes)
         join = create_a_swarm(manager)
         add_nodes(manager, workers, join)
         deploy_a_service(manager)

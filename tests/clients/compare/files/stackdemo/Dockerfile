@@ -1,0 +1,4 @@
+FROM alpine
+WORKDIR /code
+COPY . .
+RUN echo built >/built
