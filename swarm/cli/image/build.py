@@ -37,6 +37,8 @@ _STEP = re.compile(
     r"^(?:(?:\[\d+/\d+\] )?STEP \d+/\d+ ?:|#\d+ \[[^]\n]*\d+/\d+\]) (.*)",
     re.IGNORECASE | re.MULTILINE,
 )
+# BuildKit ends a failed step with this line. Steps of other stages may still print after it.
+_FAILED_STEP = re.compile(r"^#\d+ ERROR$", re.MULTILINE)
 _FROM_OUTSIDE = ".dockerfile.from-outside-the-context"
 _STDIN = "-"
 
@@ -195,7 +197,7 @@ def _run_build(
     *,
     quiet: bool,
 ) -> api.Image:
-    step, output = "", ""
+    output = ""
     try:
         for progress in client.images.build(build_requests(settings, archive)):
             if progress.images:
@@ -203,11 +205,11 @@ def _run_build(
             output += progress.text
             if not quiet:
                 click.echo(progress.text, nl=False)
-            step = [step, *_STEP.findall(progress.text)][-1]
     except SwarmError as error:
         if quiet:
             click.echo(output, nl=False, err=True)
-        failed = _find_step(text.decode(errors="replace"), step)
+        steps = _STEP.findall(_FAILED_STEP.split(output)[0])
+        failed = _find_step(text.decode(errors="replace"), steps[-1] if steps else "")
         if failed is None:
             raise
         shown = " ".join([failed.keyword, *failed.rest.split()])

@@ -113,6 +113,7 @@ def test_secrets_come_from_files_and_variables(tmp_path, manager, swarmctl, monk
     [
         "[2/2] STEP 2/2: RUN eval \"$(printf %b 'exit 3\\n')\"\n",
         "#4 DONE\n#5 [stage-1 2/2] RUN eval \"$(printf %b 'exit 3\\n')\"\n#5 ERROR\n",
+        "#5 [b 2/2] RUN eval \"$(printf %b 'exit 3\\n')\"\n#5 ERROR\n#6 [a 1/2] FROM a\n#6 DONE\n",
     ],
 )
 def test_failed_step_is_named_as_it_was_written(announced, tmp_path):
