@@ -94,7 +94,7 @@ def test_a_joint_change_keeps_the_old_voters_until_it_is_left():
     assert sorted(config.tracker.progress) == [2, 3, 4, 5]
 
 
-def test_a_demoted_voter_learns_only_after_the_joint_state():
+def test_demoted_voter_becomes_learner_after_joint_state():
     config = Config("v1", "v2")
     assert config.enter("l2 v3", auto_leave=True) == (
         "voters=(1 3)&&(1 2) learners_next=(2) autoleave"
@@ -130,7 +130,7 @@ def test_a_joint_state_may_be_entered_without_any_change():
         (["v1"], lambda c: c.leave(), "can't leave a non-joint config"),
     ],
 )
-def test_a_refused_change_says_why_and_changes_nothing(steps, act, reason):
+def test_rejected_change_has_a_reason_and_no_effect(steps, act, reason):
     config = Config(*steps)
     before, progress = config.tracker.config, dict(config.tracker.progress)
     described = {node: str(value) for node, value in progress.items()}
@@ -141,7 +141,7 @@ def test_a_refused_change_says_why_and_changes_nothing(steps, act, reason):
     assert {node: str(value) for node, value in progress.items()} == described
 
 
-def test_a_joint_config_takes_nothing_but_being_left():
+def test_joint_config_rejects_further_changes():
     config = Config("v1", "v2")
     config.enter("v3 v4")
     with pytest.raises(ValueError, match="can't apply simple config change in joint config"):
@@ -151,7 +151,7 @@ def test_a_joint_config_takes_nothing_but_being_left():
     assert str(config.tracker.config) == "voters=(1 2 3 4)&&(1 2)"
 
 
-def test_a_refused_change_leaves_marks_on_nobody():
+def test_rejected_change_leaves_progress_unchanged():
     config = Config("v1", "v2")
     with pytest.raises(ValueError, match="removed all voters"):
         config.simple("l2 l1")
@@ -165,7 +165,7 @@ def test_an_unknown_kind_is_refused():
         Config("v1").changer().simple([change])
 
 
-def test_a_change_without_a_node_is_passed_over():
+def test_change_without_a_node_is_ignored():
     assert Config("v1").simple("v0") == "voters=(1)"
 
 
@@ -184,7 +184,7 @@ def test_a_change_without_a_node_is_passed_over():
         ),
     ],
 )
-def test_the_transition_decides_the_way(change, expected):
+def test_transition_selects_simple_or_joint_change(change, expected):
     config, _ = Config("v1", "v2", "v3").changer().change(change)
     assert str(config) == expected
 
@@ -234,7 +234,7 @@ WORDS = st.lists(st.tuples(st.sampled_from("vlr"), st.integers(1, 6)), max_size=
 
 @settings(max_examples=150)
 @given(st.lists(st.tuples(st.sampled_from(["simple", "enter", "leave"]), WORDS), max_size=8))
-def test_any_sequence_keeps_the_rules(steps):
+def test_any_sequence_of_changes_keeps_the_invariants(steps):
     config = Config("v1")
     for kind, words in steps:
         before = config.tracker.config
@@ -262,7 +262,7 @@ def test_any_sequence_keeps_the_rules(steps):
 
 @settings(max_examples=100)
 @given(WORDS, WORDS)
-def test_a_joint_change_comes_to_the_same_as_simple_ones(start, words):
+def test_joint_change_equals_a_series_of_simple_changes(start, words):
     one_by_one, joint = Config("v1", "v2"), Config("v1", "v2")
     for word in start.split():
         try:

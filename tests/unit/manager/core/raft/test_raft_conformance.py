@@ -194,7 +194,7 @@ def test_an_election_gives_one_leader_and_one_committed_entry():
         assert node.raw.status().applied == 3
 
 
-def test_a_group_of_one_commits_alone():
+def test_single_node_commits_without_peers():
     net = Network(1, voters=[1], index=3)
     net.elect(1)
     assert net.nodes[1].hard_state == (1, 1, 4)
@@ -229,7 +229,7 @@ def test_a_change_proposed_as_soon_as_there_is_a_leader(text, transition, seen, 
         assert peer.state is ProgressState.REPLICATE
 
 
-def test_a_joint_state_is_left_once_and_takes_nothing_else():
+def test_joint_state_rejects_changes_and_is_left_once():
     net = Network(1, voters=[1])
     net.elect(1)
     net.change(1, "v2", EXPLICIT)
@@ -316,7 +316,7 @@ def test_a_change_may_be_proposed_through_a_follower():
     assert [node.config for node in net.nodes.values()] == ["13 l2"] * 3
 
 
-def test_changes_one_by_one_while_entries_are_applied_one_by_one():
+def test_second_change_is_accepted_without_validation():
     """Without validation, a second change is accepted before the first is applied."""
     net = Network(
         1, voters=[1], max_committed_size_per_ready=1, disable_conf_change_validation=True
@@ -333,7 +333,7 @@ def test_changes_one_by_one_while_entries_are_applied_one_by_one():
     assert net.nodes[1].hard_state == (1, 1, 6)
 
 
-def test_a_learner_votes_for_who_knows_that_it_was_promoted():
+def test_learner_votes_before_it_knows_of_its_promotion():
     net = Network(3, voters=[1, 2], learners=[3])
     net.elect(1)
     net.change(1, "v3")
@@ -376,7 +376,7 @@ def test_caught_up_unreachable_node_returns_to_replicate():
     assert net[1].status().progress[2].state is ProgressState.REPLICATE
 
 
-def test_a_snapshot_that_reaches_the_end_brings_replication_back():
+def test_up_to_date_snapshot_resumes_replication():
     net = Network(2, voters=[1, 2, 3])
     net.elect(1)
     net.nodes[1].storage.compact(3)
@@ -467,7 +467,7 @@ def test_stale_node_loses_pre_vote_without_side_effects():
     assert net.led_by(2, term=2)
 
 
-def test_who_lacks_an_entry_loses_a_vote_again_and_again():
+def test_node_with_shorter_log_loses_every_election():
     net = Network(2, voters=[1, 2])
     net.elect(1)
     net.propose(1, "a")
@@ -482,7 +482,7 @@ def test_who_lacks_an_entry_loses_a_vote_again_and_again():
 
 
 class TestForgettingTheLeader:
-    def test_only_a_follower_forgets_and_only_until_it_hears_again(self):
+    def test_only_follower_forgets_leader_until_next_message(self):
         net = Network(3, voters=[1, 2], learners=[3])
         net.elect(1)
         for id_ in (1, 2, 2, 3):
@@ -494,13 +494,13 @@ class TestForgettingTheLeader:
         net.settle()
         assert net.led_by(1, term=1)
 
-    def test_a_candidate_stays_one(self):
+    def test_candidate_is_not_affected(self):
         net = Network(3, voters=[1, 2, 3])
         net[3].campaign()
         net[3].forget_leader()
         assert net.roles()[2] == (Role.CANDIDATE, 1, 0)
 
-    def test_who_forgot_grants_what_the_lease_forbade(self):
+    def test_follower_that_forgot_grants_vote_despite_lease(self):
         net = Network(3, voters=[1, 2, 3], pre_vote=True, check_quorum=True)
         net.elect(1)
         net.elect(3)
@@ -509,7 +509,7 @@ class TestForgettingTheLeader:
         net.elect(3)
         assert net.led_by(3, term=2)
 
-    def test_the_election_timer_runs_on(self):
+    def test_election_timer_keeps_running(self):
         net = Network(2, voters=[1, 2])
         net.elect(1)
         for _ in range(ELECTION_TICK - 1):
@@ -519,20 +519,20 @@ class TestForgettingTheLeader:
         net[2].tick()
         assert net.roles()[1] == (Role.CANDIDATE, 2, 0)
 
-    def test_a_vote_given_in_this_term_stays_given(self):
+    def test_vote_of_the_current_term_is_kept(self):
         net = Network(3, voters=[1, 2, 3])
         net.elect(1)
         net[2].forget_leader()
         assert net.nodes[2].hard_state[:2] == (1, 1)
 
-    def test_not_where_the_leader_answers_reads_on_a_lease(self):
+    def test_leader_is_not_forgotten_with_lease_based_reads(self):
         net = Network(3, voters=[1, 2, 3], check_quorum=True, read_only=ReadOnlyOption.LEASE_BASED)
         net.elect(1)
         net[2].forget_leader()
         assert net.led_by(1, term=1)
 
 
-def test_a_new_leader_mends_every_kind_of_log():
+def test_new_leader_repairs_every_kind_of_log():
     """Followers have short, long and conflicting logs, as in figure 7 of the Raft paper."""
     net = Network(5, voters=[1, 2, 3, 4, 5])
     net.elect(1)
@@ -565,7 +565,7 @@ def test_a_new_leader_mends_every_kind_of_log():
         assert node.raw.status().applied == 8
 
 
-def test_everybody_answers_reads_through_the_leader():
+def test_follower_serves_reads_through_the_leader():
     net = Network(3, voters=[1, 2, 3])
     net.elect(1)
     net[2].read_index(b"mine")

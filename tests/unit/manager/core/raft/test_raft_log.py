@@ -31,7 +31,7 @@ def stored(*of_terms: int, snapshot: int = 0) -> MemoryStorage:
 
 
 class TestMemoryStorage:
-    def test_an_empty_one_starts_at_one(self):
+    def test_empty_storage_starts_at_index_one(self):
         storage = MemoryStorage()
         assert (storage.first_index(), storage.last_index(), storage.term(0)) == (1, 0, 0)
         assert storage.initial_state() == (HardState(), ConfState())
@@ -44,7 +44,7 @@ class TestMemoryStorage:
         with pytest.raises(Unavailable):
             storage.term(6)
 
-    def test_entries_are_cut_by_size_but_one_always_comes(self):
+    def test_size_limit_still_returns_one_entry(self):
         storage = stored(1, 2, 3, snapshot=3)
         size = entry_size(storage.entries(4, 5, NO_LIMIT)[0])
         assert terms(storage.entries(4, 7, NO_LIMIT)) == [1, 2, 3]
@@ -55,7 +55,7 @@ class TestMemoryStorage:
         with pytest.raises(Unavailable):
             storage.entries(4, 8, NO_LIMIT)
 
-    def test_appending_replaces_the_tail_and_skips_what_is_compacted(self):
+    def test_append_replaces_tail_and_skips_compacted_entries(self):
         storage = stored(1, 1, 1)
         storage.append(entries(2, start=2))
         assert terms(storage.entries(1, 3, NO_LIMIT)) == [1, 2]
@@ -92,7 +92,7 @@ class TestMemoryStorage:
 
 
 class TestUnstable:
-    def test_what_was_handed_out_is_not_handed_out_again(self):
+    def test_entries_are_handed_out_only_once(self):
         unstable = Unstable(5)
         unstable.append(entries(1, 1, start=5))
         assert terms(unstable.next_entries()) == [1, 1]
@@ -101,7 +101,7 @@ class TestUnstable:
         unstable.append(entries(2, start=7))
         assert terms(unstable.next_entries()) == [2]
 
-    def test_a_write_frees_what_it_wrote_and_all_before(self):
+    def test_durable_write_frees_its_and_all_earlier_entries(self):
         unstable = Unstable(5)
         for number, start in ((1, 5), (2, 6), (3, 7)):
             unstable.append(entries(1, start=start))
@@ -113,7 +113,7 @@ class TestUnstable:
         unstable.mark_durable(3)
         assert unstable.offset == 8
 
-    def test_a_late_write_of_a_replaced_tail_says_nothing(self):
+    def test_late_write_of_a_replaced_tail_is_ignored(self):
         """The same entries return while their second write is in progress (the ABA problem)."""
         unstable = Unstable(5)
         unstable.append(entries(1, 1, start=5))
@@ -130,7 +130,7 @@ class TestUnstable:
         unstable.mark_durable(3)
         assert unstable.offset == 7
 
-    def test_a_write_still_counts_below_what_was_replaced(self):
+    def test_write_counts_for_entries_below_replaced_tail(self):
         unstable = Unstable(5)
         unstable.append(entries(1, 1, 1, start=5))
         unstable.hand_out(1)
@@ -140,7 +140,7 @@ class TestUnstable:
         assert unstable.offset == 7
         assert terms(unstable.entries) == [2]
 
-    def test_a_tail_replaced_below_goes_back_before_the_offset(self):
+    def test_append_below_the_offset_moves_the_offset_back(self):
         unstable = Unstable(5)
         unstable.append(entries(3, 3, start=3))
         assert (unstable.offset, terms(unstable.next_entries())) == (3, [3, 3])
@@ -184,7 +184,7 @@ class TestRaftLog:
             log.append(entries(*then, start=log.last_index() + 1))
         return log
 
-    def test_it_reads_over_the_border_of_storage_and_memory(self):
+    def test_slice_spans_storage_and_unstable_entries(self):
         log = self.log(1, 1, then=(2, 2))
         assert terms(log.slice(1, 5)) == [1, 1, 2, 2]
         assert terms(log.slice(2, 4)) == [1, 2]
@@ -194,7 +194,7 @@ class TestRaftLog:
         assert terms(log.slice(1, 5, 3 * size)) == [1, 1, 2]
         assert terms(log.slice(1, 5, size)) == [1]
 
-    def test_it_knows_terms_from_the_snapshot_on(self):
+    def test_terms_are_known_from_the_snapshot_onward(self):
         log = self.log(2, snapshot=4)
         assert [log.known_term(index) for index in (3, 4, 5, 6)] == [0, 1, 2, 0]
         with pytest.raises(Compacted):
@@ -208,7 +208,7 @@ class TestRaftLog:
         ("index", "term", "expected"),
         [(1, 4, True), (9, 2, False), (3, 3, True), (2, 3, False), (4, 3, True)],
     )
-    def test_up_to_date_is_the_higher_term_then_the_longer_log(self, index, term, expected):
+    def test_up_to_date_compares_term_then_log_length(self, index, term, expected):
         assert self.log(1, 2, 3).up_to_date(index, term) is expected
 
     def test_an_append_that_does_not_fit_is_refused(self):
@@ -217,21 +217,21 @@ class TestRaftLog:
         assert log.maybe_append(4, 4, entries(4, start=5), 3) is None
         assert (log.last_index(), log.committed) == (3, 0)
 
-    def test_an_append_commits_only_what_it_showed_to_match(self):
+    def test_append_commits_only_up_to_the_last_match(self):
         log = self.log(1, 2, 3)
         assert log.maybe_append(1, 1, entries(2, start=2), 3) == 2
         assert log.committed == 2
         assert log.maybe_append(3, 3, [], 9) == 3
         assert log.committed == 3
 
-    def test_an_old_append_truncates_no_match(self):
+    def test_old_append_does_not_truncate_matching_entries(self):
         """A delayed or duplicated append must not remove later entries (Raft, 5.3)."""
         log = self.log(1, 2, 3)
         assert log.maybe_append(0, 0, entries(1, 2), 0) == 2
         assert log.last_index() == 3
         assert log.unstable.entries == []
 
-    def test_a_conflict_replaces_from_there_on(self):
+    def test_conflict_replaces_all_later_entries(self):
         log = self.log(1, 1, 1)
         assert log.maybe_append(1, 1, entries(1, 2, 2, start=2), 0) == 4
         assert terms(log.slice(1, 5)) == [1, 1, 2, 2]
@@ -253,7 +253,7 @@ class TestRaftLog:
         log.commit_to(1)
         assert log.committed == 2
 
-    def test_only_the_own_term_is_committed(self):
+    def test_only_entry_of_the_current_term_is_committed(self):
         log = self.log(1, 2, 2)
         assert not log.maybe_commit(2, 3)
         assert not log.maybe_commit(9, 0)
@@ -273,14 +273,14 @@ class TestRaftLog:
             (12, 5, (12, 0)),
         ],
     )
-    def test_where_logs_may_meet(self, index, term, expected):
+    def test_find_conflict_by_term(self, index, term, expected):
         log = self.log(1, 3, 3, 3, 5, 5, 5, then=(5, 5))
         assert log.find_conflict_by_term(index, term) == expected
 
-    def test_where_logs_may_meet_below_a_snapshot_is_unknown(self):
+    def test_conflict_below_a_snapshot_has_an_unknown_term(self):
         assert self.log(3, 3, snapshot=4).find_conflict_by_term(6, 0) == (3, 0)
 
-    def test_what_is_applied_comes_in_order_and_once(self):
+    def test_entries_are_applied_once_and_in_order(self):
         log = self.log(1, 1, then=(1, 1))
         log.commit_to(4)
         found = log.next_committed(allow_unstable=False)
@@ -294,7 +294,7 @@ class TestRaftLog:
         log.storage.append(entries(1, 1, start=3))
         assert [e.index for e in log.next_committed(allow_unstable=False)] == [3, 4]
 
-    def test_what_is_given_out_is_limited_until_some_is_applied(self):
+    def test_unapplied_entries_are_limited_by_size(self):
         storage = MemoryStorage()
         storage.append(entries(1, 1, 1, 1, size=100))
         size = entry_size(storage.entries(1, 2, NO_LIMIT)[0])
@@ -309,7 +309,7 @@ class TestRaftLog:
         assert log.applied_to(2) == 200
         assert len(log.next_committed(allow_unstable=True)) == 2
 
-    def test_what_the_limit_cut_off_waits_until_some_is_applied(self):
+    def test_entries_above_the_limit_wait_for_apply(self):
         storage = MemoryStorage()
         storage.append(entries(1, 1, size=100))
         log = RaftLog(storage, max_applying_size=150)
@@ -321,13 +321,13 @@ class TestRaftLog:
         log.applied_to(1)
         assert log.has_next_committed(allow_unstable=True)
 
-    def test_what_was_never_given_out_was_not_applied(self):
+    def test_applying_an_entry_never_handed_out_is_corruption(self):
         log = self.log(1, 1)
         log.commit_to(2)
         with pytest.raises(RaftCorrupt, match="never given out"):
             log.applied_to(1)
 
-    def test_nothing_is_given_out_before_a_snapshot_is_applied(self):
+    def test_no_entry_is_handed_out_before_snapshot_is_applied(self):
         log = self.log(1)
         log.restore(Snapshot(index=7, term=3))
         log.append(entries(3, start=8))
@@ -346,7 +346,7 @@ class TestRaftLog:
 @pytest.mark.parametrize("kind", [ENTRY_NORMAL, ENTRY_CONF_CHANGE])
 @pytest.mark.parametrize("number", [0, 1, 127, 128, 2**14 - 1, 2**14, 2**64 - 1])
 @pytest.mark.parametrize("length", [0, 1, 127, 128, 20_000])
-def test_the_size_of_an_entry_is_what_it_takes_on_the_wire(kind, number, length):
+def test_entry_size_equals_its_serialized_size(kind, number, length):
     entry = Entry(term=number, index=number, type=kind, data=b"x" * length)
     assert entry_size(entry) == entry.ByteSize()
 

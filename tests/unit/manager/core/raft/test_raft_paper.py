@@ -67,7 +67,7 @@ class TestTerms:
     """Tests for section 5.1 of the Raft paper."""
 
     @pytest.mark.parametrize("role", list(Role))
-    def test_everybody_follows_a_leader_of_a_higher_term(self, role):
+    def test_every_role_follows_a_leader_of_a_higher_term(self, role):
         node = node_with()
         if role in (Role.CANDIDATE, Role.LEADER):
             node.campaign()
@@ -88,7 +88,7 @@ class TestTerms:
         assert log_of(node) == [(2, 1)]
         assert node.raft.lead == 0
 
-    def test_a_message_without_a_term_is_not_taken_for_one_of_ours(self):
+    def test_peer_message_without_a_term_is_rejected(self):
         node = node_with(2, hard_state=HardState(term=5))
         with pytest.raises(StepLocalMessage):
             node.step(Message(type=APP, from_=2, to=1, index=1, log_term=2, commit=1))
@@ -98,7 +98,7 @@ class TestTerms:
 class TestElections:
     """Tests for section 5.2 of the Raft paper."""
 
-    def test_everybody_starts_as_a_follower(self):
+    def test_every_node_starts_as_a_follower(self):
         assert node_with().raft.role is Role.FOLLOWER
 
     def test_a_leader_sends_heartbeats(self):
@@ -151,7 +151,7 @@ class TestElections:
             node.step(Message(type=VOTE_RESP, from_=voter, to=1, term=1, reject=not granted))
         assert node.raft.role is role
 
-    def test_a_doubled_vote_counts_once(self):
+    def test_duplicate_vote_counts_once(self):
         node = node_with(voters=range(1, 6))
         node.campaign()
         drain(node)
@@ -184,19 +184,19 @@ class TestElections:
         ("vote", "candidate", "rejected"),
         [(0, 2, False), (0, 3, False), (2, 2, False), (3, 3, False), (2, 3, True), (3, 2, True)],
     )
-    def test_one_vote_a_term_also_after_a_restart(self, vote, candidate, rejected):
+    def test_one_vote_per_term_even_after_a_restart(self, vote, candidate, rejected):
         node = node_with(hard_state=HardState(term=1, vote=vote))
         node.step(Message(type=VOTE, from_=candidate, to=1, term=1))
         (answer,) = drain(node)
         assert (answer.type, answer.to, answer.reject) == (VOTE_RESP, candidate, rejected)
 
     @pytest.mark.parametrize("request_type", [VOTE, MessageType.MSG_PRE_VOTE])
-    def test_who_was_in_no_term_yet_refuses_too(self, request_type):
+    def test_node_at_term_zero_rejects_an_outdated_candidate(self, request_type):
         node = node_with(1, hard_state=HardState())
         node.step(Message(type=request_type, from_=2, to=1, term=1))
         assert [m.reject for m in drain(node)] == [True]
 
-    def test_a_vote_gives_the_candidate_a_whole_timeout(self):
+    def test_granting_a_vote_resets_the_election_timer(self):
         node = node_with(hard_state=HardState(term=1))
         timeout = node.raft.randomized_election_timeout
         for _ in range(timeout - 1):
@@ -236,7 +236,7 @@ class TestElections:
 
     @pytest.mark.parametrize("kind", [APP, HEARTBEAT])
     @pytest.mark.parametrize("option", ["pre_vote", "check_quorum"])
-    def test_a_leader_that_is_behind_is_told_the_term(self, kind, option):
+    def test_stale_leader_is_told_the_new_term(self, kind, option):
         """With leases or pre-votes, a vote request can't tell the leader about the new term."""
         node = node_with(3, **{option: True})
         node.step(Message(type=kind, from_=2, to=1, term=2))
@@ -264,7 +264,7 @@ class TestElections:
         node.step(Message(type=APP, from_=2, to=1, term=1))
         assert (node.raft.role, node.raft.lead) == (Role.FOLLOWER, 2)
 
-    def test_timeouts_are_drawn_between_once_and_twice(self):
+    def test_timeouts_are_between_one_and_two_times_the_base(self):
         drawn: set[int] = set()
         for seed in range(300):
             storage = MemoryStorage()
@@ -272,7 +272,7 @@ class TestElections:
             drawn.add(node.raft.randomized_election_timeout)
         assert drawn == set(range(7, 14))
 
-    def test_a_timeout_is_drawn_anew_with_every_campaign(self):
+    def test_timeout_is_randomized_for_every_campaign(self):
         node = node_with(election_tick=50)
         drawn: set[int] = set()
         for _ in range(20):
@@ -285,7 +285,7 @@ class TestElections:
 class TestReplication:
     """Tests for section 5.3 of the Raft paper."""
 
-    def test_a_proposal_is_appended_and_sent_with_what_precedes_it(self):
+    def test_proposal_is_sent_with_previous_index_and_term(self):
         node = node_with(1)
         lead(node)
         for voter in (2, 3):
@@ -324,13 +324,13 @@ class TestReplication:
             node.step(Message(type=APP_RESP, from_=voter, to=1, term=1, index=1))
         assert (node.raft.log.committed == 1) is committed
 
-    def test_committing_commits_all_before(self):
+    def test_commit_includes_all_earlier_entries(self):
         node = node_with(1, 1)
         lead(node)
         node.step(Message(type=APP_RESP, from_=2, to=1, term=2, index=3))
         assert [e.term for e in node.ready().committed_entries] == [1, 1, 2]
 
-    def test_a_follower_applies_what_the_leader_says_is_committed(self):
+    def test_follower_applies_entries_the_leader_committed(self):
         node = node_with(1, 1)
         node.step(
             Message(
@@ -344,7 +344,7 @@ class TestReplication:
         ("index", "term", "rejected", "hint"),
         [(0, 0, False, 0), (1, 1, False, 0), (2, 2, False, 0), (1, 2, True, 1), (3, 3, True, 2)],
     )
-    def test_a_follower_checks_what_precedes(self, index, term, rejected, hint):
+    def test_follower_checks_previous_index_and_term(self, index, term, rejected, hint):
         node = node_with(1, 2)
         node.step(Message(type=APP, from_=2, to=1, term=2, index=index, log_term=term))
         (answer,) = drain(node)
@@ -359,7 +359,7 @@ class TestReplication:
             (0, 0, [3], [3]),
         ],
     )
-    def test_a_follower_removes_what_conflicts_and_only_that(self, index, term, sent, expected):
+    def test_follower_removes_only_conflicting_entries(self, index, term, sent, expected):
         node = node_with(1, 2)
         entries = [Entry(term=t, index=index + 1 + i) for i, t in enumerate(sent)]
         node.step(
@@ -378,7 +378,7 @@ class TestReplication:
             [1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3],
         ],
     )
-    def test_the_leader_brings_any_log_of_figure_7_to_its_own(self, follower):
+    def test_leader_repairs_every_log_of_figure_7(self, follower):
         leader = node_with(1, 1, 1, 4, 4, 5, 5, 6, 6, 6, hard_state=HardState(term=8))
         other = node_with(*follower, id_=2, hard_state=HardState(term=8))
         leader.campaign()
@@ -398,7 +398,7 @@ class TestReplication:
         assert log_of(other) == log_of(leader)
         assert rejections <= 2
 
-    def test_a_long_foreign_tail_costs_a_probe_a_term(self):
+    def test_long_conflicting_tail_costs_one_probe_per_term(self):
         """A thousand entries of another term are skipped in one step, on either side."""
         for ours, theirs in (
             ([1, *[3] * 1000, *[5] * 1000], [1, 1, *[2] * 999]),
@@ -439,7 +439,7 @@ class TestSafety:
             ([2], 1, 2, True),
         ],
     )
-    def test_a_vote_needs_a_log_as_good_as_ones_own(self, terms, last_term, last_index, rejected):
+    def test_vote_requires_an_up_to_date_log(self, terms, last_term, last_index, rejected):
         node = node_with(*terms)
         node.step(Message(type=VOTE, from_=2, to=1, term=3, index=last_index, log_term=last_term))
         (answer,) = drain(node)
@@ -478,7 +478,7 @@ class TestPersistence:
         assert node.raft.tracker.progress[1].match == 3
         assert node.raft.log.committed == 0
 
-    def test_writes_of_a_former_term_count_nothing_in_the_next(self):
+    def test_writes_of_an_earlier_term_do_not_count_later(self):
         node = node_with(async_storage_writes=True)
         node.campaign()
         node.persisted(node.ready())

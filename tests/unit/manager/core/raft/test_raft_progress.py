@@ -52,7 +52,7 @@ def test_a_probe_pauses_until_answered():
     assert not progress.is_paused()
 
 
-def test_replicating_moves_on_at_once_until_the_window_is_full():
+def test_replication_advances_until_the_window_is_full():
     progress = Progress(match=3, next=4, inflights=Inflights(2))
     progress.become_replicate()
     progress.sent_entries(2, 20)
@@ -93,7 +93,7 @@ def test_a_rejection_goes_back_once_and_never_below_the_match(
     assert progress.next == new_next
 
 
-def test_after_a_snapshot_it_probes_behind_it():
+def test_probing_resumes_after_the_snapshot_index():
     progress = Progress(match=1, next=2, recent_active=True)
     progress.become_snapshot(10)
     assert progress.is_paused()
@@ -102,7 +102,7 @@ def test_after_a_snapshot_it_probes_behind_it():
     assert (progress.next, progress.pending_snapshot) == (11, 0)
 
 
-def test_a_snapshot_that_failed_is_as_if_it_had_not_been_sent():
+def test_failed_snapshot_does_not_advance_progress():
     progress = Progress(match=1, next=2)
     progress.become_snapshot(10)
     progress.pending_snapshot = 0
@@ -110,7 +110,7 @@ def test_a_snapshot_that_failed_is_as_if_it_had_not_been_sent():
     assert progress.next == 2
 
 
-def test_a_new_commit_is_told_once():
+def test_new_commit_index_is_sent_once():
     progress = Progress(match=5, next=6)
     assert progress.can_bump_commit(4)
     progress.sent_commit = 4

@@ -41,7 +41,7 @@ def slow_vote(config: frozenset[int], votes: dict[int, bool]) -> VoteResult:
 
 
 @given(CONFIGS, ACKS)
-def test_the_committed_index_is_what_the_best_majority_has(config, acked):
+def test_committed_index_is_the_highest_on_a_majority(config, acked):
     assert MajorityConfig(config).committed_index(acked) == slow_committed(config, acked)
 
 
@@ -77,7 +77,7 @@ def test_an_empty_or_equal_half_changes_nothing(config, acked):
 
 
 @given(CONFIGS.filter(bool), CONFIGS.filter(bool), ACKS, VOTES)
-def test_who_is_in_no_half_has_no_say(incoming, outgoing, acked, votes):
+def test_node_outside_both_halves_is_ignored(incoming, outgoing, acked, votes):
     joint = JointConfig(incoming, outgoing)
     assert joint.committed_index({**acked, 99: 10**9}) == joint.committed_index(acked)
     assert joint.vote_result({**votes, 99: False}) is joint.vote_result(votes)

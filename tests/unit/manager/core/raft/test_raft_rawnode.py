@@ -76,7 +76,7 @@ class TestConfig:
             ({"read_only": ReadOnlyOption.LEASE_BASED}, "LEASE_BASED needs check_quorum"),
         ],
     )
-    def test_what_cannot_work_is_refused(self, options, reason):
+    def test_invalid_config_is_rejected(self, options, reason):
         with pytest.raises(ValueError, match=reason):
             Config(**{"id": 1, "storage": MemoryStorage(), "rng": random.Random(1), **options})
 
@@ -90,7 +90,7 @@ class TestConfig:
 
 
 class TestStart:
-    def test_a_restart_goes_on_where_it_was(self):
+    def test_restart_resumes_from_stored_state(self):
         storage = bootstrapped([1, 2], term=4, vote=2, commit=3)
         storage.append([Entry(term=3, index=2), Entry(term=4, index=3, data=b"x")])
         node = RawNode(Config(id=1, storage=storage, rng=random.Random(1), applied=2))
@@ -107,7 +107,7 @@ class TestStart:
         )
         assert node.status().commit == 1
 
-    def test_what_was_applied_is_committed(self):
+    def test_commit_index_is_raised_to_the_applied_index(self):
         storage = bootstrapped([1, 2], term=4, commit=2)
         storage.append([Entry(term=4, index=2), Entry(term=4, index=3)])
         node = RawNode(Config(id=1, storage=storage, rng=random.Random(1), applied=3))
@@ -117,7 +117,7 @@ class TestStart:
         with pytest.raises(ValueError, match="applied 5 is beyond the last entry 1"):
             RawNode(Config(id=1, storage=bootstrapped([1]), rng=random.Random(1), applied=5))
 
-    def test_a_node_that_knows_nothing_waits(self):
+    def test_node_with_empty_state_waits(self):
         node = RawNode(Config(id=3, storage=MemoryStorage(), rng=random.Random(1)))
         for _ in range(50):
             node.tick()
@@ -133,7 +133,7 @@ class TestStart:
 
 class TestStep:
     @pytest.mark.parametrize("name", ["HUP", "BEAT", "UNREACHABLE", "SNAP_STATUS", "CHECK_QUORUM"])
-    def test_local_messages_come_from_no_peer(self, name):
+    def test_local_messages_from_a_peer_are_rejected(self, name):
         node, _ = single()
         with pytest.raises(StepLocalMessage):
             node.step(Message(type=MessageType.Value("MSG_" + name), from_=2, to=1, term=9))
@@ -146,7 +146,7 @@ class TestStep:
             node.step(Message(type=MessageType.Value("MSG_" + name), to=1, **sender))
         assert not node.has_ready()
 
-    def test_answers_of_strangers_are_refused(self):
+    def test_responses_from_unknown_nodes_are_rejected(self):
         node, _ = single()
         with pytest.raises(StepPeerNotFound, match="77 is not in the configuration"):
             node.step(Message(type=MessageType.MSG_APP_RESP, from_=77, to=1, term=1))
@@ -160,7 +160,7 @@ class TestStep:
 
 
 class TestProposals:
-    def test_they_are_dropped_without_a_leader(self, make_group):
+    def test_proposals_are_dropped_without_a_leader(self, make_group):
         group = make_group([1, 2, 3])
         with pytest.raises(ProposalDropped, match="no leader"):
             group[1].node.propose(b"x")
@@ -168,25 +168,25 @@ class TestProposals:
         with pytest.raises(ProposalDropped, match="no leader"):
             group[1].node.propose(b"x")
 
-    def test_the_leader_says_where_they_are(self):
+    def test_leader_returns_the_index_of_a_proposal(self):
         node, storage = single()
         assert [node.propose(b"a"), node.propose(b"b")] == [3, 4]
         assert [(e.index, e.data) for e in work(node, storage)] == [(3, b"a"), (4, b"b")]
 
-    def test_a_follower_forwards_them(self, make_group):
+    def test_follower_forwards_proposals(self, make_group):
         group = make_group([1, 2, 3])
         group.elect(1)
         assert group[2].node.propose(b"from two") == 0
         group.settle()
         assert group[3].data() == [b"from two"]
 
-    def test_unless_it_is_told_not_to(self, make_group):
+    def test_forwarding_can_be_disabled(self, make_group):
         group = make_group([1, 2, 3], disable_proposal_forwarding=True)
         group.elect(1)
         with pytest.raises(ProposalDropped, match="forwards no proposals"):
             group[2].node.propose(b"x")
 
-    def test_what_comes_back_to_its_sender_is_not_sent_round_again(self, make_group):
+    def test_forwarded_messages_do_not_loop(self, make_group):
         """Two nodes may each believe that the other is the leader."""
         group = make_group([1, 2, 3])
         group[1].raft.become_follower(1, 2)
@@ -199,7 +199,7 @@ class TestProposals:
         group.work()
         assert group.messages == []
 
-    def test_too_much_uncommitted_drops_them_until_some_is_applied(self, make_group):
+    def test_proposals_above_uncommitted_limit_are_dropped(self, make_group):
         group = make_group([1, 2, 3], max_uncommitted_size=100)
         leader = group.elect(1).node
         group.isolate(1)
@@ -214,7 +214,7 @@ class TestProposals:
         group.settle()
         assert [len(data) for data in group[3].data()] == [60, 200]
 
-    def test_what_a_leader_inherited_is_no_credit(self, make_group):
+    def test_inherited_entries_do_not_raise_uncommitted_limit(self, make_group):
         group = make_group([1, 2, 3], max_uncommitted_size=100)
         group.elect(1).node.propose(b"x" * 60)
         group.work(1)
@@ -228,7 +228,7 @@ class TestProposals:
         with pytest.raises(ProposalDropped):
             leader.propose(b"y" * 60)
 
-    def test_what_a_fallen_leader_proposed_is_not_held_against_it(self, make_group):
+    def test_uncommitted_size_resets_on_reelection(self, make_group):
         group = make_group([1, 2, 3], max_uncommitted_size=100)
         leader = group.elect(1).node
         group.isolate(1)
@@ -260,7 +260,7 @@ class TestProposals:
         with pytest.raises(ProposalDropped, match="cannot be read"):
             node.step(message)
 
-    def test_a_change_dropped_with_another_is_not_waited_for(self):
+    def test_change_in_a_dropped_batch_is_not_pending(self):
         node, storage = single()
         good = Entry(type=1, data=change((ADD, 2)).SerializeToString())
         message = Message(
@@ -271,7 +271,7 @@ class TestProposals:
         assert work(node, storage) == []
         assert node.conf_change_obstacle(change((ADD, 2))) is None
 
-    def test_the_proposer_s_message_is_not_touched(self):
+    def test_proposal_message_is_not_mutated(self):
         node, _ = single()
         message = Message(type=MessageType.MSG_PROP, from_=9, entries=[Entry(data=b"x")])
         before = Message.FromString(message.SerializeToString())
@@ -280,7 +280,7 @@ class TestProposals:
 
 
 class TestReady:
-    def test_numbers_count_up_and_an_empty_one_is_empty(self):
+    def test_ready_numbers_increase_and_idle_ready_is_empty(self):
         node, _ = single()
         first = node.ready()
         node.advance(first)
@@ -290,14 +290,14 @@ class TestReady:
         assert second.hard_state is None
         assert second.soft_state is None
 
-    def test_one_at_a_time_unless_writes_are_asynchronous(self):
+    def test_one_ready_at_a_time_unless_writes_are_async(self):
         node, _ = single()
         node.propose(b"x")
         node.ready()
         with pytest.raises(AssertionError):
             node.ready()
 
-    def test_a_new_commit_alone_needs_no_sync(self):
+    def test_commit_index_change_needs_no_sync(self):
         node, storage = single()
         node.propose(b"x")
         ready = node.ready()
@@ -308,7 +308,7 @@ class TestReady:
         assert ready.hard_state == HardState(term=1, vote=1, commit=3)
         assert not ready.must_sync
 
-    def test_what_is_given_out_to_apply_is_limited(self):
+    def test_entries_to_apply_are_limited(self):
         node, storage = single(max_committed_size_per_ready=250)
         for _ in range(5):
             node.propose(b"x" * 100)
@@ -320,12 +320,12 @@ class TestReady:
             node.advance(ready)
         assert [size for size in sizes if size] == [2, 2, 1]
 
-    def test_one_entry_above_the_limit_still_comes(self):
+    def test_single_entry_above_the_limit_is_delivered(self):
         node, storage = single(max_committed_size_per_ready=10)
         node.propose(b"x" * 100)
         assert [len(e.data) for e in work(node, storage)] == [100]
 
-    def test_several_share_a_sync(self):
+    def test_several_readys_share_one_sync(self):
         node, storage = single(async_storage_writes=True)
         readys = []
         for data in (b"a", b"b", b"c"):
@@ -339,7 +339,7 @@ class TestReady:
         node.persisted(readys[0])
         assert [e.data for e in node.ready().committed_entries] == [b"a", b"b", b"c"]
 
-    def test_applying_falls_behind_without_holding_up_writing(self):
+    def test_slow_apply_does_not_block_writes(self):
         node, storage = single(async_storage_writes=True)
         given: list[int] = []
         for data in (b"a", b"b", b"c"):
@@ -355,7 +355,7 @@ class TestReady:
         node.applied(5)
         assert node.status().applied == 5
 
-    def test_an_older_word_of_what_is_applied_changes_nothing(self):
+    def test_older_applied_index_is_ignored(self):
         node, _ = single()
         node.applied(1)
         assert node.status().applied == 2
@@ -370,7 +370,7 @@ class TestMembership:
         assert node.status().conf_state == before
 
     @pytest.mark.parametrize("steps_down", [True, False])
-    def test_a_leader_that_is_demoted_steps_down_if_it_is_to(self, make_group, steps_down):
+    def test_demoted_leader_steps_down_if_configured(self, make_group, steps_down):
         group = make_group([1, 2, 3], step_down_on_removal=steps_down)
         leader = group.elect(1).node
         leader.propose_conf_change(change((CONF_CHANGE_ADD_LEARNER_NODE, 1)))
@@ -378,7 +378,7 @@ class TestMembership:
         assert list(leader.status().conf_state.learners) == [1]
         assert group.leaders() == ([] if steps_down else [1])
 
-    def test_obstacles_are_told(self, make_group):
+    def test_conf_change_obstacle_gives_the_reason(self, make_group):
         group = make_group([1, 2, 3])
         assert group[1].node.conf_change_obstacle(change((ADD, 4))) == "this node does not lead"
         leader = group.elect(1).node
@@ -387,7 +387,7 @@ class TestMembership:
         gone = leader.conf_change_obstacle(change((REMOVE, 1), (REMOVE, 2), (REMOVE, 3)))
         assert gone == "removed all voters"
 
-    def test_a_new_leader_waits_for_what_it_inherited(self, make_group):
+    def test_conf_change_waits_for_inherited_entries(self, make_group):
         """The inherited log may hold a config change, and a second could split the majority."""
         group = make_group([1, 2, 3])
         group.elect(1)
@@ -409,7 +409,7 @@ class TestMembership:
         assert list(leader.conf_state.voters) == [1, 2, 3, 4]
         assert leader.node.conf_change_obstacle(change((ADD, 5))) is None
 
-    def test_a_new_leader_with_everything_applied_changes_at_once(self, make_group):
+    def test_caught_up_new_leader_changes_config_immediately(self, make_group):
         group = make_group([1, 2, 3])
         leader = group[1]
         leader.node.campaign()
@@ -421,7 +421,7 @@ class TestMembership:
         group.settle()
         assert list(leader.conf_state.voters) == [1, 2, 3, 4]
 
-    def test_unchecked_when_the_caller_checks(self):
+    def test_conf_change_validation_can_be_disabled(self):
         node, _ = single(disable_conf_change_validation=True)
         node.propose_conf_change(change((ADD, 2)))
         node.propose_conf_change(change((ADD, 3)))
@@ -474,7 +474,7 @@ class TestMembership:
 
 
 class TestReads:
-    def test_fewer_voters_answer_reads_that_wait(self, make_group):
+    def test_smaller_quorum_releases_pending_reads(self, make_group):
         group = make_group([1, 2, 3], index=2)
         leader = group.elect(1)
         leader.node.propose_conf_change(change((REMOVE, 2), (REMOVE, 3), transition=2))
@@ -492,7 +492,7 @@ class TestReads:
         assert not leader.node.status().conf_state.voters_outgoing
         assert [read.request_ctx for read in leader.read_states] == [b"r"]
 
-    def test_an_echo_confirms_no_read_that_was_asked_after_it(self, make_group):
+    def test_heartbeat_reply_does_not_confirm_later_reads(self, make_group):
         """A heartbeat reply must not confirm future reads, even with an inflated number."""
         group = make_group([1, 2, 3])
         leader = group.elect(1)
@@ -516,7 +516,7 @@ class TestReads:
         group.settle()
         assert leader.read_states == []
 
-    def test_a_read_sees_what_was_acknowledged_before_it(self, make_group):
+    def test_read_sees_earlier_acknowledged_writes(self, make_group):
         group = make_group([1, 2, 3])
         leader = group.elect(1)
         index = leader.node.propose(b"x")
@@ -525,7 +525,7 @@ class TestReads:
         group.settle()
         assert group[3].read_states[0].index >= index
 
-    def test_a_lost_round_is_made_good_by_the_next_heartbeat(self, make_group):
+    def test_next_heartbeat_recovers_a_lost_read_round(self, make_group):
         group = make_group([1, 2, 3])
         leader = group.elect(1)
         group.isolate(1)
@@ -555,7 +555,7 @@ class TestReads:
         group.settle()
         assert [read.request_ctx for read in old.read_states] == [b"asked of the new one"]
 
-    def test_without_a_leader_nothing_comes(self, make_group):
+    def test_read_is_not_answered_without_a_leader(self, make_group):
         group = make_group([1, 2, 3])
         group[1].node.read_index(b"r")
         assert not group[1].node.has_ready()
@@ -577,7 +577,7 @@ class TestReads:
             node.advance(ready)
         assert [state.index for state in states] == [3]
 
-    def test_a_lease_answers_at_once(self, make_group):
+    def test_lease_read_is_answered_immediately(self, make_group):
         group = make_group([1, 2, 3], check_quorum=True, read_only=ReadOnlyOption.LEASE_BASED)
         leader = group.elect(1)
         leader.node.read_index(b"r")
@@ -587,7 +587,7 @@ class TestReads:
 
 
 class TestSnapshots:
-    def test_one_that_is_being_made_is_asked_for_again(self, make_group):
+    def test_unavailable_snapshot_is_requested_again(self, make_group):
         group = make_group([1, 2, 3])
         leader = group.elect(1)
         group.isolate(3)
@@ -608,7 +608,7 @@ class TestSnapshots:
         group.settle()
         assert leader.node.status().progress[3].match == 3
 
-    def test_a_silent_follower_is_sent_none(self, make_group):
+    def test_inactive_follower_is_sent_no_snapshot(self, make_group):
         group = make_group([1, 2, 3], check_quorum=True, election_tick=4)
         leader = group.elect(1)
         group.isolate(3)
@@ -622,7 +622,7 @@ class TestSnapshots:
         group.settle()
         assert not any(m.type == MessageType.MSG_SNAP for m in group.lost)
 
-    def test_an_older_one_is_answered_with_what_is_there(self, make_group):
+    def test_old_snapshot_is_answered_with_the_commit_index(self, make_group):
         group = make_group([1, 2])
         group.elect(1)
         old = Snapshot(index=1, term=1, conf_state=ConfState(voters=[1, 2]))
@@ -630,7 +630,7 @@ class TestSnapshots:
         (answer,) = group[2].work()
         assert (answer.type, answer.index) == (MessageType.MSG_APP_RESP, 2)
 
-    def test_an_older_one_acknowledges_no_more_than_is_committed(self):
+    def test_old_snapshot_acknowledges_only_committed_entries(self):
         storage = bootstrapped([1, 2], term=2)
         storage.append([Entry(term=2, index=2), Entry(term=2, index=3)])
         node = RawNode(Config(id=2, storage=storage, rng=random.Random(1)))
@@ -650,7 +650,7 @@ class TestSnapshots:
         (answer,) = node.ready().messages
         assert (answer.index, answer.reject) == (5, False)
 
-    def test_one_whose_entries_are_there_only_moves_the_commit_index(self, make_group):
+    def test_snapshot_matching_the_log_only_advances_commit(self, make_group):
         group = make_group([1, 2, 3])
         group.elect(1)
         group[1].node.propose(b"x")
@@ -668,7 +668,7 @@ class TestSnapshots:
         assert ready.snapshot is None
         assert [entry.data for entry in ready.committed_entries] == [b"x"]
 
-    def test_a_node_may_be_sent_one_from_before_it_was_added(self, make_group):
+    def test_new_node_accepts_snapshot_from_before_it_joined(self, make_group):
         group = make_group([1], index=2)
         leader = group.elect(1)
         before = leader.storage.latest
@@ -684,7 +684,7 @@ class TestSnapshots:
         assert list(group[2].conf_state.voters) == [1, 2]
         assert group[2].data()[-1] == b"x"
 
-    def test_a_conflicting_tail_does_not_survive_one(self):
+    def test_snapshot_discards_a_conflicting_tail(self):
         """The log has a conflicting entry at the snapshot's index (hashicorp/raft#704)."""
         storage = bootstrapped([1, 2], term=2)
         storage.append([Entry(term=1, index=index) for index in range(2, 8)])
@@ -699,7 +699,7 @@ class TestSnapshots:
         assert [m.index for m in ready.messages] == [5]
 
     @pytest.mark.parametrize("written_first", [True, False])
-    def test_nobody_campaigns_while_one_is_being_written_or_applied(self, written_first):
+    def test_no_campaign_while_snapshot_is_written_or_applied(self, written_first):
         storage = bootstrapped([1, 2])
         node = RawNode(
             Config(id=2, storage=storage, rng=random.Random(1), async_storage_writes=True)
@@ -719,7 +719,7 @@ class TestSnapshots:
         node.campaign()
         assert node.status().role is Role.CANDIDATE
 
-    def test_entries_after_one_may_come_in_the_same_ready(self):
+    def test_snapshot_and_later_entries_can_share_a_ready(self):
         storage = bootstrapped([1, 2])
         node = RawNode(Config(id=2, storage=storage, rng=random.Random(1)))
         snapshot = Snapshot(index=5, term=2, conf_state=ConfState(voters=[1, 2]))
@@ -738,7 +738,7 @@ class TestSnapshots:
         node.advance(ready)
         assert [e.index for e in node.ready().committed_entries] == [6]
 
-    def test_a_report_for_nobody_or_by_nobody_changes_nothing(self):
+    def test_report_on_follower_or_unknown_peer_is_ignored(self):
         node, _ = single()
         node.report_snapshot(9, ok=True)
         node.report_unreachable(9)
@@ -749,7 +749,7 @@ class TestSnapshots:
 
 
 class TestStatus:
-    def test_the_leader_knows_everybody(self, make_group):
+    def test_only_leader_status_has_progress_of_all_peers(self, make_group):
         group = make_group([1, 2], learners=[3])
         group.elect(1)
         status = group[1].node.status()
@@ -762,7 +762,7 @@ class TestStatus:
 
 
 class TestTransfer:
-    def test_a_transfer_shows(self, make_group):
+    def test_status_shows_the_transferee(self, make_group):
         group = make_group([1, 2, 3])
         leader = group.elect(1).node
         leader.transfer_leader(2)
@@ -770,7 +770,7 @@ class TestTransfer:
         leader.transfer_leader(3)
         assert leader.status().lead_transferee == 3
 
-    def test_a_transfer_back_to_the_leader_ends_the_one_under_way(self, make_group):
+    def test_transfer_to_the_leader_aborts_pending_transfer(self, make_group):
         group = make_group([1, 2, 3])
         leader = group.elect(1).node
         group.isolate(3)
@@ -782,13 +782,13 @@ class TestTransfer:
         leader.transfer_leader(1)
         assert leader.status().role is Role.LEADER
 
-    def test_learners_are_given_no_leadership(self, make_group):
+    def test_leadership_is_not_transferred_to_a_learner(self, make_group):
         group = make_group([1, 2], learners=[3])
         leader = group.elect(1).node
         leader.transfer_leader(3)
         assert leader.status().lead_transferee == 0
 
-    def test_it_has_an_election_timeout_from_when_it_was_asked_for(self, make_group):
+    def test_transfer_expires_after_one_election_timeout(self, make_group):
         group = make_group([1, 2, 3], election_tick=5)
         leader = group.elect(1).node
         group.isolate(3)

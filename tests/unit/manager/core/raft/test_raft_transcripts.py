@@ -443,7 +443,7 @@ def tell(text: str) -> str:
 
 
 @pytest.mark.parametrize("path", sorted(STORIES.glob("*.txt")), ids=lambda path: path.stem)
-def test_the_story_goes_as_it_is_told(path: Path):
+def test_transcript_matches_actual_behavior(path: Path):
     expected = path.read_text()
     told = tell(expected)
     if REGENERATE:
@@ -452,10 +452,10 @@ def test_the_story_goes_as_it_is_told(path: Path):
         assert told == expected
 
 
-def test_there_are_stories():
+def test_transcripts_exist():
     assert len(list(STORIES.glob("*.txt"))) >= 10
 
 
-def test_a_story_that_goes_otherwise_is_noticed():
+def test_mismatched_transcript_is_detected():
     text = "nodes 1 voters=(1) index=2\n----\nok\n\nstates\n----\n1: leader\n"
     assert "1: follower" in tell(text)
