@@ -81,18 +81,18 @@ SHOWN: dict[str, tuple[str, ...]] = {
         "test_a_node_that_is_ready_is_removed_by_force_alone",
         "test_a_member_must_be_demoted_before_it_is_removed",
     ),
-    "nodes: pause": ("test_pause_keeps_what_runs_and_takes_nothing_new",),
+    "nodes: pause": ("test_paused_node_keeps_tasks_but_gets_no_new_ones",),
     "nodes: drain": ("test_drain_evicts_and_waits_for_the_old_task_to_stop",),
     "nodes: fewer resources than reserved": (
-        "test_a_node_with_less_than_is_reserved_keeps_what_fits",
-        "test_named_resources_that_are_gone",
+        "test_shrunken_node_keeps_only_tasks_that_fit",
+        "test_task_is_evicted_if_its_named_resource_is_gone",
     ),
-    "nodes: a changed label evicts at once": ("test_a_changed_label_evicts_at_once",),
-    "nodes: down": ("test_tasks_of_a_node_that_is_down_are_replaced_at_once",),
-    "nodes: come back": ("test_a_node_that_comes_back_stops_what_was_replaced",),
+    "nodes: a changed label evicts at once": ("test_changed_label_evicts_immediately",),
+    "nodes: down": ("test_tasks_of_a_down_node_are_replaced_immediately",),
+    "nodes: come back": ("test_returning_node_stops_its_replaced_tasks",),
     "nodes: nothing moves with a new leader": (
         "test_a_new_leader_gives_every_node_the_whole_time",
-        "test_nothing_moves_when_most_nodes_fall_silent_for_a_moment",
+        "test_brief_silence_of_most_nodes_moves_no_task",
     ),
     "nodes: orphaned after a day": ("test_after_a_day_the_tasks_of_a_lost_node_are_orphaned",),
     "dispatcher: complete, then incremental": (
@@ -107,7 +107,9 @@ SHOWN: dict[str, tuple[str, ...]] = {
     "agent: reconnects": ("test_attempts_wait_longer_and_longer_up_to_a_second",),
     # Tasks
     "tasks: states only grow": ("test_a_status_never_goes_back",),
-    "tasks: removed once the agent confirms": ("test_removed_tasks_go_once_their_agent_confirms",),
+    "tasks: removed once the agent confirms": (
+        "test_removed_tasks_are_deleted_once_agent_confirms",
+    ),
     "tasks: history": (
         "test_five_tasks_are_kept_per_slot_the_live_one_included",
         "test_lower_limit_applies_now_and_negative_keeps_all",
@@ -115,31 +117,31 @@ SHOWN: dict[str, tuple[str, ...]] = {
     ),
     # Services
     "services: replicated": ("test_tasks_are_created_and_placed_in_one_proposal",),
-    "services: global": ("test_every_node_gets_a_task_and_so_does_one_that_joins",),
+    "services: global": ("test_existing_and_joining_nodes_each_get_a_task",),
     "services: replicated job": (
-        "test_so_many_at_a_time_until_all_are_complete",
-        "test_an_update_runs_the_job_anew",
-        "test_what_is_complete_is_not_run_again_under_restart_any",
+        "test_job_respects_concurrency_until_complete",
+        "test_update_runs_the_job_again",
+        "test_completed_task_is_not_rerun_under_restart_any",
     ),
     "services: global job": ("test_global_job_runs_once_on_current_and_new_nodes",),
     "services: mode and name stay": ("test_what_an_update_can_not_change",),
     "services: restart": (
-        "test_the_condition_decides",
+        "test_restart_condition_decides_whether_task_restarts",
         "test_a_failed_task_is_replaced_after_the_delay",
         "test_attempts_are_counted_per_slot_and_run_out",
         "test_attempts_outside_of_the_window_do_not_count",
-        "test_the_counter_starts_anew_with_a_new_revision",
-        "test_a_new_leader_goes_on_with_a_delay_half_over",
+        "test_new_revision_resets_the_attempt_counter",
+        "test_new_leader_resumes_a_partly_elapsed_delay",
     ),
     "services: update": (
         "test_one_slot_at_a_time_stop_first",
-        "test_parallelism_0_is_all_at_once",
+        "test_parallelism_0_updates_all_slots_together",
         "test_the_delay_is_kept_between_slots",
         "test_start_first_keeps_the_old_one_until_the_new_one_runs",
         "test_a_failure_pauses_the_update",
         "test_more_failures_than_the_ratio_pause",
-        "test_continue_goes_on_whatever_fails",
-        "test_a_delay_as_long_as_the_watch_prolongs_the_watch",
+        "test_failure_action_continue_ignores_failures",
+        "test_long_delay_extends_the_monitor_period",
         "test_a_new_leader_finishes_the_update",
     ),
     "services: only constraints changed": (
@@ -149,7 +151,7 @@ SHOWN: dict[str, tuple[str, ...]] = {
     "services: rollback": (
         "test_rollback_ends_at_the_old_spec",
         "test_a_rollback_is_never_rolled_back",
-        "test_a_rollback_by_hand_and_back_again",
+        "test_manual_rollback_can_be_reversed",
     ),
     "services: what restarts tasks": (
         "test_only_the_task_spec_replaces_tasks",
@@ -211,7 +213,7 @@ SHOWN: dict[str, tuple[str, ...]] = {
         "test_ps_shows_a_slots_history",
         "test_inspect_pretty",
     ),
-    "services: why it waits": ("test_as_many_as_fit_are_placed_and_the_reason_is_stored_once",),
+    "services: why it waits": ("test_tasks_that_fit_are_placed_and_reason_stored_once",),
     # The scheduler
     "scheduler: filters in order, and what they say": (
         "test_the_same_as_the_slow_and_obvious_scheduler",
@@ -224,7 +226,7 @@ SHOWN: dict[str, tuple[str, ...]] = {
     ),
     "scheduler: replicas per node": (
         "test_replicas_per_node_are_limited",
-        "test_a_task_that_makes_room_but_is_not_stopped_after_all",
+        "test_node_limit_holds_if_stopping_old_task_conflicts",
     ),
     "scheduler: rank": ("test_fewer_tasks_in_all_decide_between_equals",),
     "scheduler: failing nodes last": ("test_failing_node_ranks_last_for_five_minutes",),

@@ -245,7 +245,7 @@ def test_update_keeps_a_task_with_its_volume(cluster) -> None:
     assert node_of(cluster, "db") == home
 
 
-def test_new_leader_knows_where_volumes_are(cluster) -> None:
+def test_new_leader_knows_volume_locations(cluster) -> None:
     home = start(cluster, "db", with_volume(cluster))
     have(cluster, home)
     others_on(cluster, home, 5)

@@ -35,7 +35,7 @@ def create_held(cluster, name, needs, condition=api.DEPENDENCY_CONDITION_STARTED
     cluster.propose(write)
 
 
-def test_no_task_before_all_of_the_other_run(cluster):
+def test_service_waits_until_all_dependency_tasks_run(cluster):
     create_held(cluster, "db", [], spec=cluster.spec(2))
     create_held(cluster, "web", ["db"])
     first, second = cluster.tasks("db")
@@ -47,7 +47,7 @@ def test_no_task_before_all_of_the_other_run(cluster):
     assert not cluster.store.service("web").held
 
 
-def test_it_is_waited_for_once(cluster):
+def test_dependency_is_awaited_only_once(cluster):
     create_held(cluster, "db", [])
     create_held(cluster, "web", ["db"])
     cluster.obey()
@@ -57,7 +57,7 @@ def test_it_is_waited_for_once(cluster):
     assert len(cluster.live("web")) == 3
 
 
-def test_a_chain_starts_from_its_end(cluster):
+def test_dependency_chain_starts_in_order(cluster):
     create_held(cluster, "db", [])
     create_held(cluster, "api", ["db"], api.DEPENDENCY_CONDITION_HEALTHY)
     create_held(cluster, "web", ["api"], api.DEPENDENCY_CONDITION_HEALTHY)
@@ -69,7 +69,7 @@ def test_a_chain_starts_from_its_end(cluster):
 
 
 @pytest.mark.parametrize("kind", ["job", "service"])
-def test_completion_is_waited_for(cluster, kind):
+def test_completion_of_a_dependency_is_awaited(cluster, kind):
     spec = cluster.spec(restart=api.RestartPolicy(condition=api.RESTART_CONDITION_NONE))
     if kind == "job":
         spec.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=1, total_completions=1))
@@ -93,7 +93,7 @@ def test_a_global_job_has_to_complete_on_every_node(cluster):
     assert cluster.tasks("web")
 
 
-def test_a_failure_is_no_completion(cluster):
+def test_failure_does_not_count_as_completion(cluster):
     spec = cluster.spec(restart=api.RestartPolicy(condition=api.RESTART_CONDITION_NONE))
     create_held(cluster, "migrate", [], spec=spec)
     create_held(cluster, "web", ["migrate"], api.DEPENDENCY_CONDITION_COMPLETED)
@@ -115,7 +115,7 @@ def test_a_failure_is_no_completion(cluster):
         (api.DEPENDENCY_CONDITION_HEALTHY, "started", False),
     ],
 )
-def test_dependency_that_exits_has_started_but_is_unwell(condition, message, starts, cluster):
+def test_dependency_that_exits_is_started_but_not_healthy(condition, message, starts, cluster):
     create_held(cluster, "db", [])
     create_held(cluster, "web", ["db"], condition)
     task = copy_with(cluster.tasks("db")[0])
@@ -151,7 +151,7 @@ def test_a_global_service_is_held_on_every_node(cluster):
     assert len(cluster.live("agent")) == 4
 
 
-def test_another_leader_goes_on_waiting(cluster):
+def test_new_leader_keeps_waiting_for_dependencies(cluster):
     create_held(cluster, "db", [])
     create_held(cluster, "web", ["db"], spec=cluster.spec(0))
     create_held(cluster, "www", ["db"])
@@ -163,7 +163,7 @@ def test_another_leader_goes_on_waiting(cluster):
     assert not cluster.store.service("web").held
 
 
-def test_what_came_between_two_leaders_is_seen(cluster):
+def test_dependency_started_during_failover_is_noticed(cluster):
     create_held(cluster, "db", [])
     create_held(cluster, "web", ["db"])
     cluster.slow = True
@@ -180,14 +180,14 @@ def test_a_service_that_is_removed_is_not_waited_for(cluster):
     assert len(cluster.live("web")) == 1
 
 
-def test_nothing_to_start_is_nothing_to_wait_for(cluster):
+def test_dependency_with_zero_replicas_is_not_awaited(cluster):
     create_held(cluster, "db", [], spec=cluster.spec(0))
     create_held(cluster, "web", ["db"])
     assert len(cluster.live("web")) == 1
 
 
 @pytest.mark.parametrize("goes", ["remove_node", "drain"])
-def test_a_node_that_goes_is_waited_for_no_longer(cluster, goes):
+def test_task_on_drained_or_removed_node_is_not_awaited(cluster, goes):
     """The dependency is a global service whose task never started on the departing node."""
     create_held(cluster, "db", [], spec=cluster.spec(None))
     create_held(cluster, "web", ["db"])
@@ -203,7 +203,7 @@ def test_a_node_that_goes_is_waited_for_no_longer(cluster, goes):
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_by_chance(new_cluster, seed):
+def test_start_order_holds_under_random_failures(new_cluster, seed):
     """Services start in dependency order despite random task failures and leader changes."""
     rng = random.Random(seed)
     cluster = new_cluster(seed)

@@ -19,7 +19,7 @@ def run(cluster, name="run", after_ns=0):
 @pytest.mark.parametrize(
     "state", [api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED]
 )
-def test_it_is_gone_with_its_task_however_that_ended(cluster, state):
+def test_service_is_removed_however_its_task_ends(cluster, state):
     task = run(cluster)
     cluster.report(task, state)
     cluster.obey()
@@ -28,7 +28,7 @@ def test_it_is_gone_with_its_task_however_that_ended(cluster, state):
     assert not cluster.store.revisions_of_service("run")
 
 
-def test_it_stays_while_its_task_runs(cluster):
+def test_service_is_kept_while_its_task_runs(cluster):
     task = run(cluster)
     cluster.report(task, api.TASK_STATE_RUNNING)
     cluster.pass_time(60)
@@ -38,7 +38,7 @@ def test_it_stays_while_its_task_runs(cluster):
     assert len(cluster.running("run")) == 1
 
 
-def test_stopped_it_goes_once_nothing_runs(cluster):
+def test_stopped_service_is_removed_after_its_task_stops(cluster):
     task = run(cluster)
     cluster.report(task, api.TASK_STATE_RUNNING)
     cluster.scale("run", 0)
@@ -47,7 +47,7 @@ def test_stopped_it_goes_once_nothing_runs(cluster):
     assert cluster.store.service("run") is None
 
 
-def test_stopped_before_it_ever_had_a_task(new_cluster):
+def test_service_stopped_before_it_ran_is_removed(new_cluster):
     cluster = new_cluster()
     run(cluster)
     cluster.scale("run", 0)
@@ -55,7 +55,7 @@ def test_stopped_before_it_ever_had_a_task(new_cluster):
     assert cluster.store.service("run") is None
 
 
-def test_a_time_is_left_for_who_still_looks(cluster):
+def test_removal_waits_for_the_configured_delay(cluster):
     cluster.report(run(cluster, after_ns=30 * SECOND), api.TASK_STATE_COMPLETE)
     cluster.pass_time(29)
     assert cluster.store.service("run") is not None
@@ -65,7 +65,7 @@ def test_a_time_is_left_for_who_still_looks(cluster):
 
 
 @pytest.mark.parametrize("after_s", [0, 30])
-def test_the_next_leader_sees_to_it(cluster, after_s):
+def test_new_leader_removes_the_expired_service(cluster, after_s):
     task = run(cluster, after_ns=after_s * SECOND)
     cluster.report(task, api.TASK_STATE_RUNNING)
     cluster.slow = True
@@ -96,7 +96,7 @@ def test_a_task_lost_with_its_node_is_run_again(cluster):
     assert cluster.store.service("run") is None
 
 
-def test_one_that_is_to_stay_stays(cluster):
+def test_service_without_expiry_is_kept(cluster):
     cluster.create_service("web", cluster.spec(restart=api.RestartPolicy(condition=1)))
     cluster.report(cluster.tasks("web")[0], api.TASK_STATE_COMPLETE)
     cluster.scale("web", 0)
@@ -104,7 +104,7 @@ def test_one_that_is_to_stay_stays(cluster):
     assert cluster.store.service("web") is not None
 
 
-def test_only_of_one_replica(cluster):
+def test_expiry_requires_exactly_one_replica(cluster):
     spec = cluster.spec(2)
     spec.annotations.name = "run"
     spec.remove_after_ns = 0
@@ -114,7 +114,7 @@ def test_only_of_one_replica(cluster):
         validate.create(cluster.store, spec, cluster.ids, 0, "user")
 
 
-def test_what_has_run_stays_known_until_the_removal_is_stored(cluster):
+def test_finished_task_is_kept_until_removal_is_stored(cluster):
     task = run(cluster, after_ns=30 * SECOND)
     cluster.report(task, api.TASK_STATE_COMPLETE)
     cluster.now += 31

@@ -151,7 +151,7 @@ FILTERS = {
 
 
 @pytest.mark.parametrize("name", FILTERS)
-def test_each_filter_says_by_how_much_and_wakes_what_waits(new_cluster, name: str) -> None:
+def test_each_filter_explains_and_unblocks_waiting_task(new_cluster, name: str) -> None:
     arrange, make_spec, reason, appear = FILTERS[name]
     cluster = new_cluster()
     cluster.add_node("a")
@@ -172,7 +172,7 @@ def test_each_filter_says_by_how_much_and_wakes_what_waits(new_cluster, name: st
         assert not ask(cluster, service="web").waiting
 
 
-def test_why_there(cluster) -> None:
+def test_placed_task_explains_its_node(cluster) -> None:
     cluster.create_service("web", cluster.spec(4))
     cluster.obey()
     placed = ask(cluster, service="web").placed
@@ -194,7 +194,7 @@ def test_why_there(cluster) -> None:
     assert paused.reason == "It would not start there today, because the node is paused."
 
 
-def test_a_global_service_and_an_only_node(cluster) -> None:
+def test_global_and_single_node_placements_are_explained(cluster) -> None:
     cluster.create_service("agent", cluster.spec(None))
     only = api.Placement(constraints=["node.hostname==b"])
     cluster.create_service("web", cluster.spec(1, placement=only))
@@ -207,7 +207,7 @@ def test_a_global_service_and_an_only_node(cluster) -> None:
     assert [r.hostname for r in placed.refusals] == ["a", "c"]
 
 
-def test_a_failing_slot_says_when_it_tries_next(cluster) -> None:
+def test_failing_slot_shows_its_next_attempt(cluster) -> None:
     policy = api.RestartPolicy(
         condition=api.RESTART_CONDITION_ON_FAILURE, delay_ns=7 * SECOND, max_attempts=2
     )
@@ -266,7 +266,7 @@ def test_failed_replacement_is_not_said_to_run_again(cluster) -> None:
     assert failing.outlook == "The task that it should replace is still running."
 
 
-def test_what_a_node_has(cluster) -> None:
+def test_node_explanation_lists_resources_and_tasks(cluster) -> None:
     fill(cluster, "a", nano_cpus=CPU, memory_bytes=2 * GIB)
     answer = ask(cluster, node="a")
     assert [(u.kind, u.total, u.reserved) for u in answer.node.resources] == [

@@ -5,7 +5,7 @@ import pytest
 from swarm import api
 
 
-def test_every_node_gets_a_task_and_so_does_one_that_joins(cluster):
+def test_existing_and_joining_nodes_each_get_a_task(cluster):
     cluster.create_service("agent", cluster.spec(None))
     assert cluster.spread("agent") == {"a": 1, "b": 1, "c": 1}
     assert {task.slot for task in cluster.tasks("agent")} == {0}
@@ -25,7 +25,7 @@ def test_constraints_choose_the_nodes(cluster):
     assert cluster.spread("agent") == {"c": 1}
 
 
-def test_drain_stops_and_activity_starts_again(cluster):
+def test_drain_stops_the_task_and_activation_restarts_it(cluster):
     cluster.create_service("agent", cluster.spec(None))
     cluster.obey()
     cluster.set_availability("a", api.NODE_AVAILABILITY_DRAIN)
@@ -61,7 +61,7 @@ def test_a_node_that_is_down_keeps_its_task(cluster):
     assert {task.id for task in cluster.running("agent")} == before
 
 
-def test_a_removed_nodes_slot_goes_with_it(cluster):
+def test_slot_is_removed_with_its_node(cluster):
     cluster.create_service("agent", cluster.spec(None))
     cluster.obey()
     cluster.say_goodbye("a")
@@ -83,7 +83,7 @@ def test_restarts_follow_the_policy(cluster):
     assert cluster.run() == 0
 
 
-def test_it_waits_for_room_on_its_own_node(cluster):
+def test_task_waits_for_room_on_its_own_node(cluster):
     whole = api.ResourceRequirements(reservations=api.Resources(nano_cpus=4_000_000_000))
     cluster.create_service("big", cluster.spec(1, resources=whole))
     (big,) = cluster.live("big")
@@ -149,7 +149,7 @@ def test_update_that_fits_no_node_keeps_all_tasks(cluster):
     assert {task.id for task in cluster.running("agent")} == before
 
 
-def test_task_that_waits_for_room_goes_when_its_node_is_paused(cluster):
+def test_pending_task_is_removed_when_its_node_is_paused(cluster):
     whole = api.ResourceRequirements(reservations=api.Resources(nano_cpus=4_000_000_000))
     cluster.create_service("big", cluster.spec(3, resources=whole))
     cluster.create_service("agent", cluster.spec(None, resources=whole))
@@ -179,7 +179,7 @@ def remove(cluster):
 
 @pytest.mark.parametrize("leave", [pause, drain, shut_down, remove])
 @pytest.mark.parametrize("is_early", [True, False], ids=["before", "meanwhile"])
-def test_update_ends_when_all_nodes_that_can_run_it_do(cluster, leave, is_early):
+def test_update_ends_when_all_eligible_nodes_are_updated(cluster, leave, is_early):
     cluster.create_service("agent", cluster.spec(None))
     cluster.obey()
     if is_early:

@@ -20,7 +20,7 @@ def start(cluster, replicas=1):
     cluster.obey()
 
 
-def test_a_start_first_update_taken_back_keeps_the_old_task(cluster):
+def test_reverted_start_first_update_keeps_the_old_task(cluster):
     start(cluster)
     (old,) = cluster.running("web")
     update(cluster, "nginx:2")
@@ -78,7 +78,7 @@ def test_restart_ignores_clock_of_earlier_leader(cluster):
     assert [running.id for running in cluster.running("web")] == [waiting.id]
 
 
-def test_a_slots_removal_outlives_two_refusals(cluster):
+def test_slot_removal_survives_two_rejections(cluster):
     start(cluster, replicas=2)
     cluster.slow = True
     cluster.scale("web", 1)

@@ -41,7 +41,7 @@ def settle(store: Store, keepers: ImagePlacement, changes: list[StoreChange]) ->
     return list(row.keeper_node_ids)
 
 
-def test_the_one_that_has_it_and_another_keep_it_until_one_dies() -> None:
+def test_image_replica_moves_when_its_node_dies() -> None:
     store, keepers = Store(), ImagePlacement()
     nodes = [node(name) for name in ("n1", "n2", "n3", "n4")]
     write(store, *(api.Change(create=wrap(row)) for row in nodes))
@@ -62,7 +62,7 @@ def test_the_one_that_has_it_and_another_keep_it_until_one_dies() -> None:
     assert "n3" not in second
 
 
-def test_too_few_nodes_until_another_comes() -> None:
+def test_missing_image_replica_goes_to_a_new_node() -> None:
     store, keepers = Store(), ImagePlacement()
     write(store, api.Change(create=wrap(node("n1"))))
     image = api.Image(id=IMAGE, keeper_node_ids=["n1"])
@@ -70,7 +70,7 @@ def test_too_few_nodes_until_another_comes() -> None:
     assert settle(store, keepers, write(store, api.Change(create=wrap(node("n2"))))) == ["n1", "n2"]
 
 
-def test_who_has_it_already_is_rather_a_keeper() -> None:
+def test_node_that_has_the_image_is_preferred() -> None:
     rows = [node(f"n{number}") for number in range(9)] + [node("has", IMAGE)]
     nodes = {row.id: row for row in rows}
     assert choose_nodes(api.Image(id=IMAGE, keeper_node_ids=["n4"]), nodes) == ["n4", "has"]

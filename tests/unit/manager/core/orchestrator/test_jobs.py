@@ -44,7 +44,7 @@ def finish(cluster, task, state=api.TASK_STATE_COMPLETE):
     cluster.report(cluster.store.task(task.id), state)
 
 
-def test_so_many_at_a_time_until_all_are_complete(cluster):
+def test_job_respects_concurrency_until_complete(cluster):
     cluster.create_service("web", job(cluster))
     for done in range(6):
         cluster.obey()
@@ -56,7 +56,7 @@ def test_so_many_at_a_time_until_all_are_complete(cluster):
     assert cluster.run() == 0
 
 
-def test_what_is_complete_is_not_run_again_under_restart_any(cluster):
+def test_completed_task_is_not_rerun_under_restart_any(cluster):
     cluster.create_service("web", job(cluster, total=1, concurrent=1))
     cluster.obey()
     finish(cluster, active(cluster)[0])
@@ -64,7 +64,7 @@ def test_what_is_complete_is_not_run_again_under_restart_any(cluster):
     assert len(cluster.tasks("web")) == 1
 
 
-def test_a_failure_is_run_again_in_its_slot(cluster):
+def test_failed_task_is_rerun_in_its_slot(cluster):
     cluster.create_service("web", job(cluster, total=2, concurrent=1))
     cluster.obey()
     (first,) = active(cluster)
@@ -78,7 +78,7 @@ def test_a_failure_is_run_again_in_its_slot(cluster):
     assert [task.slot for task in active(cluster)] == [2]
 
 
-def test_a_slot_that_gave_up_stays_quiet_and_others_go_on(cluster):
+def test_slot_that_gave_up_does_not_block_other_slots(cluster):
     spec = job(cluster, total=2, concurrent=1, condition=api.RESTART_CONDITION_NONE)
     cluster.create_service("web", spec)
     cluster.obey()
@@ -92,7 +92,7 @@ def test_a_slot_that_gave_up_stays_quiet_and_others_go_on(cluster):
     assert cluster.run() == 0
 
 
-def test_an_update_runs_the_job_anew(cluster):
+def test_update_runs_the_job_again(cluster):
     cluster.create_service("web", job(cluster, total=2, concurrent=2))
     cluster.obey()
     finish(cluster, active(cluster)[0])
@@ -123,7 +123,7 @@ def test_task_of_lost_node_runs_elsewhere_and_counts_once(cluster):
 
 
 @pytest.mark.parametrize("after", [0, 1, 3])
-def test_a_new_leader_goes_on_with_the_job(cluster, after):
+def test_new_leader_continues_the_job(cluster, after):
     cluster.create_service("web", job(cluster, total=4, concurrent=2))
     cluster.obey()
     for _ in range(after):
@@ -139,7 +139,7 @@ def test_a_new_leader_goes_on_with_the_job(cluster, after):
     assert cluster.run() == 0
 
 
-def test_fewer_completions_end_what_is_too_much(cluster):
+def test_lowering_completions_stops_surplus_tasks(cluster):
     cluster.create_service("web", job(cluster, total=3, concurrent=3))
     cluster.obey()
     cluster.update_service("web", job(cluster, total=1, concurrent=3))

@@ -39,7 +39,7 @@ def only_on_a(cluster, spec):
 @pytest.mark.parametrize(
     "less", [{"nano_cpus": 3 * CPU, "memory_bytes": GIB}, {"nano_cpus": CPU, "memory_bytes": GIB}]
 )
-def test_a_node_with_less_than_is_reserved_keeps_what_fits(cluster, less):
+def test_shrunken_node_keeps_only_tasks_that_fit(cluster, less):
     ids = only_on_a(cluster, reserving(cluster, 3, nano_cpus=CPU, memory_bytes=GIB))
     report(cluster, "a", **less)
     cluster.obey()
@@ -53,7 +53,7 @@ def test_a_node_with_less_than_is_reserved_keeps_what_fits(cluster, less):
     assert cluster.run() == 0
 
 
-def test_the_oldest_stay(cluster):
+def test_oldest_tasks_are_kept(cluster):
     first = only_on_a(cluster, reserving(cluster, 1, nano_cpus=CPU))
     cluster.pass_time(1)
     cluster.set_availability("b", api.NODE_AVAILABILITY_PAUSE)
@@ -65,7 +65,7 @@ def test_the_oldest_stay(cluster):
     assert "insufficient resources" in cluster.pending("web")
 
 
-def test_what_reserves_nothing_stays(cluster):
+def test_task_without_reservation_is_kept(cluster):
     ids = only_on_a(cluster, cluster.spec(2))
     report(cluster, "a")
     assert [task.id for task in cluster.live("web")] == ids
@@ -78,7 +78,7 @@ def test_a_paused_node_is_not_touched(cluster):
     assert [task.id for task in cluster.live("web")] == ids
 
 
-def test_named_resources_that_are_gone(cluster):
+def test_task_is_evicted_if_its_named_resource_is_gone(cluster):
     for name in "abc":
         cluster.change_node(name, lambda n: n.description.resources.generic.extend(GPUS))
     wish = reserving(cluster, generic=[api.GenericResource(kind="gpu", count=1)])
@@ -92,7 +92,7 @@ def test_named_resources_that_are_gone(cluster):
     assert len(cluster.running("web")) == 2
 
 
-def test_whatever_the_restart_condition(cluster):
+def test_evicted_task_is_replaced_despite_restart_none(cluster):
     wish = reserving(cluster, 1, nano_cpus=CPU)
     wish.task.restart.CopyFrom(api.RestartPolicy(condition=api.RESTART_CONDITION_NONE))
     only_on_a(cluster, wish)
@@ -124,7 +124,7 @@ def test_global_job_leaves_a_node_that_is_too_small(cluster):
     assert cluster.spread("job") == {"b": 1, "c": 1}
 
 
-def test_it_is_found_by_the_next_leader(cluster):
+def test_new_leader_evicts_from_a_shrunken_node(cluster):
     only_on_a(cluster, reserving(cluster, nano_cpus=CPU))
     cluster.reconciler.handle = lambda *_: ReconcilerOutput()
     report(cluster, "a", nano_cpus=CPU)
@@ -134,7 +134,7 @@ def test_it_is_found_by_the_next_leader(cluster):
     assert cluster.spread("web")["a"] == 1
 
 
-def test_a_placement_that_was_on_its_way(cluster):
+def test_node_shrinks_while_placement_is_in_flight(cluster):
     cluster.slow = True
     cluster.create_service("web", reserving(cluster, 3, nano_cpus=4 * CPU))
     report(cluster, "a", nano_cpus=CPU)

@@ -11,7 +11,7 @@ def spec(cluster, image="nginx", replicas=3, most=1):
     return made
 
 
-def test_what_has_no_node_left_waits_and_says_so(cluster):
+def test_replicas_above_node_limit_wait_with_a_reason(cluster):
     cluster.create_service("web", spec(cluster, replicas=5))
     assert cluster.spread("web") == {"": 2, "a": 1, "b": 1, "c": 1}
     assert "max replicas per node limit exceed" in cluster.pending("web")
@@ -23,7 +23,7 @@ def test_what_has_no_node_left_waits_and_says_so(cluster):
     assert max(cluster.spread("web").values()) == 2
 
 
-def test_a_task_that_makes_room_but_is_not_stopped_after_all(cluster):
+def test_node_limit_holds_if_stopping_old_task_conflicts(cluster):
     """If a status report conflicts with stopping an old task, no new task takes its place."""
     cluster.create_service("web", spec(cluster))
     old = cluster.tasks("web")

@@ -319,7 +319,7 @@ def test_tasks_that_came_and_went_hold_no_address(routed, rounds):
         ("inner secret", PUBLISHED, "ingress secret inner"),
     ],
 )
-def test_primary_address_is_on_a_network_with_a_way_out(routed, on, endpoint, expected):
+def test_primary_address_is_on_a_non_internal_network(routed, on, endpoint, expected):
     report_path(routed, "a", wireguard_key=b"k" * 32)
     for name in ("x", "y", "inner", "secret"):
         create_network(routed, name, internal=name == "inner", encrypted=name == "secret")
@@ -495,7 +495,7 @@ def test_service_is_sent_only_to_nodes_on_its_network(routed):
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_changes_add_up_to_what_a_new_session_gets(routed, seed):
+def test_incremental_changes_match_a_new_session(routed, seed):
     rng = random.Random(seed)
     for name in "xy":
         create_network(routed, name)

@@ -12,7 +12,7 @@ def on(cluster, service, node):
     return [task for task in cluster.tasks(service) if task.node_id == node]
 
 
-def test_tasks_of_a_node_that_is_down_are_replaced_at_once(cluster):
+def test_tasks_of_a_down_node_are_replaced_immediately(cluster):
     cluster.create_service("web", cluster.spec(replicas=6))
     cluster.obey()
     cluster.silent.add("a")
@@ -23,7 +23,7 @@ def test_tasks_of_a_node_that_is_down_are_replaced_at_once(cluster):
     assert {t.desired_state for t in on(cluster, "web", "a")} == {api.TASK_STATE_SHUTDOWN}
 
 
-def test_a_node_that_comes_back_stops_what_was_replaced(cluster):
+def test_returning_node_stops_its_replaced_tasks(cluster):
     cluster.create_service("web", cluster.spec(replicas=3))
     cluster.obey()
     cluster.say_goodbye("a")
@@ -35,7 +35,7 @@ def test_a_node_that_comes_back_stops_what_was_replaced(cluster):
     assert cluster.run() == 0
 
 
-def test_no_restart_policy_keeps_a_lost_task_from_being_replaced(cluster):
+def test_lost_task_is_replaced_despite_restart_policy(cluster):
     """The restart policy doesn't apply, because the node failed rather than the task."""
     cluster.create_service("web", cluster.spec(replicas=3, restart=api.RestartPolicy(condition=2)))
     cluster.obey()
@@ -140,7 +140,7 @@ def test_new_leader_with_a_fast_clock_waits_for_old_task(cluster):
     assert len(cluster.running("web")) == 1
 
 
-def test_pause_keeps_what_runs_and_takes_nothing_new(cluster):
+def test_paused_node_keeps_tasks_but_gets_no_new_ones(cluster):
     cluster.create_service("web", cluster.spec(replicas=3))
     cluster.obey()
     cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
@@ -148,7 +148,7 @@ def test_pause_keeps_what_runs_and_takes_nothing_new(cluster):
     assert cluster.spread("web") == {"a": 1, "b": 4, "c": 4}
 
 
-def test_a_changed_label_evicts_at_once(cluster):
+def test_changed_label_evicts_immediately(cluster):
     cluster.change_node("a", lambda node: node.spec.annotations.labels.update(disk="ssd"))
     cluster.change_node("b", lambda node: node.spec.annotations.labels.update(disk="ssd"))
     placement = api.Placement(constraints=["node.labels.disk==ssd"])
@@ -162,7 +162,7 @@ def test_a_changed_label_evicts_at_once(cluster):
     assert gone.evicted == "assigned node no longer meets constraints"
 
 
-def test_an_eviction_is_found_by_the_next_leader(cluster):
+def test_new_leader_performs_a_missed_eviction(cluster):
     placement = api.Placement(constraints=["node.labels.out!=yes"])
     cluster.create_service("web", cluster.spec(replicas=3, placement=placement))
     cluster.obey()
@@ -188,7 +188,7 @@ def test_a_removed_nodes_tasks_are_orphaned_and_replaced(cluster):
     assert len(cluster.running("web")) == 3
 
 
-def test_tasks_to_remove_go_with_their_node(cluster):
+def test_tasks_awaiting_removal_are_deleted_with_node(cluster):
     cluster.create_service("web", cluster.spec(replicas=3))
     cluster.obey()
     cluster.say_goodbye("a")
@@ -213,7 +213,7 @@ def test_after_a_day_the_tasks_of_a_lost_node_are_orphaned(cluster):
     assert cluster.run() == 0
 
 
-def test_nothing_moves_when_most_nodes_fall_silent_for_a_moment(cluster):
+def test_brief_silence_of_most_nodes_moves_no_task(cluster):
     cluster.create_service("web", cluster.spec(replicas=6))
     cluster.obey()
     cluster.silent |= {"a", "b", "c"}

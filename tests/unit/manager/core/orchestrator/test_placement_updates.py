@@ -50,7 +50,7 @@ def test_only_tasks_whose_node_no_longer_matches_are_replaced(cluster):
     assert kept == {before["a"], before["b"]}
 
 
-def test_those_are_replaced_in_their_turn(cluster):
+def test_mismatched_tasks_are_replaced_within_parallelism(cluster):
     start(cluster)
     cluster.update_service("web", spec(cluster, constraints=["node.labels.zone==east"]))
     assert revisions(cluster) == [1, 1, 2], "parallelism is 1"
@@ -59,7 +59,7 @@ def test_those_are_replaced_in_their_turn(cluster):
     assert len(cluster.running("web")) == 2
 
 
-def test_what_stays_is_judged_by_the_new_constraints(cluster):
+def test_kept_task_follows_the_new_constraints(cluster):
     before = start(cluster)
     cluster.update_service("web", spec(cluster, constraints=["node.labels.zone!=east"]))
     cluster.change_node("a", lambda node: node.spec.annotations.labels.update(zone="east"))
@@ -68,7 +68,7 @@ def test_what_stays_is_judged_by_the_new_constraints(cluster):
     assert "a" not in cluster.spread("web")
 
 
-def test_what_stays_is_free_of_the_old_constraints(cluster):
+def test_kept_task_ignores_the_old_constraints(cluster):
     before = start(cluster, constraints=["node.labels.zone!=east"])
     cluster.update_service("web", spec(cluster))
     cluster.change_node("a", lambda node: node.spec.annotations.labels.update(zone="east"))
@@ -76,7 +76,7 @@ def test_what_stays_is_free_of_the_old_constraints(cluster):
     assert ids_on(cluster) == before
 
 
-def test_a_new_image_besides_replaces_all(cluster):
+def test_new_image_with_new_constraint_replaces_all_tasks(cluster):
     before = start(cluster)
     wish = spec(cluster, image="nginx:2", constraints=["node.labels.zone!=east"])
     cluster.update_service("web", wish)
@@ -92,7 +92,7 @@ def test_preferences_replace_nothing(cluster):
     assert ids_on(cluster) == before
 
 
-def test_a_lower_limit_per_node_replaces_what_is_too_much(cluster):
+def test_lower_limit_per_node_replaces_surplus_tasks(cluster):
     start(cluster, replicas=4)
     assert sorted(cluster.spread("web").values()) == [1, 1, 2]
     before = {task.id for task in cluster.live("web")}
@@ -103,7 +103,7 @@ def test_a_lower_limit_per_node_replaces_what_is_too_much(cluster):
     assert len({task.id for task in cluster.running("web")} & before) == 3
 
 
-def test_a_rollback_replaces_nothing_either(cluster):
+def test_placement_rollback_replaces_nothing(cluster):
     before = start(cluster)
     cluster.update_service("web", spec(cluster, constraints=["node.labels.zone!=east"]))
     cluster.roll_back("web")
@@ -113,7 +113,7 @@ def test_a_rollback_replaces_nothing_either(cluster):
     assert cluster.store.service("web").update.state == api.UPDATE_STATE_ROLLBACK_COMPLETED
 
 
-def test_an_update_under_way_is_not_overtaken(cluster):
+def test_update_in_progress_counts_against_parallelism(cluster):
     """The slot that the previous update is replacing still counts against parallelism."""
     start(cluster)
     cluster.update_service("web", spec(cluster, image="nginx:2"))
@@ -151,7 +151,7 @@ def test_a_paused_node_keeps_its_task(cluster):
     assert ids_on(cluster) == before
 
 
-def test_it_is_done_by_the_next_leader_too(cluster):
+def test_new_leader_applies_the_placement_update(cluster):
     before = start(cluster)
     cluster.reconciler.handle = lambda *_: ReconcilerOutput()
     cluster.update_service("web", spec(cluster, constraints=["node.labels.zone==north"]))
@@ -162,7 +162,7 @@ def test_it_is_done_by_the_next_leader_too(cluster):
     assert revisions(cluster) == [2, 2, 2]
 
 
-def test_the_row_of_the_revision_that_none_names_any_more_may_go(cluster):
+def test_unused_placement_revisions_are_pruned(cluster):
     start(cluster)
     for number in range(25):
         cluster.update_service("web", spec(cluster, constraints=[f"node.labels.zone!=z{number}"]))

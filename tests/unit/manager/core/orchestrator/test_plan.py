@@ -87,7 +87,7 @@ def test_a_new_service(cluster) -> None:
     assert not answer.cut_off
 
 
-def test_what_does_not_fit_is_said_for_every_node(cluster) -> None:
+def test_plan_lists_a_rejection_reason_for_every_node(cluster) -> None:
     make(cluster, "db", cluster.spec(1, **needing(3.5, constraints=["node.hostname==b"])))
     cluster.obey()
     cluster.change_node("c", lambda node: setattr(node.spec, "availability", 1))
@@ -102,7 +102,7 @@ def test_what_does_not_fit_is_said_for_every_node(cluster) -> None:
     ]
 
 
-def test_an_update_is_rolled_to_its_end(cluster) -> None:
+def test_plan_covers_the_whole_update(cluster) -> None:
     make(cluster, "web", cluster.spec(3))
     cluster.obey()
     answer = plan_of(cluster, changed(cluster, "web", image="nginx:2"))
@@ -111,7 +111,7 @@ def test_an_update_is_rolled_to_its_end(cluster) -> None:
     assert answer.objects[0].new_service.task.container.image == "nginx:2"
 
 
-def test_the_same_again_is_nothing_to_do(cluster) -> None:
+def test_unchanged_spec_gives_an_empty_plan(cluster) -> None:
     make(cluster, "web", cluster.spec(3))
     cluster.obey()
     answer = plan_of(cluster, changed(cluster, "web"))
@@ -119,7 +119,7 @@ def test_the_same_again_is_nothing_to_do(cluster) -> None:
     assert (answer.tasks_started, answer.tasks_stopped, len(answer.waiting)) == (0, 0, 0)
 
 
-def test_several_at_once_see_each_other(cluster) -> None:
+def test_services_in_one_plan_compete_for_resources(cluster) -> None:
     first = new("one", cluster.spec(3, **needing(3)))
     second = new("two", cluster.spec(1, **needing(3)))
     answer = plan_of(cluster, first, second)
@@ -128,7 +128,7 @@ def test_several_at_once_see_each_other(cluster) -> None:
         plan_of(cluster, first, new("one", cluster.spec(1)))
 
 
-def test_what_a_change_frees_goes_to_those_that_wait(cluster) -> None:
+def test_freed_resources_go_to_waiting_tasks(cluster) -> None:
     make(cluster, "big", cluster.spec(3, **needing(4)))
     make(cluster, "late", cluster.spec(1, **needing(2)))
     cluster.obey()
@@ -141,7 +141,7 @@ def test_what_a_change_frees_goes_to_those_that_wait(cluster) -> None:
     assert not answer.objects[0].HasField("new_service")
 
 
-def test_what_is_under_way_is_no_part_of_it(cluster) -> None:
+def test_plan_omits_unrelated_work_in_progress(cluster) -> None:
     make(cluster, "other", cluster.spec(2))
     cluster.obey()
     cluster.update_service("other", cluster.spec(2, image="nginx:2"))
@@ -162,7 +162,7 @@ def test_a_job_is_planned_to_its_last_completion(cluster) -> None:
     assert answer.tasks_started == 5
 
 
-def test_a_read_that_is_out_of_date_is_refused(cluster) -> None:
+def test_plan_from_a_stale_read_is_rejected(cluster) -> None:
     make(cluster, "web", cluster.spec(1))
     change = changed(cluster, "web", replicas=2)
     seen = cluster.store.store_version
@@ -186,7 +186,7 @@ def test_a_large_update_takes_few_turns(new_cluster) -> None:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_plans_come_true(new_cluster, seed: int) -> None:
+def test_plans_match_the_real_outcome(new_cluster, seed: int) -> None:
     """Applying a change gives the planned result.
 
     Workers act one at a time here, because placement in parallel updates depends on timing.

@@ -63,7 +63,7 @@ PLACES = (in_scheduler, in_scheduler_after_placement, in_ranking, in_updater, in
 
 
 @pytest.mark.parametrize("place", PLACES)
-def test_others_are_updated_beside_a_service_in_quarantine(cluster, plant, place):
+def test_quarantined_service_does_not_block_other_updates(cluster, plant, place):
     for name in ("bad", *GOOD):
         cluster.create_service(name, cluster.spec(replicas=3))
     cluster.obey()
@@ -99,7 +99,7 @@ def assert_counts_are_right(cluster):
         assert ours_info.tasks_of == fresh_info.tasks_of
 
 
-def test_quarantine_is_said_once_and_lifted_by_a_change(cluster, in_restart_policy, monkeypatch):
+def test_quarantine_is_reported_once_and_lifted_by_change(cluster, in_restart_policy, monkeypatch):
     cluster.create_service("bad", cluster.spec(replicas=1))
     cluster.obey()
     assert not cluster.store.service("bad").HasField("quarantine")
@@ -167,7 +167,7 @@ def test_removed_service_is_cleared_despite_exception(cluster, plant):
     assert cluster.tasks("bad") == []
 
 
-def test_many_services_fail_at_once_and_others_are_updated(new_cluster, plant):
+def test_many_failing_services_do_not_block_other_updates(new_cluster, plant):
     cluster = new_cluster()
     cluster.add_node("a")
     plant(Scheduler, "_choose_nodes", lambda _, __, key, *___: key.service_id.startswith("bad"))
@@ -217,7 +217,7 @@ def test_reason_is_short_and_can_be_stored(cluster, monkeypatch):
     assert len(cluster.store.service("bad").quarantine.reason) < 2 * REASON_CHARS_MAX
 
 
-def test_task_of_an_unknown_service_is_no_reason_to_fail(cluster):
+def test_task_of_an_unknown_service_causes_no_failure(cluster):
     cluster.propose(
         lambda draft: draft.create(api.Task(id="t", service_id="gone", node_id="nowhere"))
     )
@@ -225,7 +225,7 @@ def test_task_of_an_unknown_service_is_no_reason_to_fail(cluster):
     assert cluster.tasks("gone") == []
 
 
-def test_restart_delay_beyond_all_time_stops_no_other_service(cluster):
+def test_huge_restart_delay_stops_no_other_service(cluster):
     policy = api.RestartPolicy(delay_ns=(1 << 63) - 1)
     cluster.create_service("forever", cluster.spec(replicas=1, restart=policy))
     cluster.create_service("web", cluster.spec(replicas=1))

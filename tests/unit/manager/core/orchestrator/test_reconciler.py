@@ -21,7 +21,7 @@ def test_without_a_cluster_there_is_nothing_to_do():
     assert (output.proposals, output.next_wakeup) == ([], None)
 
 
-def test_a_description_that_was_heard_is_stored_once(cluster):
+def test_reported_description_is_stored_once(cluster):
     description = api.NodeDescription(hostname="new", resources=api.Resources(nano_cpus=8))
     heard = api.NodeHeartbeat(node_id="a", description=description, address="10.0.0.7")
     cluster.reconciler.record_heartbeat(heard, cluster.now)
@@ -38,7 +38,7 @@ def test_heartbeats_are_never_stored(cluster):
     assert cluster.store.store_version == revision
 
 
-def test_a_relay_that_was_late_marks_nobody_down(cluster):
+def test_late_relay_marks_no_node_down(cluster):
     cluster.now += 6
     cluster.reconciler.extend_deadlines(6.0)
     assert cluster.run() == 0

@@ -202,7 +202,7 @@ def machine(new_cluster):
 
 
 @pytest.mark.parametrize("slice_", [context.SLICE, 2])
-def test_by_chance(new_cluster, monkeypatch, slice_):
+def test_invariants_hold_under_random_events(new_cluster, monkeypatch, slice_):
     for module in (context, replicated):
         monkeypatch.setattr(module, "SLICE", slice_)
     chance = machine(new_cluster)

@@ -26,7 +26,7 @@ def think(cluster, changes=(), turns=15):
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_anything_stored_is_thought_of_and_can_be_removed(new_cluster, seed):
+def test_any_stored_state_is_reconciled_and_removable(new_cluster, seed):
     cluster = new_cluster(seed, changes=20, slots=20)
     cluster.add_node("a")
     some, sessions = Transactions(seed, cluster.store), Sessions()

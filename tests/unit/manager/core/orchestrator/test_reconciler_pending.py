@@ -21,7 +21,7 @@ def waiting(cluster, service: str) -> int:
     return sum(t.status.state == api.TASK_STATE_PENDING for t in cluster.live(service))
 
 
-def test_as_many_as_fit_are_placed_and_the_reason_is_stored_once(cluster):
+def test_tasks_that_fit_are_placed_and_reason_stored_once(cluster):
     cluster.create_service("big", cluster.spec(8, resources=needing(2)))
     assert cluster.spread("big") == {"": 2, "a": 2, "b": 2, "c": 2}
     assert cluster.pending("big") == "no suitable node (insufficient resources on 3 nodes)"
@@ -36,7 +36,7 @@ def test_as_many_as_fit_are_placed_and_the_reason_is_stored_once(cluster):
     assert rejection_counts(cluster, "big") == {"not_available": 1, "resources": 2}
 
 
-def test_a_node_that_joins_takes_them_at_once(cluster):
+def test_joining_node_gets_pending_tasks_immediately(cluster):
     cluster.create_service("big", cluster.spec(8, resources=needing(2)))
     cluster.add_node("d")
     assert cluster.spread("big") == {"a": 2, "b": 2, "c": 2, "d": 2}
@@ -57,7 +57,7 @@ def test_a_task_that_ends_frees_room_for_another_service(cluster):
     assert cluster.pending("second") == ""
 
 
-def test_a_label_that_appears_is_what_they_waited_for(cluster):
+def test_new_node_label_unblocks_pending_tasks(cluster):
     placement = api.Placement(constraints=["node.labels.gpu==yes"])
     cluster.create_service("ml", cluster.spec(2, placement=placement))
     assert cluster.pending("ml") == (
@@ -121,7 +121,7 @@ def test_replicas_per_node_are_limited(cluster):
     assert cluster.pending("web") == "no suitable node (max replicas per node limit exceed)"
 
 
-def test_the_stored_reason_changes_with_its_kind_only(cluster):
+def test_stored_reason_changes_only_with_its_kind(cluster):
     cluster.create_service("big", cluster.spec(1, resources=needing(64)))
     version = cluster.store.service("big").meta.version
     cluster.remove_node("c")
@@ -134,7 +134,7 @@ def test_the_stored_reason_changes_with_its_kind_only(cluster):
     assert "insufficient resources on 1 node" in cluster.pending("big")
 
 
-def test_a_new_leader_knows_what_waits_and_why(cluster):
+def test_new_leader_knows_pending_tasks_and_reasons(cluster):
     cluster.create_service("big", cluster.spec(8, resources=needing(2)))
     cluster.obey()
     cluster.fail_over()
@@ -155,7 +155,7 @@ def test_next_leader_clears_stale_pending_reason(cluster):
     assert cluster.pending("big") == ""
 
 
-def test_what_waits_costs_a_look_at_the_nodes_that_changed(cluster, monkeypatch):
+def test_pending_tasks_recheck_only_changed_nodes(cluster, monkeypatch):
     cluster.create_service("old", cluster.spec(replicas=3, resources=needing(4)))
     cluster.create_service("web", cluster.spec(replicas=3, resources=needing(4)))
     assert cluster.spread("web") == {"": 3}
@@ -174,7 +174,7 @@ def test_what_waits_costs_a_look_at_the_nodes_that_changed(cluster, monkeypatch)
     assert len(set(looked_at)) == 1
 
 
-def test_without_any_node(new_cluster):
+def test_tasks_stay_pending_without_any_node(new_cluster):
     cluster = new_cluster()
     cluster.create_service("web", cluster.spec(2))
     assert cluster.pending("web") == "no suitable node"
@@ -182,7 +182,7 @@ def test_without_any_node(new_cluster):
     assert cluster.spread("web") == {"a": 2}
 
 
-def test_an_update_that_fits_replaces_what_waited(cluster):
+def test_update_that_fits_replaces_pending_tasks(cluster):
     cluster.create_service("big", cluster.spec(2, resources=needing(64)))
     cluster.update_service("big", cluster.spec(2, resources=needing(1)))
     cluster.obey()

@@ -15,7 +15,7 @@ def test_tasks_are_created_and_placed_in_one_proposal(cluster):
     assert len({task.meta.updated_at_ns for task in tasks}) == 1
 
 
-def test_quiet_after_the_work_is_done(cluster):
+def test_converged_service_causes_no_proposals(cluster):
     cluster.create_service("web", cluster.spec(replicas=6))
     cluster.obey()
     assert len(cluster.running("web")) == 6
@@ -53,7 +53,7 @@ def test_scaling_down_prefers_tasks_that_do_not_run(cluster):
     assert {task.slot for task in cluster.live("web")} == {4, 5, 6}
 
 
-def test_removed_tasks_go_once_their_agent_confirms(cluster):
+def test_removed_tasks_are_deleted_once_agent_confirms(cluster):
     cluster.create_service("web", cluster.spec(replicas=2))
     for task in cluster.tasks("web"):
         cluster.report(task, api.TASK_STATE_RUNNING)
@@ -68,7 +68,7 @@ def test_removed_tasks_go_once_their_agent_confirms(cluster):
     assert cluster.store.revision_row("web", 1) is None, "nothing names it any more"
 
 
-def test_tasks_that_no_agent_ever_had_are_removed_at_once(cluster):
+def test_tasks_no_agent_had_are_removed_immediately(cluster):
     needs = api.ResourceRequirements(reservations=api.Resources(nano_cpus=99_000_000_000))
     cluster.create_service("big", cluster.spec(replicas=3, resources=needs))
     assert len(cluster.tasks("big")) == 3

@@ -71,7 +71,7 @@ def test_delayed_last_attempt_ends_immediately(cluster):
         (api.RESTART_CONDITION_NONE, api.TASK_STATE_COMPLETE, False),
     ],
 )
-def test_the_condition_decides(cluster, condition, state, restarted):
+def test_restart_condition_decides_whether_task_restarts(cluster, condition, state, restarted):
     start(cluster, condition=condition, delay_ns=0)
     end(cluster, state)
     cluster.obey()
@@ -87,7 +87,7 @@ def test_shut_down_task_restarts_under_any_condition(cluster):
     assert len(cluster.running("web")) == 1
 
 
-def test_a_slot_that_gave_up_stays_quiet_under_every_leader(cluster):
+def test_slot_that_gave_up_is_not_restarted_by_new_leader(cluster):
     start(cluster, condition=api.RESTART_CONDITION_NONE)
     end(cluster, api.TASK_STATE_FAILED)
     (task,) = cluster.tasks("web")
@@ -146,7 +146,7 @@ def test_task_that_outlives_short_window_is_restarted(cluster):
 
 
 @pytest.mark.parametrize("fast_s", [-3600, 3600])
-def test_the_window_does_not_go_by_a_workers_clock(cluster, fast_s):
+def test_restart_window_ignores_the_workers_clock(cluster, fast_s):
     start(cluster, max_attempts=1, delay_ns=0, window_ns=30 * SECOND)
 
     def fail():
@@ -183,7 +183,7 @@ def test_failing_node_is_avoided_despite_clock_skew(cluster, fast_s):
     assert cluster.running("web")[0].node_id == "a", "five minutes later it is as good as others"
 
 
-def test_the_counter_starts_anew_with_a_new_revision(cluster):
+def test_new_revision_resets_the_attempt_counter(cluster):
     policy = api.RestartPolicy(max_attempts=1, delay_ns=0)
     start(cluster, max_attempts=1, delay_ns=0)
     for _ in range(2):
@@ -196,7 +196,7 @@ def test_the_counter_starts_anew_with_a_new_revision(cluster):
     assert list(task.restarts_at_ns) == []
 
 
-def test_a_new_leader_goes_on_with_a_delay_half_over(cluster):
+def test_new_leader_resumes_a_partly_elapsed_delay(cluster):
     start(cluster)
     end(cluster, api.TASK_STATE_FAILED)
     cluster.pass_time(3)
@@ -207,7 +207,7 @@ def test_a_new_leader_goes_on_with_a_delay_half_over(cluster):
     assert len(cluster.running("web")) == 1
 
 
-def test_should_restart_depends_on_the_task_alone():
+def test_should_restart_depends_only_on_the_task():
     from swarm import api
 
     policy = api.RestartPolicy(max_attempts=2, delay_ns=0, window_ns=10 * SECOND)

@@ -69,7 +69,7 @@ def test_replacement_that_exits_and_restarts_keeps_old_task(cluster) -> None:
 
 
 @pytest.mark.parametrize(("most", "at_once"), [(1, 1), (2, 2), (9, 4)])
-def test_so_many_move_at_once(new_cluster, most: int, at_once: int) -> None:
+def test_drain_limits_how_many_tasks_move_together(new_cluster, most: int, at_once: int) -> None:
     cluster = new_cluster()
     cluster.add_node("a")
     cluster.create_service("web", cluster.spec(4))
@@ -105,7 +105,7 @@ def test_two_nodes_share_a_services_limit(new_cluster) -> None:
 
 
 @pytest.mark.parametrize("steps", range(12))
-def test_a_new_leader_goes_on_where_it_was(new_cluster, steps: int) -> None:
+def test_new_leader_resumes_the_drain(new_cluster, steps: int) -> None:
     cluster = new_cluster()
     cluster.add_node("a")
     cluster.create_service("web", cluster.spec(4))
@@ -124,7 +124,7 @@ def test_a_new_leader_goes_on_where_it_was(new_cluster, steps: int) -> None:
     assert running_on(cluster, "web") == ["b"] * 4
 
 
-def test_without_room_it_waits_and_the_old_one_runs_on(new_cluster) -> None:
+def test_old_task_keeps_running_if_no_node_has_room(new_cluster) -> None:
     cluster = new_cluster()
     cluster.add_node("a")
     cluster.add_node("b", cpus=1)
@@ -158,7 +158,7 @@ def test_failed_replacement_is_retried_after_delay(new_cluster) -> None:
     assert running_on(cluster, "web") == ["b"]
 
 
-def test_its_node_goes_down_on_the_way(cluster) -> None:
+def test_replacement_is_recreated_if_its_node_goes_down(cluster) -> None:
     cluster.create_service("web", cluster.spec(1))
     cluster.obey()
     (old,) = cluster.running("web")
@@ -173,7 +173,7 @@ def test_its_node_goes_down_on_the_way(cluster) -> None:
     assert cluster.running("web")[-1].node_id == other.node_id
 
 
-def test_an_immediate_drain_overtakes_it_and_active_ends_it(cluster) -> None:
+def test_immediate_drain_or_activation_ends_rolling_drain(cluster) -> None:
     cluster.create_service("web", cluster.spec(1))
     cluster.obey()
     (old,) = cluster.running("web")
@@ -191,13 +191,13 @@ def test_an_immediate_drain_overtakes_it_and_active_ends_it(cluster) -> None:
     assert len(cluster.running("web")) == 1
 
 
-def test_what_does_not_run_leaves_at_once(cluster) -> None:
+def test_task_that_is_not_running_moves_immediately(cluster) -> None:
     cluster.create_service("web", cluster.spec(3))
     drain(cluster, "a")
     assert "a" not in [task.node_id for task in cluster.live("web")]
 
 
-def test_a_global_services_task_stops_and_a_jobs_runs_to_its_end(cluster) -> None:
+def test_global_task_stops_and_job_task_finishes(cluster) -> None:
     cluster.create_service("agent", cluster.spec(None))
     spec = cluster.spec()
     spec.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=3, total_completions=3))
@@ -212,7 +212,7 @@ def test_a_global_services_task_stops_and_a_jobs_runs_to_its_end(cluster) -> Non
     assert running_on(cluster, "job") == ["b", "c"]
 
 
-def test_a_paused_update_does_not_keep_a_node_full(cluster) -> None:
+def test_paused_update_does_not_block_a_drain(cluster) -> None:
     cluster.create_service("web", cluster.spec(3))
     cluster.obey()
     spec = cluster.spec(3, image="nginx:2")
@@ -233,7 +233,7 @@ def test_a_paused_update_does_not_keep_a_node_full(cluster) -> None:
     assert len(running_on(cluster, "web")) == 3
 
 
-def test_a_label_that_goes_moves_at_once(cluster) -> None:
+def test_removed_label_moves_task_during_a_drain(cluster) -> None:
     cluster.change_node("a", lambda node: node.spec.annotations.labels.update(zone="x"))
     cluster.change_node("b", lambda node: node.spec.annotations.labels.update(zone="x"))
     placement = api.Placement(constraints=["node.labels.zone==x"])
@@ -246,7 +246,7 @@ def test_a_label_that_goes_moves_at_once(cluster) -> None:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_by_chance(new_cluster, seed: int) -> None:
+def test_drain_invariants_hold_under_random_events(new_cluster, seed: int) -> None:
     """Drains finish without losing replicas despite random updates and leader changes."""
     chance = random.Random(seed)
     cluster = new_cluster(seed, changes=chance.choice([3, 10, 200]))
@@ -283,7 +283,7 @@ def test_by_chance(new_cluster, seed: int) -> None:
         assert not [t for t in cluster.store.tasks_of_node(name) if t.status.state <= 512]
 
 
-def test_a_change_of_the_service_meanwhile_stops_no_drain(new_cluster) -> None:
+def test_service_change_does_not_stop_a_drain(new_cluster) -> None:
     """Tasks that were queued to move still move after the service's spec changes."""
     cluster = new_cluster(changes=2)
     cluster.add_node("a")
@@ -299,7 +299,7 @@ def test_a_change_of_the_service_meanwhile_stops_no_drain(new_cluster) -> None:
     assert running_on(cluster, "web") == ["b"] * 7
 
 
-def test_what_an_update_left_behind_when_it_paused_moves_too(new_cluster) -> None:
+def test_drain_moves_old_tasks_of_a_paused_update(new_cluster) -> None:
     cluster = new_cluster()
     cluster.add_node("a")
     cluster.create_service("web", cluster.spec(3))
@@ -370,7 +370,7 @@ def test_failed_replacement_is_remembered_without_history(new_cluster) -> None:
     assert running_on(cluster, "web") == ["b"]
 
 
-def test_a_replacement_that_waits_is_called_off_with_the_drain(new_cluster) -> None:
+def test_pending_replacement_is_cancelled_with_the_drain(new_cluster) -> None:
     cluster = new_cluster()
     cluster.add_node("a")
     reserved = api.ResourceRequirements(reservations=api.Resources(nano_cpus=3 * CPU))
@@ -385,7 +385,7 @@ def test_a_replacement_that_waits_is_called_off_with_the_drain(new_cluster) -> N
 
 
 @pytest.mark.parametrize("begun", [False, True])
-def test_what_runs_once_and_ends_meanwhile_is_not_run_again(cluster, begun: bool) -> None:
+def test_one_shot_task_ending_during_drain_is_not_rerun(cluster, begun: bool) -> None:
     policy = api.RestartPolicy(condition=api.RESTART_CONDITION_NONE)
     cluster.create_service("web", cluster.spec(1, restart=policy))
     cluster.obey()

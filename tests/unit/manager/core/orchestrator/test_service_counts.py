@@ -116,7 +116,7 @@ def test_global_service_without_node_converges_with_reason(cluster, reason, is_j
     assert [refusal.hostname for refusal in group.refusals] == ["a", "b", "c"]
 
 
-def test_label_that_appears_later_brings_the_task(cluster):
+def test_global_task_is_created_when_a_label_appears(cluster):
     placement = api.Placement(constraints=["node.labels.disk==ssd"])
     cluster.create_service("agent", cluster.spec(None, placement=placement))
     assert seen(cluster, "agent").converged
@@ -149,7 +149,7 @@ def test_updated_global_job_converges_on_eligible_nodes(cluster):
     assert not seen(cluster, "job").converged
 
 
-def test_update_with_more_replicas_than_nodes_may_have_converges(cluster):
+def test_update_above_the_per_node_limit_converges(cluster):
     placement = api.Placement(max_replicas_per_node=1)
     cluster.create_service("web", cluster.spec(4, placement=placement))
     cluster.obey()

@@ -50,7 +50,7 @@ def test_parallelism(cluster):
     assert revisions(cluster) == [2, 2, 2, 2]
 
 
-def test_parallelism_0_is_all_at_once(cluster):
+def test_parallelism_0_updates_all_slots_together(cluster):
     start(cluster)
     update(cluster, parallelism=0)
     assert revisions(cluster) == [2, 2, 2, 2]
@@ -82,7 +82,7 @@ def test_the_delay_is_kept_between_slots(cluster):
     assert revisions(cluster) == [2, 2, 2, 2]
 
 
-def test_update_of_labels_alone_keeps_the_delay(cluster):
+def test_update_of_only_labels_keeps_the_delay(cluster):
     start(cluster)
     update(cluster, parallelism=1, delay_ns=10 * SECOND)
     cluster.obey()

@@ -66,7 +66,7 @@ def revisions(cluster):
     return sorted(task.revision for task in cluster.live("web"))
 
 
-def test_an_update_says_when_it_began_and_when_it_was_complete(cluster):
+def test_update_records_start_and_completion_time(cluster):
     start(cluster, replicas=2)
     assert status(cluster).state == api.UPDATE_STATE_NONE
     update(cluster, replicas=2)
@@ -85,7 +85,7 @@ def test_an_update_says_when_it_began_and_when_it_was_complete(cluster):
     assert cluster.run() == 0
 
 
-def test_scaling_is_no_update(cluster):
+def test_scaling_is_not_an_update(cluster):
     start(cluster)
     cluster.scale("web", 6)
     cluster.obey()
@@ -105,7 +105,7 @@ def test_a_failure_pauses_the_update(cluster):
     assert cluster.run() == 0
 
 
-def test_a_task_that_ends_while_it_is_watched_is_a_failure(cluster):
+def test_exit_during_monitor_period_is_a_failure(cluster):
     start(cluster, replicas=1)
     update(cluster, replicas=1)
     cluster.obey()
@@ -117,7 +117,7 @@ def test_a_task_that_ends_while_it_is_watched_is_a_failure(cluster):
 @pytest.mark.parametrize(
     "condition", [api.RESTART_CONDITION_NONE, api.RESTART_CONDITION_ON_FAILURE]
 )
-def test_a_task_that_is_to_run_once_and_does_is_no_failure(cluster, condition):
+def test_completed_one_shot_task_is_not_a_failure(cluster, condition):
     """A successful one-shot task, such as a migration, must not trigger a rollback."""
 
     def wish(image):
@@ -189,7 +189,7 @@ def test_early_exit_fails_update_of_long_running_service(cluster):
     assert status(cluster).state == api.UPDATE_STATE_PAUSED
 
 
-def test_a_task_that_ends_after_it_was_watched_is_none(cluster):
+def test_exit_after_monitor_period_is_not_a_failure(cluster):
     start(cluster, replicas=4)
     update(cluster, delay_ns=4 * SECOND)
     cluster.pass_time(7)
@@ -199,7 +199,7 @@ def test_a_task_that_ends_after_it_was_watched_is_none(cluster):
     assert status(cluster).failures == 0
 
 
-def test_a_delay_as_long_as_the_watch_prolongs_the_watch(cluster):
+def test_long_delay_extends_the_monitor_period(cluster):
     start(cluster, replicas=4)
     update(cluster, delay_ns=6 * SECOND)
     cluster.pass_time(6.4)
@@ -208,7 +208,7 @@ def test_a_delay_as_long_as_the_watch_prolongs_the_watch(cluster):
     assert status(cluster).state == api.UPDATE_STATE_PAUSED
 
 
-def test_an_old_task_that_fails_is_no_failure_of_the_update(cluster):
+def test_failure_of_an_old_task_does_not_fail_the_update(cluster):
     start(cluster)
     update(cluster, delay_ns=60 * SECOND)
     cluster.obey()
@@ -247,7 +247,7 @@ def test_as_many_failures_as_the_ratio_are_tolerated(cluster):
     assert status(cluster).state == api.UPDATE_STATE_UPDATING
 
 
-def test_continue_goes_on_whatever_fails(cluster):
+def test_failure_action_continue_ignores_failures(cluster):
     start(cluster)
     update(cluster, failure_action=api.UPDATE_FAILURE_ACTION_CONTINUE)
     for _ in range(4):
@@ -257,7 +257,7 @@ def test_continue_goes_on_whatever_fails(cluster):
     assert status(cluster).state == api.UPDATE_STATE_COMPLETED
 
 
-def test_a_new_task_that_gives_up_leaves_its_slot_to_the_old_one(cluster):
+def test_old_task_keeps_its_slot_if_new_task_gives_up(cluster):
     """A start-first update tries the failing replacement only once."""
 
     def wish(image):
@@ -312,7 +312,7 @@ def test_a_failure_counts_on_a_paused_node_too(cluster):
     assert status(cluster).failures == 1
 
 
-def test_what_was_stopped_before_it_ran_holds_no_update_up(cluster):
+def test_task_stopped_before_running_does_not_block_update(cluster):
     """The stopped task is on a down node, and its successors have been reaped."""
     start(cluster, replicas=1)
     cluster.keep_tasks(1)
@@ -341,7 +341,7 @@ def test_the_delay_is_kept_after_a_failure_too(cluster, kept):
     assert revisions(cluster) == [1, 1, 2, 2]
 
 
-def test_an_update_with_nothing_new_goes_on_with_a_paused_one(cluster):
+def test_unchanged_update_resumes_a_paused_update(cluster):
     start(cluster)
     update(cluster)
     fail_the_new_one(cluster)
@@ -425,7 +425,7 @@ def test_a_rollback_is_never_rolled_back(cluster):
     assert image(cluster) == "one"
 
 
-def test_without_a_previous_spec_it_pauses_and_says_so(cluster):
+def test_update_after_a_rollback_is_rolled_back_too(cluster):
     start(cluster)
     update(cluster, failure_action=BACK)
     fail_the_new_one(cluster)
@@ -449,7 +449,7 @@ def test_start_first_keeps_old_task_if_new_one_fails(cluster):
     assert {task.id for task in cluster.live("web")} == before
 
 
-def test_two_that_fail_at_once_leave_their_old_tasks_alone(cluster):
+def test_two_simultaneous_failures_keep_both_old_tasks(cluster):
     """In simulator seed 99120, the second failed slot got a duplicate of its old task."""
     start(cluster)
     before = {task.id for task in cluster.live("web")}
@@ -463,7 +463,7 @@ def test_two_that_fail_at_once_leave_their_old_tasks_alone(cluster):
     assert {task.id for task in cluster.live("web")} == before
 
 
-def test_start_first_and_paused_the_old_task_runs_on(cluster):
+def test_paused_start_first_update_keeps_old_task_running(cluster):
     start(cluster)
     before = {task.id for task in cluster.live("web")}
     update(cluster, order=1)
@@ -477,7 +477,7 @@ def test_start_first_and_paused_the_old_task_runs_on(cluster):
     assert before <= {task.id for task in cluster.running("web")}
 
 
-def test_a_rollback_by_hand_and_back_again(cluster):
+def test_manual_rollback_can_be_reversed(cluster):
     start(cluster)
     update(cluster)
     cluster.pass_time(10)
@@ -494,7 +494,7 @@ def test_a_rollback_by_hand_and_back_again(cluster):
     assert revisions(cluster) == [2, 2, 2, 2]
 
 
-def test_a_rollback_with_nothing_to_replace_is_complete_at_once(cluster):
+def test_rollback_with_no_work_completes_immediately(cluster):
     start(cluster)
     cluster.scale("web", 2)
     cluster.obey()
@@ -504,7 +504,7 @@ def test_a_rollback_with_nothing_to_replace_is_complete_at_once(cluster):
     assert len(cluster.running("web")) == 4
 
 
-def test_a_rollback_goes_by_its_own_configuration(cluster):
+def test_rollback_uses_its_own_configuration(cluster):
     quick = api.UpdateConfig(parallelism=3, monitor_ns=SECOND)
     start(cluster, rollback=quick)
     update(cluster, rollback=quick)
@@ -514,7 +514,7 @@ def test_a_rollback_goes_by_its_own_configuration(cluster):
 
 
 @pytest.mark.parametrize("seconds", [0, 3])
-def test_a_new_leader_counts_on(cluster, seconds):
+def test_new_leader_keeps_the_failure_count(cluster, seconds):
     start(cluster)
     update(cluster, max_failure_ratio=0.25)
     fail_the_new_one(cluster)
@@ -529,7 +529,7 @@ def test_a_new_leader_counts_on(cluster, seconds):
     assert cluster.run() == 0
 
 
-def test_a_new_leader_watches_and_completes(cluster):
+def test_new_leader_monitors_and_completes_the_update(cluster):
     start(cluster)
     update(cluster)
     cluster.obey()
@@ -541,7 +541,7 @@ def test_a_new_leader_watches_and_completes(cluster):
     assert status(cluster).state == api.UPDATE_STATE_COMPLETED
 
 
-def test_a_new_leader_keeps_to_the_delay(cluster):
+def test_new_leader_respects_the_update_delay(cluster):
     start(cluster)
     update(cluster, delay_ns=10 * SECOND)
     cluster.obey()
@@ -563,7 +563,7 @@ def test_the_slot_that_does_not_run_is_rolled_back_first(cluster):
     assert first.slot == broken.slot
 
 
-def test_a_node_that_goes_down_is_no_failure_and_keeps_the_turn(cluster):
+def test_node_loss_is_not_a_failure_and_slot_is_retried(cluster):
     start(cluster)
     update(cluster)
     (new,) = new_ones(cluster)
