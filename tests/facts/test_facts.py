@@ -23,18 +23,18 @@ SHOWN: dict[str, tuple[str, ...]] = {
     "cluster: live tuning": (
         "test_swarm_update",
         "test_settings_are_updated_and_the_rest_stays",
-        "test_another_interval_holds_from_when_it_is_set",
-        "test_as_many_older_ones_are_kept_as_the_cluster_says",
+        "test_new_snapshot_interval_applies_once_set",
+        "test_cluster_setting_limits_old_snapshots",
     ),
     "cluster: join": ("test_join", "test_a_node_joins_with_the_role_of_its_token_once"),
     "cluster: leave": ("test_leave", "test_a_manager_leaves_by_force_only"),
     "raft: check quorum": ("test_a_leader_without_answers_steps_down_and_another_wins",),
     "raft: snapshots": ("test_snapshots_follow_the_cluster_interval",),
-    "raft: size limits": ("test_a_request_that_is_too_large_is_refused_in_a_line",),
-    "raft: followers ask the leader": ("test_a_follower_asks_the_leader_for_as_long_as_is_left",),
+    "raft: size limits": ("test_oversized_request_gets_a_one_line_error",),
+    "raft: followers ask the leader": ("test_follower_forwards_with_the_remaining_timeout",),
     "raft: wedge guard": ("test_a_frozen_leader_and_a_frozen_worker",),
     "raft: ids never come back": (
-        "test_who_was_removed_or_is_another_is_told_so",
+        "test_removed_or_mismatched_member_is_rejected",
         "test_manager_without_log_needs_new_raft_id",
     ),
     "managers: address change": (
@@ -42,11 +42,11 @@ SHOWN: dict[str, tuple[str, ...]] = {
         "test_lost_manager_gets_new_address_if_reachable",
     ),
     "managers: promote and demote": (
-        "test_promotion_role_first_vote_when_caught_up",
-        "test_demotion_vote_first_role_last",
+        "test_promotion_sets_role_then_adds_vote_when_caught_up",
+        "test_demotion_removes_vote_before_role",
         "test_the_last_manager_stays",
         "test_a_demotion_keeps_the_quorum",
-        "test_the_leader_hands_over_before_it_goes",
+        "test_leader_transfers_leadership_before_removal",
     ),
     "managers: lost quorum": (
         "test_force_new_cluster_recovers_from_lost_quorum",
@@ -78,7 +78,7 @@ SHOWN: dict[str, tuple[str, ...]] = {
         "test_node_inspect",
         "test_node_update",
         "test_node_rm",
-        "test_a_node_that_is_ready_is_removed_by_force_alone",
+        "test_ready_node_can_be_removed_only_with_force",
         "test_a_member_must_be_demoted_before_it_is_removed",
     ),
     "nodes: pause": ("test_paused_node_keeps_tasks_but_gets_no_new_ones",),
@@ -91,14 +91,14 @@ SHOWN: dict[str, tuple[str, ...]] = {
     "nodes: down": ("test_tasks_of_a_down_node_are_replaced_immediately",),
     "nodes: come back": ("test_returning_node_stops_its_replaced_tasks",),
     "nodes: nothing moves with a new leader": (
-        "test_a_new_leader_gives_every_node_the_whole_time",
+        "test_new_leader_gives_every_node_a_full_timeout",
         "test_brief_silence_of_most_nodes_moves_no_task",
     ),
     "nodes: orphaned after a day": ("test_after_a_day_the_tasks_of_a_lost_node_are_orphaned",),
     "dispatcher: complete, then incremental": (
-        "test_first_the_info_then_everything",
-        "test_then_only_what_changed",
-        "test_changes_are_collected_but_the_first_goes_at_once",
+        "test_new_session_gets_info_then_all_assignments",
+        "test_later_messages_contain_only_changes",
+        "test_first_change_is_immediate_and_later_are_batched",
     ),
     "agent: keeps its tasks over a restart": (
         "test_a_restarted_agent_finds_its_tasks_again",
@@ -124,7 +124,7 @@ SHOWN: dict[str, tuple[str, ...]] = {
         "test_completed_task_is_not_rerun_under_restart_any",
     ),
     "services: global job": ("test_global_job_runs_once_on_current_and_new_nodes",),
-    "services: mode and name stay": ("test_what_an_update_can_not_change",),
+    "services: mode and name stay": ("test_update_of_immutable_fields_is_rejected",),
     "services: restart": (
         "test_restart_condition_decides_whether_task_restarts",
         "test_a_failed_task_is_replaced_after_the_delay",
@@ -216,10 +216,13 @@ SHOWN: dict[str, tuple[str, ...]] = {
     "services: why it waits": ("test_tasks_that_fit_are_placed_and_reason_stored_once",),
     # The scheduler
     "scheduler: filters in order, and what they say": (
-        "test_the_same_as_the_slow_and_obvious_scheduler",
-        "test_explanations_are_swarms",
+        "test_ranking_matches_the_reference_scheduler",
+        "test_explanations_match_docker_swarm",
     ),
-    "scheduler: constraints": ("test_holds", "test_what_can_not_be_read"),
+    "scheduler: constraints": (
+        "test_constraint_matches_node",
+        "test_invalid_constraint_is_rejected",
+    ),
     "scheduler: preferences": (
         "test_preferences_even_out_every_level_within_1",
         "test_nodes_without_the_label_are_a_branch_of_their_own",
@@ -228,7 +231,7 @@ SHOWN: dict[str, tuple[str, ...]] = {
         "test_replicas_per_node_are_limited",
         "test_node_limit_holds_if_stopping_old_task_conflicts",
     ),
-    "scheduler: rank": ("test_fewer_tasks_in_all_decide_between_equals",),
+    "scheduler: rank": ("test_total_task_count_breaks_ties",),
     "scheduler: failing nodes last": ("test_failing_node_ranks_last_for_five_minutes",),
     "scheduler: platforms": ("test_platforms",),
     "scheduler: host ports": ("test_a_host_port_is_waited_for_node_by_node",),
@@ -242,15 +245,15 @@ SHOWN: dict[str, tuple[str, ...]] = {
     ),
     # Ports, secrets, configs, stacks
     "ports: picked from 30000 to 32767": (
-        "test_a_port_is_picked_from_the_start_on_and_wraps_around",
-        "test_a_range_that_is_used_up",
+        "test_port_search_begins_at_start_and_wraps_around",
+        "test_exhausted_port_range_is_an_error",
     ),
     "ports: a clash is refused": ("test_a_port_of_another_service_is_refused_with_its_name",),
     "ports: ingress on every node": ("test_connections_reach_tasks_here_and_elsewhere_in_turn",),
     "secrets": (
         "test_sizes",
         "test_names_that_are_refused",
-        "test_what_a_service_uses_stays",
+        "test_secret_in_use_cannot_be_removed",
         "test_a_secret_is_in_memory_for_its_tasks_and_nowhere_else",
     ),
     "managers: autolock": (
@@ -258,8 +261,8 @@ SHOWN: dict[str, tuple[str, ...]] = {
         "test_the_lock_follows_the_swarms_settings_on_every_manager",
     ),
     "configs": ("test_targets_modes_and_owners", "test_templates"),
-    "stacks": ("test_the_textbook_example", "test_the_stack_goes_as_one"),
-    "watch": ("test_a_watch_resumes_from_a_kept_revision_or_lists_anew",),
+    "stacks": ("test_the_textbook_example", "test_stack_rm_removes_only_its_services_and_secrets"),
+    "watch": ("test_watch_resumes_from_kept_revision_or_lists_again",),
 }
 
 # Maps each behaviour that differs here to a phrase in docs/reference/differences.md.

@@ -45,7 +45,7 @@ def read(data: bytes, passphrase: str = PASSPHRASE, portion: int = 1 << 16) -> b
     return reader.finish()
 
 
-def test_what_was_written_is_read_in_whatever_portions(store: Store) -> None:
+def test_backup_round_trips_with_any_chunk_size(store: Store) -> None:
     data = written(store)
     for portion in (len(data), 65_536, 1_000):
         found = read(data, portion=portion)
@@ -55,7 +55,7 @@ def test_what_was_written_is_read_in_whatever_portions(store: Store) -> None:
         assert found.header.store_version == store.store_version
 
 
-def test_nothing_of_it_can_be_read_without_the_passphrase(store: Store) -> None:
+def test_backup_is_unreadable_without_the_passphrase(store: Store) -> None:
     data = written(store)
     assert b"PRIVATE KEY" not in data
     assert b"SWMTKN" not in data
@@ -83,7 +83,7 @@ def test_each_wrong_byte_is_found(store: Store) -> None:
         assert re.search(r"damaged at byte \d+|not a backup|newer swarmd", said), said
 
 
-def test_each_cut_is_found(store: Store) -> None:
+def test_any_truncation_is_detected(store: Store) -> None:
     data = written(store)
     for end in (0, 7, 20, 48, 60, len(data) // 2, len(data) - 1):
         with pytest.raises(BackupError, match="incomplete"):
@@ -92,7 +92,7 @@ def test_each_cut_is_found(store: Store) -> None:
         read(data + b"\0")
 
 
-def test_frames_can_be_neither_left_out_nor_exchanged(store: Store) -> None:
+def test_dropped_or_swapped_frames_are_detected(store: Store) -> None:
     image = store.snapshot(7, 2, api.ConfState())
     header, *frames = write_backup(image.serialised(), PASSPHRASE)
     assert len(frames) > 3
@@ -105,7 +105,7 @@ def test_frames_can_be_neither_left_out_nor_exchanged(store: Store) -> None:
             read(header + b"".join(wrong))
 
 
-def test_newer_formats_say_what_to_do(store: Store) -> None:
+def test_newer_format_error_has_a_hint(store: Store) -> None:
     data = bytearray(written(store))
     data[8] = 2
     with pytest.raises(BackupError, match="newer swarmd"):

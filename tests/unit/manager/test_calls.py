@@ -94,7 +94,7 @@ async def codes_of(calls: list[Awaitable[object]]) -> list[grpc.StatusCode]:
     ]
 
 
-async def test_what_is_too_large_is_refused_without_its_neighbours(serve: Serve) -> None:
+async def test_oversized_call_fails_without_affecting_others(serve: Serve) -> None:
     address = await serve(ControlWithCalls(Leader(), check_nothing))
     async with grpc.aio.insecure_channel(address) as channel:
         calls = CallStream(channel)
@@ -127,7 +127,7 @@ class AtOnce(ControlServicer):
                 yield answers
 
 
-async def test_thousands_at_once_do_not_hold_up_the_loop_at_either_end(serve: Serve) -> None:
+async def test_thousands_of_calls_block_neither_event_loop(serve: Serve) -> None:
     leader = Leader()
     answered: Counter[int] = Counter()
 
@@ -151,7 +151,7 @@ async def test_thousands_at_once_do_not_hold_up_the_loop_at_either_end(serve: Se
     assert max([*leader.begun.values(), *answered.values()]) < 200
 
 
-async def test_a_call_that_takes_too_long_ends_for_the_manager_too(serve: Serve) -> None:
+async def test_timed_out_call_is_cancelled_on_the_manager(serve: Serve) -> None:
     leader = Leader()
     address = await serve(ControlWithCalls(leader, check_nothing))
     async with grpc.aio.insecure_channel(address) as channel, asyncio.timeout(20):

@@ -20,7 +20,7 @@ def test_a_stream_whose_server_stops_leaves_no_traceback(
     assert not caplog.records
 
 
-def test_a_defect_beside_it_is_logged(caplog: pytest.LogCaptureFixture) -> None:
+def test_unexpected_error_in_an_ended_call_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     error = ExceptionGroup("calls", [grpc.aio.BaseError("ended"), KeyError("x")])
     assert status_of(error, "/swarm.api.v1.Control/Calls")[0] is grpc.StatusCode.INTERNAL
     assert [record.levelno for record in caplog.records] == [logging.ERROR]

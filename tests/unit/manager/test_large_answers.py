@@ -45,7 +45,7 @@ async def turns_of(asked: asyncio.Task[Any]) -> int:
     return turns
 
 
-async def test_a_list_of_tasks_is_made_in_turns(
+async def test_task_list_yields_to_the_event_loop(
     manager: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     methods = TaskMethods(manager, *[cast("Any", None)] * 3)
@@ -114,7 +114,7 @@ async def test_node_list_yields_and_omits_images(manager: Any) -> None:
     assert all(node.description.images.digests for node in nodes)
 
 
-async def test_a_watch_makes_its_beginning_page_by_page(
+async def test_watch_builds_its_initial_list_page_by_page(
     manager: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     made: list[object] = []

@@ -186,7 +186,7 @@ async def test_lagging_manager_catches_up_before_task_lookup() -> None:
         await asyncio.gather(reading, return_exceptions=True)
 
 
-async def test_a_reader_who_goes_away_is_waited_for_by_nobody(
+async def test_closing_the_reader_ends_all_remote_reads(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """More managers have lines to deliver than the reader's queue can hold."""
@@ -264,7 +264,7 @@ async def test_follow_finds_new_tasks_without_lookup_per_line(
         await batches.aclose()
 
 
-async def test_who_follows_reads_all_before_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_follow_delivers_all_lines_before_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     store = SimpleNamespace(store_version=7, members=lambda: [api.Member(raft_id=1, address="m1")])
     manager = SimpleNamespace(core=SimpleNamespace(raft_id=0), store=store)
     broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
@@ -339,7 +339,7 @@ async def test_silent_task_does_not_make_busy_task_resend(
     assert {ids[0]: since_ns for ids, since_ns in again} == wrote
 
 
-async def test_a_node_speaks_for_no_task_of_another() -> None:
+async def test_node_cannot_send_logs_for_tasks_of_another() -> None:
     session = AgentSession("s1", "n1", asyncio.Queue())
     broker = broker_with(session)
     batches = cast("Any", broker.read_local(["t1"], api.LogOptions(follow=True)))

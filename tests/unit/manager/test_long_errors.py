@@ -23,7 +23,7 @@ class Dispatcher(DispatcherServicer):
 
 
 @pytest.mark.parametrize("letter", ["a", "é", "%", "\N{SNOWMAN}"])
-async def test_the_beginning_of_a_long_error_is_said(letter: str) -> None:
+async def test_long_error_is_truncated_to_its_beginning(letter: str) -> None:
     async def check(context: Any, method: str) -> None:
         """Allow every caller."""
 

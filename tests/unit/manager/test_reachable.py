@@ -10,7 +10,7 @@ from swarm.manager.core.consensus import Timing
 from swarm.manager.manager import Manager
 
 
-async def test_a_manager_that_was_heard_a_moment_ago_is_reachable() -> None:
+async def test_manager_with_a_recent_message_is_reachable() -> None:
     """Raft marks peers as inactive at each quorum check, and replies can take several ticks."""
     ticked = asyncio.Event()
     consensus = SimpleNamespace(timing=Timing(heartbeat_ticks=2, election_ticks=3))

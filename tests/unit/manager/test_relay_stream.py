@@ -24,7 +24,7 @@ class Leader(ManagersServicer):
         return api.RelaySummary()
 
 
-async def test_a_leader_that_is_not_there_is_called_now_and_then(tmp_path: Path) -> None:
+async def test_reconnects_to_an_absent_leader_are_rate_limited(tmp_path: Path) -> None:
     address, calls = f"unix:{tmp_path}/leader", 0
 
     def open_channel(target: str) -> grpc.aio.Channel:

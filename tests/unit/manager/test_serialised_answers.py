@@ -26,7 +26,7 @@ class Dispatcher(DispatcherServicer):
         yield SessionSend("s", ALONE, SHARED.SerializeToString()).to_bytes()
 
 
-async def test_an_agent_reads_one_message_of_both_parts() -> None:
+async def test_shared_and_own_parts_arrive_as_one_message() -> None:
     async def check(context: Any, method: str) -> None:
         """Allow every caller."""
 

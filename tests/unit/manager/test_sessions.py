@@ -36,7 +36,7 @@ async def test_log_lookup_does_not_scan_all_sessions_per_task() -> None:
     assert NodeId.compared < 10_000
 
 
-async def test_a_nodes_session_is_its_newest() -> None:
+async def test_newest_session_of_a_node_is_used() -> None:
     manager = a_manager()
     older, newer = manager.open_session("n1"), manager.open_session("n1")
     assert manager.session_of("n1") is newer

@@ -38,14 +38,14 @@ def content(snapshots: Snapshots, index: int) -> list[bytes]:
         return list(reader)
 
 
-def test_there_is_none_at_first(snapshots: Snapshots) -> None:
+def test_new_folder_has_no_snapshot(snapshots: Snapshots) -> None:
     assert snapshots.find_newest() is None
     assert snapshots.list() == []
     with pytest.raises(FileNotFoundError, match="no snapshot at index 7"):
         snapshots.open_reader(7)
 
 
-def test_what_is_saved_is_read_chunk_by_chunk(snapshots: Snapshots) -> None:
+def test_saved_snapshot_is_read_chunk_by_chunk(snapshots: Snapshots) -> None:
     saved = snapshots.save(100, 3, GROUP, CHUNKS)
     newest = snapshots.find_newest()
     assert newest == saved
@@ -71,9 +71,7 @@ def test_the_newest_comes_first_and_old_ones_are_pruned(snapshots: Snapshots) ->
     assert snapshots.prune() == 0
 
 
-def test_one_that_is_pruned_while_they_are_listed_is_none(
-    tmp_path: Path, encrypter: Encrypter
-) -> None:
+def test_snapshot_pruned_during_listing_is_skipped(tmp_path: Path, encrypter: Encrypter) -> None:
     """The log's thread may list snapshots while another thread saves and prunes them."""
 
     def names(folder: Path) -> list[str]:
@@ -90,7 +88,7 @@ def test_one_that_is_pruned_while_they_are_listed_is_none(
 
 
 @pytest.mark.parametrize(("older", "kept"), [(0, [5, 4]), (1, [5, 4]), (3, [5, 4, 3, 2])])
-def test_one_older_is_kept_and_as_many_as_a_user_wants(tmp_path, encrypter, older, kept) -> None:
+def test_number_of_older_snapshots_kept_is_configurable(tmp_path, encrypter, older, kept) -> None:
     snapshots = Snapshots(tmp_path / "snapshots", encrypter)
     log, _, _ = Wal.open(tmp_path / "wal", encrypter, snapshot_index=0, snapshot_term=0)
     files = RaftFiles(log, snapshots)
@@ -100,7 +98,7 @@ def test_one_older_is_kept_and_as_many_as_a_user_wants(tmp_path, encrypter, olde
     assert [info.index for info in snapshots.list()] == kept
 
 
-def test_a_reader_goes_on_while_its_snapshot_is_pruned(snapshots: Snapshots) -> None:
+def test_reader_survives_pruning_of_its_snapshot(snapshots: Snapshots) -> None:
     for index in (1, 2, 3):
         snapshots.save(index, 1, GROUP, CHUNKS)
     with snapshots.open_reader(1) as reader:
@@ -128,7 +126,7 @@ def test_received_snapshot_must_match_sender_checksum(
     assert len(list(snapshots._folder.iterdir())) == 1
 
 
-def test_what_is_not_committed_is_not_there(tmp_path: Path, encrypter: Encrypter) -> None:
+def test_uncommitted_snapshot_is_not_visible(tmp_path: Path, encrypter: Encrypter) -> None:
     snapshots = Snapshots(tmp_path, encrypter)
     with snapshots.open_writer(5, 1, GROUP) as writer:
         writer.write(b"abc")
@@ -169,7 +167,7 @@ def test_any_flipped_bit_is_found(snapshots: Snapshots) -> None:
         assert path.exists()
 
 
-def test_any_cut_is_found(snapshots: Snapshots) -> None:
+def test_any_truncation_is_detected(snapshots: Snapshots) -> None:
     path = snapshots.save(9, 1, GROUP, [b"one", b"two"]).path
     whole = path.read_bytes()
     for length in range(len(whole)):
@@ -231,7 +229,7 @@ def test_a_chunk_of_another_snapshot_is_found(snapshots: Snapshots) -> None:
         snapshots.open_reader(9)
 
 
-def test_an_older_snapshot_stands_in_for_a_damaged_one(snapshots: Snapshots) -> None:
+def test_older_snapshot_replaces_a_damaged_one(snapshots: Snapshots) -> None:
     snapshots.save(8, 1, GROUP, [b"old"])
     path = snapshots.save(9, 1, GROUP, [b"new" * 1000]).path
     damaged = bytearray(path.read_bytes())
@@ -251,9 +249,7 @@ def test_an_older_snapshot_stands_in_for_a_damaged_one(snapshots: Snapshots) -> 
     assert not path.with_suffix(".broken").exists()
 
 
-def test_another_key_is_named_and_nothing_is_set_aside(
-    tmp_path: Path, snapshots: Snapshots
-) -> None:
+def test_wrong_key_is_an_error_and_snapshot_is_kept(tmp_path: Path, snapshots: Snapshots) -> None:
     snapshots.save(8, 1, GROUP, [b"old"])
     path = snapshots.save(9, 1, GROUP, [b"new"]).path
     with pytest.raises(WrongKeyError):
@@ -287,7 +283,7 @@ class BadSector(io.BytesIO):
         return super().read(size)
 
 
-def test_where_a_sector_is_gone_an_older_snapshot_is_used(
+def test_unreadable_sector_falls_back_to_older_snapshot(
     tmp_path: Path, encrypter: Encrypter
 ) -> None:
     def reader(path: Path) -> BinaryIO:
@@ -318,9 +314,7 @@ def test_required_snapshot_survives_transient_read_error(
     assert opened.storage.last_index() == 2
 
 
-def test_without_inodes_there_is_no_snapshot_and_no_harm(
-    tmp_path: Path, encrypter: Encrypter
-) -> None:
+def test_snapshot_fails_cleanly_without_free_inodes(tmp_path: Path, encrypter: Encrypter) -> None:
     def no_inode(path: Path, flags: int, mode: int) -> int:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
@@ -344,7 +338,7 @@ def test_a_failed_sync_is_fatal_and_nothing_becomes_visible(
     assert snapshots.list() == []
 
 
-def test_a_snapshot_is_synced_before_it_has_its_name(tmp_path: Path, encrypter: Encrypter) -> None:
+def test_snapshot_is_synced_before_it_is_renamed(tmp_path: Path, encrypter: Encrypter) -> None:
     seen: list[tuple[str, int]] = []
 
     def fsync(fd: int) -> None:

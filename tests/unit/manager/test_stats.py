@@ -30,7 +30,7 @@ class Channel:
         pass
 
 
-async def test_thousands_of_nodes_are_asked_in_turns() -> None:
+async def test_stats_open_channels_to_many_nodes_in_batches() -> None:
     """Opening channels to all nodes at the same time would block Raft."""
     opened = 0
 
@@ -62,7 +62,7 @@ class Running:
             yield [api.TaskUsage(task_id=task.id) for task in tasks_now()]
 
 
-async def test_a_replica_is_followed_while_the_next_task_takes_over(
+async def test_stats_follow_a_replica_to_its_next_task(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """With --update-order start-first, two tasks are briefly named web.1."""

@@ -67,7 +67,7 @@ async def transport(peer: tuple[Peer, str]) -> AsyncIterator[Transport]:
 # Raft stops replicating to a follower until the outcome of its snapshot is reported.
 
 
-async def test_a_snapshot_goes_on_when_the_certificate_is_renewed(
+async def test_snapshot_transfer_survives_certificate_renewal(
     peer: tuple[Peer, str], transport: Transport
 ) -> None:
     other, _ = peer
@@ -81,9 +81,7 @@ async def test_a_snapshot_goes_on_when_the_certificate_is_renewed(
         assert await sending
 
 
-async def test_a_snapshot_that_can_not_be_read_is_said(
-    peer: tuple[Peer, str], transport: Transport
-) -> None:
+async def test_snapshot_read_error_is_raised(peer: tuple[Peer, str], transport: Transport) -> None:
     def damaged() -> Iterator[bytes]:
         yield b"rows"
         raise OSError("the disk failed")

@@ -61,7 +61,7 @@ def request(*names: str, dangling: bool) -> api.RemoveVolumesRequest:
     return api.RemoveVolumesRequest(volumes=places, dangling=dangling)
 
 
-async def test_what_a_service_names_does_not_dangle(methods: VolumeMethods) -> None:
+async def test_volume_used_by_a_service_is_not_dangling(methods: VolumeMethods) -> None:
     answer = await methods.ListVolumes(api.ListVolumesRequest(), NOTHING)
     assert {v.name: (v.hostname, v.dangling) for v in answer.volumes} == {
         "rows": ("host-n1", False),
@@ -70,7 +70,7 @@ async def test_what_a_service_names_does_not_dangle(methods: VolumeMethods) -> N
     assert answer.missing_nodes == ["host-n2"]
 
 
-async def test_prune_leaves_what_was_named_since_it_looked(
+async def test_prune_keeps_a_volume_that_came_into_use(
     methods: VolumeMethods, nodes: Nodes
 ) -> None:
     answer = await methods.RemoveVolumes(request("rows", "old", dangling=True), NOTHING)
@@ -81,7 +81,9 @@ async def test_prune_leaves_what_was_named_since_it_looked(
     }
 
 
-async def test_where_one_is_in_use_none_goes(methods: VolumeMethods, nodes: Nodes) -> None:
+async def test_one_volume_in_use_blocks_the_whole_removal(
+    methods: VolumeMethods, nodes: Nodes
+) -> None:
     with pytest.raises(InvalidRequest, match=r"remove rows: volume is in use - \[service db\]"):
         await methods.RemoveVolumes(request("old", "rows", dangling=False), NOTHING)
     assert nodes.asked == []

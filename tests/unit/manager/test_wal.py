@@ -79,7 +79,7 @@ def test_an_entry_type_and_empty_data_survive(opened: Wal, encrypter: Encrypter)
     wal.close()
 
 
-def test_what_was_not_synced_is_not_on_disk(
+def test_unsynced_records_are_not_on_disk(
     tmp_path: Path, opened: Wal, encrypter: Encrypter
 ) -> None:
     opened.append(None, entries(1, 2))
@@ -95,7 +95,7 @@ def test_what_was_not_synced_is_not_on_disk(
     wal.close()
 
 
-def test_close_writes_what_is_left(opened: Wal, encrypter: Encrypter) -> None:
+def test_close_writes_buffered_records(opened: Wal, encrypter: Encrypter) -> None:
     opened.append(None, entries(1, 5))
     opened.sync()
     opened.append(api.HardState(term=1, commit=5), [])
@@ -289,7 +289,7 @@ def test_a_crash_between_saving_a_received_snapshot_and_the_log(
     wal.close()
 
 
-def test_no_record_says_more_is_committed_than_is_logged(opened: Wal, encrypter: Encrypter) -> None:
+def test_stored_commit_index_never_exceeds_the_log(opened: Wal, encrypter: Encrypter) -> None:
     opened.append(api.HardState(term=1, commit=50), entries(1, 3))
     opened.sync()
     wal, hard_state, _ = reopen(opened, encrypter)
@@ -297,7 +297,7 @@ def test_no_record_says_more_is_committed_than_is_logged(opened: Wal, encrypter:
     wal.close()
 
 
-def test_another_key_is_named_and_nothing_is_changed(opened: Wal, encrypter: Encrypter) -> None:
+def test_wrong_key_is_reported_and_changes_nothing(opened: Wal, encrypter: Encrypter) -> None:
     opened.append(None, entries(1, 3))
     opened.sync()
     with pytest.raises(WrongKeyError, match="This was encrypted with the key"):

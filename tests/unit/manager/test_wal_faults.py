@@ -130,7 +130,7 @@ def test_any_missing_sectors_of_the_last_record_are_a_torn_end(
         assert opens(tmp_path, encrypter) == [1, 2], f"sectors {pattern:b}"
 
 
-def test_a_torn_end_is_cut_for_good(tmp_path: Path, encrypter: Encrypter) -> None:
+def test_torn_end_is_erased_from_disk(tmp_path: Path, encrypter: Encrypter) -> None:
     path, start, _ = write_log(tmp_path, encrypter, [40, 3000])[-1]
     torn = bytearray(path.read_bytes())
     torn[start : start + 1024] = bytes(1024)
@@ -323,9 +323,7 @@ def test_a_failed_fsync_of_the_folder_is_fatal(tmp_path: Path, encrypter: Encryp
     wal.close()
 
 
-def test_a_new_segment_is_synced_before_it_has_its_name(
-    tmp_path: Path, encrypter: Encrypter
-) -> None:
+def test_new_segment_is_synced_before_it_is_renamed(tmp_path: Path, encrypter: Encrypter) -> None:
     """A new segment's header is synced first, then it is renamed, then its folder is synced."""
     seen: list[tuple[str, int]] = []
 
@@ -353,7 +351,7 @@ def test_a_new_segment_is_synced_before_it_has_its_name(
     wal.close()
 
 
-def test_a_sector_that_cannot_be_read_has_a_way_out(tmp_path: Path, encrypter: Encrypter) -> None:
+def test_unreadable_sector_error_has_a_recovery_hint(tmp_path: Path, encrypter: Encrypter) -> None:
     """A restart doesn't fix a bad sector, so the error must explain how to recover."""
 
     class BadSector(io.BytesIO):
@@ -433,7 +431,7 @@ def test_full_segment_without_spare_keeps_appended_entries(
     wal.close()
 
 
-def test_a_disk_without_inodes_is_a_full_one(tmp_path: Path, encrypter: Encrypter) -> None:
+def test_disk_without_free_inodes_counts_as_full(tmp_path: Path, encrypter: Encrypter) -> None:
     full = FailingOnce(os.open, errno.ENOSPC)
     disk = Disk(open=cast("Any", full))
     wal, _, _ = Wal.open(tmp_path, encrypter, segment_bytes=SEGMENT, disk=disk)
@@ -466,7 +464,7 @@ def test_disk_filling_mid_write_leaves_torn_end(tmp_path: Path, encrypter: Encry
     assert opens(tmp_path, encrypter) == [1]
 
 
-def test_no_space_for_the_first_segment_is_said(tmp_path: Path, encrypter: Encrypter) -> None:
+def test_full_disk_at_the_first_segment_is_reported(tmp_path: Path, encrypter: Encrypter) -> None:
     full = FailingOnce(os.posix_fallocate, errno.ENOSPC)
     full.armed = True
     with pytest.raises(NoSpaceError, match="The disk is too full for the cluster's log"):

@@ -137,7 +137,7 @@ class Model:
 
 
 @pytest.mark.parametrize("seed", range(25))
-def test_the_log_holds_what_the_model_holds(tmp_path: Path, seed: int) -> None:
+def test_log_matches_the_model(tmp_path: Path, seed: int) -> None:
     model = Model(seed, tmp_path / "wal")
     moves = [model.append] * 8 + [model.sync] * 6 + [model.crash, model.check, model.take_snapshot]
     for _ in range(120):

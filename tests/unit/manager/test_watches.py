@@ -17,7 +17,7 @@ def changed(count: int, *, replaced: bool = False) -> Changed:
     return Changed(changes, cast("Any", None), replaced=replaced)
 
 
-async def test_who_takes_nothing_is_cut_off_and_holds_no_memory(
+async def test_stalled_watcher_is_dropped_and_its_memory_freed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(watches, "_BEHIND_BYTES_MAX", 1_000_000)
@@ -30,7 +30,7 @@ async def test_who_takes_nothing_is_cut_off_and_holds_no_memory(
     assert await slow.next() is None
 
 
-async def test_a_store_that_was_swapped_is_listed_anew() -> None:
+async def test_replaced_store_is_listed_again() -> None:
     all_of_them = Watches()
     watch = all_of_them.open()
     all_of_them.publish(changed(1))

@@ -46,7 +46,7 @@ def copy(row):
     return made
 
 
-def test_a_services_life() -> None:
+def test_service_lifecycle_events() -> None:
     log = Log()
     assert log.create(cluster=api.Cluster(id="c")) == []
     service = api.Service(id="s", name="web", revision=1, task_revision=1)
@@ -82,7 +82,7 @@ def test_a_services_life() -> None:
     assert kept == ["create", "update", "update", "remove"]
 
 
-def test_a_nodes_and_a_tasks() -> None:
+def test_node_and_task_events() -> None:
     log = Log()
     node = api.Node(id="n")
     node.description.hostname = "beta"

@@ -31,13 +31,13 @@ def follower() -> Consensus:
     return Consensus(1, storage, Store(), random.Random(1), b"nonce")
 
 
-def test_who_lost_a_part_of_its_log_does_not_go_on():
+def test_node_that_lost_part_of_its_log_stops():
     heartbeat = api.Message(type=api.MSG_HEARTBEAT, from_=2, to=1, term=1, commit=9)
     with pytest.raises(RaftCorrupt, match="lost a part of its log"):
         follower().step_messages([heartbeat])
 
 
-def test_of_a_snapshot_that_comes_late_nothing_stays():
+def test_late_snapshot_is_released_from_memory():
     consensus, store = follower(), Store()
     late = api.Snapshot(index=1, term=1, conf_state=api.ConfState(voters=[1, 2]))
     consensus.step_snapshot(
@@ -49,7 +49,7 @@ def test_of_a_snapshot_that_comes_late_nothing_stays():
     assert seen() is None
 
 
-def test_what_cannot_be_of_a_peer_is_passed_over():
+def test_invalid_peer_messages_are_ignored():
     consensus = follower()
     consensus.step_messages(
         [
@@ -72,7 +72,7 @@ def asked(consensus: Consensus) -> list[bytes]:
     return [message.context for message in messages if message.type == api.MSG_READ_INDEX]
 
 
-def test_a_read_is_asked_for_in_the_turn_in_which_it_can_be() -> None:
+def test_queued_read_is_requested_as_soon_as_possible() -> None:
     """Otherwise the read could wait up to 100 ms for the next tick."""
     consensus = follower()
     consensus.request_read(1)
@@ -149,21 +149,21 @@ def driven(
     return Driven(consensus)
 
 
-def test_the_only_voter_leads_at_once() -> None:
+def test_only_voter_leads_immediately() -> None:
     alone = driven()
     alone.tick()
     assert alone.consensus.is_leader_ready
 
 
 @pytest.mark.parametrize("voters", [(1, 2), (2,), (1, 2, 3)])
-def test_others_wait_for_an_election(voters: Sequence[int]) -> None:
+def test_multiple_voters_wait_for_an_election(voters: Sequence[int]) -> None:
     one_of = driven(voters)
     one_of.tick()
     assert one_of.consensus.term == 1
     assert not one_of.consensus.leading
 
 
-def test_whoever_votes_by_a_committed_entry_is_heard_first() -> None:
+def test_voter_added_in_the_log_prevents_instant_election() -> None:
     """The snapshot lists a single voter, but a later log entry adds a second one."""
     change = api.ConfChange(changes=[api.ConfChangeSingle(node_id=2)])
     entry = api.Entry(index=2, term=1, type=api.ENTRY_CONF_CHANGE, data=change.SerializeToString())
@@ -184,7 +184,7 @@ def with_snapshots_every(entries: int) -> Store:
     return store
 
 
-def test_the_log_below_a_snapshot_goes() -> None:
+def test_log_below_a_snapshot_is_compacted() -> None:
     alone = driven(store=with_snapshots_every(20), timing=Timing(kept_entries=5))
     alone.tick()
     alone.propose(50)

@@ -65,7 +65,7 @@ class Leader:
         return next(effect for effect in effects if isinstance(effect, fx.Answer))
 
 
-def test_decisions_that_all_fail_start_again_later(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_decisions_are_retried_later_if_all_fail(monkeypatch: pytest.MonkeyPatch) -> None:
     leader = Leader()
     with monkeypatch.context() as planted:
         planted.setattr(Reconciler, "_run_orchestrators", fail)
@@ -75,7 +75,7 @@ def test_decisions_that_all_fail_start_again_later(monkeypatch: pytest.MonkeyPat
     assert len(list(leader.core.store.tasks())) == 1
 
 
-def test_request_that_fails_is_its_callers_error(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failing_request_returns_its_error_to_the_caller(monkeypatch: pytest.MonkeyPatch) -> None:
     leader = Leader()
     with monkeypatch.context() as planted:
         planted.setattr(Proposer, "add", fail)

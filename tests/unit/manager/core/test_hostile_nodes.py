@@ -169,7 +169,7 @@ def test_flapping_description_is_rate_limited(leader: Leader) -> None:
     assert node.description.hostname == "h999", "the latest arrives in the end"
 
 
-def test_status_that_changes_all_the_time_is_stored_now_and_then(leader: Leader) -> None:
+def test_flapping_status_is_rate_limited(leader: Leader) -> None:
     task = leader.create("web")
     before = leader.core.consensus.applied_index
     for number in range(2_000):
@@ -182,7 +182,7 @@ def test_status_that_changes_all_the_time_is_stored_now_and_then(leader: Leader)
     assert stored.status.err == "1999", "the latest arrives in the end"
 
 
-def test_node_that_says_goodbye_all_the_time_moves_few_tasks(leader: Leader) -> None:
+def test_repeated_deregistration_moves_few_tasks(leader: Leader) -> None:
     before = leader.core.consensus.applied_index
     for _ in range(500):
         leader.says(api.AgentMessage(goodbye={}))  # type: ignore[arg-type]
@@ -191,7 +191,7 @@ def test_node_that_says_goodbye_all_the_time_moves_few_tasks(leader: Leader) -> 
     assert leader.core.consensus.applied_index - before < 50
 
 
-def test_stored_delay_whose_sum_with_now_overflows_ends_nobody(leader: Leader) -> None:
+def test_overflowing_stored_delay_stops_no_manager(leader: Leader) -> None:
     """Such a delay can come from a backup, or from an older version without the limit."""
     task = leader.create("forever", delay_ns=2_200_000 * 3600 * 10**9)
     leader.says(reported(task, api.TASK_STATE_FAILED))
@@ -211,7 +211,7 @@ def test_entry_that_peers_could_not_take_is_refused(leader: Leader) -> None:
     leader.create("next")
 
 
-def test_snapshot_is_due_after_bytes_as_well(leader: Leader) -> None:
+def test_snapshot_is_also_triggered_by_log_size(leader: Leader) -> None:
     del leader
     small = Leader(Timing(snapshot_bytes=MIB, kept_bytes=MIB // 4))
     storage = small.core.consensus.storage

@@ -17,7 +17,7 @@ def manager_node(node_id: str) -> api.Node:
     return node
 
 
-def test_a_silent_learner_is_let_go_at_once() -> None:
+def test_silent_learner_is_removed_without_extra_delay() -> None:
     rng, store = random.Random(1), Store()
     rows = [api.Cluster(id="c"), manager_node("joiner")]
     changes = [api.Change(create=wrap(row)) for row in rows]

@@ -39,7 +39,7 @@ def test_transactions_queue_while_entry_is_in_flight() -> None:
     assert proposer.next_batch(0)[1] == [2, 3]
 
 
-def test_where_much_waits_a_few_entries_are_under_way_at_once() -> None:
+def test_large_backlog_allows_a_few_entries_in_flight() -> None:
     proposer = Proposer()
     entries = 0
     while not entries or proposer.wants_to_propose:
@@ -54,7 +54,7 @@ def test_where_much_waits_a_few_entries_are_under_way_at_once() -> None:
     assert 1 < entries < 10
 
 
-def test_a_batch_is_bounded_and_a_large_transaction_goes_alone() -> None:
+def test_batch_is_bounded_and_large_transaction_is_separate() -> None:
     proposer = Proposer()
     proposer.add(1, a_transaction("large", BATCH_CHANGES_MAX + 1))
     proposer.add(2, a_transaction("small"))
@@ -85,7 +85,7 @@ def test_lost_leadership_answers_in_flight_and_queued() -> None:
     assert proposer.on_applied(4, [api.Result()]) == []
 
 
-def test_an_entry_of_somebody_else_answers_nobody() -> None:
+def test_entry_of_another_proposer_answers_no_request() -> None:
     proposer = Proposer()
     proposer.add(1, a_transaction("a"))
     proposer.mark_proposed(4, proposer.next_batch(0)[1])

@@ -49,7 +49,7 @@ def test_an_unanswered_round_is_asked_again_under_a_new_context() -> None:
     assert reads.pop_ready(10) == [1]
 
 
-def test_a_lost_leaders_rounds_are_asked_of_the_next() -> None:
+def test_pending_rounds_are_retried_with_the_next_leader() -> None:
     reads = Reads(NONCE)
     reads.add(1)
     old = reads.next_context()

@@ -115,7 +115,7 @@ def test_only_cluster_members_and_own_node_change() -> None:
     assert made.store_version > old.store_version
 
 
-def test_its_member_is_alone_and_old_ids_are_known_as_removed() -> None:
+def test_recovered_member_is_only_voter_and_others_removed() -> None:
     made = made_anew(begun(), index=9)
     assert (made.index, made.term, made.conf_state) == (11, 3, api.ConfState(voters=[99]))
     store = read_back(made)
@@ -139,7 +139,7 @@ def test_the_incarnation_is_higher_than_any_before() -> None:
     assert slow.incarnation == 5
 
 
-def test_this_node_is_wanted_as_a_manager_whatever_was_under_way() -> None:
+def test_recovered_node_is_manager_despite_pending_demotion() -> None:
     store = begun()
     demoted = api.Node()
     demoted.CopyFrom(store.node("a"))  # type: ignore[arg-type]
@@ -157,6 +157,6 @@ def test_a_machine_that_the_backup_does_not_know_becomes_a_node() -> None:
     assert made.node("a") is not None
 
 
-def test_a_learner_that_never_caught_up_has_nothing() -> None:
+def test_empty_learner_has_nothing_to_recover() -> None:
     with pytest.raises(NothingToRecover):
         made_anew(Store())

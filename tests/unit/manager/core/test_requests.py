@@ -46,7 +46,7 @@ def test_each_attempt_has_its_own_id_until_one_succeeds() -> None:
     assert end_of(attempts, api.Result(code=api.RESULT_OK, store_version=7)).store_version == 7
 
 
-def test_what_was_done_already_is_answered_and_not_proposed() -> None:
+def test_completed_request_is_answered_without_a_proposal() -> None:
     store = Store()
     result = apply(store, next(requests.commit("r", lambda: store, creation)))
     assert result.code == api.RESULT_OK
@@ -85,7 +85,7 @@ def test_success_wins_over_rejection_of_duplicate() -> None:
     assert end_of(copy, apply(store, refusal)) == done
 
 
-def test_what_is_wrong_in_itself_is_refused_without_the_log() -> None:
+def test_invalid_request_is_rejected_without_a_proposal() -> None:
     def build() -> api.Transaction:
         raise InvalidRequest("invalid name")
 
@@ -93,7 +93,7 @@ def test_what_is_wrong_in_itself_is_refused_without_the_log() -> None:
         next(requests.commit("r", Store, build))
 
 
-def test_the_store_of_the_moment_is_asked() -> None:
+def test_retry_reads_the_current_store() -> None:
     stores = [Store()]
     attempts = requests.commit("r", lambda: stores[-1], creation)
     next(attempts)
@@ -104,7 +104,7 @@ def test_the_store_of_the_moment_is_asked() -> None:
     assert end_of(attempts, api.Result(code=api.RESULT_VERSION)) == result
 
 
-def test_too_many_conflicts_are_an_error_that_says_so() -> None:
+def test_too_many_conflicts_give_a_clear_error() -> None:
     attempts = requests.commit("r", Store, creation)
     conflict = api.Result(code=api.RESULT_VERSION, message="somebody else was faster")
     ids = [next(attempts).request_id]
@@ -118,7 +118,7 @@ def test_without_a_request_id_nothing_is_remembered() -> None:
     assert next(requests.commit("", Store, creation)).request_id == ""
 
 
-def test_what_is_too_large_is_never_proposed() -> None:
+def test_oversized_request_is_never_proposed() -> None:
     def build() -> api.Transaction:
         return api.Transaction(who="x" * (2 << 20))
 
@@ -129,11 +129,11 @@ def test_what_is_too_large_is_never_proposed() -> None:
 ROUTE = Route(forwarded=False, deadline=10.0)
 
 
-def test_the_leader_performs_it() -> None:
+def test_leader_handles_the_request_locally() -> None:
     assert ROUTE.next_step(leads=True, leader=1, myself=1, now=0.0) == HandleLocally()
 
 
-def test_a_follower_asks_the_leader_for_as_long_as_is_left() -> None:
+def test_follower_forwards_with_the_remaining_timeout() -> None:
     assert ROUTE.next_step(leads=False, leader=2, myself=1, now=0.0) == ForwardToLeader(2, 5.0)
     assert ROUTE.next_step(leads=False, leader=2, myself=1, now=8.0) == ForwardToLeader(2, 2.0)
     assert ROUTE.next_step(leads=False, leader=2, myself=1, now=11.0) == ForwardToLeader(2, 0.1)
@@ -150,7 +150,7 @@ def test_forwarded_request_takes_no_second_hop() -> None:
     assert not passed_on.should_retry(0.0)
 
 
-def test_the_unknown_is_asked_again_until_the_deadline() -> None:
+def test_unknown_outcome_is_retried_until_the_deadline() -> None:
     assert ROUTE.should_retry(10.0)
     assert not ROUTE.should_retry(10.1)
 

@@ -66,14 +66,14 @@ class OneOfThree:
             self.handle(ev.Received([answer]))
 
 
-def test_one_that_is_elected_without_room_hands_over() -> None:
+def test_leader_with_full_disk_transfers_leadership() -> None:
     manager = OneOfThree()
     manager.handle(ev.DiskSpace(enough=False))
     manager.run(3.0)
     assert manager.heirs
 
 
-def test_with_room_it_leads_on() -> None:
+def test_leader_with_disk_space_keeps_leadership() -> None:
     manager = OneOfThree()
     manager.run(3.0)
     assert manager.core.is_leader_ready
@@ -90,7 +90,7 @@ def test_leadership_does_not_circle_if_all_disks_are_full() -> None:
     )
 
 
-def test_who_lacks_much_of_the_log_is_not_asked_for_a_change() -> None:
+def test_lagging_peer_is_not_chosen_as_transferee() -> None:
     """Writes would be blocked while the lagging peer catches up."""
     manager = OneOfThree()
     manager.core.consensus.timing = Timing(kept_entries=0)

@@ -80,7 +80,7 @@ def test_snapshots_follow_the_cluster_interval() -> None:
     assert lone.saved == [5, 9, 13]
 
 
-def test_as_many_older_ones_are_kept_as_the_cluster_says() -> None:
+def test_cluster_setting_limits_old_snapshots() -> None:
     lone = Lone(snapshot_interval=4)
     for _ in range(4):
         lone.write()
@@ -90,7 +90,7 @@ def test_as_many_older_ones_are_kept_as_the_cluster_says() -> None:
     assert lone.older == [0, 7]
 
 
-def test_another_interval_holds_from_when_it_is_set() -> None:
+def test_new_snapshot_interval_applies_once_set() -> None:
     lone = Lone(snapshot_interval=1000)
     for _ in range(12):
         lone.write()

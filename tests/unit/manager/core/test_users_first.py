@@ -73,13 +73,13 @@ def leader() -> Leader:
     return Leader()
 
 
-def test_it_is_said_who_leads_once_that_one_takes_changes(leader: Leader) -> None:
+def test_leader_is_announced_only_when_it_accepts_changes(leader: Leader) -> None:
     """An earlier announcement would make waiting clients fail and retry 100 ms later."""
     assert leader.took_changes == [True]
 
 
 @pytest.mark.parametrize("disk_s", [0.001, 0.02])
-def test_an_answer_has_no_pass_of_the_reconciler_before_it(leader: Leader, disk_s: float) -> None:
+def test_answer_is_sent_before_the_reconciler_runs(leader: Leader, disk_s: float) -> None:
     leader.create("web", token=7)
     leader.now += disk_s
     answered = leader.persist()

@@ -22,7 +22,7 @@ def numbers(ports: list[api.PortConfig]) -> list[int]:
     return [port.published_port for port in ports]
 
 
-def test_a_port_is_picked_from_the_start_on_and_wraps_around() -> None:
+def test_port_search_begins_at_start_and_wraps_around() -> None:
     view = view_with(service("a", api.PortConfig(published_port=LAST)))
     wanted = [api.PortConfig(target_port=80), api.PortConfig(target_port=81)]
     assert numbers(allocate_ports(view, wanted, LAST - FIRST)) == [FIRST, FIRST + 1]
@@ -30,7 +30,7 @@ def test_a_port_is_picked_from_the_start_on_and_wraps_around() -> None:
     assert numbers(wanted) == [0, 0]
 
 
-def test_a_picked_port_leaves_asked_ones_alone() -> None:
+def test_picked_port_avoids_requested_ports() -> None:
     wanted = [api.PortConfig(target_port=80), api.PortConfig(target_port=81, published_port=FIRST)]
     assert numbers(allocate_ports(view_with(), wanted, 0)) == [FIRST + 1, FIRST]
 
@@ -41,19 +41,19 @@ def test_protocols_have_ports_of_their_own() -> None:
     assert numbers(allocate_ports(view, wanted, 0)) == [FIRST]
 
 
-def test_a_picked_port_stays_over_an_update() -> None:
+def test_picked_port_survives_an_update() -> None:
     current = service("a", api.PortConfig(target_port=80, published_port=FIRST + 5))
     wanted = [api.PortConfig(target_port=79), api.PortConfig(target_port=80)]
     assert numbers(allocate_ports(view_with(current), wanted, 5, current)) == [FIRST + 6, FIRST + 5]
 
 
-def test_a_port_of_the_service_itself_is_free_to_it() -> None:
+def test_service_can_reuse_its_own_port() -> None:
     current = service("a", api.PortConfig(target_port=80, published_port=8080))
     wanted = [api.PortConfig(target_port=81, published_port=8080)]
     assert numbers(allocate_ports(view_with(current), wanted, 0, current)) == [8080]
 
 
-def test_a_port_of_another_is_refused_by_name() -> None:
+def test_port_conflict_names_the_other_service() -> None:
     view = view_with(service("a", api.PortConfig(published_port=8080)))
     with pytest.raises(PortUnavailable) as refused:
         allocate_ports(view, [api.PortConfig(target_port=80, published_port=8080)], 0)
@@ -102,7 +102,7 @@ def test_a_port_in_host_mode_is_not_picked() -> None:
     assert numbers(again) == [FIRST + 1, FIRST + 2]
 
 
-def test_a_range_that_is_used_up() -> None:
+def test_exhausted_port_range_is_an_error() -> None:
     held = [api.PortConfig(published_port=number) for number in range(FIRST, LAST + 1)]
     with pytest.raises(PortUnavailable, match="Choose a published port yourself"):
         allocate_ports(view_with(service("a", *held)), [api.PortConfig(target_port=80)], 3)

@@ -32,7 +32,7 @@ class Nodes(Store):
         self.apply(self.applied_index + 1, 1, payload)
 
 
-def test_those_that_have_it_and_those_that_take_it_are_asked() -> None:
+def test_peers_are_nodes_that_have_or_download_the_image() -> None:
     store, peers = Nodes(), ImagePeers()
     store.put("a", "b", "c", "d")
     store.put("a", has=True)

@@ -57,13 +57,13 @@ def test_node_is_down_exactly_at_heartbeat_timeout(leader):
     assert leader.due(105.5) == {"e": (api.NODE_STATE_DOWN, SILENT)}
 
 
-def test_a_new_leader_gives_every_node_the_whole_time(leader):
+def test_new_leader_gives_every_node_a_full_timeout(leader):
     leader.hear("abc", 104.0)
     assert leader.due(104.4) == {}
     assert sorted(leader.due(104.5)) == ["d", "e"]
 
 
-def test_said_again_until_the_store_has_it(leader):
+def test_down_transition_repeats_until_stored(leader):
     leader.hear("abcd", 104.0)
     assert "e" in leader.due(105.0)
     assert "e" in leader.due(105.1)
@@ -71,7 +71,7 @@ def test_said_again_until_the_store_has_it(leader):
     assert leader.due(105.2) == {}
 
 
-def test_ready_as_soon_as_heard_again(leader):
+def test_down_node_is_ready_after_a_heartbeat(leader):
     leader.hear("abcd", 104.0)
     leader.due(105.0)
     leader.set_state("e", api.NODE_STATE_DOWN, 105.1)
@@ -83,14 +83,14 @@ def test_ready_as_soon_as_heard_again(leader):
     assert leader.due(111.5) == {"e": (api.NODE_STATE_DOWN, SILENT)}
 
 
-def test_heard_while_going_down_cancels_it(leader):
+def test_heartbeat_cancels_a_pending_down_transition(leader):
     leader.hear("abcd", 104.0)
     assert "e" in leader.due(105.0)
     leader.hear("e", 105.1)
     assert leader.due(105.2) == {}
 
 
-def test_a_node_that_joined_is_ready_when_heard_of():
+def test_new_node_is_ready_after_its_first_heartbeat():
     leader = Leader(state=api.NODE_STATE_UNKNOWN)
     assert leader.due(100.1) == {}
     leader.hear("a", 100.2)
@@ -100,7 +100,7 @@ def test_a_node_that_joined_is_ready_when_heard_of():
     assert "new" in leader.due(101.5)
 
 
-def test_goodbye_is_down_at_once_and_older_news_do_not_revive(leader):
+def test_deregistered_node_is_down_despite_old_heartbeat(leader):
     leader.hear("a", 101.0)
     leader.liveness.deregister_node("a", 102.0)
     assert leader.due(102.0) == {"a": (api.NODE_STATE_DOWN, DEREGISTERED)}
@@ -110,13 +110,13 @@ def test_goodbye_is_down_at_once_and_older_news_do_not_revive(leader):
     assert leader.due(103.0) == {}
 
 
-def test_an_old_goodbye_that_comes_late_changes_nothing(leader):
+def test_stale_deregistration_is_ignored(leader):
     leader.hear("a", 103.0)
     leader.liveness.deregister_node("a", 102.0)
     assert leader.due(103.0) == {}
 
 
-def test_lateness_of_this_manager_moves_all_deadlines(leader):
+def test_manager_stall_extends_all_deadlines(leader):
     leader.hear("abcd", 104.0)
     leader.liveness.extend_deadlines(3.0)
     assert leader.due(107.4) == {}
@@ -127,7 +127,7 @@ def test_lateness_of_this_manager_moves_all_deadlines(leader):
     assert "a" in leader.due(112.5) or leader.due(114.5)
 
 
-def test_most_nodes_at_once_are_given_two_periods_more(leader):
+def test_silent_majority_gets_two_extra_periods(leader):
     leader.hear("ab", 104.0)
     leader.hear("cde", 100.5)
     report = leader.liveness.due_transitions(105.0)
@@ -153,7 +153,7 @@ def test_new_nodes_that_start_slowly_cause_no_notice():
     assert (report.notices, report.transitions) == ([], [])
 
 
-def test_half_of_the_nodes_is_not_most():
+def test_half_of_the_nodes_is_not_a_majority():
     leader = Leader(names="abcd")
     leader.hear("ab", 104.0)
     assert sorted(leader.due(105.0)) == ["c", "d"]
@@ -170,7 +170,7 @@ def test_nodes_that_fall_silent_a_moment_apart_count_together(leader):
     assert sorted(leader.due(108.0)) == ["c", "d", "e"]
 
 
-def test_the_period_is_the_clusters(leader):
+def test_heartbeat_period_comes_from_the_cluster_spec(leader):
     cluster = api.Cluster()
     cluster.CopyFrom(leader.store.cluster())
     cluster.spec.heartbeat_period_ns = 200_000_000

@@ -106,7 +106,7 @@ def manager():
     return Manager()
 
 
-def test_a_node_is_given_what_its_tasks_need_and_no_more(manager):
+def test_node_gets_only_secrets_that_its_tasks_need(manager):
     manager.task("t1", "one")
     manager.task("t2", "none", node="b")
     manager.open("a")
@@ -116,7 +116,7 @@ def test_a_node_is_given_what_its_tasks_need_and_no_more(manager):
     assert manager.flush("b") == (["k1", "k2"], [])
 
 
-def test_each_once_until_nobody_needs_it(manager):
+def test_secret_is_sent_once_and_withdrawn_when_unused(manager):
     manager.open()
     manager.task("t1", "one")
     assert manager.flush() == (["k1", "c1"], [])
@@ -130,7 +130,7 @@ def test_each_once_until_nobody_needs_it(manager):
     assert manager.flush() == (["k1", "c1"], [])
 
 
-def test_a_replacement_at_the_same_time_keeps_it(manager):
+def test_secret_is_kept_for_a_replacement_task(manager):
     manager.open()
     manager.task("t1", "one")
     manager.flush()
@@ -139,7 +139,7 @@ def test_a_replacement_at_the_same_time_keeps_it(manager):
     assert manager.flush() == ([], [])
 
 
-def test_another_session_is_given_all_of_it_again(manager):
+def test_new_session_gets_all_secrets_again(manager):
     manager.task("t1", "one")
     manager.open()
     manager.flush()
@@ -147,7 +147,7 @@ def test_another_session_is_given_all_of_it_again(manager):
     assert manager.flush() == (["k1", "c1"], [])
 
 
-def test_what_is_large_goes_in_several_messages(manager):
+def test_large_payload_is_split_into_several_messages(manager):
     row = api.Config(id="c2")
     row.spec.annotations.name, row.spec.data = "c2", b"x" * 700_000
     manager.create(row)

@@ -117,7 +117,7 @@ def update(key, state, at=1, **fields):
     )
 
 
-def test_first_the_info_then_everything(manager):
+def test_new_session_gets_info_then_all_assignments(manager):
     manager.task("t1")
     manager.task("t2", service="db")
     manager.task("other", node="b")
@@ -137,7 +137,7 @@ def test_first_the_info_then_everything(manager):
     assert manager.next_flush() is None
 
 
-def test_then_only_what_changed(opened):
+def test_later_messages_contain_only_changes(opened):
     opened.task("t2", service="db")
     opened.change(opened.store.task("t1"), desired_state=api.TASK_STATE_SHUTDOWN)
     assignments = opened.later()["assignments"]
@@ -149,13 +149,13 @@ def test_then_only_what_changed(opened):
     assert (list(assignments.tasks), list(assignments.removed_task_ids)) == ([], ["t1"])
 
 
-def test_a_status_is_no_news_to_its_agent(opened):
+def test_status_is_not_echoed_to_its_agent(opened):
     opened.status("t1", api.TASK_STATE_FAILED)
     assert opened.next_flush() is None
     assert opened.later() == {}
 
 
-def test_changes_are_collected_but_the_first_goes_at_once(opened):
+def test_first_change_is_immediate_and_later_are_batched(opened):
     opened.now += 5
     opened.task("t2")
     assert [task.id for task in opened.flush()["assignments"].tasks] == ["t2"]
@@ -196,7 +196,7 @@ def test_a_second_session_of_a_node_replaces_the_first(opened):
     assert "s" not in opened.sessions._sessions
 
 
-def test_info_again_when_something_in_it_changes(opened):
+def test_session_info_is_resent_when_it_changes(opened):
     node = api.Node()
     node.CopyFrom(opened.store.node("a"))
     node.spec.annotations.labels["zone"] = "north"
@@ -215,7 +215,7 @@ def test_info_again_when_something_in_it_changes(opened):
     assert opened.later()["info"].heartbeat_period_ns == 7
 
 
-def test_a_removed_nodes_session_is_to_be_closed(opened):
+def test_session_of_a_removed_node_is_closed(opened):
     opened.now += 1
     opened.write(lambda draft: draft.delete(api.TABLE_NODE, "a"))
     assert opened.sessions.flush(opened.store, opened.now).close.keys() == {"s"}
@@ -300,7 +300,7 @@ def test_statuses_of_tasks_that_are_gone_are_acknowledged(opened):
     assert list(opened.later()["acknowledged"].updates) == [gone]
 
 
-def test_a_node_can_speak_for_itself_alone(opened):
+def test_node_can_report_only_for_itself(opened):
     opened.task("foreign", node="b")
     reported = opened.sessions.ingest_statuses(
         "s", [update("foreign", api.TASK_STATE_FAILED)], opened.store, opened.now
@@ -309,7 +309,7 @@ def test_a_node_can_speak_for_itself_alone(opened):
     assert opened.outstanding() == []
 
 
-def test_new_endpoints_of_a_running_task_are_news(opened):
+def test_new_endpoints_of_a_running_task_are_relayed(opened):
     opened.status("t1", api.TASK_STATE_RUNNING, at=1)
     moved = update("t1", api.TASK_STATE_RUNNING, at=2, endpoints=[api.PortEndpoint(port=5)])
     assert opened.sessions.ingest_statuses("s", [moved], opened.store, opened.now) == [moved]
@@ -317,7 +317,7 @@ def test_new_endpoints_of_a_running_task_are_news(opened):
     assert list(opened.later()["acknowledged"].updates) == [moved]
 
 
-def test_another_store_makes_everything_complete_again(opened):
+def test_restored_store_resends_complete_assignments(opened):
     opened.sessions.ingest_statuses(
         "s", [update("t1", api.TASK_STATE_RUNNING)], opened.store, opened.now
     )
@@ -365,7 +365,7 @@ def test_unregistered_image_is_eventually_dropped(opened):
     assert opened.next_flush() is None
 
 
-def test_an_image_that_is_removed_is_forgotten_at_once(opened):
+def test_removed_image_is_forgotten_immediately(opened):
     opened.create(api.Image(id="sha256:1", keeper_node_ids=["b"]))
     takes_in(opened, "sha256:1")
     opened.later()
@@ -391,7 +391,7 @@ def test_ingress_table_is_serialized_once_for_many_agents(manager):
         assert len(one.full_message().assignments.ingress[0].backends) == 50
 
 
-def test_agents_that_come_at_once_leave_other_events_their_turn(manager, monkeypatch):
+def test_flush_yields_when_many_agents_connect_together(manager, monkeypatch):
     monkeypatch.setattr(sessions, "_SHARED_PER_TURN", 10)
     manager.task("t1")
     for number in range(3):

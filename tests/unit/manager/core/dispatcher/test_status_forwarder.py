@@ -11,7 +11,7 @@ def a_status(task: str, state: int) -> api.TaskStatusUpdate:
     return api.TaskStatusUpdate(task_id=task, status=api.TaskStatus(state=state))  # type: ignore[arg-type]
 
 
-def test_the_latest_status_and_the_latest_sign_of_life_count() -> None:
+def test_only_latest_status_and_heartbeat_are_forwarded() -> None:
     outgoing = StatusForwarder()
     outgoing.add_heartbeat("n", 1.0)
     outgoing.add_description("n", api.NodeDescription(hostname="h"), "10.0.0.1", None)
@@ -28,7 +28,7 @@ def test_the_latest_status_and_the_latest_sign_of_life_count() -> None:
     assert outgoing.next_batch(4.1) is None
 
 
-def test_a_status_is_told_again_until_the_store_has_it() -> None:
+def test_status_is_resent_until_stored() -> None:
     outgoing = StatusForwarder()
     outgoing.add_statuses([a_status("t", api.TASK_STATE_READY)])
     assert outgoing.next_batch(0.0) is not None
@@ -43,7 +43,7 @@ def test_a_status_is_told_again_until_the_store_has_it() -> None:
     assert outgoing.next_batch(3 * REPEAT_S) is None
 
 
-def test_a_new_leader_is_told_everything_at_once() -> None:
+def test_new_leader_is_sent_everything_immediately() -> None:
     outgoing = StatusForwarder()
     outgoing.add_statuses([a_status("t", api.TASK_STATE_READY)])
     outgoing.next_batch(0.0)
@@ -53,7 +53,7 @@ def test_a_new_leader_is_told_everything_at_once() -> None:
     assert len(batch.statuses) == 1
 
 
-def test_a_description_is_told_again_until_the_store_has_it() -> None:
+def test_description_is_resent_until_stored() -> None:
     outgoing = StatusForwarder()
     described = api.Node(
         description=api.NodeDescription(hostname="h"), status=api.NodeStatus(address="a")
@@ -77,7 +77,7 @@ def test_a_description_is_told_again_until_the_store_has_it() -> None:
     assert told(5 * REPEAT_S), "an older description was stored over it"
 
 
-def test_a_description_that_the_store_has_is_not_told() -> None:
+def test_stored_description_is_not_sent() -> None:
     outgoing = StatusForwarder()
     row = api.Node(
         description=api.NodeDescription(hostname="h"), status=api.NodeStatus(address="a")
@@ -102,7 +102,7 @@ def test_old_snapshot_keeps_description_of_connected_node(
     assert batch.nodes[0].HasField("description") == is_kept
 
 
-def test_a_goodbye_travels() -> None:
+def test_deregistration_is_forwarded() -> None:
     outgoing = StatusForwarder()
     outgoing.add_heartbeat("n", 1.0, goodbye=True)
     batch = outgoing.next_batch(1.0)

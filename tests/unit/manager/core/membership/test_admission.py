@@ -18,26 +18,26 @@ def a_store(incarnation: int) -> Store:
     return store
 
 
-def test_members_of_this_cluster_are_heard() -> None:
+def test_members_of_this_cluster_are_accepted() -> None:
     assert not peer_rejection(a_store(5), 1, "a", 5)
 
 
-def test_a_member_that_has_no_state_yet_or_is_ahead_is_heard() -> None:
+def test_member_with_no_state_or_newer_state_is_accepted() -> None:
     assert not peer_rejection(a_store(5), 1, "a", 0)
     assert not peer_rejection(a_store(5), 1, "a", 6)
 
 
-def test_a_stranger_may_be_news_to_this_manager() -> None:
+def test_unknown_member_is_accepted() -> None:
     assert not peer_rejection(a_store(5), 7, "z", 5)
     assert not peer_rejection(Store(), 7, "z", 5)
 
 
-def test_who_was_removed_or_is_another_is_told_so() -> None:
+def test_removed_or_mismatched_member_is_rejected() -> None:
     assert peer_rejection(a_store(5), 2, "b", 5).startswith("removed:")
     assert "another node" in peer_rejection(a_store(5), 1, "b", 5)
 
 
-def test_whoever_is_of_an_earlier_incarnation_is_of_the_past() -> None:
+def test_member_of_an_earlier_incarnation_is_rejected() -> None:
     """This covers members removed by a restore and members that joined after the backup."""
     for raft_id, node_id in ((1, "a"), (2, "b"), (7, "z")):
         assert peer_rejection(a_store(5), raft_id, node_id, 4).startswith("superseded:")

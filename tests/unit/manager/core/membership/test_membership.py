@@ -104,7 +104,7 @@ def test_nothing_to_do(group):
     assert (decision.roles, decision.raft, decision.again_at) == ([], None, None)
 
 
-def test_promotion_role_first_vote_when_caught_up(group):
+def test_promotion_sets_role_then_adds_vote_when_caught_up(group):
     group.node("w", WORKER, WORKER)
     group.want("w", MANAGER)
     assert group.step().roles == [SetRole("w", MANAGER)]
@@ -121,7 +121,7 @@ def test_promotion_role_first_vote_when_caught_up(group):
     assert group.decide().raft is None
 
 
-def test_demotion_vote_first_role_last(group):
+def test_demotion_removes_vote_before_role(group):
     group.want("m2", WORKER)
     decision = group.step()
     assert decision.roles == []
@@ -130,7 +130,7 @@ def test_demotion_vote_first_role_last(group):
     assert group.rest() == ["m1", "m3"]
 
 
-def test_the_leader_hands_over_before_it_goes(group):
+def test_leader_transfers_leadership_before_removal(group):
     group.want("m1", WORKER)
     group.match[2] = 990
     decision = group.decide()
@@ -140,7 +140,7 @@ def test_the_leader_hands_over_before_it_goes(group):
     assert isinstance(group.decide().raft, TransferLeadership)
 
 
-def test_several_demotions_go_one_by_one_the_leader_last():
+def test_demotions_run_one_by_one_with_the_leader_last():
     group = Group(voters=5)
     for name in ("m1", "m4", "m5"):
         group.want(name, WORKER)
@@ -220,7 +220,7 @@ def test_no_voter_is_added_that_would_cost_the_quorum(group):
     assert group.decide().raft is None
 
 
-def test_one_change_at_a_time_and_again_when_nothing_is_heard(group):
+def test_pending_change_blocks_others_until_its_timeout(group):
     group.want("m2", WORKER)
     assert group.decide().raft is not None
     group.now = 9.0
@@ -230,7 +230,7 @@ def test_one_change_at_a_time_and_again_when_nothing_is_heard(group):
     assert group.decide().raft is not None
 
 
-def test_nothing_in_a_joint_configuration(group):
+def test_no_change_is_made_in_a_joint_configuration(group):
     group.want("m2", WORKER)
     status = group.status()
     status.conf_state.voters_outgoing.extend([1, 2, 3])

@@ -43,14 +43,14 @@ def node() -> api.Node:
         "engine.labels.disk==ssd",
     ],
 )
-def test_holds(expression: str) -> None:
+def test_constraint_matches_node(expression: str) -> None:
     opposite = expression.replace("!=", "==") if "!=" in expression else None
     opposite = opposite or expression.replace("==", "!=")
     assert parse(expression).matches(node())
     assert not parse(opposite).matches(node())
 
 
-def test_all_must_hold() -> None:
+def test_all_constraints_must_match() -> None:
     assert matches(parse_all(["node.role==manager", "node.id==abc"]), node())
     assert not matches(parse_all(["node.role==manager", "node.id==x"]), node())
     assert matches([], node())
@@ -70,7 +70,7 @@ def test_all_must_hold() -> None:
         ("node.id==a;b", "value 'a;b' is invalid"),
     ],
 )
-def test_what_can_not_be_read(expression: str, why: str) -> None:
+def test_invalid_constraint_is_rejected(expression: str, why: str) -> None:
     with pytest.raises(InvalidConstraint, match=why):
         parse(expression)
 

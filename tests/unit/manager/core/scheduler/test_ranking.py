@@ -180,7 +180,7 @@ SPECS = st.builds(
 
 @settings(max_examples=150, deadline=None)
 @given(NODES, SPECS, SPECS, st.lists(st.integers(0, 7), max_size=12), st.integers(0, 30))
-def test_the_same_as_the_slow_and_obvious_scheduler(nodes, web, other, taken, count):
+def test_ranking_matches_the_reference_scheduler(nodes, web, other, taken, count):
     def fresh():
         rows = [node_of(f"n{number}", **node) for number, node in enumerate(nodes)]
         tasks = [
@@ -234,7 +234,7 @@ SPREAD_SPECS = st.builds(
 
 @settings(max_examples=200, deadline=None)
 @given(NODES, SPREAD_SPECS, SPREAD_SPECS, STEPS)
-def test_a_ranking_that_is_kept_places_like_the_slow_scheduler(nodes, web, other, steps):
+def test_cached_ranking_matches_the_reference_scheduler(nodes, web, other, steps):
     rows = [node_of(f"n{number}", **node) for number, node in enumerate(nodes)]
     fast, view = build(rows, web=web, other=other)
     slow, _ = build(rows, web=web, other=other)
@@ -306,7 +306,7 @@ def test_nodes_without_the_label_are_a_branch_of_their_own():
     assert Counter(place_group(*build(rows, web=web), 4)) == {"a": 1, "b": 1, "c": 2}
 
 
-def test_fewer_tasks_in_all_decide_between_equals():
+def test_total_task_count_breaks_ties():
     tasks = [task_on("a", number, "other") for number in range(2)]
     rows = [node_of("a"), node_of("b")]
     node_set, view = build(rows, tasks, web=spec_of(), other=spec_of())
@@ -332,7 +332,7 @@ def test_platforms():
     assert set(place_group(*build(rows, web=web), 3)) == {"arm"}
 
 
-def test_what_a_task_holds_is_counted_once_and_given_back():
+def test_task_resources_are_counted_once_and_released():
     node_set, view = build([node_of("a", cpus=2)], web=spec_of(cpus=1, ports=(80,)))
     info = node_set.get("a")
     task = task_on("a", 1, state=api.TASK_STATE_ASSIGNED)
@@ -361,7 +361,7 @@ def test_named_generic_resources_are_assigned_and_released():
     assert names_in(info.assign_generic("two", demand_of(GPUS))) == {"gpu": ["x", "y"], "disk": 3}
 
 
-def test_a_name_that_a_task_holds_is_not_given_again():
+def test_named_resource_in_use_is_not_assigned_again():
     node_set, view = build([node_of("a", generic=("gpu=x,gpu=y,gpu=z",))], web=GPU)
     held = task_on("a", 1)
     held.assigned_generic.add(kind="gpu", names=["y"])
@@ -380,7 +380,7 @@ def names_in(assigned):
     return {generic.kind: list(generic.names) or generic.count for generic in assigned}
 
 
-def test_explanations_are_swarms():
+def test_explanations_match_docker_swarm():
     assert explain_counts({}) == "no suitable node"
     counts = count_reasons([Reason.CONSTRAINTS, Reason.RESOURCES, Reason.RESOURCES])
     assert explain_counts(counts) == (

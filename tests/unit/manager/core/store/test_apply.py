@@ -40,7 +40,7 @@ def service(key: str, name: str, *ports: api.PortConfig) -> api.Service:
     return api.Service(id=key, name=name, revision=1, task_revision=1, ports=ports)
 
 
-def test_what_was_computed_in_another_term_does_nothing() -> None:
+def test_transaction_from_another_term_has_no_effect() -> None:
     store = Store()
     applied = apply(
         store, create(api.Node(id="n1"), request_id="r"), create(api.Node(id="n2")), only=6
@@ -133,7 +133,7 @@ def test_clock_skew_keeps_restored_and_running_stores_equal() -> None:
     assert pieces[0] == pieces[1]
 
 
-def test_all_or_nothing() -> None:
+def test_transaction_is_atomic() -> None:
     store = Store(check_mutation=True)
     apply(store, create(service("s1", "web")))
     applied = apply(
@@ -163,7 +163,7 @@ def test_refused_deletion_keeps_the_order_of_tasks() -> None:
         assert [task.id for task in store.tasks()] == ["old", "new"]
 
 
-def test_versions_and_times_are_of_the_entry() -> None:
+def test_versions_and_times_come_from_the_log_entry() -> None:
     store = Store()
     apply(store, create(api.Node(id="n1")))
     apply(store, replace(api.Node(id="n1"), 1), at_ns=NOW + 5)
@@ -178,7 +178,7 @@ def test_versions_and_times_are_of_the_entry() -> None:
     assert codes(apply(store, create(api.Node(id="n1")))) == [api.RESULT_EXISTS]
 
 
-def test_a_deletion_without_a_version_takes_any() -> None:
+def test_deletion_without_a_version_matches_any_version() -> None:
     store = Store()
     apply(store, create(service("s1", "web")))
     deletion = api.Deletion(table=api.TABLE_SERVICE, id="s1")
@@ -270,7 +270,7 @@ def test_a_status_of_a_task_that_is_gone_is_dropped() -> None:
         api.Change(create=wrap(api.Member(id="x", raft_id=1))),
     ],
 )
-def test_what_no_version_knows_is_refused(change: api.Change) -> None:
+def test_data_unknown_to_any_version_is_rejected(change: api.Change) -> None:
     store = Store(check_mutation=True)
     known = api.Change(create=wrap(api.Node(id="n1")))
     applied = apply(store, api.Transaction(changes=[known, change]))
@@ -286,7 +286,7 @@ def test_what_no_version_knows_is_refused(change: api.Change) -> None:
         api.Change(create=wrap(api.Cluster(id="c", feature_level=FEATURE_LEVEL + 1))),
     ],
 )
-def test_what_a_newer_version_wrote_stops_the_manager(change: api.Change) -> None:
+def test_entry_of_a_newer_version_stops_the_manager(change: api.Change) -> None:
     store = Store(check_mutation=True)
     known = api.Change(create=wrap(api.Node(id="n1")))
     with pytest.raises(UnknownOperation, match=r"log entry 1: .* Upgrade swarmd on this node"):
@@ -336,7 +336,7 @@ def test_members_follow_the_configuration() -> None:
     assert change(None, voters=[2]).changes == []
 
 
-def test_a_watch_resumes_from_a_kept_revision_or_lists_anew() -> None:
+def test_watch_resumes_from_kept_revision_or_lists_again() -> None:
     store = Store()
     for n in range(3):
         apply(store, create(api.Node(id=f"n{n}")))
@@ -353,7 +353,7 @@ def test_a_watch_resumes_from_a_kept_revision_or_lists_anew() -> None:
     assert restored.changes_since(store.store_version - 1) is None
 
 
-def test_a_request_that_is_too_large_is_refused_in_a_line() -> None:
+def test_oversized_request_gets_a_one_line_error() -> None:
     small = create(api.Task(id="t", service_name="x" * (TRANSACTION_BYTES_MAX - 100)))
     large = create(api.Task(id="t", service_name="x" * (TRANSACTION_BYTES_MAX + 1)))
     assert check_capacity(Store(), small) is None

@@ -48,7 +48,7 @@ def test_tasks_of_all_services_have_a_limit_together() -> None:
     assert check_capacity(store, job) is None
 
 
-def test_full_store_takes_removals_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_store_accepts_only_removals(monkeypatch: pytest.MonkeyPatch) -> None:
     store = Store()
     row = api.Config(id="c1")
     row.spec.annotations.name, row.spec.data = "one", bytes(100_000)

@@ -120,7 +120,7 @@ def shown(view: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_a_draft_shows_what_the_store_holds_once_it_is_applied(seed: int) -> None:
+def test_draft_matches_the_store_after_it_is_applied(seed: int) -> None:
     rng = Random(seed)
     store = Store(check_mutation=True)
     for _ in range(5):
@@ -150,7 +150,7 @@ def test_changes_of_one_object_are_one_change() -> None:
     assert [(c.old.node_id, c.new.node_id) for c in draft.changes()] == [("", "n2")]
 
 
-def test_created_and_deleted_is_nothing() -> None:
+def test_create_then_delete_is_no_change() -> None:
     draft = Draft(Store())
     draft.create(task("t1", slot=1))
     assert not draft.is_empty
@@ -167,7 +167,7 @@ def test_deleted_and_created_again_is_a_replacement() -> None:
     assert [c.WhichOneof("operation") for c in transaction.changes] == ["replace"]
 
 
-def test_impossible_changes_are_refused_at_once() -> None:
+def test_impossible_changes_are_rejected_immediately() -> None:
     draft = Draft(store_with(task("t1", slot=1)))
     with pytest.raises(ValueError, match="task t1 already exists"):
         draft.create(task("t1"))
@@ -177,7 +177,7 @@ def test_impossible_changes_are_refused_at_once() -> None:
         draft.delete(api.TABLE_NODE, "n")
 
 
-def test_a_group_is_one_transaction_with_its_guards() -> None:
+def test_group_is_one_transaction_with_its_preconditions() -> None:
     service = api.Service(id="s", name="web", revision=1, task_revision=1)
     store = store_with(service, task("t1", slot=1), task("t2", slot=2))
     stored = store.service("s")
@@ -230,7 +230,7 @@ def test_groups_that_change_the_same_object_become_one() -> None:
     assert len(transaction.changes) == 4
 
 
-def test_a_change_of_what_others_guard_comes_last() -> None:
+def test_change_to_a_precondition_of_others_comes_last() -> None:
     store = store_with(api.Service(id="s", name="web", revision=1, task_revision=1))
     stored = store.service("s")
     assert stored is not None

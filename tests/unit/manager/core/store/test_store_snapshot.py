@@ -40,7 +40,7 @@ def test_pieces_are_small_and_hold_everything() -> None:
     assert len(list(restored.tasks())) == 3000
 
 
-def test_an_image_is_of_one_moment() -> None:
+def test_snapshot_is_unaffected_by_later_changes() -> None:
     store = filled(2)
     image = store.snapshot(5, 2, api.ConfState())
     gone = api.Change(delete=api.Deletion(table=api.TABLE_TASK, id="t0"))
@@ -72,6 +72,6 @@ NEWER = api.Object.FromString(b"\xf2\x7f\x00")
         ),
     ],
 )
-def test_what_a_newer_version_wrote_is_refused(piece: api.SnapshotPiece) -> None:
+def test_snapshot_of_a_newer_version_is_rejected(piece: api.SnapshotPiece) -> None:
     with pytest.raises(UnknownOperation, match="Upgrade swarmd on this node"):
         Restoration().add(piece)

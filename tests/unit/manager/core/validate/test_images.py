@@ -43,7 +43,7 @@ def names(store: Store) -> dict[str, list[str]]:
     return {row.id: list(row.names) for row in store.images()}
 
 
-def test_a_name_moves_to_what_was_built_last(store: Store) -> None:
+def test_name_moves_to_the_latest_build(store: Store) -> None:
     commit(store, images.register(store, [image(A, "web:1")], "me"))
     commit(store, images.register(store, [image(B, "web:1", "web:2")], "me"))
     assert names(store) == {A: [], B: ["web:1", "web:2"]}
@@ -53,18 +53,18 @@ def test_a_name_moves_to_what_was_built_last(store: Store) -> None:
 
 
 @pytest.mark.parametrize("name", ["\x1b[31m:1", "-x:1", "a b:1", "", "web@" + A])
-def test_a_name_that_is_none_is_not_made_known(store: Store, name: str) -> None:
+def test_invalid_image_name_is_not_registered(store: Store, name: str) -> None:
     with pytest.raises(InvalidRequest):
         images.register(store, [image(A, name)], "me")
 
 
 @pytest.mark.parametrize("text", ["", "-x", "UPPER", "a b", "x@md5:00", "../../etc/passwd"])
-def test_no_registry_is_asked_for_what_is_no_image(text: str) -> None:
+def test_invalid_image_reference_is_rejected(text: str) -> None:
     with pytest.raises(InvalidRequest, match="invalid image reference: "):
         images.check_reference(text)
 
 
-def test_the_same_image_twice_is_one(store: Store) -> None:
+def test_same_image_is_registered_once(store: Store) -> None:
     commit(store, images.register(store, [image(A, "web:1")], "me"))
     commit(store, images.register(store, [image(A, "web:2")], "you"))
     assert names(store) == {A: ["web:1", "web:2"]}
@@ -81,7 +81,7 @@ def test_two_clients_can_not_both_have_a_name(store: Store) -> None:
     store.check()
 
 
-def test_a_tag_is_taken_from_whichever_had_it(store: Store) -> None:
+def test_tag_moves_from_its_previous_image(store: Store) -> None:
     commit(store, images.register(store, [image(A, "web:1"), image(B, "other:latest")], "me"))
     commit(store, images.tag(store, "other", "web:1", "me"))
     assert names(store) == {A: [], B: ["other:latest", "web:1"]}
@@ -178,7 +178,7 @@ def use(store: Store, container: api.ContainerSpec) -> None:
     commit(store, api.Transaction(changes=changes))
 
 
-def test_prune_takes_what_has_no_name_or_no_user(store: Store) -> None:
+def test_prune_removes_dangling_or_unused_images(store: Store) -> None:
     commit(store, images.register(store, [image(A), image(B, "web:1")], "me"))
     dangling = images.prune(store, False, "me")
     assert (dangling.deleted, dangling.reclaimed_bytes) == ([A], 15)
@@ -189,7 +189,7 @@ def test_prune_takes_what_has_no_name_or_no_user(store: Store) -> None:
     assert names(store) == {}
 
 
-def test_names_that_are_no_image_of_the_cluster_stay_as_they_are(store: Store) -> None:
+def test_names_of_non_cluster_images_are_unchanged(store: Store) -> None:
     for text in ("nginx", "nginx@" + B, "NOT A NAME"):
         container = api.ContainerSpec(image=text)
         images.pin_digest(store, container)

@@ -83,7 +83,7 @@ def swarm() -> Swarm:
     return Swarm()
 
 
-def test_what_is_made_says_by_whom(swarm: Swarm) -> None:
+def test_created_secret_records_its_author(swarm: Swarm) -> None:
     made = swarm.secret("key")
     assert (made.who, made.spec.data, made.meta.version) == (WHO, b"data", 1)
 
@@ -115,7 +115,7 @@ def test_a_template_driver_is_golang_or_none(swarm: Swarm) -> None:
         secrets_configs.create(swarm.store, secret("k", template_driver="perl"), swarm.ids, WHO)
 
 
-def test_a_name_is_taken_once_for_each_noun(swarm: Swarm) -> None:
+def test_names_are_unique_per_object_kind(swarm: Swarm) -> None:
     racing = secrets_configs.create(swarm.store, secret("key"), swarm.ids, WHO)
     swarm.secret("key")
     swarm.commit(secrets_configs.create(swarm.store, config("key"), swarm.ids, WHO))
@@ -127,7 +127,7 @@ def test_a_name_is_taken_once_for_each_noun(swarm: Swarm) -> None:
     swarm.secret("key")
 
 
-def test_labels_alone_are_changed(swarm: Swarm) -> None:
+def test_only_labels_can_be_updated(swarm: Swarm) -> None:
     made = swarm.secret("key")
     spec = api.SecretSpec()
     spec.annotations.labels["a"] = "b"
@@ -153,14 +153,14 @@ def test_a_service_gets_ids_names_and_targets(swarm: Swarm) -> None:
     assert (reference.file.name, reference.file.mode) == ("key", 0o444)
 
 
-def test_what_is_not_there_is_named(swarm: Swarm) -> None:
+def test_missing_reference_is_named_in_the_error(swarm: Swarm) -> None:
     swarm.secret("key")
     with pytest.raises(InvalidRequest, match="secrets not found: a, b") as refused:
         service.create(swarm.store, web("a", "key", "b"), swarm.ids, 0, WHO)
     assert refused.value.code is ErrorCode.NOT_FOUND
 
 
-def test_a_target_is_taken_once(swarm: Swarm) -> None:
+def test_duplicate_target_is_rejected(swarm: Swarm) -> None:
     swarm.secret("one")
     swarm.secret("two")
     spec = web("one", "two")
@@ -169,7 +169,7 @@ def test_a_target_is_taken_once(swarm: Swarm) -> None:
         service.create(swarm.store, spec, swarm.ids, 0, WHO)
 
 
-def test_what_a_service_uses_stays(swarm: Swarm) -> None:
+def test_secret_in_use_cannot_be_removed(swarm: Swarm) -> None:
     swarm.secret("key")
     racing = swarm.remove("key")
     swarm.serve("key")
@@ -183,7 +183,7 @@ def test_what_a_service_uses_stays(swarm: Swarm) -> None:
     swarm.commit(swarm.remove("key"))
 
 
-def test_tasks_of_the_spec_before_hold_it_while_they_are_wanted(swarm: Swarm) -> None:
+def test_task_of_previous_spec_keeps_secret_in_use(swarm: Swarm) -> None:
     swarm.secret("key")
     service_id = swarm.serve("key")
     task = api.Task(id="t", service_id=service_id, revision=1, desired_state=api.TASK_STATE_RUNNING)
@@ -216,7 +216,7 @@ def test_previous_spec_keeps_secret_in_use_during_update(swarm: Swarm) -> None:
     swarm.commit(swarm.remove("key"))
 
 
-def test_what_is_gone_cannot_be_rolled_back_to(swarm: Swarm) -> None:
+def test_rollback_to_a_removed_secret_is_rejected(swarm: Swarm) -> None:
     swarm.secret("key")
     service_id = swarm.serve("key")
     swarm.update(web())
@@ -245,7 +245,7 @@ def test_a_service_loses_to_a_removal_that_came_first(swarm: Swarm) -> None:
     assert swarm.apply(racing).code == api.RESULT_NOT_FOUND
 
 
-def test_a_snapshot_has_them_and_what_is_known_of_them(swarm: Swarm) -> None:
+def test_snapshot_restores_secrets_and_their_users(swarm: Swarm) -> None:
     made = swarm.secret("key")
     swarm.serve("key")
     restored = Store.restore(swarm.store.snapshot(1, 1, api.ConfState()).pieces())

@@ -75,7 +75,7 @@ def test_services_use_secrets_of_the_same_deployment(cluster):
     assert reference.secret_id == cluster.store.get_by_name(api.Secret, "s_key").id
 
 
-def test_the_same_again_changes_nothing(cluster):
+def test_identical_redeploy_changes_nothing(cluster):
     parts = [secret("s_key"), spec("s_web", secrets=["s_key"])]
     cluster.deploy(*parts)
     revision = cluster.store.store_version
@@ -144,7 +144,7 @@ def test_services_swap_their_ports(cluster, mode):
         cluster.deploy(*publishing([1, 3, 1]))
 
 
-def test_one_part_that_is_wrong_and_nothing_is_there(cluster):
+def test_one_invalid_part_rejects_the_whole_stack(cluster):
     with pytest.raises(InvalidRequest, match="service s_db: image reference must be provided"):
         cluster.deploy(secret("s_key"), spec("s_web"), spec("s_db", image=""))
     assert not list(cluster.store.services())
@@ -162,7 +162,7 @@ def test_one_part_that_is_wrong_and_nothing_is_there(cluster):
         ([spec("s_a", secrets=["none"])], "secret not found: none"),
     ],
 )  # fmt: skip
-def test_what_can_never_start(cluster, parts, said):
+def test_stack_that_can_never_start_is_rejected(cluster, parts, said):
     with pytest.raises(InvalidRequest, match=said):
         cluster.deploy(*parts)
 
@@ -181,7 +181,7 @@ def secrets_of(cluster) -> dict[str, bytes]:
     return {row.spec.annotations.name: row.spec.data for row in cluster.store.rows(api.Secret)}
 
 
-def test_other_content_is_another_secret_and_the_services_follow(cluster):
+def test_changed_secret_gets_new_version_and_updates_users(cluster):
     web = spec("s_web", secrets=["s_key"])
     cluster.deploy(secret("s_key"), web)
     done = cluster.deploy(secret("s_key", b"other"), web)
@@ -195,7 +195,7 @@ def test_other_content_is_another_secret_and_the_services_follow(cluster):
     ]
 
 
-def test_unused_secret_versions_go_with_next_version(cluster):
+def test_unused_secret_versions_are_pruned_by_next_version(cluster):
     web = spec("s_web", secrets=["s_key"])
     for data in (b"1", b"2", b"3"):
         cluster.deploy(secret("s_key", data), web)
@@ -217,34 +217,34 @@ def test_a_secret_that_a_rollback_needs_stays(cluster):
     cluster.apply(service.rollback(cluster.store, web.id, web.meta.version, 0, "me"))
 
 
-def test_a_version_that_a_service_asks_for_by_its_name_stays(cluster):
+def test_secret_version_referenced_by_name_is_kept(cluster):
     cluster.deploy(secret("s_key"))
     cluster.deploy(secret("s_key", b"1"))
     cluster.deploy(secret("s_key", b"2"), spec("s_web", secrets=["s_key_v2"]))
     assert secrets_of(cluster) == {"s_key_v2": b"1", "s_key_v3": b"2"}
 
 
-def test_a_next_secret_takes_nobody_elses_name(cluster):
+def test_new_secret_version_skips_names_in_use(cluster):
     cluster.deploy(secret("s_key"), secret("s_key_v2"))
     cluster.deploy(secret("s_key", b"other"), secret("s_key_v2"))
     cluster.deploy(secret("s_key_v2", b"more"))
     assert secrets_of(cluster) == {"s_key_v3": b"other", "s_key_v2_v2": b"more"}
 
 
-def test_a_next_name_is_no_longer_than_names_may_be(cluster):
+def test_versioned_secret_name_fits_the_length_limit(cluster):
     long = "s" * 64
     cluster.deploy(secret(long))
     cluster.deploy(secret(long, b"other"))
     assert secrets_of(cluster) == {"s" * 61 + "_v2": b"other"}
 
 
-def test_a_service_of_somebody_else_is_left_alone(cluster):
+def test_service_outside_the_stack_is_not_touched(cluster):
     cluster.apply(service.create(cluster.store, spec("s_web"), cluster.ids, 0, "me"))
     with pytest.raises(InvalidRequest, match="already exists and is not part of a stack"):
         cluster.deploy(spec("s_web", image="y"))
 
 
-def test_the_stack_goes_as_one(cluster):
+def test_stack_rm_removes_only_its_services_and_secrets(cluster):
     cluster.deploy(secret("s_key"), spec("s_web", secrets=["s_key"]))
     cluster.deploy(spec("other_web"), name="other")
     assert cluster.remove() == [("s_web", REMOVED), ("s_key", REMOVED)]
@@ -253,7 +253,7 @@ def test_the_stack_goes_as_one(cluster):
         cluster.remove()
 
 
-def test_a_secret_that_another_service_uses_keeps_the_stack(cluster):
+def test_secret_used_elsewhere_blocks_stack_removal(cluster):
     cluster.deploy(secret("s_key"), spec("s_web", secrets=["s_key"]))
     cluster.deploy(spec("other_web", secrets=["s_key"]), name="other")
     with pytest.raises(InvalidRequest, match="of the stack is still used by"):
@@ -266,7 +266,7 @@ def test_a_service_that_depends_on_others_begins_held(cluster):
     assert not cluster.store.service_by_name("s_db").held
 
 
-def test_what_somebody_changed_meanwhile(cluster):
+def test_check_index_rejects_deploy_after_a_change(cluster):
     cluster.deploy(spec("s_web"))
     index = cluster.store.store_version
     cluster.deploy(spec("s_web", image="y"))
@@ -277,7 +277,7 @@ def test_what_somebody_changed_meanwhile(cluster):
     stack.deploy(cluster.store, request, cluster.ids, 0, "me")
 
 
-def test_a_login_is_the_services_and_of_no_spec(cluster) -> None:
+def test_login_is_stored_on_the_service_not_in_its_spec(cluster) -> None:
     cluster.logins = {"a": "login"}
     cluster.deploy(spec("a"), spec("b"))
     first, other = (cluster.store.service_by_name(name) for name in "ab")

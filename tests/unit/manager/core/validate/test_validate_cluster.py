@@ -66,7 +66,7 @@ def test_settings_are_updated_and_the_rest_stays(store: Store) -> None:
         (api.ClusterSpec(certificate_expiry_ns=HOUR_NS - 1), "at least 1h"),
     ],
 )
-def test_settings_that_can_not_be(store: Store, spec: api.ClusterSpec, why: str) -> None:
+def test_invalid_settings_are_rejected(store: Store, spec: api.ClusterSpec, why: str) -> None:
     with pytest.raises(InvalidRequest, match=why):
         cluster.update(store, 0, spec, 0, "x")
     with pytest.raises(InvalidRequest, match=why):
@@ -88,7 +88,7 @@ def test_without_a_cluster() -> None:
         cluster.rotate_tokens(Store(), "a", "b", "x")
 
 
-def test_an_unlock_key_is_there_while_managers_are_to_be_locked(store):
+def test_unlock_key_exists_only_while_autolock_is_on(store):
     def change(auto_lock: bool, unlock_key: str) -> str:
         spec = api.ClusterSpec()
         spec.CopyFrom(store.cluster().spec)

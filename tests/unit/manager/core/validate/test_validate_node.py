@@ -51,7 +51,7 @@ def test_a_node_joins_with_the_role_of_its_token_once() -> None:
     assert store.store_version == 1
 
 
-def test_update_changes_what_a_user_may_set() -> None:
+def test_update_changes_only_user_settable_fields() -> None:
     store = swarm(1)
     spec = api.NodeSpec(role=api.NODE_ROLE_WORKER, availability=api.NODE_AVAILABILITY_DRAIN)
     spec.annotations.labels["zone"] = "north"
@@ -61,7 +61,7 @@ def test_update_changes_what_a_user_may_set() -> None:
     assert (changed.spec, changed.description.hostname) == (spec, "host2")
 
 
-def test_a_promotion_is_wanted_first_and_takes_effect_later() -> None:
+def test_promotion_sets_desired_role_before_actual_role() -> None:
     store = swarm(1)
     promoted = update(store, "n2", api.NodeSpec(role=api.NODE_ROLE_MANAGER), set())
     assert commit(store, promoted) == [api.RESULT_OK]
@@ -144,7 +144,7 @@ def test_a_member_must_be_demoted_before_it_is_removed() -> None:
         assert refused.value.code is ErrorCode.FAILED_PRECONDITION
 
 
-def test_a_node_that_is_ready_is_removed_by_force_alone() -> None:
+def test_ready_node_can_be_removed_only_with_force() -> None:
     store = swarm(1)
     with pytest.raises(InvalidRequest, match="host2 is not down and can't be removed"):
         node.remove(store, "n2", False, "x")

@@ -97,7 +97,7 @@ def test_create_fills_in_dockers_defaults(swarm: Swarm) -> None:
     assert spec == web(), "the request is left as it was"
 
 
-def test_what_is_given_stays(swarm: Swarm) -> None:
+def test_given_values_are_kept(swarm: Swarm) -> None:
     spec = web()
     spec.replicated.replicas = 0
     spec.update.parallelism = 0
@@ -109,7 +109,7 @@ def test_what_is_given_stays(swarm: Swarm) -> None:
     assert (full.task.restart.delay_ns, full.task.container.stop_grace_period_ns) == (0, 0)
 
 
-def test_a_name_is_had_once(swarm: Swarm) -> None:
+def test_service_names_are_unique(swarm: Swarm) -> None:
     swarm.create(web())
     taken = refused(service.create, swarm.store, web(), swarm.ids, 0, "x")
     assert taken.code is ErrorCode.ALREADY_EXISTS
@@ -138,7 +138,7 @@ def test_scaling_keeps_the_tasks_and_an_image_replaces_them(swarm: Swarm) -> Non
     assert row.who == "uid 1"
 
 
-def test_going_back_names_the_tasks_that_were(swarm: Swarm) -> None:
+def test_reverting_a_spec_reuses_its_task_revision(swarm: Swarm) -> None:
     swarm.create(web())
     first = swarm.spec()
     changed = swarm.spec()
@@ -171,7 +171,7 @@ def test_return_to_just_pruned_revision_is_retried(swarm: Swarm) -> None:
     assert swarm.store.spec(created.id, swarm.named("web").task_revision) == swarm.spec()
 
 
-def test_an_update_deletes_the_revision_that_is_one_too_many(swarm: Swarm) -> None:
+def test_update_prunes_the_oldest_revision_above_the_limit(swarm: Swarm) -> None:
     created = swarm.create(web(image="one"))
     for number in range(KEPT_REVISIONS + 5):
         swarm.update(web(image=f"other{number}"))
@@ -179,7 +179,7 @@ def test_an_update_deletes_the_revision_that_is_one_too_many(swarm: Swarm) -> No
     assert list(swarm.store.revisions_of_service(created.id)) == list(range(7, 27))
 
 
-def test_an_update_that_goes_back_keeps_what_it_goes_back_to(swarm: Swarm) -> None:
+def test_revision_that_an_update_reverts_to_is_kept(swarm: Swarm) -> None:
     created = swarm.create(web(image="one"))
     for number in range(KEPT_REVISIONS - 1):
         swarm.update(web(image=f"other{number}"))
@@ -188,7 +188,7 @@ def test_an_update_that_goes_back_keeps_what_it_goes_back_to(swarm: Swarm) -> No
     assert 1 in swarm.store.revisions_of_service(created.id)
 
 
-def test_the_same_again_is_a_version_but_no_revision(swarm: Swarm) -> None:
+def test_identical_update_bumps_version_but_not_revision(swarm: Swarm) -> None:
     created = swarm.create(web())
     again = swarm.update(web())
     assert again.revision == 1
@@ -324,7 +324,7 @@ def test_a_port_of_another_service_is_refused_with_its_name(swarm: Swarm) -> Non
     assert f"port '8080' is already in use by service 'web' ({created.id})" in clash.message
 
 
-def test_an_ingress_port_is_nobody_elses_in_host_mode_either(swarm: Swarm) -> None:
+def test_ingress_port_conflicts_with_host_mode_port(swarm: Swarm) -> None:
     spec = web()
     spec.endpoint.ports.add(target_port=80, published_port=8080, publish_mode=api.PUBLISH_MODE_HOST)
     created = swarm.create(spec)
@@ -342,7 +342,7 @@ def test_an_ingress_port_is_nobody_elses_in_host_mode_either(swarm: Swarm) -> No
     assert swarm.update(spec).ports[0].published_port == 8080
 
 
-def test_of_two_at_once_one_gets_the_port(swarm: Swarm) -> None:
+def test_only_one_of_two_concurrent_requests_gets_the_port(swarm: Swarm) -> None:
     on_hosts, everywhere = web("hosts"), web("everywhere")
     on_hosts.endpoint.ports.add(
         target_port=80, published_port=8080, publish_mode=api.PUBLISH_MODE_HOST
@@ -355,7 +355,7 @@ def test_of_two_at_once_one_gets_the_port(swarm: Swarm) -> None:
     assert "in use by service 'hosts'" in result.message
 
 
-def test_what_an_update_can_not_change(swarm: Swarm) -> None:
+def test_update_of_immutable_fields_is_rejected(swarm: Swarm) -> None:
     created = swarm.create(web())
     args = (created.id, created.meta.version)
     renamed = refused(service.update, swarm.store, *args, web("new"), 0, "x")
@@ -401,7 +401,7 @@ def test_remove(swarm: Swarm) -> None:
     assert refused(service.remove, swarm.store, created.id, "x").code is ErrorCode.NOT_FOUND
 
 
-def test_two_services_created_at_once_rarely_pick_one_port(swarm: Swarm) -> None:
+def test_concurrent_services_rarely_pick_the_same_port(swarm: Swarm) -> None:
     picked: set[int] = set()
     for n in range(20):
         spec = web(f"web{n}")
@@ -411,7 +411,7 @@ def test_two_services_created_at_once_rarely_pick_one_port(swarm: Swarm) -> None
     assert len(picked) >= 19
 
 
-def test_going_back_to_any_revision_that_is_kept(swarm: Swarm) -> None:
+def test_any_kept_revision_can_be_restored(swarm: Swarm) -> None:
     created = swarm.create(web(image="one"))
     for image in ("two", "three"):
         swarm.update(web(image=image))
@@ -430,7 +430,7 @@ def test_going_back_to_any_revision_that_is_kept(swarm: Swarm) -> None:
         service.rollback(swarm.store, back.id, back.meta.version, 6, "uid 2", to=9)
 
 
-def test_a_revision_whose_config_is_gone_does_not_come_back(swarm: Swarm) -> None:
+def test_revision_with_a_removed_config_cannot_be_restored(swarm: Swarm) -> None:
     of_the_day = api.ConfigSpec(annotations=api.Annotations(name="motd"), data=b"hello")
     swarm.commit(secrets_configs.create(swarm.store, of_the_day, swarm.ids, "x"))
     spec = web(image="one")
@@ -447,7 +447,7 @@ def test_a_revision_whose_config_is_gone_does_not_come_back(swarm: Swarm) -> Non
     assert refused.value.code is ErrorCode.FAILED_PRECONDITION
 
 
-def test_check_index_refuses_what_was_changed_after_it(swarm: Swarm) -> None:
+def test_check_index_rejects_a_service_changed_since(swarm: Swarm) -> None:
     swarm.create(web(image="one"))
     seen = swarm.store.store_version
     found = swarm.named("web")
@@ -479,7 +479,7 @@ def test_port_address_is_refused_during_an_upgrade(swarm: Swarm) -> None:
     assert "upgrade is finished" in refused(service.create, draft, spec, swarm.ids, 0, "x").message
 
 
-def test_what_older_nodes_ignore_waits_for_the_upgrade(swarm: Swarm) -> None:
+def test_fields_old_nodes_ignore_wait_for_the_upgrade(swarm: Swarm) -> None:
     draft = Draft(swarm.store)
     draft.create(api.Cluster(id="cluster", feature_level=1))
     confined, unstarted = web(), web()

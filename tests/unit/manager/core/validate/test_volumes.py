@@ -55,7 +55,7 @@ def spec(source: str) -> api.ServiceSpec:
     return made
 
 
-def test_a_placeholder_in_a_name_may_be_anything() -> None:
+def test_placeholder_in_a_name_matches_any_text() -> None:
     named = volumes.VolumeNames([spec("db.{{.Task.Slot}}-{{ .Node.Hostname }}"), spec("{{x}}log")])
     assert [name for name in ("db.1-a", "db.-", "dbx1-a", "log", "weblog") if name in named] == [
         "db.1-a",
@@ -65,7 +65,7 @@ def test_a_placeholder_in_a_name_may_be_anything() -> None:
     ]
 
 
-def test_a_folder_or_a_volume_without_a_name_is_none() -> None:
+def test_bind_mounts_and_anonymous_volumes_have_no_name() -> None:
     bind = spec("data")
     bind.task.container.mounts[0].type = api.MOUNT_TYPE_BIND
     named = volumes.VolumeNames([bind, spec(""), None])
@@ -89,7 +89,7 @@ def test_tasks_of_removed_service_keep_their_volumes() -> None:
     assert cluster.users("data", "n1") == "t1"
 
 
-def test_a_volume_is_in_use_on_the_node_of_its_task_alone() -> None:
+def test_volume_is_in_use_only_on_the_node_of_its_task() -> None:
     cluster = Cluster("data")
     cluster.run("t1", "n1")
     assert cluster.users("data", "n1") == "t1"
@@ -97,7 +97,7 @@ def test_a_volume_is_in_use_on_the_node_of_its_task_alone() -> None:
     assert cluster.users("other", "n1") == ""
 
 
-def test_a_stopped_services_volume_is_in_use_wherever_it_is() -> None:
+def test_volume_of_stopped_service_is_in_use_on_all_nodes() -> None:
     cluster = Cluster("data")
     cluster.run("t1", "n1", state=api.TASK_STATE_SHUTDOWN, desired=api.TASK_STATE_SHUTDOWN)
     assert [cluster.users("data", node) for node in ("n1", "n2")] == ["service db"] * 2
@@ -106,7 +106,7 @@ def test_a_stopped_services_volume_is_in_use_wherever_it_is() -> None:
 @pytest.mark.parametrize(
     ("node_id", "state"), [("", api.TASK_STATE_PENDING), ("n1", api.TASK_STATE_FAILED)]
 )
-def test_a_task_that_is_about_to_come_has_its_volume(node_id: str, state: api.TaskState) -> None:
+def test_pending_task_keeps_its_volume_in_use(node_id: str, state: api.TaskState) -> None:
     """A volume is in use by an unscheduled task, and by a failed task that awaits its restart."""
     cluster = Cluster("data")
     cluster.run("t1", node_id, state=state)
