@@ -102,9 +102,9 @@ SHOWN: dict[str, tuple[str, ...]] = {
     ),
     "agent: keeps its tasks over a restart": (
         "test_a_restarted_agent_finds_its_tasks_again",
-        "test_tasks_are_taken_up_again_without_any_manager",
+        "test_tasks_are_adopted_without_a_manager",
     ),
-    "agent: reconnects": ("test_attempts_wait_longer_and_longer_up_to_a_second",),
+    "agent: reconnects": ("test_reconnect_backoff_grows_up_to_one_second",),
     # Tasks
     "tasks: states only grow": ("test_a_status_never_goes_back",),
     "tasks: removed once the agent confirms": (
@@ -181,7 +181,7 @@ SHOWN: dict[str, tuple[str, ...]] = {
         "test_named_generic_resources_are_assigned_and_released",
         "test_what_a_node_has",
         "test_a_service_reserves_a_count",
-        "test_a_task_is_told_its_generic_resources",
+        "test_task_receives_its_generic_resources",
     ),
     "services: health": (
         "test_a_task_with_a_health_check_runs_once_it_is_healthy",
@@ -249,7 +249,7 @@ SHOWN: dict[str, tuple[str, ...]] = {
         "test_exhausted_port_range_is_an_error",
     ),
     "ports: a clash is refused": ("test_a_port_of_another_service_is_refused_with_its_name",),
-    "ports: ingress on every node": ("test_connections_reach_tasks_here_and_elsewhere_in_turn",),
+    "ports: ingress on every node": ("test_connections_rotate_over_local_and_remote_tasks",),
     "secrets": (
         "test_sizes",
         "test_names_that_are_refused",

@@ -15,7 +15,7 @@ from swarm.worker.core.events import Row
 from swarm.worker.database import Database, DatabaseError
 
 
-def test_what_was_saved_is_there_again(tmp_path):
+def test_saved_rows_are_loaded(tmp_path):
     path = tmp_path / "worker" / "agent.db"
     database = Database(path)
     assert database.load() == []
@@ -28,7 +28,7 @@ def test_what_was_saved_is_there_again(tmp_path):
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
-def test_it_is_durable_without_being_closed(tmp_path):
+def test_saved_rows_are_durable_without_close(tmp_path):
     database = Database(tmp_path / "agent.db")
     database.save([Row("task", "a", b"1")], [])
     other = Database(tmp_path / "agent.db")
@@ -48,7 +48,7 @@ def test_a_save_that_fails_leaves_nothing_behind(tmp_path):
     database.close()
 
 
-def test_a_damaged_file_is_named_with_a_way_out(tmp_path):
+def test_damaged_file_error_has_a_recovery_hint(tmp_path):
     path = tmp_path / "agent.db"
     path.write_bytes(b"this is no database at all, but long enough to be looked at" * 100)
     with pytest.raises(DatabaseError, match="Move the file away") as raised:
@@ -86,7 +86,7 @@ def fill(path: Path) -> None:
             pass
 
 
-def test_a_full_disk_is_called_so_and_is_no_damage(tiny_disk: Path) -> None:
+def test_full_disk_is_not_reported_as_damage(tiny_disk: Path) -> None:
     path = tiny_disk / "agent.db"
     database = Database(path)
     database.save([Row("task", "a", b"1")], [])
@@ -109,7 +109,7 @@ def test_a_full_disk_is_called_so_and_is_no_damage(tiny_disk: Path) -> None:
     again.close()
 
 
-def test_a_folder_that_is_none_is_named(tmp_path: Path) -> None:
+def test_file_in_place_of_the_folder_is_reported(tmp_path: Path) -> None:
     (tmp_path / "worker").write_text("")
     with pytest.raises(DatabaseError, match="Check its folder"):
         Database(tmp_path / "worker" / "agent.db")

@@ -88,14 +88,14 @@ async def run(runtime: Runtime, manager: Manager) -> None:
         await execute(runtime, REQUEST, cast("Call", manager), str)
 
 
-async def test_nothing_runs_for_who_never_heard_that_they_are_attached() -> None:
+async def test_exec_does_not_run_before_attach_is_confirmed() -> None:
     runtime, manager = Runtime(), Manager()
     await run(runtime, manager)
     assert [output.attached.attach_id for output in manager.shown] == ["a1"]
     assert not runtime.ran
 
 
-async def test_its_terminal_has_a_size_from_the_beginning() -> None:
+async def test_exec_terminal_has_a_size_from_the_start() -> None:
     runtime, manager = Runtime(), Manager(SIZE)
     await run(runtime, manager)
     assert [(options.env, options.size) for options in runtime.ran] == [(("TERM=xterm",), (33, 99))]
@@ -105,7 +105,7 @@ async def test_its_terminal_has_a_size_from_the_beginning() -> None:
     assert runtime.listing.closed
 
 
-async def test_what_can_not_be_run_has_a_shells_exit_code() -> None:
+async def test_unrunnable_command_has_a_shell_exit_code() -> None:
     runtime, manager = Runtime(RuntimeFailed("not found", 127)), Manager(SIZE)
     await run(runtime, manager)
     assert (manager.shown[-1].exit.exit_code, manager.shown[-1].exit.message) == (127, "not found")

@@ -61,7 +61,7 @@ def an_agent(
     return Agent(cast("AgentCore", core), surroundings, report)
 
 
-async def test_what_is_given_up_before_it_began_has_an_end_too(tmp_path: Path) -> None:
+async def test_prepare_cancelled_before_start_reports_failure(tmp_path: Path) -> None:
     core = Core(effects.Prepare(make_run("t1", "t1", "any")), effects.CancelPrepare("t1"))
     agent = an_agent(core, tmp_path, FakeRuntime())
     agent.deliver(events.Wake())
@@ -70,7 +70,7 @@ async def test_what_is_given_up_before_it_began_has_an_end_too(tmp_path: Path) -
     await agent.close()
 
 
-async def test_what_comes_after_a_defect_is_done_all_the_same(
+async def test_effects_after_a_failing_effect_still_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If a save were skipped, the agent would wait for it forever and start no tasks."""
@@ -87,7 +87,7 @@ async def test_what_comes_after_a_defect_is_done_all_the_same(
     await agent.close()
 
 
-async def test_it_says_how_long_a_task_may_take_to_end(tmp_path: Path) -> None:
+async def test_agent_reports_grace_period_of_a_stopping_task(tmp_path: Path) -> None:
     """A node that leaves the cluster needs the grace period to know how long to wait."""
     reports: list[NodeNotice] = []
     core = Core(effects.Stop("t1", 600.0))

@@ -43,7 +43,7 @@ async def test_many_lines_go_in_few_batches(runtime):
     assert {batch.subscription_id for batch in batches} == {"sub"}
 
 
-async def test_one_stream_alone(runtime):
+async def test_only_the_requested_stream_is_sent(runtime):
     runtime.tasks["t1"].output += [LogLine("stdout", 1, b"a\n"), LogLine("stderr", 2, b"b")]
     [batch] = await read(runtime, stderr=True)
     assert [(line.data, line.stream) for line in batch.lines] == [(b"b", api.LOG_STREAM_STDERR)]
@@ -93,14 +93,14 @@ async def test_unfinished_line_is_shown_while_its_task_runs(runtime, monkeypatch
     assert sent == [b"a", "ü".encode()]
 
 
-async def test_nothing_to_say(runtime):
+async def test_empty_log_sends_no_batches(runtime):
     assert await read(runtime) == []
 
 
 @pytest.mark.parametrize(
     ("size", "most"), [(1, LINES_WAITING + BATCH_LINES), (2**20, BYTES_WAITING >> 20)]
 )
-async def test_no_more_is_read_than_is_taken(runtime, size, most):
+async def test_reading_pauses_while_the_receiver_is_blocked(runtime, size, most):
     produced = 0
 
     async def endless(*_, **__):

@@ -35,7 +35,7 @@ def _waiting_for_messages() -> list[asyncio.Task[Any]]:
 
 
 @pytest.mark.parametrize("somebody_listens", [True, False])
-async def test_nothing_is_left_of_a_stream_that_its_manager_ended(
+async def test_stream_ended_by_the_manager_leaves_nothing(
     tmp_path: Path, somebody_listens: bool
 ) -> None:
     address = f"unix:{tmp_path}/manager"

@@ -8,7 +8,7 @@ from swarm.worker.uninterrupted import uninterrupted
 
 
 @pytest.mark.parametrize("times", [1, 2, 3])
-async def test_who_is_cancelled_waits_for_the_end(times: int) -> None:
+async def test_cancelled_caller_waits_for_the_work_to_finish(times: int) -> None:
     """A call is cancelled twice if its client leaves and the server then stops."""
     may_end = asyncio.Event()
     waiting = asyncio.create_task(uninterrupted(may_end.wait()))

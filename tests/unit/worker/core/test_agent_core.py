@@ -25,7 +25,7 @@ def test_nothing_is_prepared_or_started_before_it_is_durable(world):
     assert world.status("t1").state == api.TASK_STATE_RUNNING
 
 
-def test_a_database_that_cannot_be_written_holds_up_starts_only(world):
+def test_unwritable_database_blocks_only_starts(world):
     world.assign("t1")
     world.pass_time(1)
     world.held = {effects.Save}
@@ -55,7 +55,7 @@ def test_a_restarted_agent_finds_its_tasks_again(world):
     assert world.status("t1").err == "task: non-zero exit (7)"
 
 
-def test_how_a_task_ended_meanwhile_is_not_lost(world):
+def test_exit_while_agent_was_down_is_reported(world):
     world.assign("t1")
     world.assign("t2")
     world.pass_time(1)
@@ -69,7 +69,7 @@ def test_how_a_task_ended_meanwhile_is_not_lost(world):
     assert world.status("t2").container.exit_code == 3
 
 
-def test_tasks_are_taken_up_again_without_any_manager(world):
+def test_tasks_are_adopted_without_a_manager(world):
     world.assign("t1")
     world.pass_time(1)
     world.manager_up = False
@@ -103,7 +103,7 @@ def test_a_start_that_may_have_happened_is_not_repeated(world):
         assert world.status(task_id).state == api.TASK_STATE_RUNNING
 
 
-def test_strays_go_once_a_manager_has_spoken(world):
+def test_orphaned_containers_are_removed_after_assignments(world):
     world.assign("t1")
     world.pass_time(1)
     world.crash()
@@ -119,7 +119,7 @@ def test_strays_go_once_a_manager_has_spoken(world):
     assert not world.core.tasks
 
 
-def test_a_lost_database_is_made_up_for_by_the_manager(world):
+def test_lost_database_is_rebuilt_from_assignments(world):
     world.assign("t1")
     world.pass_time(1)
     world.crash()
@@ -147,7 +147,7 @@ def test_a_runtime_that_does_not_answer_at_start_is_asked_again(new_world):
     assert world.status("t1").state == api.TASK_STATE_RUNNING
 
 
-def test_few_are_prepared_and_started_at_a_time(world):
+def test_concurrent_prepares_and_starts_are_limited(world):
     world.held = {effects.Prepare, effects.Start}
     for n in range(10):
         world.assign(f"t{n}")
@@ -242,7 +242,7 @@ def test_the_ingress_table_survives_a_restart_without_managers(world, reached_by
     assert world.of(effects.UpdateIngress) == [effects.UpdateIngress(True, [service])]
 
 
-def test_a_service_that_publishes_nothing_any_more_is_forgotten(world):
+def test_service_without_published_ports_is_forgotten(world):
     world.manager.ingress = [
         api.IngressService(service_id="s1", ports=[api.PortConfig(target_port=80)])
     ]
@@ -255,7 +255,7 @@ def test_a_service_that_publishes_nothing_any_more_is_forgotten(world):
     assert ("ingress", "s1") not in world.rows
 
 
-def test_stop_all_leaves_nothing_and_says_goodbye(world):
+def test_stop_all_leaves_nothing_and_deregisters(world):
     world.assign("t1")
     world.assign("t2")
     world.pass_time(1)
@@ -282,7 +282,7 @@ def log_ends(world):
     return [m.logs for m in world.manager.heard if m.HasField("logs")]
 
 
-def test_logs_are_read_and_the_end_is_told(world):
+def test_end_of_logs_is_reported(world):
     world.assign("t1")
     world.pass_time(1)
     subscribe(world, "t1")
@@ -293,7 +293,7 @@ def test_logs_are_read_and_the_end_is_told(world):
     assert [(end.done, end.error) for end in log_ends(world)] == [(True, "")]
 
 
-def test_logs_of_a_task_to_come_are_followed_from_its_start(world):
+def test_logs_of_a_future_task_are_followed_from_its_start(world):
     world.held = {effects.Prepare}
     world.assign("t1")
     world.pass_time(1)
@@ -304,7 +304,7 @@ def test_logs_of_a_task_to_come_are_followed_from_its_start(world):
     assert len(world.of(effects.ReadLogs)) == 1
 
 
-def test_who_asks_for_logs_just_after_a_restart_has_them(world):
+def test_logs_are_available_right_after_a_restart(world):
     world.assign("t1")
     world.pass_time(1)
     world.held = {effects.ListRuntime}
@@ -341,7 +341,7 @@ def test_log_subscriptions_end_with_their_session(world):
     assert world.of(effects.StopLogs) == [effects.StopLogs("sub")]
 
 
-def test_taking_over_a_container_is_worth_more_than_one_attempt(world):
+def test_failed_container_adoption_is_retried(world):
     world.assign("t1")
     world.pass_time(1)
     world.start_fails["t1"] = ("the engine does not answer", False)
@@ -354,7 +354,7 @@ def test_taking_over_a_container_is_worth_more_than_one_attempt(world):
     assert world.status("t1").state == api.TASK_STATE_RUNNING
 
 
-def test_a_container_that_cannot_be_taken_over_at_all_is_stopped(world):
+def test_container_that_cannot_be_adopted_is_stopped(world):
     world.assign("t1")
     world.pass_time(1)
     world.start_fails["t1"] = ("the engine does not answer", False)
@@ -369,14 +369,14 @@ def ask_for(world, task_id, attach_id="a1"):
     world.settle()
 
 
-def test_who_asks_for_a_running_task_is_attached_at_once(world):
+def test_attach_to_a_running_task_is_immediate(world):
     world.assign("t1")
     world.pass_time(1)
     ask_for(world, "t1")
     assert [(a.request.id, a.request.task_id) for a in world.of(effects.Attach)] == [("a1", "t1")]
 
 
-def test_who_asks_early_is_attached_at_the_start_and_once(world):
+def test_early_attach_happens_once_at_task_start(world):
     ask_for(world, "t1")
     world.held = {effects.Start}
     world.assign("t1")
@@ -387,7 +387,7 @@ def test_who_asks_early_is_attached_at_the_start_and_once(world):
     assert len(world.of(effects.Attach)) == 1
 
 
-def test_who_waits_no_more_is_not_attached(world):
+def test_cancelled_attach_request_is_dropped(world):
     ask_for(world, "t1", "a1")
     ask_for(world, "t1", "a2")
     world.receive(detach="a1")
@@ -396,7 +396,7 @@ def test_who_waits_no_more_is_not_attached(world):
     assert [a.request.id for a in world.of(effects.Attach)] == ["a2"]
 
 
-def test_who_is_attached_and_leaves_is_let_go(world):
+def test_detach_request_detaches_the_client(world):
     world.assign("t1")
     world.pass_time(1)
     ask_for(world, "t1")
@@ -404,7 +404,7 @@ def test_who_is_attached_and_leaves_is_let_go(world):
     assert world.of(effects.Detach) == [effects.Detach("a1")]
 
 
-def test_a_task_that_has_ended_shows_what_it_wrote(world):
+def test_finished_task_can_be_attached_for_its_output(world):
     world.assign("t1")
     world.pass_time(1)
     world.exit("t1", 3)

@@ -161,11 +161,11 @@ def check_end(world, chance):
 
 @settings(max_examples=60, deadline=None)
 @given(random=st.randoms(use_true_random=False), steps=st.integers(10, 200))
-def test_a_willing_world_ends_as_wanted(new_world, random, steps):
+def test_random_run_without_failures_converges(new_world, random, steps):
     run(new_world, random, steps, failures=False)
 
 
 @settings(max_examples=60, deadline=None)
 @given(random=st.randoms(use_true_random=False), steps=st.integers(10, 200))
-def test_a_failing_world_ends_in_order(new_world, random, steps):
+def test_random_run_with_failures_ends_consistent(new_world, random, steps):
     run(new_world, random, steps, failures=True)

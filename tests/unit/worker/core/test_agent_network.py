@@ -270,7 +270,7 @@ def test_empty_router_is_filled_without_a_manager(node: World) -> None:
     assert node.kernel == before
 
 
-def test_stray_facts_go_once_a_manager_answers(node: World) -> None:
+def test_orphaned_facts_are_removed_once_a_manager_answers(node: World) -> None:
     node.kernel.add(Element("leaving", ("10.0.1.99",)))
     restart_agent(node, manager_up=False)
     assert list_elements(node, "leaving")

@@ -12,7 +12,7 @@ def kinds(world):
     return [message.WhichOneof("kind") for message in world.manager.heard]
 
 
-def test_the_hello_says_what_was_taken_last(world):
+def test_hello_carries_the_last_applied_version(world):
     assert kinds(world) == ["hello"]
     world.assign("t1")
     world.pass_time(1)
@@ -24,7 +24,7 @@ def test_the_hello_says_what_was_taken_last(world):
     assert hellos[0].description.hostname == "host1"
 
 
-def test_the_heart_beats_with_the_period_the_manager_gave(world):
+def test_heartbeat_uses_the_period_from_the_manager(world):
     world.pass_time(10)
     assert 9 <= kinds(world).count("heartbeat") <= 12
     world.send_info(heartbeat_period_ns=5_000_000_000)
@@ -42,7 +42,7 @@ def test_shorter_period_brings_the_next_heartbeat_forward(world):
     assert kinds(world).count("heartbeat") == before + 1
 
 
-def test_attempts_wait_longer_and_longer_up_to_a_second(new_world):
+def test_reconnect_backoff_grows_up_to_one_second(new_world):
     world = new_world(3)
     world.manager_up = False
     world.managers = ("m1:1", "m2:1", "m3:1")
@@ -63,7 +63,7 @@ def test_attempts_wait_longer_and_longer_up_to_a_second(new_world):
     assert {*addresses[:3]} == {*addresses[3:6]} == {"m1:1", "m2:1", "m3:1"}
 
 
-def test_a_manager_that_does_not_answer_is_left(world):
+def test_agent_leaves_a_manager_that_never_answers(world):
     world.held = {effects.Send}
     world.give(events.SessionClosed(world.manager.session, "reset"))
     world.pass_time(1)
@@ -72,7 +72,7 @@ def test_a_manager_that_does_not_answer_is_left(world):
     assert effects.Disconnect(session) in world.done
 
 
-def test_a_manager_that_falls_silent_is_left(world):
+def test_agent_leaves_a_manager_that_falls_silent(world):
     world.pass_time(3)
     world.held = {effects.Send}
     session = world.manager.session
@@ -99,7 +99,7 @@ def test_the_manager_that_was_lost_is_tried_last(new_world):
         assert {*after[:2]} == {"m1:1", "m2:1", "m3:1"} - {lost}
 
 
-def test_an_agent_that_was_late_itself_blames_nobody(world):
+def test_stalled_agent_does_not_drop_its_manager(world):
     world.pass_time(3)
     world.held = {effects.Send}
     session = world.manager.session
@@ -136,14 +136,14 @@ def test_status_is_resent_to_manager_that_lost_it(world):
     assert [u.task_id for m in world.manager.heard for u in m.statuses.updates] == ["t1"]
 
 
-def test_statuses_travel_in_batches(world):
+def test_statuses_are_sent_in_batches(world):
     for n in range(200):
         world.assign(f"t{n}")
     world.pass_time(2)
     assert kinds(world).count("statuses") < 60
 
 
-def test_a_role_that_is_not_the_certificates_is_told_once(world):
+def test_role_change_is_reported_once(world):
     for _ in range(3):
         world.send_info(node=api.Node(role=api.NODE_ROLE_MANAGER))
     assert world.of(effects.RoleChanged) == [effects.RoleChanged(api.NODE_ROLE_MANAGER)]
@@ -155,7 +155,7 @@ def test_a_role_that_is_not_the_certificates_is_told_once(world):
     assert world.of(effects.RoleChanged)[-1] == effects.RoleChanged(api.NODE_ROLE_WORKER)
 
 
-def test_a_renewed_certificate_means_a_new_session_at_once(world):
+def test_renewed_certificate_reconnects_immediately(world):
     session = world.manager.session
     world.give(events.CertificateRenewed(api.NODE_ROLE_WORKER, b"root"))
     assert effects.Disconnect(session) in world.done
@@ -163,7 +163,7 @@ def test_a_renewed_certificate_means_a_new_session_at_once(world):
     assert world.manager.session == session + 1
 
 
-def test_another_root_certificate_is_told(world):
+def test_new_root_certificate_is_reported_once(world):
     world.send_info(root_certificate_pem=b"new root")
     world.send_info(root_certificate_pem=b"new root")
     assert world.of(effects.RootChanged) == [effects.RootChanged(b"new root")]
@@ -179,7 +179,7 @@ def test_managers_are_remembered(world):
     assert world.of(effects.Connect)[-1].address in ("m5:1", "m6:1")
 
 
-def test_managers_that_are_given_are_tried_at_once(new_world):
+def test_given_managers_are_tried_immediately(new_world):
     world = new_world(1)
     world.managers = ()
     world.start()
@@ -189,7 +189,7 @@ def test_managers_that_are_given_are_tried_at_once(new_world):
     assert [c.address for c in world.of(effects.Connect)] == ["m9:1"]
 
 
-def test_a_new_description_is_told(world):
+def test_new_description_is_sent_once(world):
     world.give(events.Described(api.NodeDescription(hostname="other")))
     world.give(events.Described(api.NodeDescription(hostname="other")))
     world.settle()
@@ -210,7 +210,7 @@ def test_description_changed_while_connecting_is_sent(new_world):
     assert [description.hostname for description in descriptions] == ["other"]
 
 
-def test_goodbye_is_the_last_word(world):
+def test_nothing_is_sent_after_deregistering(world):
     world.give(events.Deregister(), events.ManagersGiven(("m1:2378",)))
     world.pass_time(10)
     assert kinds(world)[-1] == "goodbye"

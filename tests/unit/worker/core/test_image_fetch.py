@@ -121,7 +121,7 @@ def test_first_node_serves_about_one_copy_to_six_nodes() -> None:
         assert swarm.sent["first"] < 1.2 * len(ALL)
 
 
-def test_sixteen_nodes_are_not_sixteen_copies_from_the_first() -> None:
+def test_sixteen_nodes_do_not_all_fetch_from_the_first() -> None:
     swarm = Swarm(1, takers=16)
     swarm.run()
     assert len(swarm.ended) == 16
@@ -142,7 +142,7 @@ def test_fetch_survives_a_dead_peer_and_a_corrupt_peer() -> None:
         assert swarm.sent["first"] < 2 * len(ALL)
 
 
-def test_what_an_earlier_attempt_left_is_not_asked_for_again() -> None:
+def test_pieces_from_an_earlier_attempt_are_reused() -> None:
     swarm = Swarm(3, takers=1)
     swarm.fetches["n0"] = Fetch("n0", [BLOB, SMALL], random.Random(1))
     left = {BLOB.digest: range(90)}
@@ -152,7 +152,7 @@ def test_what_an_earlier_attempt_left_is_not_asked_for_again() -> None:
     assert swarm.sent["first"] == len(ALL) - 90
 
 
-def test_without_anybody_it_gives_up_and_says_why() -> None:
+def test_fetch_gives_up_with_a_reason_if_no_peer_answers() -> None:
     swarm = Swarm(4, takers=1)
     swarm.dead.add("first")
     swarm.run()
@@ -171,7 +171,7 @@ def test_fetch_gives_up_early_if_no_peer_has_the_image() -> None:
         assert 9 < swarm.ended_at[name] < 12
 
 
-def test_what_somebody_has_a_moment_later_is_not_missing() -> None:
+def test_fetch_waits_for_a_peer_that_gets_the_image_late() -> None:
     swarm = Swarm(4, takers=2)
     swarm.have["first"].clear()
     swarm.run(until=8)
@@ -192,7 +192,7 @@ def test_silent_managers_do_not_make_an_image_missing() -> None:
     assert fetch.handle(core.Tick(), 60.0) == [core.GiveUp("no manager answers")]
 
 
-def test_the_only_one_that_has_it_comes_back() -> None:
+def test_fetch_resumes_when_the_only_source_returns() -> None:
     swarm = Swarm(5, takers=1)
     swarm.run(until=0.2)
     swarm.kill("first")
@@ -204,7 +204,7 @@ def test_the_only_one_that_has_it_comes_back() -> None:
     assert swarm.sent["first"] <= len(ALL) + 2
 
 
-def test_managers_are_asked_less_and_less_while_it_goes_on() -> None:
+def test_manager_queries_back_off_during_a_long_fetch() -> None:
     large = WantedBlob("sha256:large", 10_000 * PIECE_BYTES)
     fetch = Fetch("n0", [large], random.Random(1), core.FetchTimes(asked_max=1))
     asked: list[float] = []

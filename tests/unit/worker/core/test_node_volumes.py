@@ -51,7 +51,7 @@ def test_restarted_agent_reports_all_volumes_in_hello(world):
     assert [v.name for v in world.manager.heard[0].hello.description.volumes] == ["by-hand"]
 
 
-def test_volumes_that_come_and_go_by_hand_are_noticed(world):
+def test_manually_added_and_removed_volumes_are_noticed(world):
     world.volumes["by-hand"] = BY_HAND
     world.pass_time(SCAN_S + 1)
     assert reported(world) == ["by-hand"]
@@ -60,7 +60,7 @@ def test_volumes_that_come_and_go_by_hand_are_noticed(world):
     assert reported(world) == []
 
 
-def test_a_volume_that_a_user_removed_is_gone_at_once(world):
+def test_volume_removed_by_a_user_is_gone_immediately(world):
     world.volumes["by-hand"] = BY_HAND
     world.pass_time(SCAN_S + 1)
     del world.volumes["by-hand"]
@@ -79,7 +79,7 @@ def test_volume_created_during_a_scan_is_kept(world):
     assert reported(world) == ["t1"]
 
 
-def test_a_disk_that_could_not_be_read_is_looked_at_again(world):
+def test_failed_volume_scan_is_retried(world):
     world.held = {effects.ListVolumes}
     world.pass_time(SCAN_S + 1)
     world.pending.clear()
@@ -91,7 +91,7 @@ def test_a_disk_that_could_not_be_read_is_looked_at_again(world):
     assert reported(world) == ["by-hand"]
 
 
-def test_slow_looks_are_rare(world):
+def test_slow_volume_scans_run_less_often(world):
     world.held = {effects.ListVolumes}
     world.pass_time(SCAN_S + 1)
     world.now += 1

@@ -142,7 +142,7 @@ def test_targets_modes_and_owners() -> None:
     assert DATA.decode() not in repr(files)
 
 
-def test_a_task_is_given_its_secret_and_the_database_is_not(world) -> None:
+def test_secret_reaches_the_task_but_not_the_database(world) -> None:
     world.receive(dependencies=api.Dependencies(secrets=[a_secret()]))
     world.assign("t1", needs("k"))
     world.pass_time(1)
@@ -206,7 +206,7 @@ def test_a_task_that_runs_is_adopted_without_its_secret(world) -> None:
     assert not world.of(effects.Prepare)
 
 
-def test_what_is_withdrawn_is_forgotten(world) -> None:
+def test_withdrawn_secrets_are_forgotten(world) -> None:
     world.receive(dependencies=api.Dependencies(secrets=[a_secret("k"), a_secret("j")]))
     world.assign("t1", needs("k", "j"))
     world.pass_time(1)

@@ -24,7 +24,7 @@ def a_task(**fields) -> api.Task:
     )
 
 
-def test_a_task_is_told_its_generic_resources():
+def test_task_receives_its_generic_resources():
     task = a_task(
         assigned_generic=[
             api.GenericResource(kind="gpu", names=["x", "y"]),
@@ -151,7 +151,7 @@ def test_unknown_placeholders_are_refused_by_name(text):
     assert 'To write a literal {{, use {{"{{"}}.' in str(refused.value)
 
 
-def test_the_demo_image_is_told_where_it_runs():
+def test_demo_image_gets_service_slot_node_and_task():
     spec = api.ServiceSpec()
     spec.task.container.image = "swarm/demo:latest"
     assert tuple(task_run(a_task(), spec, NODE).container.env) == (
@@ -225,7 +225,7 @@ def test_anonymous_volumes_belong_to_a_slot_except_in_jobs(mode: str, slot: int 
         ),
     ],
 )
-def test_template_that_makes_a_value_which_is_not_allowed(container, error):
+def test_template_with_an_invalid_result_is_rejected(container, error):
     spec = api.ServiceSpec(task=api.TaskSpec(container=container))
     spec.annotations.labels.update({"long": "x" * 61, "text": "a b\nc", "huge": "x" * 131070})
     with pytest.raises(RuntimeRefused) as refused:

@@ -14,7 +14,7 @@ def published(**fields):
     return api.ServiceSpec(endpoint=api.EndpointSpec(ports=[port]))
 
 
-def test_a_task_runs_and_tells_so(world):
+def test_started_task_reports_running(world):
     world.assign("t1")
     world.pass_time(1)
     status = world.status("t1")
@@ -25,7 +25,7 @@ def test_a_task_runs_and_tells_so(world):
     assert world.containers["t1"].starts == 1
 
 
-def test_a_task_that_is_to_be_ready_waits_for_its_start(world):
+def test_task_with_desired_state_ready_is_not_started(world):
     world.assign("t1", desired=api.TASK_STATE_READY)
     world.pass_time(5)
     assert world.status("t1").state == api.TASK_STATE_READY
@@ -56,7 +56,7 @@ def test_a_task_that_is_to_be_ready_waits_for_its_start(world):
         ),
     ],
 )
-def test_the_end_of_a_task_is_told_in_docker_words(world, code, fields, state, message, err):
+def test_task_exit_is_reported_with_dockers_messages(world, code, fields, state, message, err):
     world.assign("t1")
     world.pass_time(1)
     world.exit("t1", code, **fields)
@@ -71,7 +71,7 @@ def test_the_end_of_a_task_is_told_in_docker_words(world, code, fields, state, m
     assert ("task", "t1") not in world.rows
 
 
-def test_what_can_never_run_is_rejected(world):
+def test_task_that_can_never_run_is_rejected(world):
     world.prepare_fails["t1"] = ("No such image: nothing:latest", True)
     world.assign("t1")
     world.pass_time(1)
@@ -90,7 +90,7 @@ def test_task_with_forbidden_host_access_is_rejected(world):
     assert not world.of(effects.Prepare)
 
 
-def test_a_placeholder_that_means_nothing_is_rejected(world):
+def test_unknown_placeholder_is_rejected(world):
     spec = api.ServiceSpec()
     spec.task.container.env.append("A={{.Node.Colour}}")
     world.assign("t1", spec)
@@ -142,7 +142,7 @@ def test_a_stopped_task_is_shut_down_whatever_its_exit_code(world):
     assert "t1" in world.containers
 
 
-def test_a_task_that_was_never_started_shuts_down_at_once(world):
+def test_unstarted_task_shuts_down_immediately(world):
     world.held = {effects.Prepare}
     world.assign("t1")
     world.pass_time(1)
@@ -159,7 +159,7 @@ def test_a_task_that_was_never_started_shuts_down_at_once(world):
     assert "t1" not in world.containers
 
 
-def test_a_task_stopped_while_it_starts_is_stopped_after_it(world):
+def test_stop_during_start_waits_for_the_start(world):
     world.held = {effects.Start}
     world.assign("t1")
     world.pass_time(1)
@@ -172,7 +172,7 @@ def test_a_task_stopped_while_it_starts_is_stopped_after_it(world):
     assert world.containers["t1"].exit is not None
 
 
-def test_new_ports_after_a_restart_are_newer_than_the_old(world, monkeypatch):
+def test_new_ports_after_restart_have_a_later_timestamp(world, monkeypatch):
     """A delayed status with the old ports must not overwrite the new ones."""
     world.assign("t1", published())
     world.pass_time(1)
@@ -192,7 +192,7 @@ def test_new_ports_after_a_restart_are_newer_than_the_old(world, monkeypatch):
     assert after.timestamp_ns > before.timestamp_ns
 
 
-def test_it_leaves_the_rotation_before_it_is_stopped(world):
+def test_task_leaves_load_balancing_before_it_is_stopped(world):
     world.assign("t1", published())
     world.pass_time(1)
     assert world.status("t1").endpoints[0].port == 50000
@@ -213,7 +213,7 @@ def test_it_leaves_the_rotation_before_it_is_stopped(world):
     assert not world.status("t1").endpoints
 
 
-def test_running_is_told_with_the_ports_open(world):
+def test_running_is_reported_only_after_ports_are_open(world):
     world.held = {effects.OpenPorts}
     world.assign("t1", published())
     world.pass_time(1)
@@ -239,7 +239,7 @@ def test_a_host_port_that_is_taken_fails_the_task(world):
     assert world.containers["t1"].exit is not None
 
 
-def test_what_fails_in_stopping_and_removing_is_tried_again(world):
+def test_failed_stop_and_remove_are_retried(world):
     world.assign("t1")
     world.pass_time(1)
     world.held = {effects.Stop, effects.Remove}
@@ -258,7 +258,7 @@ def test_what_fails_in_stopping_and_removing_is_tried_again(world):
     assert "t1" not in world.core.tasks
 
 
-def test_a_failing_wait_is_taken_up_again(world):
+def test_failed_wait_is_retried(world):
     world.assign("t1")
     world.pass_time(1)
     world.waits.clear()

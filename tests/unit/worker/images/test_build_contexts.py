@@ -67,7 +67,7 @@ HOSTILE = {
 
 
 @pytest.mark.parametrize("what", HOSTILE)
-def test_a_context_that_leads_out_is_refused_and_nothing_changes(what, tmp_path, context, victim):
+def test_escaping_context_is_rejected_and_changes_nothing(what, tmp_path, context, victim):
     members = copy.deepcopy(HOSTILE[what])
     for info, _ in members:
         info.name = info.name.replace("{victim}", str(victim))
@@ -81,7 +81,7 @@ def test_a_context_that_leads_out_is_refused_and_nothing_changes(what, tmp_path,
     assert tmp_path.stat().st_mode == before
 
 
-def test_links_that_only_point_outside_are_taken_as_they_are(tmp_path, context):
+def test_links_that_point_outside_are_kept_unchanged(tmp_path, context):
     archive = context(
         member("bin", tarfile.SYMTYPE, "/usr/bin"),
         member("a", content=b"x"),
@@ -93,7 +93,7 @@ def test_links_that_only_point_outside_are_taken_as_they_are(tmp_path, context):
 
 
 @pytest.mark.parametrize("name", ["{victim}", "../victim", "link", "fifo", "none"])
-async def test_a_dockerfile_is_of_the_context(name, tmp_path, context, victim):
+async def test_dockerfile_must_be_a_file_inside_the_context(name, tmp_path, context, victim):
     from swarm import api
 
     archive = context(
@@ -128,5 +128,5 @@ COPIER = (
         ),
     ],
 )
-def test_why_a_step_failed_is_a_line_for_people(last: str, reason: str) -> None:
+def test_failed_step_gets_a_readable_one_line_reason(last: str, reason: str) -> None:
     assert _clean_error(last, Path("/n/context")) == reason

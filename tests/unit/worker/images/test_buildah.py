@@ -53,7 +53,7 @@ async def test_cancelled_build_kills_its_processes(
             os.kill(pid, signal.SIGKILL)
 
 
-async def test_what_a_build_lays_aside_goes_with_its_context(
+async def test_build_temp_files_are_stored_next_to_the_context(
     tmp_path: Path, context: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Buildah doesn't remove its temporary files if a cancelled build kills it."""
@@ -64,7 +64,7 @@ async def test_what_a_build_lays_aside_goes_with_its_context(
     await lines.aclose()
 
 
-async def test_a_build_has_the_nodes_proxies_however_they_are_written(
+async def test_build_gets_the_nodes_proxies_in_any_spelling(
     tmp_path: Path, context: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HTTPS_PROXY", "http://upper:1")
@@ -86,7 +86,7 @@ async def test_build_trusts_the_certificates_of_swarmd(
     await lines.aclose()
 
 
-async def test_a_build_may_write_a_line_without_an_end(
+async def test_build_output_can_have_an_unterminated_line(
     tmp_path: Path, context: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Progress bars and `base64 -w0` can print megabytes without a newline."""

@@ -122,7 +122,7 @@ def test_a_name_moves_to_the_newer_image(archive: Path, layout: Layout, tmp_path
     layout.read_image(found)
 
 
-def test_what_no_image_needs_is_removed(archive: Path, layout: Layout, tmp_path: Path):
+def test_unreferenced_blobs_are_removed(archive: Path, layout: Layout, tmp_path: Path):
     load(layout, archive)
     layout.write_index([])
     layout.remove_unreachable()
@@ -220,7 +220,7 @@ HOSTILE["a manifest as large as a layer"] = an_oci_archive(_NONE, padding="x" * 
 @pytest.mark.parametrize("kind", [tarfile.SYMTYPE, tarfile.LNKTYPE])
 @pytest.mark.parametrize("target", ["/etc/passwd", "../../../../etc/passwd"])
 @pytest.mark.parametrize("oci", [False, True])
-async def test_a_member_that_leads_out_of_an_archive_is_refused(
+async def test_member_that_escapes_the_archive_is_rejected(
     kind: bytes, target: str, oci: bool, tmp_path: Path
 ) -> None:
     files = an_oci_archive(_NONE) if oci else _docker(_NONE, Layers=["c"])
@@ -263,7 +263,7 @@ async def test_a_link_to_itself_in_an_archive_is_refused(tmp_path: Path) -> None
         await ImageStore(Layout(tmp_path / "layout")).load(tmp_path / "a.tar")
 
 
-async def test_a_change_that_is_broken_off_lets_nobody_between(tmp_path: Path) -> None:
+async def test_cancelled_change_holds_the_lock_until_it_ends(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     begun, gate, order = threading.Event(), threading.Event(), []
 

@@ -47,7 +47,7 @@ NO_MANIFEST = b"no JSON"
 NOBODYS = "sha256:" + "d" * 64
 
 
-def test_blobs_that_make_no_image_are_an_error_like_any_other(tmp_path: Path) -> None:
+def test_blobs_of_an_invalid_image_raise_a_normal_error(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     digest, size = layout.write_blob(io.BytesIO(NO_MANIFEST))
     assert digest == f"sha256:{hashlib.sha256(NO_MANIFEST).hexdigest()}"
@@ -184,7 +184,7 @@ async def test_no_task_waits_for_a_manager_that_is_gone(
             await images._find_image(api.FindImageRequest(reference="nginx"))
 
 
-async def test_a_node_without_room_does_not_fill_its_log_instead(
+async def test_fetch_retries_on_full_disk_do_not_flood_the_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     _, bundle = a_node_bundle(create_root("cluster", now=datetime.now(UTC)))
@@ -234,7 +234,7 @@ async def test_shared_layer_is_fetched_once_without_blocking(peers: Peers, tmp_p
         await peers.stop()
 
 
-async def test_who_has_a_certificate_but_no_ticket_gets_nothing(
+async def test_peer_with_certificate_but_no_ticket_is_rejected(
     peers: Peers, tmp_path: Path
 ) -> None:
     await peers.start()
@@ -272,7 +272,7 @@ async def test_watch_reports_pieces_that_arrive_mid_response(tmp_path: Path) -> 
     assert here.whole
 
 
-async def test_what_was_broken_off_goes_on_where_it_was(peers: Peers, tmp_path: Path) -> None:
+async def test_interrupted_fetch_resumes(peers: Peers, tmp_path: Path) -> None:
     await peers.start()
     try:
         image = await peers.load(tmp_path, "one", own=os.urandom(40 << 20))
@@ -293,7 +293,7 @@ async def test_what_was_broken_off_goes_on_where_it_was(peers: Peers, tmp_path: 
         await peers.stop()
 
 
-async def test_a_disk_that_becomes_full_does_not_cost_what_was_taken(
+async def test_full_disk_keeps_already_downloaded_pieces(
     peers: Peers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await peers.start()
@@ -388,7 +388,7 @@ def damage(store: ImageStore, blob: str) -> None:
         file.write(bytes([byte ^ 1]))
 
 
-async def test_of_a_damaged_image_only_what_is_wrong_is_taken_anew(
+async def test_only_damaged_parts_of_an_image_are_fetched_again(
     peers: Peers, tmp_path: Path
 ) -> None:
     await peers.start()
@@ -424,7 +424,7 @@ async def test_peer_stops_advertising_damaged_image(peers: Peers, tmp_path: Path
         await peers.stop()
 
 
-async def test_a_piece_list_that_a_power_cut_emptied_is_asked_for_anew(
+async def test_piece_list_emptied_by_power_loss_is_fetched_again(
     peers: Peers, tmp_path: Path
 ) -> None:
     await peers.start()

@@ -34,7 +34,7 @@ def test_names(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["Nginx", "org/App", "registry:5000/App", "a b", "", "x@md5:1"])
-def test_what_is_no_name(text: str) -> None:
+def test_invalid_name_is_rejected(text: str) -> None:
     with pytest.raises(
         ValueError, match=r"must be lowercase|not a valid repository|digest .* is invalid"
     ):
@@ -53,5 +53,5 @@ def test_what_is_no_name(text: str) -> None:
         ("[::1", False),
     ],
 )
-def test_whether_a_registry_is_on_this_machine(registry: str, is_so: bool) -> None:
+def test_local_registry_is_recognized(registry: str, is_so: bool) -> None:
     assert is_loopback(registry) == is_so

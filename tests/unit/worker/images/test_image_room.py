@@ -77,7 +77,7 @@ async def portions(count: int) -> AsyncIterator[bytes]:
         yield bytes(MIB)
 
 
-async def test_an_upload_that_would_fill_the_disk_is_refused_before(store: ImageStore) -> None:
+async def test_upload_too_large_for_the_disk_is_rejected_early(store: ImageStore) -> None:
     async with store.scratch_dir() as folder:
         with pytest.raises(NoRoom, match=r"needs 41\.94MB") as refused:
             await store.spool_upload(portions(20), folder / "a", 20 * MIB, "the image archive")
@@ -85,7 +85,7 @@ async def test_an_upload_that_would_fill_the_disk_is_refused_before(store: Image
     assert files(store.layout.directory) == []
 
 
-async def test_a_node_lives_while_the_files_of_a_build_are_removed(
+async def test_build_cleanup_does_not_block_the_event_loop(
     store: ImageStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If cleanup blocked heartbeats for five seconds, the node's tasks would be rescheduled."""
@@ -104,7 +104,7 @@ async def test_a_node_lives_while_the_files_of_a_build_are_removed(
     assert waited == [True]
 
 
-async def test_without_root_folders_that_are_only_read_are_removed_too() -> None:
+async def test_read_only_folders_are_removed_without_root() -> None:
     """A build context can contain read-only directories, such as Go's module cache."""
     with tempfile.TemporaryDirectory() as place:
         os.chown(place, _NOBODY, _NOBODY)
@@ -130,7 +130,7 @@ async def test_an_upload_of_unknown_size_leaves_room_and_no_file(store: ImageSto
     assert files(store.layout.directory) == []
 
 
-async def test_an_archive_that_would_fill_the_disk_is_not_begun(
+async def test_save_is_rejected_if_archive_would_fill_the_disk(
     store: ImageStore, tmp_path: Path
 ) -> None:
     """Archives are written by `image save`, and to load an image into Docker."""
@@ -146,7 +146,7 @@ async def test_an_archive_that_would_fill_the_disk_is_not_begun(
     assert "`swarmctl image prune`" in str(refused.value)
 
 
-async def test_who_uploads_too_much_is_told_in_its_middle(store: ImageStore) -> None:
+async def test_oversized_upload_is_rejected_midway(store: ImageStore) -> None:
     root, request = create_root("cluster", now=datetime.now(UTC)), create_request()
     node_id = node_id_of(request.csr_pem)
     certificate = issue_node_certificate(
@@ -183,7 +183,7 @@ async def nobody(digest: str) -> api.FindImageResponse:
     raise AssertionError(digest)
 
 
-async def test_what_becomes_larger_than_the_disk_leaves_nothing(
+async def test_archive_that_expands_past_the_disk_leaves_nothing(
     store: ImageStore, tmp_path: Path
 ) -> None:
     write_archive(tmp_path / "a.tar", "big:1", [Entry("big", bytes(60 * MIB))], {})
@@ -213,7 +213,7 @@ async def test_a_layer_larger_than_its_room_leaves_nothing(
     assert files(store.layout.directory) == [taken]
 
 
-async def test_an_image_that_does_not_fit_is_not_begun_with(store: ImageStore) -> None:
+async def test_fetch_is_rejected_if_the_image_does_not_fit(store: ImageStore) -> None:
     async def find(digest: str) -> api.FindImageResponse:
         return api.FindImageResponse(
             image=api.Image(id=digest, blobs=[api.ImageBlob(digest=digest, size_bytes=50 * MIB)])
@@ -224,7 +224,7 @@ async def test_an_image_that_does_not_fit_is_not_begun_with(store: ImageStore) -
         await fetcher.ensure_image(DIGEST)
 
 
-async def test_a_header_without_end_is_not_read(store: ImageStore, tmp_path: Path) -> None:
+async def test_huge_tar_header_is_rejected(store: ImageStore, tmp_path: Path) -> None:
     info = tarfile.TarInfo("x")
     info.type, info.size = tarfile.XHDTYPE, 1 << 32
     (tmp_path / "a.tar").write_bytes(info.tobuf(tarfile.USTAR_FORMAT) + bytes(10240))
@@ -268,7 +268,7 @@ async def test_prune_removes_stale_downloads_but_not_active(
     assert await store.prune() == 2 * MIB
 
 
-async def test_what_did_not_arrive_goes_after_a_while(store: ImageStore) -> None:
+async def test_old_partial_downloads_are_pruned(store: ImageStore) -> None:
     old, fresh = leave(store.layout, b"o", 100), leave(store.layout, b"f", 10)
     await store.prune(50)
     assert not store.layout.partial_path(old).exists()

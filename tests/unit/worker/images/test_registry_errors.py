@@ -45,7 +45,7 @@ READING = "initializing source docker://r/x:1: reading manifest 1 in r/x: "
         ),
     ],
 )
-def test_a_registry_in_trouble_is_not_said_to_lack_the_image(
+def test_registry_failure_is_not_reported_as_missing_image(
     said: str, kind: type[Exception], words: str
 ) -> None:
     found = pull_error("r/x:1", said)

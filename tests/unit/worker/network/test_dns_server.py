@@ -141,7 +141,7 @@ async def test_large_answer_is_truncated_except_over_tcp(table, edns):
     assert len(whole.answer[0]) == 200
 
 
-async def test_what_is_no_question_does_no_harm(table):
+async def test_malformed_query_does_no_harm(table):
     rng = random.Random(7)
     server = DnsServer(table, list)
     queries = [
@@ -169,7 +169,7 @@ async def test_flood_from_one_task_leaves_room_for_others(table):
     assert not server._open_questions_by_sender
 
 
-async def test_name_servers_that_the_node_learns_of_later_are_asked(table, tmp_path, monkeypatch):
+async def test_name_servers_added_later_are_used(table, tmp_path, monkeypatch):
     monkeypatch.setattr(dns_server, "UPSTREAM_TIMEOUT_S", 0.01)
     file = tmp_path / "resolv.conf"
     server = DnsServer(table, lambda: read_upstreams(file))
@@ -211,7 +211,7 @@ async def test_container_uses_its_own_name_servers(table, find_upstreams):
     assert await find_upstreams(FRONT) == []
 
 
-async def test_a_name_server_that_hangs_up_is_passed_over(table, monkeypatch):
+async def test_name_server_that_hangs_up_is_skipped(table, monkeypatch):
     query = dns.message.make_query("example.com", "A")
 
     async def ask(_, server, **__):
@@ -224,7 +224,7 @@ async def test_a_name_server_that_hangs_up_is_passed_over(table, monkeypatch):
     assert (await server.answer(query.to_wire(), FRONT)).rcode() == dns.rcode.NOERROR
 
 
-def test_only_addresses_are_asked(tmp_path):
+def test_only_ip_addresses_are_used_as_upstreams(tmp_path):
     file = tmp_path / "resolv.conf"
     file.write_text("search x\nnameserver 10.0.0.1\nnameserver dns.example\nnameserver ::1\n")
     assert read_upstreams(file) == ["10.0.0.1", "::1"]

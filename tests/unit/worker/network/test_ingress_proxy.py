@@ -110,7 +110,7 @@ async def ask(port, request=b"hello\n"):
     return answer.strip().decode()
 
 
-async def test_connections_reach_tasks_here_and_elsewhere_in_turn(nodes):
+async def test_connections_rotate_over_local_and_remote_tasks(nodes):
     here, there = nodes
     async with serving(names_itself("a")) as one, serving(names_itself("b")) as two:
         published = free_port()
@@ -136,7 +136,7 @@ async def test_unreachable_task_is_skipped_without_loss(nodes):
         assert [await ask(published) for _ in range(9)] == ["a"] * 9
 
 
-async def test_a_client_waits_a_moment_for_a_task_to_come(nodes):
+async def test_client_waits_briefly_for_a_task_to_start(nodes):
     here, _ = nodes
     async with serving(names_itself("a")) as one:
         published = free_port()
@@ -147,7 +147,7 @@ async def test_a_client_waits_a_moment_for_a_task_to_come(nodes):
         assert await answer == "a"
 
 
-async def test_without_any_task_the_client_is_told(nodes, monkeypatch):
+async def test_connection_is_reset_if_there_is_no_task(nodes, monkeypatch):
     monkeypatch.setattr(proxy, "WAIT_FOR_TASK_S", 0.1)
     here, _ = nodes
     published = free_port()
@@ -177,7 +177,7 @@ async def test_no_client_waits_until_each_of_many_tasks_has_failed(nodes, monkey
     assert len(asked) <= 4
 
 
-async def test_a_change_of_one_service_looks_at_no_port_of_another(nodes, monkeypatch):
+async def test_service_change_does_not_touch_other_ports(nodes, monkeypatch):
     here, _ = nodes
     services = [
         api.IngressService(
@@ -203,7 +203,7 @@ async def test_a_change_of_one_service_looks_at_no_port_of_another(nodes, monkey
     assert looked_at == {1, 2}
 
 
-async def test_much_goes_both_ways_and_half_close_is_kept(nodes):
+async def test_large_two_way_transfer_keeps_half_close(nodes):
     here, there = nodes
     data = os.urandom(8 << 20)
     async with serving(echo) as endpoint:
@@ -246,7 +246,7 @@ async def test_a_slow_reader_slows_the_sender_down(nodes):
         sock.close()
 
 
-async def test_a_thousand_connections_at_once(nodes, monkeypatch):
+async def test_thousand_concurrent_connections_are_served(nodes, monkeypatch):
     """The timeouts are raised so that the test also passes on a slow machine."""
     for module, name in (
         (proxy, "CONNECT_TIMEOUT_S"),
@@ -269,7 +269,7 @@ async def test_a_thousand_connections_at_once(nodes, monkeypatch):
             writer.close()
 
 
-async def test_a_request_under_way_holds_up_the_leaving(nodes):
+async def test_request_in_progress_delays_draining(nodes):
     here, there = nodes
     has_request, go_on = asyncio.Event(), asyncio.Event()
 
@@ -293,7 +293,7 @@ async def test_a_request_under_way_holds_up_the_leaving(nodes):
         assert await answer == "done"
 
 
-async def test_an_answer_that_comes_in_pieces_holds_up_the_leaving(nodes):
+async def test_response_sent_in_pieces_delays_draining(nodes):
     """Between two chunks of a response, the connection looks idle although it isn't."""
     here, there = nodes
     task_has_ended = asyncio.Event()
@@ -320,7 +320,7 @@ async def test_an_answer_that_comes_in_pieces_holds_up_the_leaving(nodes):
         writer.close()
 
 
-async def test_an_idle_connection_does_not_hold_up_the_leaving(nodes):
+async def test_idle_connection_does_not_delay_draining(nodes):
     here, there = nodes
     async with serving(echo) as endpoint:
         published = free_port()
@@ -354,7 +354,7 @@ async def test_connections_made_while_the_listener_closes_are_served(nodes):
             socket.create_connection((LOOPBACK, reported.port))
 
 
-async def test_a_published_port_in_use_is_named_and_taken_when_free(nodes, monkeypatch):
+async def test_busy_published_port_is_reported_and_bound_later(nodes, monkeypatch):
     monkeypatch.setattr(ports, "RETRY_BIND_S", 0.05)
     here, _ = nodes
     async with serving(names_itself("a")) as endpoint:
@@ -386,7 +386,7 @@ async def test_a_host_port_leads_to_the_task_and_nowhere_else(nodes):
         assert await ask(port) == "a"
 
 
-async def test_the_port_of_before_is_taken_again_if_it_is_free(nodes):
+async def test_previous_port_is_reused_if_it_is_free(nodes):
     here, there = nodes
     async with serving(echo) as endpoint:
         [first] = await here.run_task("a", endpoint)

@@ -48,7 +48,7 @@ def test_backends_take_turns():
     assert {b.port for b in table.candidates(WEB, 0)} == {5000, 5001, 5002}
 
 
-def test_a_backend_that_failed_is_asked_last_for_a_while():
+def test_failed_backend_is_tried_last_for_a_while():
     table = IngressTable()
     table.update([service("a", "b")])
     bad = next(b for b in table.candidates(WEB, 0) if b.task_id == "a")
@@ -68,7 +68,7 @@ def test_tasks_that_failed_and_are_gone_are_forgotten():
     assert len(table._suspects) <= SUSPECT_S
 
 
-def test_changes_replace_what_was_known_of_a_service():
+def test_changes_replace_the_known_state_of_a_service():
     table = IngressTable()
     table.update([service("a"), service("x", service_id="s2", published=9)])
     table.update([service("b")])
@@ -81,7 +81,7 @@ def test_changes_replace_what_was_known_of_a_service():
     assert order(table) == []
 
 
-def test_a_port_that_another_service_has_taken_over_is_that_ones():
+def test_port_taken_over_stays_with_the_new_service():
     table = IngressTable()
     table.update([service("a")])
     assert table.update([service("b", service_id="s2")]) == {WEB}

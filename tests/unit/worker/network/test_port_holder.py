@@ -7,7 +7,7 @@ from pathlib import Path
 from swarm.worker.network.port_holder import holder_of
 
 
-def test_the_holder_of_an_address_is_named_and_no_other() -> None:
+def test_port_holder_is_matched_by_address() -> None:
     with socket.create_server(("127.77.1.1", 0)) as listener:
         port = listener.getsockname()[1]
         me = f"pid {os.getpid()} "
@@ -20,7 +20,7 @@ def test_the_holder_of_an_address_is_named_and_no_other() -> None:
         assert holder_of(port, host="127.77.1.1").startswith(me)
 
 
-def test_a_descriptor_that_is_closed_meanwhile_hides_no_other(tmp_path: Path) -> None:
+def test_closed_descriptor_does_not_hide_the_port_holder(tmp_path: Path) -> None:
     (tmp_path / "net").mkdir()
     row = "0: 0100007F:1F90 00000000:0000 0A 0:0 0:0 0 0 0 77"
     (tmp_path / "net" / "tcp").write_text(f"header\n{row}\n")

@@ -147,7 +147,7 @@ async def test_clients_of_a_task_that_ends_go_to_another(node: Node) -> None:
     assert await client.ask("3") == "b 3"
 
 
-async def test_clients_of_a_port_go_with_it_to_another_service(node: Node) -> None:
+async def test_clients_follow_a_port_to_another_service(node: Node) -> None:
     """Clients switch even if their old tasks keep running behind another published port."""
     blue, green = [{name: await node.run(name, await node.program(name))} for name in "ab"]
     port, other = free_port(), free_port()
@@ -180,7 +180,7 @@ async def test_clients_of_silent_task_move_to_another(
     silent.close()
 
 
-async def test_a_client_stays_with_its_task_beyond_a_narrower_road(node: Node) -> None:
+async def test_client_keeps_its_task_after_an_mtu_error(node: Node) -> None:
     """On a path with a small MTU, such as a VPN, routers report datagrams as too large."""
     ends = {name: await node.run(name, await node.program(name)) for name in "ab"}
     port = free_port()
@@ -231,7 +231,7 @@ async def test_silent_clients_are_forgotten_the_oldest_first(
     assert (await clients[0].ask("2")).endswith(" 2")
 
 
-async def test_a_port_in_host_mode_that_somebody_has(node: Node) -> None:
+async def test_host_mode_port_in_use_names_its_holder(node: Node) -> None:
     program = await node.program("a")
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
         taken.bind((ANY, 0))
@@ -261,7 +261,7 @@ async def test_a_port_in_host_mode_is_free_once_its_task_has_ended(node: Node) -
             closing.cancel()
 
 
-async def test_over_ipv6_answers_come_from_where_they_were_asked(node: Node) -> None:
+async def test_ipv6_reply_comes_from_the_requested_address(node: Node) -> None:
     try:
         sock = datagrams.bind_datagrams("::", 0)
     except OSError:

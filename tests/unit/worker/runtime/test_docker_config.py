@@ -26,7 +26,7 @@ from tests.task_runs import make_run
 IDENTITY = Identity("c1", "n1")
 
 
-def test_the_least_task_leaves_the_image_its_own_values():
+def test_minimal_task_keeps_the_images_defaults():
     config = container_config(make_run("t1", "web.1.t1", "nginx"), IDENTITY, [], "nginx:1@sha256:x")
     assert config["Image"] == "nginx:1@sha256:x"
     assert config["Entrypoint"] is None
@@ -41,7 +41,7 @@ def test_the_least_task_leaves_the_image_its_own_values():
     }
 
 
-def test_every_field_is_handed_on():
+def test_every_field_is_passed_to_the_engine():
     run = make_run(
         "t1",
         "web.1.t1",
@@ -92,7 +92,7 @@ def test_every_field_is_handed_on():
     assert host["LogConfig"] == {"Type": "local", "Config": {}}
 
 
-def test_a_volume_with_a_name_is_labelled_as_this_clusters():
+def test_named_volume_is_labelled_with_the_cluster():
     """The cluster label keeps us from touching Docker volumes that belong to others."""
     labels = {"swarm.cluster.id": "not this one", "of": "web"}
     mounts = (
@@ -125,7 +125,7 @@ def test_explicit_init_false_is_sent_to_engine():
         ("Get https://r/v2/: net/http: request canceled (Client.Timeout exceeded)", RuntimeFailed),
     ],
 )
-def test_pull_errors_are_told_apart(said: str, kind: type[Exception]):
+def test_pull_errors_are_distinguished(said: str, kind: type[Exception]):
     verdict = pull_error("x:1", RuntimeError(said))
     assert type(verdict) is kind
     assert "x:1" in str(verdict)
@@ -139,7 +139,7 @@ def test_a_full_disk_is_not_taken_for_an_unreachable_registry():
     assert "registry" not in str(verdict)
 
 
-def test_a_refused_login_says_login():
+def test_rejected_login_error_mentions_login():
     assert "login" in str(pull_error("x", RuntimeError("no basic auth credentials")))
 
 

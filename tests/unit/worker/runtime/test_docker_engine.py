@@ -107,7 +107,7 @@ async def runtime(engine: Engine, tmp_path: Path) -> AsyncGenerator[DockerRuntim
     await runtime.close()
 
 
-async def test_tasks_that_are_waited_for_leave_room_for_other_calls(
+async def test_waiting_on_tasks_does_not_block_other_calls(
     engine: Engine, runtime: DockerRuntime
 ) -> None:
     names = [f"t{number}" for number in range(150)]
@@ -123,7 +123,7 @@ async def test_tasks_that_are_waited_for_leave_room_for_other_calls(
     await asyncio.gather(*waits, return_exceptions=True)
 
 
-async def test_what_an_engine_started_before_it_went_away_has_started(
+async def test_start_succeeds_if_engine_disconnects_after_it(
     engine: Engine, runtime: DockerRuntime, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(driver, "RECONNECT_S", 0.01)
@@ -144,7 +144,7 @@ async def test_cancelled_prepare_still_tracks_container(
     assert (await runtime.start("t1")).container_id == "t1"
 
 
-async def test_an_image_is_not_at_fault_where_the_engine_is(
+async def test_engine_failure_is_not_blamed_on_the_image(
     runtime: DockerRuntime, tmp_path: Path
 ) -> None:
     archive = tmp_path / "image.tar"
@@ -184,7 +184,7 @@ async def test_only_volumes_on_local_disk_are_reported(
     assert names == ["by-hand", "ours", "folder", "partition"]
 
 
-async def test_another_clusters_volume_is_told_of_once_a_task_has_it(
+async def test_volume_of_another_cluster_is_reported_once_used(
     engine: Engine, runtime: DockerRuntime
 ) -> None:
     """A recreated cluster must track its old volumes, because Docker can't relabel them."""

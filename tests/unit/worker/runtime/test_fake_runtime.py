@@ -58,7 +58,7 @@ async def test_planned_failures(fake: FakeRuntime):
     assert (await fake.wait("b")).message == "no"
 
 
-async def test_a_deaf_task_ends_by_force(fake: FakeRuntime):
+async def test_task_that_ignores_signals_is_killed(fake: FakeRuntime):
     for task_id in ("soft", "deaf"):
         await fake.prepare(make_run(task_id, task_id, "i"))
         await fake.start(task_id)

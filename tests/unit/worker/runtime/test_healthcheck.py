@@ -23,7 +23,7 @@ S = 1_000_000_000
 IMAGE = api.HealthCheck(test=("CMD", "probe"), interval_ns=7 * S, retries=9)
 
 
-def test_the_spec_goes_before_the_image_value_by_value():
+def test_spec_overrides_the_image_field_by_field():
     spec = api.HealthCheck(interval_ns=2 * S)
     assert merge_checks(spec, IMAGE) == api.HealthCheck(
         test=("CMD", "probe"), interval_ns=2 * S, retries=9
@@ -103,7 +103,7 @@ async def test_slow_check_from_start_period_does_not_count():
     await watching.aclose()
 
 
-async def test_a_check_that_hangs_is_ended_with_all_that_it_began(tmp_path: Path):
+async def test_hung_check_is_killed_with_its_children(tmp_path: Path):
     """Children of the check are killed too, even if they run in their own session."""
     script = f"setsid sh -c 'echo $$ > {tmp_path}/pid; exec sleep 60' & wait"
     fifo = tmp_path / "pid"

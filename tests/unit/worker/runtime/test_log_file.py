@@ -83,7 +83,7 @@ def test_unfinished_long_line_is_written_after_a_second():
 
 
 @pytest.mark.parametrize("record", [b"", b"1 o F", b"x o F a", b"1 z F a", b"1 o Q a", b"12"])
-def test_a_torn_record_is_passed_over(record: bytes):
+def test_torn_record_is_skipped(record: bytes):
     assert parse_record(record) is None
 
 
@@ -106,7 +106,7 @@ async def test_rotation_keeps_the_newest_files_in_order(tmp_path: Path):
     assert len(kept) > 20
 
 
-async def test_one_file_only_is_started_anew(tmp_path: Path):
+async def test_single_log_file_restarts_on_rotation(tmp_path: Path):
     log = Log(str(tmp_path / "log"), 200, 1)
     write_numbers(log, range(100))
     log.close()

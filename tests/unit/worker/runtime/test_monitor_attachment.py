@@ -13,7 +13,7 @@ from swarm.worker.runtime.monitored import attachment as monitor_attachment
 from swarm.worker.runtime.monitored.attachment import MonitorAttachment
 
 
-async def test_who_typed_more_than_a_task_reads_can_leave(
+async def test_client_can_detach_with_unread_input(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(monitor_attachment, "_FLUSH_TIMEOUT_S", 0.05)

@@ -87,7 +87,7 @@ async def test_late_monitor_does_not_start_cancelled_task(
     await spawner.close()
 
 
-async def test_a_task_is_not_removed_from_under_a_monitor_that_begins(tmp_path: Path) -> None:
+async def test_removal_waits_for_a_starting_monitor(tmp_path: Path) -> None:
     runtime = ProcessRuntime(tmp_path)
     await runtime.prepare(make_run("t1", "t1", "", command=("true",)))
     task = TaskDir(tmp_path / "tasks" / "t1")
@@ -147,7 +147,7 @@ async def test_a_task_that_was_not_started_is_removed_from_a_full_disk(
     assert await runtime.list() == []
 
 
-async def test_an_agent_ends_though_a_task_is_slow_to_start(tmp_path: Path) -> None:
+async def test_agent_exits_despite_a_slow_task_start(tmp_path: Path) -> None:
 
     fifo = tmp_path / "says"
     os.mkfifo(fifo)
@@ -208,7 +208,7 @@ async def test_long_line_without_end_is_in_the_log(tmp_path: Path) -> None:
     await runtime.close()
 
 
-async def test_a_start_says_which_limit_a_process_may_not_have(tmp_path: Path) -> None:
+async def test_start_error_names_the_forbidden_limit(tmp_path: Path) -> None:
     runtime = ProcessRuntime(tmp_path)
     limits = (api.Ulimit(name="nofile", soft=20, hard=10),)
     await runtime.prepare(make_run("t1", "t1", "", command=("true",), ulimits=limits))
@@ -218,7 +218,7 @@ async def test_a_start_says_which_limit_a_process_may_not_have(tmp_path: Path) -
     await runtime.close()
 
 
-def test_a_start_says_that_the_oom_score_may_not_be_lowered(
+def test_start_error_names_the_forbidden_oom_score(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Simulate the permission error that swarmd gets when it isn't running as root."""
@@ -236,7 +236,7 @@ def open_files() -> int:
     return len(list(Path("/proc/self/fd").iterdir()))
 
 
-async def test_a_task_that_has_become_another_users_is_said_to_be_that(
+async def test_stop_error_explains_that_the_task_changed_user(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
@@ -257,7 +257,7 @@ async def test_a_task_that_has_become_another_users_is_said_to_be_that(
     await runtime.close()
 
 
-async def test_a_start_says_that_the_disk_is_full(
+async def test_start_error_reports_a_full_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
 

@@ -47,7 +47,7 @@ def test_volumes_differ_by_slot_service_and_target() -> None:
     assert len(names) == 4
 
 
-def test_the_same_place_written_differently_is_the_same_volume() -> None:
+def test_equivalent_target_paths_get_the_same_volume() -> None:
     image = {"Volumes": {"/data/": {}, "/data": {}, "data": {}}}
     by_image = only_name(a_run(), image)
     assert by_image == only_name(
@@ -61,7 +61,7 @@ def test_global_service_volumes_differ_by_node() -> None:
     assert only_name(a_run(), node="/a") == only_name(a_run(), node="/b")
 
 
-def test_a_place_that_the_task_fills_itself_gets_no_volume() -> None:
+def test_mounted_path_gets_no_anonymous_volume() -> None:
     image = {"Volumes": {"/a": {}, "/b/": {}, "/c": {}, "/d": {}}}
     given = (
         api.Mount(type=api.MOUNT_TYPE_BIND, target="/a", source="/srv"),
@@ -72,7 +72,7 @@ def test_a_place_that_the_task_fills_itself_gets_no_volume() -> None:
     assert container_mounts(run, image) == given
 
 
-def test_anonymous_volumes_of_a_job_go_with_its_task() -> None:
+def test_anonymous_job_volumes_are_removed_with_the_task() -> None:
     mounts = container_mounts(
         a_run(slot=None, mounts=(api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/tmp/x"),)), POSTGRES
     )
@@ -85,7 +85,7 @@ def test_an_anonymous_volume_with_options_is_left_to_its_driver(options: dict[st
     assert container_mounts(a_run(mounts=(mount,)), {}) == (mount,)
 
 
-def test_a_volumes_labels_say_whose_it_is() -> None:
+def test_volume_labels_name_the_owner() -> None:
     mount = api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/data", volume_labels={"of": "mine"})
     (made,) = container_mounts(a_run(slot=3, mounts=(mount,)), {})
     assert made.volume_labels["of"] == "mine"

@@ -51,7 +51,7 @@ async def test_input_is_not_written_to_reused_descriptor() -> None:
             os.close(descriptor)
 
 
-async def test_who_gets_the_terminals_descriptor_next_hears_what_comes() -> None:
+async def test_closed_reader_does_not_unregister_reused_fd() -> None:
     """A reader that stops after `close` must not unregister a reused file descriptor."""
     process = await started("yes", tty=True)
     terminal = process._terminal  # pyright: ignore[reportPrivateUsage]
@@ -94,7 +94,7 @@ async def test_closing_terminal_ends_command_of_other_user(
     assert process.has_ended
 
 
-async def test_pipes_of_a_command_at_a_terminal_break_as_anywhere() -> None:
+async def test_command_does_not_inherit_ignored_sigpipe() -> None:
     """Commands must not inherit Python's ignored SIGPIPE, or `yes | head` prints an error."""
     for tty in (False, True):
         process = await started("grep", "SigIgn", "/proc/self/status", tty=tty)
@@ -104,7 +104,7 @@ async def test_pipes_of_a_command_at_a_terminal_break_as_anywhere() -> None:
         assert not ignored & 1 << signal.SIGPIPE - 1, tty
 
 
-async def test_the_end_does_not_wait_for_who_still_holds_stdin() -> None:
+async def test_exit_does_not_wait_for_a_child_that_holds_stdin() -> None:
     script = "exec 3<&0; sleep 5 >/dev/null 2>&1 & exec >&- 2>&-; sleep 0.1; exit 4"
     process = await started("sh", "-c", script)
     typing = asyncio.create_task(process.write(bytes(1_000_000)))

@@ -19,7 +19,7 @@ def files(tmp_path: Path) -> TaskFiles:
     return TaskFiles(str(tmp_path))
 
 
-def test_they_are_laid_and_laid_again_and_removed(files: TaskFiles) -> None:
+def test_files_are_written_rewritten_and_removed(files: TaskFiles) -> None:
     for _ in range(2):
         laid = files.write("t1", FILES)
     assert [(file.path.read_bytes(), file.target) for file in laid] == [
@@ -51,7 +51,7 @@ def test_a_directory_that_was_there_before_is_not_trusted(files: TaskFiles, tmp_
     assert list((tmp_path / "elsewhere").iterdir()) == []
 
 
-def test_without_root_a_file_is_nobody_elses(files: TaskFiles) -> None:
+def test_file_for_another_user_requires_root(files: TaskFiles) -> None:
     own = os.geteuid()
     if own == 0:
         os.seteuid(_NOBODY)

@@ -96,7 +96,7 @@ def test_volume_is_renamed_only_after_sync(tmp_path: Path, monkeypatch: pytest.M
     assert synced == [["a", "b", "c"]]
 
 
-def test_two_tasks_that_begin_at_once_both_find_a_volume_filled(
+def test_two_concurrent_tasks_both_find_the_volume_filled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     copy = root._copy_file  # pyright: ignore[reportPrivateUsage]
@@ -120,7 +120,7 @@ def test_two_tasks_that_begin_at_once_both_find_a_volume_filled(
     assert found == ["a", "b", "c"]
 
 
-def test_a_container_knows_itself_by_the_short_form_of_its_name(tmp_path: Path) -> None:
+def test_container_resolves_its_own_short_hostname(tmp_path: Path) -> None:
     write_bundle(make_run("t1", "t1", "image", hostname="db.example"), surroundings(tmp_path, "t1"))
     write_bundle(make_run("t2", "t2", "image", hostname="db"), surroundings(tmp_path, "t2"))
     last = [(tmp_path / name / "hosts").read_text().splitlines()[-1] for name in ("t1", "t2")]

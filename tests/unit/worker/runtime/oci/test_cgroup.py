@@ -10,7 +10,7 @@ from swarm.worker.runtime.oci import cgroup
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_what_a_killed_oci_runtime_left_is_removed(
+def test_leftovers_of_a_killed_oci_runtime_are_removed(
     version: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cgroup, "CGROUPS", tmp_path)

@@ -66,7 +66,7 @@ def test_nothing_to_run_is_refused():
         assert refused.value.field == "command"
 
 
-def test_environment_is_layered_and_a_bare_name_takes_away():
+def test_environment_is_layered_and_a_bare_name_unsets():
     env = container_env(
         run(env=("B=task", "C", "D=a=b")), {"Env": ["A=image", "B=image", "C=image"]}, "h", "/root"
     )
@@ -83,7 +83,7 @@ def test_capabilities_of_root_and_of_others():
     assert (len(other["bounding"]), other["effective"], other["permitted"]) == (14, [], [])
 
 
-def test_a_process_has_its_own_group_among_the_others():
+def test_primary_group_is_among_the_additional_groups():
     assert config(run())["process"]["user"] == {"uid": 0, "gid": 0, "additionalGids": [0]}
     assert config(run(), NOBODY)["process"]["user"]["additionalGids"] == [65534, 5]
 
@@ -134,7 +134,7 @@ def test_calls_are_denied_unless_their_capability_is_given():
     assert "bpf" not in denied(run(capability_add=("SYS_ADMIN",)))
 
 
-def test_whoever_is_not_root_may_ping_where_that_can_be_allowed():
+def test_non_root_user_can_ping_if_it_can_be_allowed():
     place = HostSetup("/r", "/swarm-x", "/run/netns/t1", "host", [], all_groups=True)
     made = runtime_config(run(sysctls={"a": "1"}), {"Cmd": ["serve"]}, ROOT, place)
     port = {"net.ipv4.ip_unprivileged_port_start": "0"}
@@ -179,7 +179,7 @@ def test_limits():
     assert memory == {"limit": 7, "swap": -1, "swappiness": 3}
 
 
-def test_swap_is_limited_with_the_memory_where_it_can_be():
+def test_swap_is_limited_with_memory_if_supported():
     def memory(limits: api.ResourceRequirements, limits_swap: bool) -> dict[str, int]:
         place = HostSetup("/r", "/swarm-x", "", "host", [], limits_swap=limits_swap)
         made = runtime_config(run(resources=limits), {"Cmd": ["serve"]}, ROOT, place)
@@ -273,7 +273,7 @@ def test_a_reference_with_a_digest_needs_no_tag():
             references.parse(wrong)
 
 
-def test_resolv_conf_leaves_out_what_only_the_host_reaches(tmp_path: Path):
+def test_resolv_conf_omits_host_only_name_servers(tmp_path: Path):
     host = tmp_path / "resolv.conf"
     host.write_text("# note\nnameserver 127.0.0.53\nnameserver 9.9.9.9\nsearch a.example\n")
     assert resolv_conf(api.DnsConfig(), host) == "nameserver 9.9.9.9\nsearch a.example\n"
@@ -281,7 +281,7 @@ def test_resolv_conf_leaves_out_what_only_the_host_reaches(tmp_path: Path):
     assert resolv_conf(own, host) == "nameserver 1.1.1.1\nsearch b.example\noptions ndots:2\n"
 
 
-def test_resolv_conf_names_whom_systemd_resolved_asks(tmp_path: Path):
+def test_resolv_conf_uses_upstreams_of_systemd_resolved(tmp_path: Path):
     stub, asked = tmp_path / "stub", tmp_path / "asked"
     stub.write_text("nameserver\t127.0.0.53\noptions edns0\n")
     asked.write_text("nameserver\t9.9.9.9\nsearch a.example\n")

@@ -11,7 +11,7 @@ from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import Identity
 
 
-async def test_whoever_has_the_pid_of_a_container_by_now_is_left_alone(tmp_path: Path) -> None:
+async def test_process_with_a_reused_pid_is_not_touched(tmp_path: Path) -> None:
     """After a reboot, runc can mistake a process with the same PID for the container."""
     program = tmp_path / "runc"
     program.write_text(f'#!/bin/sh\necho "$@" >>{tmp_path}/asked\n')

@@ -29,6 +29,6 @@ RUNC = 'time="2026-11-25T13:00:00Z" level=error msg="runc run failed: unable to 
         ("the OCI runtime ended with exit code 1", "the OCI runtime ended with exit code 1", 128),
     ],
 )
-def test_a_start_that_failed(line: str, words: str, exit_code: int) -> None:
+def test_start_failure_has_message_and_exit_code(line: str, words: str, exit_code: int) -> None:
     failure = start_failure(line)
     assert (str(failure), failure.exit_code) == (words, exit_code)

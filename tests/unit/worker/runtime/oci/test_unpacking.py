@@ -26,7 +26,7 @@ def an_image(layout: Layout) -> StoredImage:
     return StoredImage(layer, layer, {"rootfs": {"diff_ids": [layer]}}, (layer,))
 
 
-async def test_who_gives_up_leaves_no_program_that_goes_on_unpacking(
+async def test_cancelled_unpack_leaves_no_process_running(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A leftover unpacker would write into the directory of the next attempt."""
@@ -47,7 +47,7 @@ async def test_who_gives_up_leaves_no_program_that_goes_on_unpacking(
     assert not is_alive(running)
 
 
-async def test_a_full_disk_is_no_fault_of_the_image(
+async def test_full_disk_is_not_blamed_on_the_image(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A full disk must not be reported as a bad image, which would trigger a scan for damage."""
@@ -68,7 +68,7 @@ async def test_a_full_disk_is_no_fault_of_the_image(
         await OciImages(tmp_path, set, layout).unpack_layers(an_image(layout))
 
 
-async def test_a_layer_that_a_power_cut_left_half_is_unpacked_again(
+async def test_layer_half_unpacked_at_power_loss_is_redone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     program = tmp_path / "unpack.py"

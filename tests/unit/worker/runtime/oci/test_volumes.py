@@ -35,7 +35,7 @@ def left(folder: Path) -> list[str]:
     return sorted(path.name for path in folder.iterdir())
 
 
-async def test_a_volume_is_the_swarms_whose_task_had_it_last(tmp_path: Path) -> None:
+async def test_volume_belongs_to_the_cluster_that_used_it_last(tmp_path: Path) -> None:
     """After `swarmctl leave` and `init`, the new cluster must not prune the old one's data."""
     old, new = (OciVolumes(tmp_path, cluster, dict) for cluster in ("old", "new"))
     made(old, mount("db", of="old"), mount("logs"))
@@ -50,7 +50,7 @@ async def test_a_volume_is_the_swarms_whose_task_had_it_last(tmp_path: Path) -> 
     assert [volume.name for volume in await old.list()] == ["logs"]
 
 
-async def test_a_volume_of_before_there_were_records_is_shown(tmp_path: Path) -> None:
+async def test_volume_without_a_record_is_listed(tmp_path: Path) -> None:
     (tmp_path / "db").mkdir()
     (tmp_path / ".logs.new").mkdir()
     (tmp_path / "web").mkdir()
@@ -58,7 +58,7 @@ async def test_a_volume_of_before_there_were_records_is_shown(tmp_path: Path) ->
     assert [volume.name for volume in await OciVolumes(tmp_path, "c", dict).list()] == ["db", "web"]
 
 
-async def test_a_volume_that_a_task_has_or_is_about_to_have_stays(tmp_path: Path) -> None:
+async def test_volume_of_a_current_or_pending_task_is_kept(tmp_path: Path) -> None:
     users = {"db": ["t1"]}
     volumes = OciVolumes(tmp_path, "c", lambda: {name: list(ids) for name, ids in users.items()})
     made(volumes, mount("db"), mount("logs"))
@@ -77,7 +77,7 @@ async def test_a_volume_that_a_task_has_or_is_about_to_have_stays(tmp_path: Path
     assert left(tmp_path) == [".db.json", "db"]
 
 
-async def test_what_an_agent_was_killed_in_removing_goes_with_the_next(tmp_path: Path) -> None:
+async def test_interrupted_removal_is_finished_by_the_next_one(tmp_path: Path) -> None:
     made(OciVolumes(tmp_path, "c", dict), mount("db"))
     (tmp_path / "db").rename(tmp_path / ".db.1.gone")
     volumes = OciVolumes(tmp_path, "c", dict)
@@ -87,7 +87,7 @@ async def test_what_an_agent_was_killed_in_removing_goes_with_the_next(tmp_path:
     assert await volumes.remove("db") == 0
 
 
-async def test_what_is_free_goes_at_once_however_long_others_take(
+async def test_volume_disappears_before_slow_deletion_finishes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A volume that is queued for deletion must already be invisible to new tasks."""
