@@ -163,11 +163,11 @@ SHOWN: dict[str, tuple[str, ...]] = {
     ),
     "services: wait": (
         "test_create_prints_the_id_and_waits",
-        "test_create_detached_prints_the_id_alone",
+        "test_create_detached_prints_only_the_id",
     ),
     "services: an older version is refused": (
         "test_an_update_of_an_older_version_is_refused",
-        "test_update_is_repeated_when_somebody_else_came_between",
+        "test_update_is_retried_after_a_concurrent_change",
     ),
     "services: reservations and limits": (
         "test_reservations_are_respected_over_slices_and_services",

@@ -60,7 +60,7 @@ def test_dockerfile_may_be_named_in_lowercase(sent, tmp_path):
     assert sent == {"dockerfile": b"FROM lower\n"}
 
 
-def test_a_dockerfile_alone(sent, manager, swarmctl, monkeypatch):
+def test_build_from_stdin_dockerfile_without_a_context(sent, manager, swarmctl, monkeypatch):
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"FROM scratch\n")))
     assert swarmctl("build", "-q", "-").out == "sha256:1\n"
     assert sent == {"dockerfile": b"FROM scratch\n"}
@@ -82,7 +82,7 @@ def test_a_whole_context_from_stdin(sent, manager, swarmctl, monkeypatch):
     assert sent == {"dockerfile": b"FROM scratch\n", "a": b"1"}
 
 
-def test_what_other_builders_take_is_not_supported_yet(swarmctl):
+def test_flags_of_other_builders_are_reported_unsupported(swarmctl):
     done = swarmctl("build", "--ssh", "default", ".")
     assert (done.code, done.err) == (125, "--ssh is not supported yet\n")
 
@@ -147,7 +147,7 @@ def test_only_the_logins_of_base_images_are_sent(tmp_path, monkeypatch):
         ("", "FROM a AS on-arm64\nFROM on-$TARGETARCH\n", ["a"]),
     ],
 )
-def test_bases_are_named_for_the_node_that_builds(target, text, bases, tmp_path, monkeypatch):
+def test_base_images_match_the_build_platform(target, text, bases, tmp_path, monkeypatch):
     monkeypatch.setattr("swarm.cli.image.build._run_build", lambda *_, **__: None)
     own = api.NodeView()
     own.node.description.platform.architecture = "aarch64"

@@ -64,7 +64,7 @@ def test_a_path_too_long_for_a_socket() -> None:
         parse_endpoints(["unix:///" + "a" * 107])
 
 
-def test_a_client_that_was_closed_opens_no_other_connection() -> None:
+def test_closed_client_opens_no_new_connection() -> None:
     """Another thread may close the client while it is looking for a manager."""
     client = Client(parse_endpoints(["/a.sock", "/b.sock"]))
     client.close()
@@ -73,7 +73,7 @@ def test_a_client_that_was_closed_opens_no_other_connection() -> None:
 
 
 @pytest.mark.parametrize("text", ["unix://", "http://h", "h:x", "h:0", ":5", "h:99999"])
-def test_hosts_that_are_none(text: str) -> None:
+def test_invalid_hosts_are_rejected(text: str) -> None:
     with pytest.raises(SwarmError, match="invalid host"):
         parse_endpoints([text])
 
@@ -88,7 +88,7 @@ def test_the_users_own_daemon_is_found(tmp_path: Path, monkeypatch) -> None:
     assert default_endpoint(environment).name == f"unix://{own}"
 
 
-def test_an_address_asks_for_a_certificate(client_of) -> None:
+def test_network_address_requires_a_certificate(client_of) -> None:
     with client_of("127.0.0.1:1") as client, pytest.raises(SwarmError, match="set SWARM_CERT_PATH"):
         list_services(client)
 
@@ -151,7 +151,7 @@ def test_an_administrators_certificate(node_listener, tmp_path: Path, cluster) -
         assert list_services(client) == ["web"]
 
 
-def test_a_cluster_of_somebody_else(node_listener, tmp_path: Path) -> None:
+def test_ca_of_another_cluster_gets_a_clear_error(node_listener, tmp_path: Path) -> None:
     host, _ = node_listener
     other = create_root("cluster2", now=datetime.now(UTC))
     found = find_certificates({"SWARM_CERT_PATH": str(admin_folder(tmp_path, other, other))})
@@ -163,7 +163,7 @@ def test_a_cluster_of_somebody_else(node_listener, tmp_path: Path) -> None:
     )
 
 
-def test_a_certificate_of_somebody_else(node_listener, tmp_path: Path) -> None:
+def test_certificate_of_another_ca_gets_a_clear_error(node_listener, tmp_path: Path) -> None:
     host, root = node_listener
     other = create_root("cluster2", now=datetime.now(UTC))
     found = find_certificates({"SWARM_CERT_PATH": str(admin_folder(tmp_path, other, root))})
@@ -177,7 +177,7 @@ def test_a_certificate_of_somebody_else(node_listener, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("days", "reason"), [(-3, "expired at"), (3, "Cannot connect to swarmd at")]
 )
-def test_a_clock_and_a_certificate_that_do_not_agree(
+def test_expired_or_future_certificate_gets_clear_error(
     node_listener, tmp_path: Path, days: int, reason: str
 ) -> None:
     host, root = node_listener
@@ -207,21 +207,21 @@ def test_error_names_clock_that_differs_from_the_managers(
     )
 
 
-def test_a_certificate_that_is_not_there(tmp_path: Path) -> None:
+def test_missing_certificate_is_reported(tmp_path: Path) -> None:
     found = find_certificates({"SWARM_CERT_PATH": str(tmp_path)})
     assert found == Certificates(tmp_path / "ca.pem", tmp_path / "cert.pem", tmp_path / "key.pem")
     with pytest.raises(SwarmError, match=r"cannot read .*ca\.pem: No such file"):
         found.read()
 
 
-def test_a_list_of_100_000_tasks_is_no_message_too_large(client_of, start, cluster) -> None:
+def test_list_of_100_000_tasks_fits_the_message_limit(client_of, start, cluster) -> None:
     cluster.nodes["m1"].node.status.message = "x" * (65 << 20)
     with client_of(start().host) as client:
         nodes = client.nodes.list()
     assert sum(view.ByteSize() for view in nodes) > 65 << 20
 
 
-def test_an_address_without_a_certificate_is_passed_over(client_of, start, cluster) -> None:
+def test_address_without_a_certificate_is_skipped(client_of, start, cluster) -> None:
     cluster.create(spec())
     manager = start()
     with client_of("127.0.0.1:1", manager.host) as client:
@@ -235,7 +235,7 @@ def test_an_address_without_a_certificate_is_passed_over(client_of, start, clust
     )
 
 
-def test_a_request_that_no_manager_reads(client_of, start) -> None:
+def test_oversized_request_gets_a_clear_error(client_of, start) -> None:
     with (
         client_of(start().host) as client,
         pytest.raises(SwarmError, match="Make it smaller or split it"),
@@ -243,7 +243,7 @@ def test_a_request_that_no_manager_reads(client_of, start) -> None:
         client.services.create(spec("a" * (5 << 20)))
 
 
-def test_nobody_there(client_of, sockets: Path) -> None:
+def test_connection_error_lists_all_hosts(client_of, sockets: Path) -> None:
     hosts = [f"unix://{sockets}/a", f"unix://{sockets}/b"]
     with client_of(*hosts) as client, pytest.raises(SwarmError) as error:
         list_services(client)
@@ -279,7 +279,7 @@ def test_a_change_whose_answer_was_lost_is_made_once(client_of, start, cluster) 
     assert len(set(cluster.request_ids)) == 1
 
 
-def test_without_a_leader_it_is_asked_again_until_there_is_one(client_of, start, cluster) -> None:
+def test_request_is_retried_until_there_is_a_leader(client_of, start, cluster) -> None:
     only = start()
     only.refuse = "there is no leader"
     enter = only._enter
@@ -295,7 +295,7 @@ def test_without_a_leader_it_is_asked_again_until_there_is_one(client_of, start,
     assert len(only.calls) == 3
 
 
-def test_no_leader_for_good(client_of, start) -> None:
+def test_request_times_out_without_a_leader(client_of, start) -> None:
     only = start()
     only.refuse = "The swarm does not have a leader."
     with client_of(only.host, deadline_s=0.4) as client:
@@ -322,7 +322,7 @@ def test_manager_error_is_preferred_to_connection_error(client_of, start, socket
         list_services(client)
 
 
-def test_a_worker_is_passed_over(client_of, start, cluster) -> None:
+def test_worker_is_skipped(client_of, start, cluster) -> None:
     worker, manager = start(), start()
     worker.foreign = True
     with client_of(worker.host, manager.host) as client:
@@ -334,7 +334,7 @@ def test_a_worker_is_passed_over(client_of, start, cluster) -> None:
     )
 
 
-def test_a_silent_manager_is_passed_over(client_of, start, sockets: Path) -> None:
+def test_silent_manager_is_skipped(client_of, start, sockets: Path) -> None:
     """A manager frozen by SIGSTOP still accepts connections but never responds."""
     path = sockets / "silent"
     with socket.socket(socket.AF_UNIX) as silent:
@@ -344,7 +344,7 @@ def test_a_silent_manager_is_passed_over(client_of, start, sockets: Path) -> Non
             assert list_services(client) == []
 
 
-def test_refusals_are_not_asked_again(client_of, start, cluster) -> None:
+def test_rejected_requests_are_not_retried(client_of, start, cluster) -> None:
     first, second = start(), start()
     with client_of(first.host, second.host) as client, pytest.raises(SwarmError) as error:
         client.services.get("nosuch")
@@ -352,7 +352,7 @@ def test_refusals_are_not_asked_again(client_of, start, cluster) -> None:
     assert not second.calls
 
 
-def test_a_watch_goes_on_at_the_next_manager(client_of, start, cluster) -> None:
+def test_watch_resumes_at_the_next_manager(client_of, start, cluster) -> None:
     first, second = start(), start()
     with client_of(first.host, second.host) as client:
         stream = client.cluster.watch(api.WatchRequest())
@@ -365,7 +365,7 @@ def test_a_watch_goes_on_at_the_next_manager(client_of, start, cluster) -> None:
     assert second.calls == ["Watch"]
 
 
-def test_waiting_outlives_the_manager(start, cluster, swarmctl) -> None:
+def test_waiting_survives_loss_of_the_manager(start, cluster, swarmctl) -> None:
     first, second = start(), start()
     cluster.place = lambda *_: None
 
@@ -386,7 +386,7 @@ def test_waiting_outlives_the_manager(start, cluster, swarmctl) -> None:
     assert "converged" in result.out
 
 
-def test_logs_go_on_where_they_were(start, cluster, swarmctl) -> None:
+def test_logs_resume_at_the_next_manager(start, cluster, swarmctl) -> None:
     first, second = start(), start()
     service = cluster.create(spec())
     (task_id,) = cluster.tasks

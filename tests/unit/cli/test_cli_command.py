@@ -307,14 +307,14 @@ def test_help_of_groups(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out == ROOT_HELP
 
 
-def test_a_group_alone_prints_its_help_on_stderr(capsys: pytest.CaptureFixture[str]) -> None:
+def test_group_without_a_command_prints_help_on_stderr(capsys: pytest.CaptureFixture[str]) -> None:
     assert call("service") == 0
     assert capsys.readouterr() == ("", GROUP_HELP)
     assert call() == 0
     assert capsys.readouterr() == ("", ROOT_HELP)
 
 
-def test_help_shows_aliases_and_hides_what_is_unsupported(
+def test_help_shows_aliases_and_hides_unsupported_flags(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert call("service", "ls", "--help") == 0
@@ -373,7 +373,7 @@ def test_a_closed_pipe_ends_quietly() -> None:
         ("<&-", 0, ""),
     ],
 )
-def test_output_that_nobody_takes(redirection: str, code: int, said: str) -> None:
+def test_unwritable_stdout_is_handled(redirection: str, code: int, said: str) -> None:
     line = f"{sys.executable} -m swarm.cli --help {redirection}"
     done = subprocess.run(
         ["sh", "-c", line], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, check=False
@@ -382,7 +382,7 @@ def test_output_that_nobody_takes(redirection: str, code: int, said: str) -> Non
 
 
 @pytest.mark.parametrize(("reader", "seen"), [("cat", "found\nnot found\n"), ("true", "")])
-def test_an_error_comes_after_what_was_printed(reader: str, seen: str) -> None:
+def test_error_is_printed_after_earlier_output(reader: str, seen: str) -> None:
     program = (
         "import sys, time\n"
         "import click\n"
@@ -402,7 +402,7 @@ def test_an_error_comes_after_what_was_printed(reader: str, seen: str) -> None:
     assert (done.stdout, done.stderr) == (seen, "1\n")
 
 
-def test_a_terminal_that_lacks_a_character_shows_another() -> None:
+def test_unencodable_characters_are_replaced() -> None:
     program = (
         "import sys, click, swarm.cli.framework.run as r; "
         "r.run(click.Command('x', callback=say), [])"
@@ -417,14 +417,14 @@ def test_a_terminal_that_lacks_a_character_shows_another() -> None:
     assert (done.stdout, done.stderr) == (b"caf\xe9?\n", b"")
 
 
-def test_without_a_stdin_there_is_nothing_to_read() -> None:
+def test_missing_stdin_reads_as_empty() -> None:
     line = f"{sys.executable} -m swarm.cli login localhost:1 -u me --password-stdin <&-"
     done = subprocess.run(["sh", "-c", line], capture_output=True, text=True, check=False)
     assert done.returncode == 1
     assert done.stderr.startswith("Cannot perform an interactive login from a non TTY device")
 
 
-def test_ctrl_c_while_python_loads_ends_it_without_a_word() -> None:
+def test_ctrl_c_during_startup_exits_silently() -> None:
     program = (
         "import os, signal, sys\n"
         "import swarm.cli.__main__ as swarmctl\n"
@@ -442,7 +442,7 @@ def test_ctrl_c_while_python_loads_ends_it_without_a_word() -> None:
     assert run_it("interrupted") == (-signal.SIGINT, b"")
 
 
-def test_help_is_a_verb_as_well(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_is_also_a_command(capsys: pytest.CaptureFixture[str]) -> None:
     from swarm.cli.main import main
 
     texts: list[str] = []

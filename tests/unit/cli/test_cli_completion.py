@@ -87,18 +87,18 @@ def test_fish(manager, swarmctl) -> None:
     assert run("fish", "--no-config", "-c", FISH, "swarmctl service ps w") == ["web"]
 
 
-def test_zsh_takes_the_script() -> None:
+def test_zsh_accepts_the_script() -> None:
     load = 'autoload -U compinit; compinit -u -D; eval "$(swarmctl completion zsh)"'
     assert run("zsh", "-f", "-c", f"{load}; echo $_comps[swarmctl]") == ["_swarmctl_completion"]
 
 
-def test_nobody_answers_and_nothing_is_said(monkeypatch: pytest.MonkeyPatch, tmp_path) -> None:
+def test_completion_is_silent_without_a_daemon(monkeypatch: pytest.MonkeyPatch, tmp_path) -> None:
     monkeypatch.setenv("SWARM_HOST", f"unix://{tmp_path}/nobody")
     assert bash("service", "ps", "") == []
     bash("nonsense", "ps", "")  # Any error output would fail the test.
 
 
-def test_another_shell_is_refused(swarmctl) -> None:
+def test_unknown_shell_is_rejected(swarmctl) -> None:
     result = swarmctl("completion", "powershell")
     assert result.code == 125
     assert result.err.strip() == 'unknown shell "powershell": takes bash, fish, zsh'

@@ -57,7 +57,7 @@ def shop(cluster, manager, folder):
     return cluster
 
 
-def test_config_shows_only_what_is_asked_for(folder, swarmctl):
+def test_config_shows_only_the_requested_parts(folder, swarmctl):
     done = swarmctl("compose", "config", "--format", "json", "web")
     assert sorted(json.loads(done.out)["services"]) == ["db", "web"]
     assert swarmctl("compose", "config", "--services", "db").out == "db\n"
@@ -68,7 +68,7 @@ def test_config_shows_only_what_is_asked_for(folder, swarmctl):
 
 
 @pytest.mark.parametrize("form", ["yaml", "json"])
-def test_config_is_a_file_that_says_the_same(folder, swarmctl, form):
+def test_config_output_survives_a_round_trip(folder, swarmctl, form):
     text = "name: a\nservices: {web: {image: x, environment: {A: pa$$word, B$C: d}}}\n"
     (folder / "compose.yaml").write_text(text)
     shown = swarmctl("compose", "config", "--format", form).out
@@ -78,14 +78,14 @@ def test_config_is_a_file_that_says_the_same(folder, swarmctl, form):
     assert (again.out, again.err) == (shown, "")
 
 
-def test_files_may_be_named_in_the_file_of_variables(folder, swarmctl):
+def test_env_file_can_name_the_compose_files(folder, swarmctl):
     (folder / "compose.yaml").rename(folder / "shop.yaml")
     (folder / "more.yaml").write_text("services: {web: {image: 'web:2'}}\n")
     (folder / ".env").write_text("COMPOSE_FILE=shop.yaml:more.yaml\n")
     assert swarmctl("compose", "config", "--images", "web").out == "db:1\nweb:2\n"
 
 
-def test_files_of_variables_may_be_named_in_the_environment(folder, swarmctl, monkeypatch):
+def test_environment_can_name_the_env_files(folder, swarmctl, monkeypatch):
     (folder / "compose.yaml").write_text("services: {web: {image: 'web:$A-$B'}}\n")
     (folder / "a.env").write_text("A=1\nB=1\n")
     (folder / "b.env").write_text("B=2\n")
@@ -103,7 +103,7 @@ def test_one_flag_of_a_stack_may_name_several_files(folder, swarmctl):
     assert none.err == "please specify a Compose file (with --compose-file)\n"
 
 
-def test_a_service_that_is_not_there(shop, swarmctl):
+def test_unknown_service_is_an_error(shop, swarmctl):
     verbs = ("config", "up -d", "build", "ps", "logs", "restart", "stop", "start")
     for verb in map(str.split, verbs):
         done = swarmctl("compose", *verb, "wep")
@@ -148,7 +148,7 @@ def test_ps_leaves_out_tasks_on_a_node_that_is_down(shop, swarmctl):
     assert '"its node is down"' in swarmctl("compose", "ps", "--all", "--no-trunc").out
 
 
-def test_ps_of_a_project_that_is_not_there_lists_nothing(shop, swarmctl):
+def test_ps_of_unknown_project_lists_nothing(shop, swarmctl):
     done = swarmctl("compose", "-p", "other", "ps", "-q")
     assert (done.code, done.out) == (0, "")
 
@@ -202,7 +202,7 @@ def test_files_that_come_from_a_pipe_are_read_once(shop, swarmctl, monkeypatch, 
     assert (done.code, done.err) == (0, "")
 
 
-def test_restart_starts_what_is_stopped(shop, swarmctl):
+def test_restart_starts_stopped_services(shop, swarmctl):
     assert swarmctl("compose", "stop", "db").code == 0
     done = swarmctl("compose", "restart", "db", "web")
     assert (done.out, done.err) == ("db\nweb\n", "")
@@ -319,12 +319,12 @@ def test_only_changed_images_are_resolved_again(folder):
     }
 
 
-def test_a_way_to_resolve_images_that_is_none(folder, swarmctl):
+def test_invalid_resolve_image_value_is_rejected(folder, swarmctl):
     done = swarmctl("stack", "deploy", "-c", "compose.yaml", "--resolve-image", "often", "shop")
     assert (done.code, done.err) == (1, "Invalid option often for flag --resolve-image\n")
 
 
-def test_what_a_manager_says_of_a_part_has_its_place(folder):
+def test_manager_error_gets_its_file_and_line(folder):
     text = "services: {web: {image: x}}\nsecrets:\n  key: {external: true}\n"
     (folder / "parts.yaml").write_text(text)
     parts = read_stack(read_project(["parts.yaml"], {}), "shop")
@@ -342,7 +342,7 @@ def test_what_a_manager_says_of_a_part_has_its_place(folder):
 
 
 @pytest.mark.parametrize("wish", ["web", "web=", "web=-1", "web=²", "web=9999999999"])
-def test_a_scale_that_is_none(folder, manager, swarmctl, wish):
+def test_invalid_scale_is_rejected(folder, manager, swarmctl, wish):
     done = swarmctl("compose", "up", "-d", "--scale", wish, "web")
     assert (done.code, done.err) == (1, f"Invalid scale {wish}. Write SERVICE=NUM.\n")
 
@@ -376,7 +376,7 @@ def test_port_and_version(shop, swarmctl):
     assert swarmctl("compose", "version", "--short").out[0].isdigit()
 
 
-def test_build_takes_what_docker_compose_takes(folder, manager, swarmctl, monkeypatch):
+def test_build_accepts_the_flags_of_docker_compose(folder, manager, swarmctl, monkeypatch):
     (folder / "compose.yaml").write_text(
         "name: a\nservices: {web: {build: {context: ., args: {A: file, B: file}}}}\n"
     )

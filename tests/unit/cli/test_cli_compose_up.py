@@ -83,7 +83,7 @@ def forced(deployment):
         ("--no-deps web", {"shop_web": 0}),
     ],
 )
-def test_up_recreates_only_what_it_is_asked_to(deployed, swarmctl, words, expected):
+def test_up_recreates_only_requested_services(deployed, swarmctl, words, expected):
     assert swarmctl("compose", "up", "-d").code == 0
     assert swarmctl("compose", "up", "-d", *words.split()).code == 0
     assert forced(deployed[-1]) == expected

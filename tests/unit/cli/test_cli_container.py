@@ -69,7 +69,7 @@ def test_one_task_that_is_not_restarted() -> None:
     assert spec.task.resources.limits.memory_bytes == 64 << 20
 
 
-def test_volumes_as_docker_run_takes_them() -> None:
+def test_volume_flags_work_as_in_docker_run() -> None:
     bind = parse_volume("/etc:/host:ro")
     assert (bind.type, bind.source, bind.target, bind.read_only) == (
         api.MOUNT_TYPE_BIND, "/etc", "/host", True,
@@ -106,7 +106,7 @@ def test_stop_waits_for_the_last_task_that_runs() -> None:
     assert seen.all_ended(api.WatchResponse(current=True))
 
 
-def test_status_is_dockers() -> None:
+def test_status_text_matches_docker() -> None:
     view = api.TaskView()
     view.task.status.state = api.TASK_STATE_RUNNING
     assert Container.of_task(view).describe_status(0).startswith("Up ")
@@ -169,7 +169,7 @@ def test_ps_shows_a_command_of_many_lines_in_one(manager, cluster, swarmctl) -> 
         (("-a", "-f", "id=task"), ["web", "job"]),
     ],
 )
-def test_ps_shows_what_its_filters_say(manager, cluster, swarmctl, words, names) -> None:
+def test_ps_applies_filters(manager, cluster, swarmctl, words, names) -> None:
     for name, image, tier in (("job", "busybox", "back"), ("web", "nginx", "front")):
         spec = api.ServiceSpec(annotations=api.Annotations(name=name, labels={RUN_LABEL: "true"}))
         spec.task.container.image = image
@@ -181,7 +181,7 @@ def test_ps_shows_what_its_filters_say(manager, cluster, swarmctl, words, names)
     assert (shown.out.split(), shown.err) == (names, "")
 
 
-def test_prune_removes_what_is_stopped(manager, cluster, swarmctl) -> None:
+def test_prune_removes_stopped_containers(manager, cluster, swarmctl) -> None:
     made = {}
     for name in ("failed", "keeper", "up", "new", "service"):
         labels = {RUN_LABEL: "true"} if name != "service" else {}
@@ -218,7 +218,7 @@ def test_ps_has_dockers_fields(manager, cluster, swarmctl) -> None:
     assert "+0000 UTC" in swarmctl("ps", "-a", "--format", "json").out
 
 
-def test_ps_with_a_filter_that_is_wrong(manager, swarmctl) -> None:
+def test_ps_rejects_invalid_filter(manager, swarmctl) -> None:
     assert swarmctl("ps", "-f", "status=up").err == "Invalid status filter: 'up'\n"
     assert "invalid filter 'volume'" in swarmctl("ps", "-f", "volume=x").err
 
@@ -252,7 +252,7 @@ def test_h_is_the_hostname_in_run(manager, cluster, swarmctl) -> None:
     assert "-h, --hostname string" in swarmctl("run", "--help").out
 
 
-def test_a_tmpfs_that_is_wrong_is_refused_in_words() -> None:
+def test_invalid_tmpfs_gets_a_clear_error() -> None:
     for option in ("mode=9", "mode=-1", "size=50%"):
         key, _, value = option.partition("=")
         with pytest.raises(ValueError, match=f"^invalid value for {key}: {value}$"):
@@ -274,13 +274,13 @@ def test_flags_that_only_docker_has_are_not_supported_yet(swarmctl, words, flag)
     assert (done.code, done.err) == (125, f"{flag} is not supported yet\n")
 
 
-def test_rm_takes_the_flag_for_volumes(manager, cluster, swarmctl) -> None:
+def test_rm_accepts_the_volumes_flag(manager, cluster, swarmctl) -> None:
     assert swarmctl("run", "-dq", "--name", "one", "demo:1").code == 0
     assert swarmctl("rm", "-fv", "one").out == "one\n"
     assert not cluster.services
 
 
-def test_rm_by_force_takes_it_well_that_there_is_none(manager, cluster, swarmctl) -> None:
+def test_forced_rm_of_missing_container_succeeds(manager, cluster, swarmctl) -> None:
     assert swarmctl("run", "-d", "--name", "one", "demo:1").code == 0
     cluster.create(api.ServiceSpec(annotations=api.Annotations(name="web")))
     done = swarmctl("rm", "-f", "nosuch", "one")
@@ -321,7 +321,7 @@ def test_a_container_whose_health_is_not_known_yet_is_up(manager, cluster, swarm
     assert swarmctl(*health, "one").out == "running starting\n"
 
 
-def test_a_container_has_one_id_all_its_life(manager, swarmctl) -> None:
+def test_container_id_never_changes(manager, swarmctl) -> None:
     made = swarmctl("run", "-d", "demo:1").out
     assert swarmctl("ps", "-q", "--no-trunc").out == made
     short = swarmctl("ps", "-q").out.strip()
@@ -351,7 +351,7 @@ def writes_and_ends(manager_class, cluster, monkeypatch) -> None:
     monkeypatch.setattr(manager_class, "Watch", watch)
 
 
-def test_run_says_what_it_waits_for(manager, cluster, capfd, swarmctl) -> None:
+def test_run_prints_the_reason_for_waiting(manager, cluster, capfd, swarmctl) -> None:
     assert swarmctl("run", "-d", "--name", "one", "demo:1").code == 0
     (task,) = cluster.tasks.values()
     task.status.state, task.status.err = api.TASK_STATE_PENDING, "no suitable node"
@@ -359,7 +359,7 @@ def test_run_says_what_it_waits_for(manager, cluster, capfd, swarmctl) -> None:
     assert capfd.readouterr().err == "swarmctl: waiting for a node: no suitable node\n"
 
 
-def test_run_shows_what_is_written_last(writes_and_ends, manager, swarmctl) -> None:
+def test_run_prints_the_last_output(writes_and_ends, manager, swarmctl) -> None:
     assert swarmctl("run", "demo:1").out == "1\n2\n"
 
 

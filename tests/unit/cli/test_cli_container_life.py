@@ -72,7 +72,7 @@ def test_wait_prints_the_exit_code(one, cluster, swarmctl) -> None:
     assert "Container one was stopped" in swarmctl("wait", "one").err
 
 
-def test_port_says_what_is_published(one, swarmctl) -> None:
+def test_port_lists_published_ports(one, swarmctl) -> None:
     assert swarmctl("port", "one").out == "80/tcp -> 0.0.0.0:8080\n"
     assert swarmctl("port", "one", "80").out == "0.0.0.0:8080\n"
     other = swarmctl("port", "one", "81/tcp")

@@ -20,7 +20,7 @@ def home(tmp_path: Path, manager, cluster, monkeypatch: pytest.MonkeyPatch) -> P
     return tmp_path
 
 
-def test_a_context_is_used_where_no_host_is_named(home, manager, swarmctl, monkeypatch) -> None:
+def test_context_is_used_if_no_host_is_given(home, manager, swarmctl, monkeypatch) -> None:
     made = swarmctl("context", "create", "prod", "--docker", f"host={manager.host}")
     assert (made.code, made.out) == (0, "prod\n")
     form = ("service", "ls", "--format", "{{.Name}}")
@@ -64,7 +64,7 @@ def test_contexts_are_listed_and_removed(home, swarmctl) -> None:
         (("eu", "--docker", "host=a,ca=/nosuch"), "/nosuch: No such file or directory"),
     ],
 )
-def test_what_is_no_context(home, swarmctl, words, error) -> None:
+def test_invalid_context_is_rejected(home, swarmctl, words, error) -> None:
     assert error in swarmctl("context", "create", *words).err
     assert swarmctl("context", "ls", "-q").out == "default\n"
 

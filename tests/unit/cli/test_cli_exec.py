@@ -18,7 +18,7 @@ FLAGS: dict[str, Any] = {
 }  # fmt: skip
 
 
-def test_which_container_is_meant() -> None:
+def test_exec_resolves_the_container_reference() -> None:
     first, second = (api.Task(id=f"t{n}", service_name="web", slot=n) for n in (1, 2))
     replaced = api.Task(id="t0", service_name="web", slot=1)
     assert _single_task([replaced, first], "web").id == "t1"
@@ -28,7 +28,7 @@ def test_which_container_is_meant() -> None:
         _single_task([first, second], "web")
 
 
-def test_exec_passes_over_a_replica_that_is_being_removed() -> None:
+def test_exec_skips_a_replica_that_is_being_removed() -> None:
     kept = api.Task(id="t1", slot=1, desired_state=api.TASK_STATE_RUNNING)
     leaving = api.Task(id="t2", slot=2, desired_state=api.TASK_STATE_REMOVE)
     assert _single_task([kept, leaving], "web") == kept
@@ -67,7 +67,7 @@ def test_exec_on_old_node_sends_no_input() -> None:
     assert not asked
 
 
-def test_a_container_that_has_ended_meanwhile() -> None:
+def test_exec_fails_if_the_container_just_exited() -> None:
     def attach(requests: Iterator[api.AttachInput]) -> Iterator[api.AttachOutput]:
         next(requests)
         yield api.AttachOutput(exit=api.AttachExit(message="the container is not running"))

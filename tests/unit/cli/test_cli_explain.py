@@ -68,7 +68,7 @@ def test_service(manager, cluster, swarmctl) -> None:
     assert manager.requests[0].service == "web"
 
 
-def test_a_service_that_is_held(manager, cluster, swarmctl) -> None:
+def test_held_service_lists_its_dependencies(manager, cluster, swarmctl) -> None:
     waits_for = ["db to be healthy", "migrate to complete"]
     cluster.explanation = api.ExplainResponse(index=9, name="web", waits_for=waits_for)
     assert swarmctl("explain", "service", "web").out == (

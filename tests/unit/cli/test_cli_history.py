@@ -37,7 +37,7 @@ def web(cluster):
     return service
 
 
-def test_history_says_who_when_and_what(manager, web, swarmctl) -> None:
+def test_history_shows_author_time_and_change(manager, web, swarmctl) -> None:
     shown = swarmctl("history", "service", "web", "--no-trunc")
     assert shown.out == (
         "REVISION   CREATED         CREATED BY                   CHANGES\n"
@@ -71,7 +71,7 @@ def test_rollback_to_a_revision(manager, cluster, web, swarmctl) -> None:
     assert bad.err.startswith('invalid argument "0" for "--to" flag: revisions are counted from 1')
 
 
-def test_what_differs_is_in_the_apis_words() -> None:
+def test_spec_diff_uses_api_field_names() -> None:
     old, new = spec("a", 1, "A=1", "B=2"), spec("a", 1, "B=2", "C=3")
     old.task.resources.reservations.nano_cpus = NS // 2
     new.task.resources.reservations.nano_cpus = 2 * NS

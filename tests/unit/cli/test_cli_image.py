@@ -49,12 +49,12 @@ def test_which_images_are_listed(images, manager, swarmctl, words, names):
     assert (shown.out.split(), shown.err) == (names, "")
 
 
-def test_an_image_that_is_not_there_is_before_nothing(images, manager, swarmctl):
+def test_before_filter_with_unknown_image_is_an_error(images, manager, swarmctl):
     shown = swarmctl("images", "-f", "before=nosuch")
     assert (shown.code, shown.out, shown.err) == (1, "", "Error: no such image: nosuch\n")
 
 
-def test_a_filter_with_a_value_that_nothing_has_is_refused(images, manager, swarmctl):
+def test_invalid_filter_value_is_rejected(images, manager, swarmctl):
     shown = swarmctl("images", "-f", "dangling=yes")
     assert (shown.code, shown.out, shown.err) == (1, "", "Invalid dangling filter: 'yes'\n")
 
@@ -95,13 +95,13 @@ def pruned(manager_class, monkeypatch):
         (["until=10m", "label=env", "label!=keep"], ["new"]),
     ],
 )
-def test_prune_takes_what_its_filters_say(pruned, manager, swarmctl, filters, among):
+def test_prune_applies_filters(pruned, manager, swarmctl, filters, among):
     words = [word for text in filters for word in ("--filter", text)]
     shown = swarmctl("image", "prune", "-af", *words)
     assert (shown.code, shown.err, pruned) == (0, "", [(True, among)])
 
 
-def test_prune_of_nothing_is_not_prune_of_everything(pruned, manager, swarmctl):
+def test_prune_with_no_match_removes_nothing(pruned, manager, swarmctl):
     shown = swarmctl("image", "prune", "-f", "--filter", "label=nosuch")
     assert (shown.out, pruned) == ("Total reclaimed space: 0B\n", [])
 
@@ -115,9 +115,7 @@ def test_prune_of_nothing_is_not_prune_of_everything(pruned, manager, swarmctl):
         (["dangling=true"], "invalid filter 'dangling': choose from label, label!, until"),
     ],
 )
-def test_prune_with_a_filter_that_is_wrong_prunes_nothing(
-    pruned, manager, swarmctl, filters, message
-):
+def test_prune_with_invalid_filter_removes_nothing(pruned, manager, swarmctl, filters, message):
     words = [word for text in filters for word in ("--filter", text)]
     shown = swarmctl("image", "prune", "-f", *words)
     assert (shown.code, shown.out, pruned) == (1, "", [])
@@ -144,11 +142,11 @@ def test_forced_removal_of_missing_image_only_warns(no_images, manager, swarmctl
         (("stack", "config", "--skip-interpolation"), "--skip-interpolation"),
     ],
 )
-def test_what_docker_has_more_is_said_to_be_not_there_yet(swarmctl, words, unsupported):
+def test_docker_only_features_are_reported_unsupported(swarmctl, words, unsupported):
     assert swarmctl(*words).err == f"{unsupported} is not supported yet\n"
 
 
-def test_verbs_at_the_top_are_called_what_was_typed(swarmctl):
+def test_top_level_alias_uses_its_own_name_in_messages(swarmctl):
     """Errors must say `swarmctl rmi`, because `swarmctl rm` removes containers."""
     refused = swarmctl("rmi").err
     assert refused.startswith("swarmctl: 'swarmctl rmi' requires at least 1 argument\n")

@@ -20,7 +20,7 @@ def nothing_else(manager_class, monkeypatch):
         monkeypatch.setattr(manager_class, f"Get{noun.capitalize()}", get)
 
 
-def test_what_docker_inspect_finds(nothing_else, manager, cluster, swarmctl) -> None:
+def test_inspect_finds_objects_of_several_kinds(nothing_else, manager, cluster, swarmctl) -> None:
     cluster.create(
         api.ServiceSpec(annotations=api.Annotations(name="web"), replicated={"replicas": 1})
     )
@@ -37,7 +37,7 @@ def test_what_docker_inspect_finds(nothing_else, manager, cluster, swarmctl) -> 
     assert swarmctl("inspect", "-f", "{{.NodeID}}", task).out == "m1\n"
 
 
-def test_only_of_one_kind(nothing_else, manager, cluster, swarmctl) -> None:
+def test_inspect_can_be_limited_to_one_type(nothing_else, manager, cluster, swarmctl) -> None:
     cluster.create(api.ServiceSpec(annotations=api.Annotations(name="alpha")))
     assert json.loads(swarmctl("inspect", "--type=node", "alpha").out)[0]["ID"] == "m1"
     missing = swarmctl("inspect", "--type", "container", "alpha")
@@ -47,7 +47,7 @@ def test_only_of_one_kind(nothing_else, manager, cluster, swarmctl) -> None:
     assert wrong.err.startswith('"volume" is not a valid value for --type: use container, image')
 
 
-def test_the_verbs_of_containers_are_under_their_noun_too(
+def test_container_commands_also_exist_as_subcommands(
     nothing_else, manager, cluster, swarmctl
 ) -> None:
     for name, labels in (("one", {RUN_LABEL: ""}), ("web", {})):
@@ -63,9 +63,7 @@ def test_the_verbs_of_containers_are_under_their_noun_too(
     assert later.err == "'swarmctl container diff' is not supported yet\n"
 
 
-def test_a_containers_state_is_where_docker_has_it(
-    nothing_else, manager, cluster, swarmctl
-) -> None:
+def test_container_state_has_dockers_fields(nothing_else, manager, cluster, swarmctl) -> None:
     annotations = api.Annotations(name="one", labels={RUN_LABEL: ""})
     cluster.create(api.ServiceSpec(annotations=annotations, replicated={"replicas": 1}))
     form = "{{.Name}} {{.State.Status}} {{.State.Running}} {{.State.ExitCode}}"
@@ -80,9 +78,7 @@ def test_a_containers_state_is_where_docker_has_it(
     assert (stopped.out, stopped.err) == ("exited\n", "")
 
 
-def test_what_templates_for_dockers_engine_look_for(
-    nothing_else, manager, cluster, swarmctl
-) -> None:
+def test_docker_engine_templates_work(nothing_else, manager, cluster, swarmctl) -> None:
     words = "-d --name one -p 8080:80 -v data:/d:ro -e A=1 -l a=b --restart always demo:1 sleep 9"
     made = swarmctl("run", *words.split()).out
     asked = {
@@ -130,6 +126,6 @@ def one_image(nothing_else, manager_class, monkeypatch):
     monkeypatch.setattr(manager_class, "GetImage", get)
 
 
-def test_an_image_by_its_whole_id(one_image, manager, swarmctl) -> None:
+def test_image_is_found_by_its_full_id(one_image, manager, swarmctl) -> None:
     shown = json.loads(swarmctl("inspect", IMAGE).out)
     assert shown[0]["Descriptor"]["digest"] == f"sha256:{IMAGE}"

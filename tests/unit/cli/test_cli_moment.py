@@ -27,6 +27,6 @@ def test_moments(text, at_ns):
     assert parse_time("since", text, NOW_NS) == at_ns
 
 
-def test_what_is_no_moment():
+def test_invalid_time_is_rejected():
     with pytest.raises(CliError, match='invalid value for "since"'):
         parse_time("since", "yesterday", NOW_NS)

@@ -16,5 +16,5 @@ DIGEST = "sha256:" + "a" * 64
         (f"nginx@{DIGEST}", f"nginx@{DIGEST}"),
     ],
 )
-def test_an_image_is_shown_with_the_tag_that_it_means(image: str, shown: str) -> None:
+def test_image_is_displayed_with_its_effective_tag(image: str, shown: str) -> None:
     assert display_image(image) == shown

@@ -153,13 +153,13 @@ def test_init(manager, swarmctl, words) -> None:
         ),
     ],
 )
-def test_what_is_refused_without_asking(manager, swarmctl, words, code, message) -> None:
+def test_invalid_arguments_fail_before_any_request(manager, swarmctl, words, code, message) -> None:
     result = swarmctl(*words)
     assert (result.code, result.err.splitlines()[0]) == (code, message)
     assert not manager.calls
 
 
-def test_the_daemons_refusal_is_one_line(manager, swarmctl) -> None:
+def test_daemon_rejection_is_printed_in_one_line(manager, swarmctl) -> None:
     manager.refuse = "This node is already part of a swarm.\nLeave it first."
     result = swarmctl("init")
     assert (result.code, result.err) == (
@@ -220,7 +220,7 @@ def test_info(manager, cluster, swarmctl) -> None:
     assert json.loads(swarmctl("info", "-f", "json").out)["Swarm"]["Managers"] == 1
 
 
-def test_info_is_of_the_managers_machine(manager, cluster, swarmctl) -> None:
+def test_info_describes_the_managers_machine(manager, cluster, swarmctl) -> None:
     own = cluster.nodes["m1"].node.description
     own.platform.architecture = "sparc"
     assert " Architecture: sparc\n CPUs: 2\n Total Memory: 1GiB\n" in swarmctl("info").out
@@ -263,7 +263,7 @@ def test_version_without_a_daemon(sockets, swarmctl) -> None:
     assert of_server.err.startswith(reason)
 
 
-def test_a_drain_in_turn_waits_until_the_node_is_empty(manager, cluster, swarmctl) -> None:
+def test_rolling_drain_waits_until_the_node_is_empty(manager, cluster, swarmctl) -> None:
     spec = api.ServiceSpec(annotations=api.Annotations(name="web"))
     spec.replicated.replicas = 2
     cluster.create(spec)
@@ -300,7 +300,9 @@ def test_a_drain_in_turn_waits_until_the_node_is_empty(manager, cluster, swarmct
         ),
     ],
 )
-def test_what_max_unavailable_goes_with(manager, cluster, swarmctl, words, error) -> None:
+def test_invalid_use_of_max_unavailable_is_rejected(
+    manager, cluster, swarmctl, words, error
+) -> None:
     refused = swarmctl("node", "update", *words, "beta")
     assert (refused.code, refused.err) == (125, error)
     assert not manager.calls

@@ -47,12 +47,12 @@ def test_compact_json() -> None:
     )
 
 
-def test_a_template_for_each() -> None:
+def test_template_is_applied_to_each_object() -> None:
     assert inspect(WEB, DB, template="{{.ID}}: {{.Spec.Name}}") == "1: web\n2: db\n"
     assert inspect(template="{{.ID}}") == "\n"
 
 
-def test_found_ones_are_printed_before_the_errors(capsys: pytest.CaptureFixture[str]) -> None:
+def test_found_objects_are_printed_before_errors(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(CliError) as caught:
         print_inspect([WEB], ["no such service: a", "no such service: b"], format="{{.ID}}")
     assert capsys.readouterr().out == "1\n"
@@ -76,7 +76,7 @@ def test_a_template_that_does_not_parse() -> None:
     assert caught.value.exit_code == 64
 
 
-def test_a_label_that_is_not_there_is_no_error() -> None:
+def test_missing_label_is_not_an_error() -> None:
     node = {"ID": "1", "Spec": {"Labels": {"zone": "a"}}}
     assert inspect(node, template="{{.Spec.Labels.zone}} {{.Spec.Labels.Name}}") == "a <no value>\n"
     assert inspect(node, template='[{{index .Spec.Labels "disk"}}]') == "[]\n"
@@ -122,7 +122,7 @@ def test_durations_and_times_are_printed_as_go_prints_them() -> None:
         ("(index .List 0).Delay.Seconds", "1.5"),
     ],
 )
-def test_times_and_durations_have_methods_of_gos(call: str, text: str) -> None:
+def test_times_and_durations_have_go_methods(call: str, text: str) -> None:
     shown = {"CreatedAt": "2026-03-07T21:05:09.12Z", "List": [{"Delay": 1_500_000_000}]}
     assert inspect(shown, template="{{" + call + "}}") == f"{text}\n"
 
@@ -135,7 +135,7 @@ def test_times_and_durations_have_methods_of_gos(call: str, text: str) -> None:
         (".CreatedAt.Format 2006", "wrong type for value; expected string; got int"),
     ],
 )
-def test_a_method_says_what_it_takes(call: str, reason: str) -> None:
+def test_method_error_names_the_expected_arguments(call: str, reason: str) -> None:
     with pytest.raises(CliError, match=reason):
         inspect({"CreatedAt": "2026-03-07T21:05:09Z"}, template="{{" + call + "}}")
 
@@ -158,7 +158,7 @@ def test_template_sees_omitted_empty_fields() -> None:
             inspect(node, template=template)
 
 
-def test_an_images_settings_that_are_not_there_are_empty() -> None:
+def test_missing_image_settings_are_empty() -> None:
     config = b'{"config": {"Cmd": ["sh"], "Entrypoint": null, "Labels": null}}'
     shown = image_to_json(api.Image(), config)
     template = "{{.Config.Cmd}}{{.Config.Entrypoint}}{{.Config.Labels}}{{.Config.ExposedPorts}}"

@@ -43,7 +43,7 @@ def web(cluster):
     return cluster.create(spec())
 
 
-def test_a_plan_for_people(manager, web, swarmctl) -> None:
+def test_plan_is_printed_as_text(manager, web, swarmctl) -> None:
     shown = swarmctl("service", "scale", "--plan", "web=4")
     assert (shown.code, shown.err) == (2, "")
     assert shown.out == (
@@ -57,7 +57,7 @@ def test_a_plan_for_people(manager, web, swarmctl) -> None:
     assert "UpdateService" not in manager.calls
 
 
-def test_a_plan_for_scripts(manager, web, swarmctl) -> None:
+def test_plan_is_printed_as_json(manager, web, swarmctl) -> None:
     shown = swarmctl("service", "update", "--plan", "--format", "json", "--image", "b", "web")
     plan = json.loads(shown.out)
     assert (shown.code, plan["Index"], plan["Changes"]) == (2, 42, True)
@@ -109,7 +109,7 @@ def test_a_new_service_and_a_node(manager, cluster, swarmctl) -> None:
     assert not cluster.nodes["w1"].node.spec.availability
 
 
-def test_check_index_goes_with_the_change(manager, cluster, web, swarmctl) -> None:
+def test_check_index_is_sent_with_the_change(manager, cluster, web, swarmctl) -> None:
     assert swarmctl("service", "scale", "--check-index", "42", "-d", "web=2").code == 0
     asked = manager.requests[-1]
     assert (asked.HasField("check_index"), asked.check_index) == (True, 42)

@@ -79,7 +79,7 @@ def test_jobs() -> None:
     ]
 
 
-def test_without_a_terminal_only_news_is_printed() -> None:
+def test_without_a_terminal_only_changes_are_printed() -> None:
     out = io.StringIO()
     progress = ServiceProgress(out, tty=False)
     for view in (STARTING, STARTING, HALF, DONE):
@@ -142,7 +142,7 @@ def screen(text: str) -> list[str]:
         (DONE, ServiceView(0, 0), STARTING, HALF, HALF),
     ],
 )
-def test_a_terminal_shows_the_last_view_alone(views: tuple[ServiceView, ...]) -> None:
+def test_terminal_shows_only_the_latest_view(views: tuple[ServiceView, ...]) -> None:
     out = io.StringIO()
     progress = ServiceProgress(out, tty=True, width=100)
     for view in views:

@@ -21,13 +21,13 @@ def test_a_file_and_a_pipe_of_the_shell(tmp_path):
     os.close(out)
 
 
-def test_there_is_nothing_in_dev_null(tmp_path):
+def test_dev_null_reads_as_empty(tmp_path):
     """Users pass `compose --env-file /dev/null` to ignore the .env file."""
     (tmp_path / "link").symlink_to(os.devnull)
     assert regular_file.read(os.devnull) == regular_file.read(tmp_path / "link") == b""
 
 
-def test_what_has_no_end_is_refused_at_once(tmp_path):
+def test_endless_input_is_rejected_immediately(tmp_path):
     os.mkfifo(tmp_path / "pipe")
     (tmp_path / "big").touch()
     os.truncate(tmp_path / "big", 1 << 30)
@@ -41,7 +41,7 @@ def test_what_has_no_end_is_refused_at_once(tmp_path):
 
 
 @pytest.mark.parametrize("written", [_open_output, lambda path: _open_atomic(Path(path))])
-def test_what_is_written_replaces_a_file_and_nothing_else(tmp_path, written):
+def test_write_replaces_only_regular_files(tmp_path, written):
     os.mkfifo(tmp_path / "pipe")
     (tmp_path / "link").symlink_to("file")
     (tmp_path / "file").write_bytes(b"old")

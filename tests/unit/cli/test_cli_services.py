@@ -39,7 +39,7 @@ def test_create_prints_the_id_and_waits(manager, cluster, swarmctl) -> None:
     assert "2 out of 2 tasks" in result.out
 
 
-def test_create_detached_prints_the_id_alone(manager, cluster, swarmctl) -> None:
+def test_create_detached_prints_only_the_id(manager, cluster, swarmctl) -> None:
     result = swarmctl("service", "create", "-d", "--name", "web", "nginx")
     assert (result.code, result.out) == (0, "".join(f"{key}\n" for key in cluster.services))
 
@@ -70,7 +70,7 @@ def test_variables_of_a_file_come_first(manager, cluster, swarmctl, tmp_path, mo
     assert list(made.task.container.env) == ["A=1", "HERE=yes", "B=3"]
 
 
-def test_a_file_that_is_not_there(manager, cluster, swarmctl) -> None:
+def test_missing_env_file_is_an_error(manager, cluster, swarmctl) -> None:
     result = swarmctl("service", "create", "--env-file", "/nosuch", "nginx")
     assert (result.code, result.err) == (1, "open /nosuch: no such file or directory\n")
     assert not cluster.services
@@ -97,7 +97,7 @@ def test_a_file_that_is_not_there(manager, cluster, swarmctl) -> None:
         ),
     ],
 )
-def test_bad_flags_are_125(manager, cluster, swarmctl, words, message) -> None:
+def test_bad_flags_exit_with_125(manager, cluster, swarmctl, words, message) -> None:
     result = swarmctl("service", "create", *words, "nginx")
     assert result.code == 125
     assert result.err.splitlines()[0] == message
@@ -118,7 +118,9 @@ def test_bad_flags_are_125(manager, cluster, swarmctl, words, message) -> None:
         ),
     ],
 )
-def test_flags_that_do_not_fit(manager, cluster, swarmctl, words, message) -> None:
+def test_invalid_create_flags_fail_before_any_request(
+    manager, cluster, swarmctl, words, message
+) -> None:
     result = swarmctl("service", "create", *words, "nginx")
     assert (result.code, result.err) == (1, f"{message}\n")
     assert not manager.calls
@@ -245,7 +247,7 @@ def test_ps_filters(manager, cluster, swarmctl) -> None:
     assert (bad.code, bad.out, bad.err) == (1, "", "Error: no such node: nosuch\n")
 
 
-def test_ps_of_one_that_is_not_there_shows_the_others(manager, cluster, swarmctl) -> None:
+def test_ps_with_unknown_service_shows_the_others(manager, cluster, swarmctl) -> None:
     cluster.create(spec())
     result = swarmctl("service", "ps", "-q", "nosuch", "web")
     assert (result.code, result.err) == (1, "no such service: nosuch\n")
@@ -287,7 +289,7 @@ def test_scale(manager, cluster, swarmctl) -> None:
     assert [made.replicated.replicas for made in cluster.specs.values()] == [3, 2]
 
 
-def test_scale_of_what_can_not_be(manager, cluster, swarmctl) -> None:
+def test_scale_continues_after_global_or_unknown_service(manager, cluster, swarmctl) -> None:
     made = spec("glob")
     made.global_service.SetInParent()
     cluster.create(made)
@@ -311,7 +313,7 @@ def test_a_bad_number_changes_nothing(manager, cluster, swarmctl) -> None:
     assert cluster.specs[next(iter(cluster.specs))].replicated.replicas == 1
 
 
-def test_update_is_repeated_when_somebody_else_came_between(manager, cluster, swarmctl) -> None:
+def test_update_is_retried_after_a_concurrent_change(manager, cluster, swarmctl) -> None:
     service = cluster.create(spec())
     answer = type(manager).GetService
 
@@ -352,7 +354,7 @@ def test_update_waits_for_tasks_of_the_new_spec(manager, cluster, swarmctl) -> N
     assert running == [2, 2, 2]
 
 
-def test_ctrl_c_ends_the_waiting_for_all(manager, cluster, swarmctl, monkeypatch) -> None:
+def test_ctrl_c_stops_waiting_for_all_services(manager, cluster, swarmctl, monkeypatch) -> None:
     for name in ("a", "b"):
         cluster.create(spec(name))
 
@@ -365,7 +367,7 @@ def test_ctrl_c_ends_the_waiting_for_all(manager, cluster, swarmctl, monkeypatch
     assert result.out.count("Operation continuing in background.") == 1
 
 
-def test_what_is_no_text_is_said_to_be_none(manager, swarmctl, monkeypatch) -> None:
+def test_argument_with_invalid_utf8_is_rejected(manager, swarmctl, monkeypatch) -> None:
     monkeypatch.setenv("LATIN", "gr\udcfc\udcdfe")
     for words in (("--env", "LATIN", "nginx"), ("--name", "\udcff", "nginx")):
         result = swarmctl("service", "create", *words)
@@ -410,7 +412,7 @@ def test_logs(manager, cluster, swarmctl) -> None:
     assert (options.tail, options.stdout, options.stderr, options.follow) == (-1, True, True, False)
 
 
-def test_logs_of_both_streams_in_one_place_keep_their_order(
+def test_merged_stdout_and_stderr_logs_keep_their_order(
     manager, cluster, monkeypatch, tmp_path
 ) -> None:
     cluster.create(spec())
@@ -433,7 +435,7 @@ def test_pieces_of_a_long_line_are_one_line(manager, cluster, swarmctl) -> None:
     assert [line.partition("| ")[2] for line in shown] == ["long line", "next ", "end "]
 
 
-def test_what_logs_are_asked_for(manager, cluster, swarmctl) -> None:
+def test_log_flags_reach_the_request(manager, cluster, swarmctl) -> None:
     cluster.create(spec())
     swarmctl("service", "logs", "-n", "99999999999999999999", "web")
     assert cluster.log_requests[-1].options.tail == 2**31 - 1
@@ -458,7 +460,7 @@ def test_what_logs_are_asked_for(manager, cluster, swarmctl) -> None:
         (("nosuch",), "no such task or service: nosuch"),
     ],
 )
-def test_logs_that_can_not_be_had(manager, cluster, swarmctl, words, message) -> None:
+def test_invalid_logs_request_is_an_error(manager, cluster, swarmctl, words, message) -> None:
     cluster.create(spec())
     result = swarmctl("service", "logs", *words)
     assert (result.code, result.err) == (1, f"{message}\n")
@@ -475,7 +477,7 @@ def test_rollback_goes_back_to_the_previous_spec(manager, cluster, swarmctl, wor
     assert cluster.specs[created.id].task.container.image == "nginx:1@sha256:abc"
 
 
-def test_rollback_stands_alone(manager, cluster, swarmctl) -> None:
+def test_rollback_cannot_be_combined_with_other_flags(manager, cluster, swarmctl) -> None:
     cluster.create(spec())
     for other in ("--image=nginx:2", "--replicas=0", "--user=", "--init=false"):
         result = swarmctl("service", "update", "--rollback", other, "web")
@@ -483,7 +485,7 @@ def test_rollback_stands_alone(manager, cluster, swarmctl) -> None:
         assert (result.code, result.err) == (1, said)
 
 
-def test_an_update_that_is_paused_ends_the_waiting(manager, cluster, swarmctl) -> None:
+def test_waiting_ends_when_the_update_pauses(manager, cluster, swarmctl) -> None:
     created = cluster.create(spec())
     created.update.state = 2
     created.update.message = "update paused due to failure or early termination of task t"
@@ -492,7 +494,7 @@ def test_an_update_that_is_paused_ends_the_waiting(manager, cluster, swarmctl) -
     assert result.err.startswith(f"service update paused: {created.update.message}.")
 
 
-def test_inspect_shows_how_far_an_update_is(manager, cluster, swarmctl) -> None:
+def test_inspect_shows_update_progress(manager, cluster, swarmctl) -> None:
     created = cluster.create(spec())
     created.update.state, created.update.message = 3, "update completed"
     created.update.started_at_ns = 1_700_000_000_000_000_000
@@ -516,7 +518,7 @@ def complete(cluster, service_id: str) -> None:
         cluster.add_task(service, slot, "m1").status.state = state
 
 
-def test_a_job_with_its_completions_and_what_runs_at_once(manager, cluster, swarmctl) -> None:
+def test_job_is_created_with_completions_and_concurrency(manager, cluster, swarmctl) -> None:
     cluster.place = complete
     words = ("--mode", "replicated-job", "--replicas", "3", "--max-concurrent", "2")
     result = swarmctl("service", "create", "-d", "--name", "work", *words, "alpine")

@@ -113,7 +113,7 @@ def test_publish_in_the_long_form() -> None:
         ("", "no port specified: <empty>"),
     ],
 )
-def test_publish_that_is_wrong(text: str, message: str) -> None:
+def test_invalid_publish_is_rejected(text: str, message: str) -> None:
     with pytest.raises(ValueError) as error:
         parse_publish(text)
     assert str(error.value) == message
@@ -153,7 +153,7 @@ def test_mounts() -> None:
         ("target=/x,volume-subpath=a", "volume-subpath is not supported yet"),
     ],
 )
-def test_mounts_that_are_wrong(text: str, message: str) -> None:
+def test_invalid_mounts_are_rejected(text: str, message: str) -> None:
     with pytest.raises(ValueError) as error:
         parse_mount(text)
     assert str(error.value) == message
@@ -184,7 +184,7 @@ def test_small_values() -> None:
         (parse_spread, "a=b", "unsupported placement preference a (only spread is supported)"),
     ],
 )
-def test_small_values_that_are_wrong(parse: Any, text: str, message: str) -> None:
+def test_invalid_small_values_are_rejected(parse: Any, text: str, message: str) -> None:
     with pytest.raises(ValueError) as error:
         parse(text)
     assert str(error.value) == message
@@ -198,7 +198,7 @@ def test_capabilities() -> None:
     assert updated_capabilities(["A"], ["B"], ["RESET"], ["RESET"]) == ([], [])
 
 
-def test_nothing_but_an_image() -> None:
+def test_spec_with_only_an_image() -> None:
     assert created() == {
         "Name": "",
         "Labels": {},
@@ -256,7 +256,7 @@ def test_every_flag_reaches_the_spec_that_docker_makes() -> None:
         (("--log-opt", "a=b"), "--log-opt needs --log-driver"),
     ],
 )
-def test_words_that_are_none(words: tuple[str, ...], message: str) -> None:
+def test_invalid_flag_values_are_rejected(words: tuple[str, ...], message: str) -> None:
     with pytest.raises(CliError) as error:
         created(*words)
     assert str(error.value) == message
@@ -289,7 +289,7 @@ def test_an_update_without_flags_changes_nothing() -> None:
     assert updated(spec) == spec
 
 
-def test_update_of_variables_keeps_their_places() -> None:
+def test_env_update_keeps_the_order() -> None:
     spec = changed("--env A=1 --env B=2 --env C=3", "--env-add", "B=4", "--env-rm", "A")
     assert list(spec.task.container.env) == ["B=4", "C=3"]
 
@@ -323,7 +323,7 @@ def test_update_of_mounts_replaces_by_target() -> None:
         changed("", "--mount-add", "src=a,dst=/a", "--mount-add", "src=b,dst=/a")
 
 
-def test_an_images_own_check_can_be_had_back() -> None:
+def test_no_healthcheck_false_restores_the_images_check() -> None:
     assert not changed(
         "--no-healthcheck", "--no-healthcheck=false"
     ).task.container.health_check.test
@@ -390,7 +390,7 @@ _EVERYTHING = """
         ("--ulimit-rm", "core", "nofile", "nofile"),
     ],
 )
-def test_removal_of_what_is_not_there_is_noticed(
+def test_removal_of_a_missing_item_is_reported(
     flag: str, there: str, missing: str, shown: str
 ) -> None:
     spec = create_spec(flags_of(create, *_EVERYTHING.split(), "demo:1"), "demo:1", ())
@@ -408,7 +408,7 @@ def test_update_of_hosts() -> None:
     assert hosts("--host-add", "a:1.0.0.1")[0] == "1.0.0.2 x"
 
 
-def test_update_of_lists_is_sorted_and_without_doubles() -> None:
+def test_updated_lists_are_sorted_without_duplicates() -> None:
     spec = changed(
         "--constraint node.role==worker --host x:1.2.3.4 --dns 8.8.8.8 --group 5",
         *("--constraint-add", "node.id==a", "--constraint-rm", "node.role==worker"),
@@ -444,7 +444,7 @@ def test_update_of_single_values() -> None:
     assert list(task.container.health_check.test) == ["CMD-SHELL", "true"]
 
 
-def test_a_health_check_takes_the_place_of_none() -> None:
+def test_health_flag_reenables_a_disabled_check() -> None:
     spec = changed("--no-healthcheck", "--health-interval", "3s")
     assert list(spec.task.container.health_check.test) == []
     assert spec.task.container.health_check.interval_ns == 3_000_000_000

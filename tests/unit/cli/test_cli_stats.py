@@ -5,7 +5,7 @@ from typing import Any
 from swarm import api
 
 
-def test_the_format_that_docker_shows_first_in_its_manual(
+def test_first_format_example_of_dockers_manual_works(
     manager: Any, cluster: Any, swarmctl: Any
 ) -> None:
     cluster.usage_answers = [
@@ -43,7 +43,7 @@ def test_traffic_and_disk_use_dockers_decimal_units(
     )
 
 
-def test_names_of_many_tasks_are_asked_for_at_once(
+def test_names_of_many_tasks_are_fetched_together(
     manager: Any, cluster: Any, swarmctl: Any
 ) -> None:
     """Fetching task names one by one is slow if the manager is far away."""

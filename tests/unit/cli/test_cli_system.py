@@ -3,7 +3,7 @@
 from swarm import api
 
 
-def test_prune_takes_containers_and_images(
+def test_prune_removes_containers_and_images(
     manager_class, monkeypatch, request, cluster, swarmctl
 ) -> None:
     asked = []
@@ -24,7 +24,7 @@ def test_prune_takes_containers_and_images(
     assert (asked, cluster.services) == ([True], {})
 
 
-def test_prune_takes_anonymous_volumes_if_it_is_told_to(
+def test_prune_removes_anonymous_volumes_on_request(
     manager_class, monkeypatch, request, cluster, swarmctl
 ) -> None:
     labels = {"com.docker.volume.anonymous": ""}
@@ -48,7 +48,7 @@ def test_prune_takes_anonymous_volumes_if_it_is_told_to(
     assert "invalid filter 'until'" in refused.err
 
 
-def test_info_and_events_are_under_their_noun_too(manager, swarmctl) -> None:
+def test_info_and_events_are_also_system_subcommands(manager, swarmctl) -> None:
     form = ("--format", "{{.Name}}")
     assert swarmctl("system", "info", *form) == swarmctl("info", *form)
     assert "Get real time events" in swarmctl("system", "events", "--help").out

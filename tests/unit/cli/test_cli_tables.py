@@ -62,7 +62,7 @@ def test_the_default_table() -> None:
     )
 
 
-def test_no_rows_leave_the_header() -> None:
+def test_empty_table_still_has_a_header() -> None:
     assert listed([], COLUMNS[:2]) == "ID        NAME\n"
     assert listed([], COLUMNS, format="json") == ""
 
@@ -143,7 +143,7 @@ def test_a_wrong_template_prints_nothing(
     assert capsys.readouterr().out == ""
 
 
-def test_columns_are_runs_of_lines_that_have_a_cell_there() -> None:
+def test_column_width_spans_adjacent_lines_with_a_cell() -> None:
     lines = [("a", "b", "c"), ("a long one here", "x"), ("d",), ("e", "f")]
     assert tabulate(lines) == (
         "a                 b         c\na long one here   x\nd\ne         f\n"

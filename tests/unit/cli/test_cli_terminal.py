@@ -33,7 +33,7 @@ def test_other_keys_and_none() -> None:
 
 
 @pytest.mark.parametrize("ending", [None, signal.SIGTERM, signal.SIGHUP])
-def test_the_terminal_is_put_back_on_every_way_out(ending: signal.Signals | None) -> None:
+def test_terminal_is_restored_on_every_exit(ending: signal.Signals | None) -> None:
     ours, theirs = pty.openpty()
     before = termios.tcgetattr(theirs)
     script = (

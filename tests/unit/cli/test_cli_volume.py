@@ -69,12 +69,12 @@ def test_volumes_of_all_nodes_are_listed(removed, manager, swarmctl):
         (["node=beta"], ["data"]),
     ],
 )
-def test_a_name_is_listed_once_where_only_names_are(removed, manager, swarmctl, filters, names):
+def test_quiet_ls_lists_each_name_once(removed, manager, swarmctl, filters, names):
     words = [word for text in filters for word in ("-f", text)]
     assert swarmctl("volume", "ls", "-q", *words).out.split() == names
 
 
-def test_a_filter_that_is_wrong_is_refused(removed, manager, swarmctl):
+def test_invalid_filter_is_rejected(removed, manager, swarmctl):
     assert swarmctl("volume", "ls", "-f", "dangling=x").err == "invalid filter 'dangling=x'\n"
 
 
@@ -84,7 +84,7 @@ def test_inspect_shows_each_node_that_has_it(removed, manager, swarmctl):
     assert shown.err == f"{MISSING}Error: no such volume: nosuch\n"
 
 
-def test_rm_takes_a_name_from_all_nodes_or_one(removed, manager, swarmctl):
+def test_rm_removes_a_volume_from_all_nodes_or_one(removed, manager, swarmctl):
     everywhere = swarmctl("volume", "rm", "data", "data2", "data2")
     assert (everywhere.code, everywhere.out) == (1, "data2\n")
     said = "Error response from daemon: remove data: volume is in use - [t1]\n"
@@ -97,13 +97,13 @@ def test_rm_takes_a_name_from_all_nodes_or_one(removed, manager, swarmctl):
     ]
 
 
-def test_rm_of_what_is_not_there(removed, manager, swarmctl):
+def test_rm_of_missing_volume(removed, manager, swarmctl):
     assert swarmctl("volume", "rm", "nosuch").err == f"{MISSING}Error: no such volume: nosuch\n"
     forced = swarmctl("volume", "rm", "-f", "nosuch")
     assert (forced.code, forced.out, removed) == (0, "nosuch\n", [])
 
 
-def test_rm_that_a_node_is_not_done_with_is_no_success(removed, manager, swarmctl):
+def test_rm_fails_if_a_node_has_not_confirmed(removed, manager, swarmctl):
     shown = swarmctl("volume", "rm", "data10")
     assert (shown.code, shown.out) == (1, "")
     assert "Node alpha hasn't confirmed yet that volume data10 is removed" in shown.err
@@ -127,7 +127,7 @@ def test_prune_removes_named_volumes_only_with_all(removed, manager, swarmctl, w
         assert f"\n{name} on alpha\n" in shown.out
 
 
-def test_prune_knows_no_time(removed, manager, swarmctl):
+def test_prune_rejects_the_until_filter(removed, manager, swarmctl):
     """The `until` filter is rejected because some volumes have no creation time."""
     assert (
         "invalid filter 'until'" in swarmctl("volume", "prune", "-af", "--filter", "until=1h").err

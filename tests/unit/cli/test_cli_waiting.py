@@ -62,7 +62,7 @@ def test_tasks_of_the_old_spec_do_not_count() -> None:
     assert (seen.view.running, seen.view.total, seen.converged) == (1, 2, False)
 
 
-def test_slots_are_counted_from_one_whatever_their_numbers() -> None:
+def test_slots_are_always_displayed_from_one() -> None:
     seen = check_convergence(view(3), [task(7), task(4, api.TASK_STATE_PREPARING)])
     assert [(slot.name, slot.state) for slot in seen.view.slots] == [
         ("1/3", "preparing"),
@@ -71,7 +71,7 @@ def test_slots_are_counted_from_one_whatever_their_numbers() -> None:
     ]
 
 
-def test_why_it_waits_is_said_and_the_service_is_left(manager, cluster, swarmctl) -> None:
+def test_pending_reason_is_shown_and_service_is_kept(manager, cluster, swarmctl) -> None:
     reason = "no suitable node (scheduling constraints not satisfied on 2 nodes)"
 
     def place(state, service_id) -> None:
@@ -110,7 +110,7 @@ def test_last_failure_is_shown_during_restart_delay() -> None:
     assert check_convergence(view(2, revision=2), failed).failure == "", "of an older spec"
 
 
-def test_a_command_that_ends_at_once_is_said_to() -> None:
+def test_restart_after_exit_code_0_is_explained() -> None:
     ended = task(1, api.TASK_STATE_COMPLETE, SHUTDOWN)
     waiting = task(1, api.TASK_STATE_ASSIGNED, api.TASK_STATE_READY)
     waiting.meta.created_at_ns = 2
@@ -132,7 +132,7 @@ def test_failing_service_times_out_with_reason(manager, cluster, swarmctl) -> No
     assert "tasks are running: task: non-zero exit (1)." in result.err
 
 
-def test_a_service_removed_while_one_waits(manager, cluster, swarmctl) -> None:
+def test_service_is_removed_while_waiting(manager, cluster, swarmctl) -> None:
     cluster.place = lambda *_: None
     enter = manager._enter
 
@@ -150,7 +150,7 @@ def test_a_service_removed_while_one_waits(manager, cluster, swarmctl) -> None:
     assert "was removed" in result.err
 
 
-def test_ctrl_c_ends_the_waiting_and_says_that_the_work_goes_on(
+def test_ctrl_c_stops_waiting_and_says_work_continues(
     manager, cluster, swarmctl, monkeypatch
 ) -> None:
     import swarm.cli.service.wait as waiting
@@ -170,7 +170,7 @@ def test_ctrl_c_ends_the_waiting_and_says_that_the_work_goes_on(
     )
 
 
-def test_what_was_to_run_once_and_did_is_waited_for_no_more() -> None:
+def test_completed_one_shot_task_counts_as_converged() -> None:
     once = view(2)
     once.spec.task.restart.condition = api.RESTART_CONDITION_NONE
     done = task(1, api.TASK_STATE_COMPLETE, SHUTDOWN)
@@ -184,7 +184,7 @@ def test_what_was_to_run_once_and_did_is_waited_for_no_more() -> None:
     assert not check_convergence(view(2), [done, task(2)]).converged, "it is to run on"
 
 
-def test_waiting_ends_where_a_task_failed_for_good() -> None:
+def test_waiting_ends_if_a_task_fails_permanently() -> None:
     once = view(2)
     once.service.name = "migrate"
     once.spec.task.restart.condition = api.RESTART_CONDITION_ON_FAILURE
@@ -210,7 +210,7 @@ def updating(state: int, message: str = "why", **config: int) -> api.ServiceView
     return made
 
 
-def test_an_update_that_is_watched_has_not_converged() -> None:
+def test_update_in_monitor_period_has_not_converged() -> None:
     seen = check_convergence(updating(api.UPDATE_STATE_UPDATING), [task(1, revision=2)])
     assert (seen.converged, seen.view.verify_seconds, seen.ended) == (False, 5, "")
     seen = check_convergence(updating(api.UPDATE_STATE_COMPLETED), [task(1, revision=2)])
@@ -231,9 +231,7 @@ def test_an_update_that_is_watched_has_not_converged() -> None:
         (api.UPDATE_STATE_ROLLBACK_STARTED, False, ""),
     ],
 )
-def test_waiting_ends_where_an_update_does_not_come_through(
-    state, rollback_requested, ended
-) -> None:
+def test_waiting_ends_if_the_update_fails(state, rollback_requested, ended) -> None:
     assert (
         check_convergence(
             updating(state), [task(1, revision=2)], rollback_requested=rollback_requested
@@ -242,7 +240,7 @@ def test_waiting_ends_where_an_update_does_not_come_through(
     )
 
 
-def test_paused_update_names_error_old_tasks_and_way_back() -> None:
+def test_paused_update_names_error_old_tasks_and_rollback() -> None:
     failed = task(1, api.TASK_STATE_REJECTED, SHUTDOWN, revision=2)
     failed.status.err = "No such image: nosuch:1"
     because = f"update paused due to failure or early termination of task {failed.id}"
@@ -254,7 +252,7 @@ def test_paused_update_names_error_old_tasks_and_way_back() -> None:
     )
 
 
-def test_a_rollback_says_why() -> None:
+def test_rollback_shows_its_reason() -> None:
     seen = check_convergence(updating(api.UPDATE_STATE_ROLLBACK_STARTED), [task(1, revision=3)])
     assert seen.view.rollback
     assert seen.view.rollback_message == "why"
@@ -316,7 +314,7 @@ def test_global_job_that_fits_no_node_has_converged() -> None:
     assert check_convergence(job, []).converged
 
 
-def test_update_does_not_wait_for_tasks_that_it_left_as_they_are() -> None:
+def test_update_does_not_wait_for_unchanged_tasks() -> None:
     paused, updated = task(0, node="a"), task(0, revision=2, node="b")
     service = view(None, revision=2)
     assert not check_convergence(service, [paused, updated]).converged, "its turn has not come"

@@ -68,7 +68,7 @@ def top(tmp_path: Path) -> Path:
         ("from", "to/new/", "to/new/file"),
     ],
 )
-def test_copy_lands_where_docker_puts_it(copy, top, source, target, made) -> None:
+def test_copy_uses_the_same_destination_as_docker(copy, top, source, target, made) -> None:
     copy(CLIENT, "task", f"{top}/{source}", f"{top}/{target}", keep_owner=True)
     assert [path for path in (top / "to").rglob("*") if path.is_file()] == [top / made]
     assert (top / made).read_text() == "content"
