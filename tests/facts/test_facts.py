@@ -54,8 +54,8 @@ SHOWN: dict[str, tuple[str, ...]] = {
     ),
     "managers: backup and restore": ("test_restore_creates_cluster_that_old_nodes_rejoin",),
     "managers: encrypted at rest": (
-        "test_what_is_sealed_opens",
-        "test_another_key_is_told_from_damage",
+        "test_sealed_data_can_be_opened",
+        "test_wrong_key_is_distinguished_from_damage",
     ),
     # Identity, tokens, certificates
     "join tokens": (
@@ -63,9 +63,9 @@ SHOWN: dict[str, tuple[str, ...]] = {
         "test_a_generated_token_pins_its_root",
         "test_one_token_is_replaced",
     ),
-    "node certificates": ("test_lifetimes_are_dockers",),
+    "node certificates": ("test_lifetimes_match_docker",),
     "what a certificate says": (
-        "test_a_node_certificate_says_who_and_what_the_node_is",
+        "test_node_certificate_contains_identity_and_role",
         "test_roles_are_checked_at_every_method",
     ),
     "renewal": (
@@ -179,7 +179,7 @@ SHOWN: dict[str, tuple[str, ...]] = {
     ),
     "services: generic resources": (
         "test_named_generic_resources_are_assigned_and_released",
-        "test_what_a_node_has",
+        "test_node_resources_are_parsed",
         "test_a_service_reserves_a_count",
         "test_task_receives_its_generic_resources",
     ),

@@ -17,7 +17,9 @@ from swarm.build.archives import UnusableArchive, unpack
 
 
 @pytest.mark.parametrize("pack", [gzip.compress, bz2.compress, lzma.compress])
-def test_a_damaged_archive_is_a_verdict(pack: Callable[[bytes], bytes], tmp_path: Path) -> None:
+def test_damaged_archive_raises_a_known_error(
+    pack: Callable[[bytes], bytes], tmp_path: Path
+) -> None:
     archive = io.BytesIO()
     with tarfile.open(fileobj=archive, mode="w") as tar:
         info = tarfile.TarInfo("a")

@@ -50,7 +50,7 @@ def test_a_full_disk_leaves_the_old_file(tmp_path: Path, code: int) -> None:
     assert list(tmp_path.iterdir()) == [path]
 
 
-def test_a_disk_without_inodes_is_a_full_one(
+def test_disk_without_free_inodes_counts_as_full(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def no_inode(*_: object) -> int:

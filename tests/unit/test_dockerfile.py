@@ -38,7 +38,7 @@ def test_instructions_with_their_lines() -> None:
     assert line_of(found, "RUN something else") == 0
 
 
-def test_bases_are_what_is_no_stage_of_its_own() -> None:
+def test_base_images_exclude_the_files_own_stages() -> None:
     assert base_images(parse(TEXT), {}) == ["python:3.8-slim", "nginx:1", "alpine"]
     assert base_images(parse(TEXT), {"TAG": "3.9", "OTHER": "x/y"}) == [
         "python:3.9",
@@ -60,7 +60,7 @@ def test_bases_are_what_is_no_stage_of_its_own() -> None:
         ),
     ],
 )
-def test_bases_however_they_are_written(text: str, names: list[str]) -> None:
+def test_base_images_are_found_in_any_notation(text: str, names: list[str]) -> None:
     assert base_images(parse(text), {}) == names
 
 
@@ -75,6 +75,6 @@ def test_bases_however_they_are_written(text: str, names: list[str]) -> None:
         ("FROM a\nENV A\n", "2: ENV must have two arguments"),
     ],
 )
-def test_what_is_wrong_is_said_with_its_line(text: str, error: str) -> None:
+def test_syntax_error_names_its_line(text: str, error: str) -> None:
     with pytest.raises(DockerfileError, match=error):
         parse(text)

@@ -62,7 +62,7 @@ def test_instructions_keep_their_lines_and_other_flags():
         "FROM a\nCOPY <<E other /folder/\nE\n",
     ],
 )
-def test_other_dockerfiles_stay_as_they_are(text):
+def test_other_dockerfiles_are_unchanged(text):
     assert downgrade(text, {}).text == text
 
 

@@ -35,11 +35,11 @@ a/[bc].txt
         ("Dockerfile", False),
     ],
 )
-def test_patterns_are_dockers(path: str, ignored: bool) -> None:
+def test_patterns_match_as_in_docker(path: str, ignored: bool) -> None:
     assert Ignore(TEXT).matches(path) is ignored
 
 
-def test_all_but_one() -> None:
+def test_exception_pattern_keeps_one_folder() -> None:
     ignore = Ignore("*\n!src\n")
     assert ignore.matches("README")
     assert not ignore.matches("src/main.py")

@@ -12,7 +12,7 @@ import pytest
 from swarm.daemon.keepalive import CHANNEL_KEEPALIVE, SERVER_KEEPALIVE
 
 
-async def test_who_hangs_or_is_behind_a_proxy_that_does_is_noticed() -> None:
+async def test_both_ends_detect_a_hung_connection() -> None:
     hangs, left = asyncio.Event(), asyncio.Event()
 
     async def echo(messages: AsyncIterator[bytes], _: object) -> AsyncIterator[bytes]:

@@ -24,12 +24,12 @@ def _session(*, own: bool) -> str:
     return done.stdout.strip()
 
 
-def test_a_session_of_its_own_goes_first_where_that_is_allowed() -> None:
+def test_own_session_gets_higher_priority_if_allowed() -> None:
     may = subprocess.run([sys.executable, "-c", _MAY], capture_output=True, check=False)
     if _AUTOGROUP.exists():
         assert _session(own=True).split()[-1] == ("-10" if may.returncode == 0 else "0")
 
 
-def test_a_session_that_others_share_stays_as_it_is() -> None:
+def test_shared_session_keeps_its_priority() -> None:
     if _AUTOGROUP.exists():
         assert _session(own=False) == _AUTOGROUP.read_text().strip()

@@ -9,7 +9,7 @@ from swarm.daemon.sockets.listener import bind
 from swarm.daemon.sockets.relay import Relay, connect
 
 
-async def test_the_kernel_asks_both_ends_whether_they_are_still_there() -> None:
+async def test_tcp_keepalive_is_enabled_on_both_ends() -> None:
     """Without TCP keepalive, each peer that loses power would leak two sockets forever."""
     joined: list[socket.socket] = []
     with bind("127.0.0.1", 0) as listening:

@@ -19,7 +19,7 @@ def test_lines_are_variables_or_comments():
         ("export A", "variable 'export A' contains whitespaces"),
     ],
 )
-def test_what_is_no_variable(text, message):
+def test_invalid_line_is_rejected(text, message):
     with pytest.raises(ValueError) as error:
         envfile.parse(text, {})
     assert str(error.value) == message

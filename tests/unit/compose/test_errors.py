@@ -58,11 +58,11 @@ from swarm.compose.errors import ComposeError
         ("- a\n", "compose.yml:1: the top level must be a mapping"),
     ],
 )  # fmt: skip
-def test_each_says_where_and_what(files, text, said):
+def test_errors_name_location_and_problem(files, text, said):
     assert files.refused(text) == said
 
 
-def test_a_bomb_of_anchors(files):
+def test_yaml_anchor_bomb(files):
     lines = ["x0: &x0 [b, b, b, b, b, b, b, b, b]"]
     lines += [f"x{n}: &x{n} [{', '.join([f'*x{n - 1}'] * 9)}]" for n in range(1, 30)]
     text = "\n".join([*lines, "services: {web: {image: x}}"])
@@ -71,11 +71,11 @@ def test_a_bomb_of_anchors(files):
     )
 
 
-def test_too_deep_a_nest(files):
+def test_too_deep_nesting_is_rejected(files):
     assert files.refused("a: " + "[" * 20_000) == "compose.yml: values are nested too deeply"
 
 
-def test_a_service_of_a_profile_that_is_not_wanted(files):
+def test_service_of_an_inactive_profile(files):
     text = """\
         services:
           web:
@@ -89,7 +89,7 @@ def test_a_service_of_a_profile_that_is_not_wanted(files):
     assert len(files.stack(text, profiles=["dev"]).services) == 2
 
 
-def test_an_included_file_that_includes_its_includer(files):
+def test_include_cycle_is_rejected(files):
     files.write("other.yml", "include: [compose.yml]\nservices: {b: {image: x}}\n")
     said = files.refused("include: [other.yml]\nservices: {a: {image: x}}\n")
     assert said.endswith(
@@ -103,7 +103,7 @@ def test_no_such_file(files):
     )
 
 
-def test_files_that_include_two_each_are_not_read_without_end(files):
+def test_exponential_includes_are_limited(files):
     files.write("compose.yml", "include: [a0.yml]\n")
     for number in range(20):
         files.write(f"a{number}.yml", f"include: [a{number + 1}.yml, a{number + 1}.yml]\n")
@@ -112,7 +112,7 @@ def test_files_that_include_two_each_are_not_read_without_end(files):
         files.load()
 
 
-def test_a_chain_of_extends_has_an_end(files):
+def test_chain_of_extends_is_limited(files):
     chain = "".join(f"  a{n}: {{extends: a{n + 1}}}\n" for n in range(1500))
     with pytest.raises(ComposeError, match="too many services extend each other"):
         files.stack(f"services:\n{chain}  a1500: {{image: x}}\n")
@@ -122,7 +122,7 @@ BOMB = "A0=aaaaaaaaaa\n" + "".join(f"A{n + 1}=" + f"$A{n}" * 10 + "\n" for n in 
 
 
 @pytest.mark.parametrize("form", ["dotenv", "compose"])
-def test_variables_that_stand_for_each_other_fill_no_memory(files, form):
+def test_exponential_variable_expansion_is_limited(files, form):
     text = "services:\n  web: {image: x}\n"
     if form == "dotenv":
         files.write(".env", BOMB)
@@ -133,7 +133,7 @@ def test_variables_that_stand_for_each_other_fill_no_memory(files, form):
         files.stack(text)
 
 
-def test_a_long_file_of_variables_is_read_at_once(files):
+def test_env_file_with_20_000_lines_is_read(files):
     files.write(".env", "".join(f"A{n}=1\n" for n in range(20_000)))
     files.write("compose.yml", "services:\n  web: {image: x}\n")
     assert files.load().environment["A19999"] == "1"

@@ -3,7 +3,7 @@
 from swarm.compose.tree import to_plain
 
 
-def test_what_two_files_include_is_there_once(files):
+def test_file_included_twice_is_loaded_once(files):
     files.write("base.yml", "services: {db: {image: d}}\nnetworks: {n: {}}\n")
     files.write("left.yml", "include: [base.yml]\nservices: {l: {image: l}}\n")
     files.write("right.yml", "include: [base.yml]\nservices: {r: {image: r}}\n")
@@ -11,7 +11,7 @@ def test_what_two_files_include_is_there_once(files):
     assert sorted(files.load().services) == ["db", "l", "r", "web"]
 
 
-def test_what_is_there_twice_and_not_the_same_is_refused(files):
+def test_conflicting_included_definition_is_rejected(files):
     files.write("other.yml", "services: {db: {image: d}}\nnetworks: {n: {driver: a}}\n")
     assert files.refused("include: [other.yml]\nservices: {db: {image: x}}\n") == (
         "compose.yml:2: service db is defined differently in an included file (other.yml:1)"
@@ -44,12 +44,12 @@ def test_an_included_file_has_variables_of_its_own(files):
     assert "hush" not in str(to_plain(files.load().tree))
 
 
-def test_an_error_is_of_the_line_that_includes(files):
+def test_include_error_names_the_including_line(files):
     said = files.refused("services: {web: {image: x}}\ninclude:\n  - path: [none.yml]\n")
     assert said == "compose.yml:3: none.yml: no such file or directory"
 
 
-def test_documents_of_one_file_lie_over_each_other(files):
+def test_documents_of_one_file_are_merged(files):
     stack = files.stack(
         """\
         ---
@@ -65,7 +65,7 @@ def test_documents_of_one_file_lie_over_each_other(files):
     assert list(stack.services[0].task.container.env) == ["A=1", "B=2"]
 
 
-def test_files_are_included_from_this_machine(files):
+def test_only_local_files_can_be_included(files):
     text = "include:\n  - https://example.com/shop.git#main:compose.yml\n"
     assert files.refused(text) == (
         "compose.yml:2: https://example.com/shop.git#main:compose.yml: Compose files can "

@@ -43,13 +43,13 @@ def test_required(text):
 
 
 @pytest.mark.parametrize("text", ["${", "${}", "${1A}", "${A", "${A!b}"])
-def test_braces_that_begin_nothing(text):
+def test_invalid_braces_are_rejected(text):
     with pytest.raises(InvalidTemplateError):
         filled(text)
 
 
 @given(st.text())
-def test_what_is_escaped_comes_out_as_it_was(text):
+def test_escaped_text_survives_interpolation(text):
     assert filled(text.replace("$", "$$")) == text
 
 
@@ -74,14 +74,14 @@ def test_callers_variables_override_env_files(files):
     assert list(stack.services[0].task.container.env) == ["V=other b c"]
 
 
-def test_what_is_not_set_is_said_once_with_its_line(files):
+def test_unset_variable_is_reported_once_with_its_line(files):
     stack = files.stack("services:\n  web:\n    image: x${A}\n    hostname: h$A\n")
     assert [str(note) for note in stack.notes] == [
         'compose.yml:3: The "A" variable is not set. Defaulting to a blank string.'
     ]
 
 
-def test_a_password_that_loses_what_follows_its_dollar_is_said(files):
+def test_unescaped_dollar_in_a_password_gets_a_note(files):
     files.write(".env", "A=$a\n")
     files.write("web.env", "\nPASSWORD=se$cret\n")
     stack = files.stack("services: {web: {image: x, env_file: web.env}}\n")
@@ -97,7 +97,7 @@ def test_names_of_variables_may_begin_with_a_digit(files):
     assert list(stack.services[0].task.container.env) == ["2FA_KEY=k", "GRÖSSE=m"]
 
 
-def test_a_file_of_variables_sees_those_before_it(files):
+def test_env_file_sees_variables_of_earlier_files(files):
     files.write("a.env", "HOST=db\nPORT=1\n")
     files.write("b.env", "PORT=2\nURL=$HOST:$PORT/$NAME\n")
     form = "services: {web: {image: x, env_file: [a.env, b.env], environment: {NAME: shop}}}\n"
@@ -113,7 +113,7 @@ def test_a_file_of_variables_sees_those_before_it(files):
     ]
 
 
-def test_a_raw_file_is_read_as_env_file_of_the_command_line(files):
+def test_raw_env_file_is_parsed_like_the_env_file_flag(files):
     """Docker uses the same parser for `format: raw` and for `run --env-file`."""
     files.environment = {"B": "mine"}
     files.write("web.env", "\ufeffA='$x' # y\n  # comment\n C=1\nB\nNONE\n")
@@ -141,7 +141,7 @@ def test_a_raw_file_is_read_as_env_file_of_the_command_line(files):
         ('"VAL # not a comment" # one', "VAL # not a comment"),
     ],
 )
-def test_quotes_of_a_file_of_variables(files, written, value):
+def test_quotes_in_env_files(files, written, value):
     files.write(".env", f"A={written}\n")
     files.write("compose.yml", "services: {web: {image: x}}\n")
     assert files.load().environment["A"] == value

@@ -36,7 +36,7 @@ def test_a_service_of_two_files(files, base, over, key, wanted):
     assert merged(files, f"services:\n  web:\n    {base}\n", over_text)[key] == wanted
 
 
-def test_reset_takes_away_nothing_of_what_comes_after_it(files):
+def test_reset_does_not_affect_later_values(files):
     base = "services:\n  base:\n    image: a\n    ports: !reset []\n  web:\n    extends: base\n"
     own = base + "    ports: ['80:80']\n    labels: !reset {}\n"
     web = merged(files, own, "services:\n  web:\n    labels: {a: '1'}\n")
@@ -44,13 +44,13 @@ def test_reset_takes_away_nothing_of_what_comes_after_it(files):
     assert web["labels"] == {"a": "1"}
 
 
-def test_reset_takes_away(files):
+def test_reset_removes_earlier_values(files):
     base = "services:\n  web:\n    image: a\n    ports: ['80:80']\n    environment: {A: 1, B: 2}\n"
     over = "services:\n  web:\n    ports: !reset []\n    environment: {A: !reset null}\n"
     assert merged(files, base, over) == {"image": "a", "environment": {"B": 2}}
 
 
-def test_what_must_be_unique_is_replaced(files):
+def test_entries_with_the_same_unique_key_are_replaced(files):
     base = (
         "services:\n  web:\n    image: a\n    volumes: [./a:/data, ./b:/b]\n    ports: ['80:80']\n"
     )

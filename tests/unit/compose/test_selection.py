@@ -54,7 +54,7 @@ def test_named_service_loads_only_its_dependencies(files):
         files.load()
 
 
-def test_a_name_that_is_not_there(files):
+def test_unknown_service_name_is_an_error(files):
     files.write("compose.yml", SHOP)
     with pytest.raises(NoSuchServiceError, match="no such service: wep"):
         files.load(services=["wep"])
@@ -119,7 +119,7 @@ def test_provider_service_is_dropped_and_not_awaited(files):
         ("typed", {"COMPOSE_PROJECT_NAME": "outer"}, "name: shop\n", "typed"),
     ],
 )
-def test_files_may_say_the_name_of_the_project(files, given, environment, written, name):
+def test_files_can_set_the_project_name(files, given, environment, written, name):
     files.environment = environment
     files.write("compose.yml", f"{written}services: {{web: {{image: '$COMPOSE_PROJECT_NAME'}}}}\n")
     project = files.load(name=given)
@@ -127,7 +127,7 @@ def test_files_may_say_the_name_of_the_project(files, given, environment, writte
     assert stack_of(project, name).services[0].task.container.image == name
 
 
-def test_the_name_alone_is_found_in_files_that_lack_variables(files):
+def test_project_name_is_found_despite_missing_variables(files):
     from swarm.compose.loader import Loader
 
     files.write("compose.yml", "name: shop\nservices: {web: {image: '${TAG:?}', env_file: no}}\n")

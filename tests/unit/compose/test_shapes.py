@@ -164,7 +164,7 @@ def test_characters_are_read_as_json_writes_them(files):
     )
 
 
-def test_a_pipeline(files):
+def test_pipeline_example_loads(files):
     stack = files.stack(PIPELINE)
     services = by_name(stack)
     assert list(services) == ["cache", "setup", "scheduler"]
@@ -183,7 +183,7 @@ def test_a_pipeline(files):
     assert stack.notes == []
 
 
-def test_a_tracker_without_its_variables(files):
+def test_tracker_example_loads_without_its_variables(files):
     stack = files.stack(TRACKER)
     web = by_name(stack)["web"].task.container
     assert sorted(web.env) == ["BUNDLE=/etc/ca.crt", "OTHER=/etc/ca.crt", "RATIO=0.3"]
@@ -193,7 +193,7 @@ def test_a_tracker_without_its_variables(files):
     assert [note.place.line for note in stack.notes] == [6, 7]
 
 
-def test_a_conference(files):
+def test_conference_example_loads(files):
     files.environment = {"TZ": "UTC"}
     stack = files.stack(CONFERENCE)
     (web,) = stack.services
@@ -223,7 +223,7 @@ def test_an_image_that_is_not_set(files, text):
     assert said == "compose.yml:2: services.web needs an image or a build section"
 
 
-def test_what_is_said_twice_is_taken_once(files):
+def test_duplicate_entries_are_merged(files):
     spec = files.spec(
         """\
         services:
@@ -246,7 +246,7 @@ def test_what_is_said_twice_is_taken_once(files):
     assert [(m.source, m.target) for m in container.mounts] == [("/app/c", "/d"), ("/app/b", "/e")]
 
 
-def test_where_docker_refuses_what_is_there_twice(files):
+def test_duplicate_security_opt_is_rejected_as_in_docker(files):
     said = files.refused("services:\n  web:\n    image: x\n    security_opt: [a, a]\n")
     assert said == "compose.yml:4: services.web.security_opt contains the same item twice"
 
@@ -268,7 +268,7 @@ def test_durations_have_days_and_weeks(files, written, hours):
     assert files.spec(text).task.container.stop_grace_period_ns == hours * 3600 * 10**9
 
 
-def test_options_of_mounts_that_nothing_reads_are_named(files):
+def test_ignored_mount_options_are_reported(files):
     stack = files.stack(
         """\
         services:
@@ -292,7 +292,7 @@ def test_options_of_mounts_that_nothing_reads_are_named(files):
     ]
 
 
-def test_mounts_that_no_runtime_here_has_are_named(files):
+def test_unsupported_mounts_are_reported(files):
     stack = files.stack(
         """\
         services:
@@ -317,7 +317,7 @@ def test_mounts_that_no_runtime_here_has_are_named(files):
     ]
 
 
-def test_sections_that_nothing_reads_are_named(files):
+def test_ignored_sections_are_reported(files):
     stack = files.stack(
         "services:\n  web:\n    image: x\n    models: [llm]\nmodels:\n  llm: {model: ai/m}\n"
     )
@@ -327,7 +327,7 @@ def test_sections_that_nothing_reads_are_named(files):
     ]
 
 
-def test_only_a_link_by_another_name_reaches_the_spec(files):
+def test_only_a_link_with_an_alias_reaches_the_spec(files):
     stack = files.stack(
         "services:\n  web: {image: x, links: [db, 'db:db', 'db:sql']}\n  db: {image: y}\n"
     )
@@ -377,7 +377,7 @@ def test_a_build_may_hold_its_dockerfile(files):
     )
 
 
-def test_what_is_only_said_is_named(files):
+def test_ignored_settings_get_a_note(files):
     stack = files.stack(
         """\
         services:

@@ -47,13 +47,13 @@ def test_the_textbook_example(files):
     assert stack.notes == []
 
 
-def test_a_number_of_a_variable_may_begin_with_a_zero(files):
+def test_number_from_a_variable_can_have_a_leading_zero(files):
     files.environment = {"N": "08"}
     spec = files.spec("services: {web: {image: x, deploy: {replicas: '${N}'}}}\n")
     assert spec.replicated.replicas == 8
 
 
-def test_what_is_said_twice_may_be_written_in_two_ways(files):
+def test_equal_limits_in_two_notations_do_not_conflict(files):
     limits = "{resources: {limits: {memory: 1024M, cpus: '0.50'}}}"
     stack = files.stack(
         f"services: {{web: {{image: x, mem_limit: 1g, cpus: 0.5, deploy: {limits}}}}}\n"
@@ -319,7 +319,7 @@ def test_dependencies_come_first_with_their_conditions(files):
     assert stack.services[1].task.restart.condition == api.RESTART_CONDITION_NONE
 
 
-def test_what_is_not_used_is_named_with_its_line(files):
+def test_unused_keys_are_reported_with_their_line(files):
     stack = files.stack(
         """\
         x-anything: 1
@@ -364,7 +364,7 @@ def test_the_size_of_the_shared_memory(files):
     assert mount.tmpfs_size_bytes == 1 << 20
 
 
-def test_version_2_has_its_limits_beside_the_image(files):
+def test_version_2_limits_are_read_from_the_service(files):
     spec = files.spec(
         """\
         version: '2.4'

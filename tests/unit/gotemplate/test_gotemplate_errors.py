@@ -210,7 +210,7 @@ def test_an_error_of_a_callers_function_is_one_line() -> None:
         "{{print " + "9" * 100000 + "}}",
     ],
 )
-def test_greedy_templates_end_soon_with_an_error(source: str) -> None:
+def test_expensive_templates_fail_quickly(source: str) -> None:
     started = time.perf_counter()
     with pytest.raises(TemplateError) as caught:
         Template.parse(source).render({}, limits=UNTRUSTED_LIMITS)

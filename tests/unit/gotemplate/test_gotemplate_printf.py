@@ -74,7 +74,7 @@ def test_printf(source: str, expected: str) -> None:
         ),
     ],
 )
-def test_what_a_verb_cannot_do_is_part_of_the_text(source: str, expected: str) -> None:
+def test_bad_verb_is_reported_in_the_output(source: str, expected: str) -> None:
     assert render(source) == expected
 
 

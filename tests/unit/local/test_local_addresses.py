@@ -45,7 +45,7 @@ def test_a_folder_gets_its_block_again(tmp_path: Path) -> None:
     assert len(blocks) == 1
 
 
-def test_a_block_in_use_is_passed_over(held: ExitStack, tmp_path: Path) -> None:
+def test_address_block_in_use_is_skipped(held: ExitStack, tmp_path: Path) -> None:
     starting = claim(tmp_path, 3)
     held.callback(starting.release)
     while_starting = claim(tmp_path, 3)
@@ -71,7 +71,7 @@ def test_a_port_taken_on_every_address_is_not_used(
     assert made.addresses[0].port == 52377
 
 
-def test_where_there_is_one_address_nodes_differ_in_ports(
+def test_nodes_use_different_ports_on_a_single_address(
     held: ExitStack, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(addresses, "_PROBE_HOST", "192.0.2.1")  # This machine can't bind 192.0.2.1.

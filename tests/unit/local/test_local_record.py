@@ -30,7 +30,7 @@ def cluster(folder: Path) -> LocalCluster:
     return LocalCluster(folder, "process", "127.9.8.0/24", nodes, docker_host="unix:///x")
 
 
-def test_what_is_saved_is_loaded(tmp_path: Path) -> None:
+def test_saved_record_is_loaded(tmp_path: Path) -> None:
     saved = replace(cluster(tmp_path), complete=True)
     record.save(saved)
     assert record.load(tmp_path) == saved
@@ -40,7 +40,7 @@ def test_what_is_saved_is_loaded(tmp_path: Path) -> None:
     ]
 
 
-def test_what_is_not_there_or_broken_is_said_in_a_line(tmp_path: Path) -> None:
+def test_missing_or_broken_record_gets_one_line_error(tmp_path: Path) -> None:
     with pytest.raises(LocalError, match="contains no local cluster"):
         record.load(tmp_path)
     (tmp_path / record.FILE).write_text("{")
@@ -50,7 +50,7 @@ def test_what_is_not_there_or_broken_is_said_in_a_line(tmp_path: Path) -> None:
         cluster(tmp_path).node("manager-9")
 
 
-def test_a_verb_waits_for_the_one_before(tmp_path: Path) -> None:
+def test_command_waits_for_the_previous_commands_lock(tmp_path: Path) -> None:
     order: list[str] = []
     waiting = threading.Event()
 
@@ -68,7 +68,7 @@ def test_a_verb_waits_for_the_one_before(tmp_path: Path) -> None:
     assert order == ["first", "second"]
 
 
-def test_a_lock_whose_file_was_removed_is_not_enough(tmp_path: Path) -> None:
+def test_removed_lock_file_is_created_and_locked_again(tmp_path: Path) -> None:
     """After `local down` deletes the lock file, waiting commands must lock the new file."""
     with (tmp_path / record.LOCK).open("a") as old:
         fcntl.flock(old, fcntl.LOCK_EX)

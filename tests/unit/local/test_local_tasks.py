@@ -24,7 +24,7 @@ async def _left_behind(folder: Path) -> ProcessId:
     return ProcessId(started["pid"], started["start_time"])
 
 
-def test_tasks_of_a_node_whose_daemon_does_not_run_are_removed(tmp_path: Path) -> None:
+def test_tasks_of_a_stopped_daemon_are_removed(tmp_path: Path) -> None:
     left = asyncio.run(_left_behind(tmp_path / "worker" / "runtime" / "process"))
     assert is_alive(left)
     assert tasks.main(tmp_path) == 0

@@ -21,12 +21,12 @@ from swarm.model.generic_resources import parse_generic_resources, parse_reserva
         (["gpu=a,gpu=b"], [api.GenericResource(kind="gpu", names=["a", "b"])]),
     ],
 )
-def test_what_a_node_has(texts, found):
+def test_node_resources_are_parsed(texts, found):
     assert parse_generic_resources(texts) == found
 
 
 @pytest.mark.parametrize("text", ["gpu", "gpu=", "=1", "gpu=1,gpu=2", "gpu=1,gpu=a", "gpu=-1"])
-def test_what_no_node_can_have(text):
+def test_invalid_node_resources_are_rejected(text):
     with pytest.raises(ValueError, match="generic resource"):
         parse_generic_resources([text])
 
@@ -36,6 +36,6 @@ def test_a_service_reserves_a_count():
 
 
 @pytest.mark.parametrize("text", ["gpu", "gpu=0", "gpu=-1", "gpu=a", "=2"])
-def test_what_no_service_can_reserve(text):
+def test_invalid_reservations_are_rejected(text):
     with pytest.raises(ValueError, match="invalid generic resource"):
         parse_reservation(text)

@@ -20,7 +20,7 @@ from swarm.model.message_limits import clamp_message
 from swarm.model.rate_limit import TokenBucket
 
 
-def test_message_within_limits_stays_as_it_is() -> None:
+def test_message_within_limits_is_unchanged() -> None:
     hello = api.SessionHello(address="10.0.0.1", store_version=3)
     hello.description.engine.labels["zone"] = "a"
     before = hello.SerializeToString()
@@ -64,7 +64,7 @@ def test_too_many_entries_are_dropped() -> None:
     assert max(hello.description.engine.labels) == "01999"
 
 
-def test_whole_message_has_a_limit_beside_its_fields() -> None:
+def test_total_message_size_is_limited_too() -> None:
     hello = api.SessionHello()
     hello.description.hostname = "h"
     hello.description.engine.labels.update({f"{n}": "x" * 4_000 for n in range(2_000)})

@@ -56,6 +56,6 @@ def test_the_default_tag() -> None:
         ("ab" * 32, "id of an image"),
     ],
 )
-def test_what_is_not_a_reference(text: str, why: str) -> None:
+def test_invalid_reference_is_rejected(text: str, why: str) -> None:
     with pytest.raises(InvalidReference, match=why):
         parse(text)

@@ -42,7 +42,7 @@ def test_an_impossible_port_is_refused(text: str) -> None:
 
 
 @pytest.mark.parametrize("host", ["10.0..5", ".example", "a" * 64 + ".example"])
-def test_a_mistyped_host_is_refused_in_a_line(host: str) -> None:
+def test_mistyped_host_gets_a_one_line_error(host: str) -> None:
     for text in (host, f"{host}:2377"):
         with pytest.raises(AddressError, match="is neither an IP address nor a valid name"):
             split_host_port(text, 2377)
@@ -50,19 +50,19 @@ def test_a_mistyped_host_is_refused_in_a_line(host: str) -> None:
         resolve_addresses("0.0.0.0", host)
 
 
-def test_a_listen_address_is_advertised_unless_told_otherwise() -> None:
+def test_listen_address_is_advertised_by_default() -> None:
     assert resolve_addresses("127.0.0.9:3000", "") == Addresses("127.0.0.9", "127.0.0.9", 3000)
     assert resolve_addresses("0.0.0.0", "127.0.0.9").advertise_host == "127.0.0.9"
 
 
-def test_the_two_ports_are_neighbours() -> None:
+def test_the_two_ports_are_adjacent() -> None:
     addresses = Addresses("0.0.0.0", "10.0.0.1", 2377)
     assert addresses.join_address == "10.0.0.1:2377"
     assert addresses.node_address == "10.0.0.1:2378"
     assert join_host_port("::1", 1) == "[::1]:1"
 
 
-def test_an_interface_is_its_address() -> None:
+def test_interface_name_resolves_to_its_address() -> None:
     assert resolve_addresses("lo", "").listen_host == "127.0.0.1"
 
 
@@ -75,12 +75,12 @@ def test_unreachable_and_unknown_addresses_are_refused() -> None:
         resolve_addresses("no-such-host.invalid", "")
 
 
-def test_the_address_on_the_way_to_another_machine() -> None:
+def test_local_address_is_found_by_route_to_a_peer() -> None:
     assert address_towards(["no-such-host.invalid", "127.0.0.7:2377"]) == "127.0.0.1"
     assert address_towards(["no-such-host.invalid:1"]) == ""
 
 
-def test_a_machine_with_ipv6_alone_is_known_by_that(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ipv6_only_machine_advertises_its_ipv6_address(monkeypatch: pytest.MonkeyPatch) -> None:
     def towards(remotes: Iterable[str]) -> str:
         return next(("fd00::7" for remote in remotes if remote.startswith("[")), "")
 
@@ -105,7 +105,7 @@ def test_address_stays_local_without_free_descriptors() -> None:
 
 @pytest.mark.skipif(os.geteuid() != 0 or shutil.which("ip") is None, reason="root and namespaces")
 @pytest.mark.parametrize(("port", "found"), [("task", "127.0.0.1"), ("wire", "172.30.0.1")])
-def test_a_bridge_of_containers_is_no_way_to_other_machines(port: str, found: str) -> None:
+def test_container_bridge_address_is_not_advertised(port: str, found: str) -> None:
     """A container bridge has an address even while the machine's real network is down."""
     script = f"""
         mount -t sysfs sysfs /sys

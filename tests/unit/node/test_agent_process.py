@@ -80,7 +80,7 @@ async def test_leave_stops_tasks_even_if_agent_is_down(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("_small_agent")
-async def test_who_leaves_gives_tasks_their_grace_period(
+async def test_leave_gives_tasks_their_grace_period(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(agent_process, "_STOP_TASKS_MARGIN_S", 1.0)
@@ -106,7 +106,7 @@ time.sleep(60)
 
 
 @pytest.mark.usefixtures("_small_agent")
-async def test_who_leaves_does_not_wait_for_tasks_that_have_ended(
+async def test_leave_does_not_wait_for_finished_tasks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(agent_process, "_STOP_TASKS_MARGIN_S", 0.2)

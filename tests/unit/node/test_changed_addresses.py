@@ -96,7 +96,7 @@ def test_lost_address_error_asks_for_a_local_one(config: NodeConfig) -> None:
         check_ports_free(NodeIdentity(config).resolve_addresses())
 
 
-async def test_a_new_cluster_is_made_where_the_manager_listens_by_now(
+async def test_force_new_cluster_uses_current_listen_address(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A new cluster can't be forced on an address that the machine has lost."""

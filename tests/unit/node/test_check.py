@@ -34,7 +34,9 @@ GIB = 1 << 30
         (check._check_nftables(None), "warning", "Install nftables"),
     ],
 )
-def test_what_is_made_of_facts(finding: check.Finding, severity: str, said: str) -> None:
+def test_check_results_follow_from_machine_facts(
+    finding: check.Finding, severity: str, said: str
+) -> None:
     assert (finding.severity, said in finding.text) == (Severity(severity), True)
 
 
@@ -83,7 +85,7 @@ def test_port_in_use_is_reported_with_its_holder(tmp_path: Path) -> None:
     assert not (tmp_path / "not").exists()
 
 
-def test_a_machine_that_will_do(tmp_path: Path) -> None:
+def test_suitable_machine_passes(tmp_path: Path) -> None:
     flags = ("--state-dir", str(tmp_path), "--socket", f"{tmp_path}/s")
     done = run_check(*flags, "--listen-addr", f"127.83.{os.getpid() % 250}.1")
     assert done.returncode == 0

@@ -47,7 +47,7 @@ _NOWHERE = "failed to connect to all addresses; last error: UNKNOWN: ipv4:10.0.0
         (grpc.StatusCode.UNAVAILABLE, "no leader", "10.0.0.1:2377: no leader"),
     ],
 )
-def test_a_slow_manager_is_told_from_one_that_is_none(
+def test_slow_manager_and_non_manager_errors_differ(
     code: grpc.StatusCode, details: str, said: str
 ) -> None:
     nothing = grpc.aio.Metadata()
@@ -82,14 +82,14 @@ async def test_manager_error_wins_over_connection_error(
         await join_raft(bundle, managers, Addresses("127.0.0.1", "127.0.0.1", 2377))
 
 
-def test_a_second_address_that_is_mistyped_does_not_undo_a_join() -> None:
+def test_mistyped_second_address_does_not_undo_a_join() -> None:
     """The node has already joined through the first address."""
     said = [api.ManagerAddress(address="10.0.0.5:2378")]
     found = addresses_of(said, ["vip:3000", "10.0..6", "10.0.0.7:x"])
     assert found == ("10.0.0.5:2378", "vip:3001")
 
 
-async def test_a_manager_whose_clock_is_wrong_is_in_no_renewals_way(
+async def test_renewal_skips_a_manager_with_a_wrong_clock(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A promoted or demoted node needs its new certificate immediately."""
@@ -194,7 +194,7 @@ async def test_machine_with_wrong_clock_joins_or_is_told(
     assert said[: len(expected)] == expected
 
 
-async def test_a_machine_among_hundreds_that_join_waits_for_its_turn(
+async def test_join_waits_when_hundreds_of_machines_join(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     nothing = grpc.aio.Metadata()

@@ -107,7 +107,7 @@ async def test_interrupted_recreation_without_log_gives_hint(
     assert node.identity.state.new_raft_id == 0
 
 
-async def test_a_state_that_cannot_be_read_for_a_while_is_tried_again(
+async def test_temporarily_unreadable_state_is_retried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A manager can fail to start temporarily, for example with too many open files."""
@@ -174,7 +174,7 @@ async def test_agent_finds_own_manager_after_address_change(
     assert given[-1] == [*own, *members]
 
 
-async def test_a_manager_that_is_older_than_its_state_says_so(tmp_path: Path) -> None:
+async def test_snapshot_of_a_newer_swarmd_gets_a_clear_error(tmp_path: Path) -> None:
     """A downgraded swarmd must report a clear error instead of a traceback."""
     node = Node(NodeConfig(tmp_path, tmp_path / "sock", listen_addr="127.0.0.1"))
     node.identity.set_identity(StoredState("c1", "n1", raft_id=1), cast("Any", SimpleNamespace()))

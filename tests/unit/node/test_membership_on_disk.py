@@ -46,7 +46,7 @@ def config(tmp_path: Path) -> NodeConfig:
 
 
 @pytest.mark.parametrize("lost", ["certificates", "certificates/000001", "certificates/node.key"])
-def test_the_way_out_of_lost_certificates_leads_out(config: NodeConfig, lost: str) -> None:
+def test_recovery_hint_for_lost_certificates_works(config: NodeConfig, lost: str) -> None:
     path = (config.state_dir / lost).resolve()
     shutil.rmtree(path) if path.is_dir() else path.write_bytes(b"")
     with pytest.raises(StateError, match=f"move {config.state_dir} away, start swarmd again"):
@@ -112,7 +112,7 @@ async def test_stopping_daemon_rejects_leave(
 
 
 @pytest.mark.parametrize("ends_at", ["raft", "worker"])
-def test_a_leave_that_was_cut_off_is_brought_to_its_end(
+def test_interrupted_leave_is_completed(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch, ends_at: str
 ) -> None:
     """Leftover Raft files contain the cluster's root key and secrets."""
@@ -137,7 +137,7 @@ def test_a_leave_that_was_cut_off_is_brought_to_its_end(
     assert not [path for path in config.state_dir.rglob("*") if path.is_file()]
 
 
-async def test_a_node_with_many_images_lives_while_it_leaves(
+async def test_slow_cleanup_on_leave_does_not_block_the_loop(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Deleting images may take longer than systemd's watchdog period."""

@@ -31,7 +31,9 @@ def test_flags_win_over_environment_over_file(tmp_path: Path) -> None:
         ({"hostname": "a" * 65}, "1 to 64"),
     ],
 )
-def test_a_wrong_setting_is_named_with_what_it_takes(flags: dict[str, object], said: str) -> None:
+def test_invalid_setting_error_names_the_expected_value(
+    flags: dict[str, object], said: str
+) -> None:
     with pytest.raises(ConfigError, match=said):
         load_config(flags, {})
 
@@ -43,14 +45,14 @@ def test_an_unknown_setting_in_the_file_is_an_error(tmp_path: Path) -> None:
         load_config({"config": str(file)}, {})
 
 
-def test_a_file_of_another_encoding_is_named(tmp_path: Path) -> None:
+def test_file_with_wrong_encoding_is_reported(tmp_path: Path) -> None:
     file = tmp_path / "swarmd.toml"
     file.write_bytes('# café\nhostname = "a"\n'.encode("latin-1"))
     with pytest.raises(ConfigError, match=r"swarmd\.toml is not valid UTF-8 \(at byte 5\)"):
         load_config({"config": str(file)}, {})
 
 
-def test_swarmd_says_in_a_line_what_is_in_its_state_folders_way() -> None:
+def test_state_folder_conflict_gets_a_one_line_error() -> None:
     # Use a short path, because a long one would move the socket to a temporary folder.
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "socket").touch()

@@ -14,7 +14,7 @@ from swarm.worker.runtime.port import Identity
 STATE = StoredState(cluster_id="c", node_id="n", raft_id=7, managers=("a:1", "b:2"))
 
 
-def test_it_is_read_back_as_it_was_written(tmp_path: Path) -> None:
+def test_state_survives_a_round_trip(tmp_path: Path) -> None:
     folder = StateFolder(tmp_path / "state")
     assert folder.load() == StoredState()
     folder.save(STATE)
@@ -24,19 +24,19 @@ def test_it_is_read_back_as_it_was_written(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("bad", [b"", b"{", b"[]", b'"x"', b"7", b'{"raft": 1}', b"\xff\xfe"])
-def test_a_damaged_file_is_refused_in_a_line(tmp_path: Path, bad: bytes) -> None:
+def test_damaged_file_gets_a_one_line_error(tmp_path: Path, bad: bytes) -> None:
     (tmp_path / "node.json").write_bytes(bad)
     with pytest.raises(StateError, match=r"^[^\n]*node\.json is damaged[^\n]*$"):
         StateFolder(tmp_path).load()
 
 
-def test_what_cannot_be_read_is_named(tmp_path: Path) -> None:
+def test_unreadable_file_is_named_in_the_error(tmp_path: Path) -> None:
     (tmp_path / "node.json").mkdir()
     with pytest.raises(StateError, match=r"Can't read .*node.json"):
         StateFolder(tmp_path).load()
 
 
-def test_forgotten_is_forgotten(tmp_path: Path) -> None:
+def test_forget_removes_raft_log_and_state(tmp_path: Path) -> None:
     folder = StateFolder(tmp_path)
     folder.save(STATE)
     folder.raft.mkdir()
@@ -48,7 +48,7 @@ def test_forgotten_is_forgotten(tmp_path: Path) -> None:
     assert folder.load() == StoredState()
 
 
-def test_what_is_left_of_a_log_goes_from_a_full_disk_too(
+def test_leftover_log_is_removed_on_a_full_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def no_room(*_: object) -> None:

@@ -316,7 +316,7 @@ async def test_interrupted_demotion_needs_unlock_key_once(
     assert not Node(worker.identity.config).identity.is_locked
 
 
-async def test_a_manager_that_is_let_go_for_its_silence_stays_locked(worker: Node) -> None:
+async def test_manager_removed_for_silence_stays_locked(worker: Node) -> None:
     """The node still has a manager's certificate, which gives access to all cluster data."""
     identity = worker.identity
     identity.set_identity(identity.state, bundle_of(Role.MANAGER))

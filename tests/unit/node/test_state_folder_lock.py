@@ -20,7 +20,7 @@ def test_a_second_daemon_is_refused(tmp_path: Path) -> None:
     _lock_state_dir(tmp_path).close()
 
 
-def test_a_file_system_without_locks_is_named_as_such(
+def test_file_system_without_locks_gets_its_own_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If the file system has no locks, the error must not blame another swarmd."""

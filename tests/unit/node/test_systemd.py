@@ -74,7 +74,7 @@ async def test_the_watchdog_is_fed_by_the_loop_once_it_is_ready(systemd: socket.
     supervisor.close()
 
 
-def test_a_watchdog_for_another_process_is_none_of_ours(systemd: socket.socket) -> None:
+def test_watchdog_of_another_process_is_ignored(systemd: socket.socket) -> None:
     environment = environment_of(systemd, WATCHDOG_USEC="30000", WATCHDOG_PID="1")
     assert Supervisor(environment).watchdog_s == 0
 

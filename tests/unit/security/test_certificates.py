@@ -42,7 +42,7 @@ def admin(root: KeyPair, name: str = "Jane Doe") -> bytes:
     )
 
 
-def test_a_node_certificate_says_who_and_what_the_node_is(root: KeyPair) -> None:
+def test_node_certificate_contains_identity_and_role(root: KeyPair) -> None:
     manager, worker = node(root), node(root, Role.WORKER)
     assert certificates.identity_of(manager) == Identity("node1", Role.MANAGER, CLUSTER, "node1")
     assert certificates.identity_of(worker).role is Role.WORKER
@@ -56,7 +56,7 @@ def test_a_node_certificate_says_who_and_what_the_node_is(root: KeyPair) -> None
     }
 
 
-def test_lifetimes_are_dockers(root: KeyPair) -> None:
+def test_lifetimes_match_docker(root: KeyPair) -> None:
     hour = timedelta(hours=1)
     assert certificates.validity_of(root.certificate_pem) == (
         NOW - hour,
@@ -140,7 +140,7 @@ def test_a_node_is_a_manager_or_a_worker(root: KeyPair, role: Role) -> None:
         node(root, role)
 
 
-def test_an_administrator_is_no_node(root: KeyPair) -> None:
+def test_administrator_is_not_a_node(root: KeyPair) -> None:
     issued = admin(root)
     assert certificates.identity_of(issued) == Identity("", Role.ADMIN, CLUSTER, "Jane Doe")
     certificates.verify_chain(issued, root.certificate_pem, now=NOW)
@@ -148,7 +148,7 @@ def test_an_administrator_is_no_node(root: KeyPair) -> None:
         certificates.verify_chain(issued, root.certificate_pem, now=NOW, name="swarm-admin")
 
 
-def test_a_listeners_certificate_is_no_identity(
+def test_listener_certificate_has_no_identity(
     issue_server_only: Callable[..., bytes], root: KeyPair
 ) -> None:
     request = certificates.create_request()
@@ -179,7 +179,7 @@ def test_another_clusters_certificate_is_refused(root: KeyPair) -> None:
         certificates.verify_chain(node(issuer), bundle, now=NOW, name="swarm-manager")
 
 
-def test_expiry_is_said_clearly(root: KeyPair) -> None:
+def test_expired_certificate_gets_a_clear_error(root: KeyPair) -> None:
     issued = node(root)
     with pytest.raises(SecurityError, match="of node1 expired at 2027-02-21 12:00 UTC"):
         certificates.verify_chain(issued, root.certificate_pem, now=NOW + timedelta(days=91))
@@ -215,13 +215,13 @@ def test_a_nodes_id_follows_from_its_key() -> None:
     assert certificates.node_id_of(certificates.create_request().csr_pem) != node_id
 
 
-def test_what_is_not_pem_is_refused() -> None:
+def test_invalid_pem_is_rejected() -> None:
     with pytest.raises(SecurityError, match="this is not a certificate in PEM format"):
         certificates.identity_of(b"")
     with pytest.raises(SecurityError, match="this is not an unencrypted private key in PEM format"):
         certificates.create_request(b"nonsense")
 
 
-def test_keys_do_not_show(root: KeyPair) -> None:
+def test_keys_are_hidden_in_repr(root: KeyPair) -> None:
     assert "PRIVATE" not in repr(root)
     assert "PRIVATE" not in repr(certificates.create_request())

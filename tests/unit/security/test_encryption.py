@@ -9,7 +9,7 @@ from swarm.security.encryption import Encrypter, generate_key, open_encrypter
 from swarm.security.errors import SecurityError, WrongKeyError
 
 
-def test_what_is_sealed_opens() -> None:
+def test_sealed_data_can_be_opened() -> None:
     encrypter = Encrypter(generate_key())
     for plaintext in (b"", b"x", b"y" * 100_000):
         sealed = encrypter.seal(plaintext, b"place")
@@ -17,7 +17,7 @@ def test_what_is_sealed_opens() -> None:
         assert encrypter.open(sealed, b"place") == plaintext
 
 
-def test_another_process_with_the_key_opens_it() -> None:
+def test_another_process_with_the_key_can_decrypt() -> None:
     key = generate_key()
     sealed = Encrypter(key).seal(b"text", b"place")
     assert Encrypter(key).open(sealed, b"place") == b"text"
@@ -38,7 +38,7 @@ def test_every_bit_and_the_place_are_authenticated() -> None:
             encrypter.open(sealed[:length], b"place")
 
 
-def test_another_key_is_told_from_damage() -> None:
+def test_wrong_key_is_distinguished_from_damage() -> None:
     sealed = Encrypter(generate_key()).seal(b"text")
     with pytest.raises(WrongKeyError, match="This was encrypted with the key"):
         Encrypter(generate_key()).open(sealed)
@@ -75,7 +75,7 @@ def test_the_key_file_is_made_once_and_is_private(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["wal/1.wal", "snapshots/1.snap"])
-def test_no_key_is_made_beside_a_log(tmp_path: Path, name: str) -> None:
+def test_no_new_key_is_created_if_a_log_exists(tmp_path: Path, name: str) -> None:
     (tmp_path / name).parent.mkdir()
     (tmp_path / name).touch()
     with pytest.raises(SecurityError, match=r"key is missing\. Restore it"):

@@ -45,7 +45,7 @@ def started(folder: Path, unlock_key: str) -> KeyLock:
     return lock
 
 
-def test_it_opens_with_the_last_key_alone(tmp_path: Path, files: Files) -> None:
+def test_only_the_latest_key_unlocks(tmp_path: Path, files: Files) -> None:
     lock = KeyLock(tmp_path)
     assert not lock.is_locked
     for key in FIRST, SECOND:
@@ -67,7 +67,7 @@ def test_it_opens_with_the_last_key_alone(tmp_path: Path, files: Files) -> None:
 
 @pytest.mark.parametrize("fails_after", [0, 1])
 @pytest.mark.parametrize("restarted", [False, True])
-def test_putting_it_on_is_brought_to_its_end(
+def test_interrupted_locking_can_be_completed(
     tmp_path: Path, files: Files, fails_after: int, restarted: bool
 ) -> None:
     lock = KeyLock(tmp_path)
@@ -84,7 +84,7 @@ def test_putting_it_on_is_brought_to_its_end(
     assert lock.uses_key(FIRST)
 
 
-def test_taking_it_off_is_brought_to_its_end(tmp_path: Path, files: Files) -> None:
+def test_interrupted_lock_removal_can_be_completed(tmp_path: Path, files: Files) -> None:
     lock = KeyLock(tmp_path)
     lock.change_key(FIRST, lambda: files.rewrite(lock))
     files.fails_after = 1
@@ -98,7 +98,7 @@ def test_taking_it_off_is_brought_to_its_end(tmp_path: Path, files: Files) -> No
     assert files.in_the_clear() == 2
 
 
-def test_taking_it_off_may_be_taken_back_half_way(tmp_path: Path, files: Files) -> None:
+def test_interrupted_lock_removal_can_be_reversed(tmp_path: Path, files: Files) -> None:
     """This happens if a manager with a full disk is demoted and then promoted again."""
     lock = KeyLock(tmp_path)
     lock.change_key(FIRST, lambda: files.rewrite(lock))
@@ -111,7 +111,7 @@ def test_taking_it_off_may_be_taken_back_half_way(tmp_path: Path, files: Files) 
     assert files.in_the_clear() == 0
 
 
-def test_what_is_sealed_can_not_be_moved(tmp_path: Path) -> None:
+def test_sealed_data_is_bound_to_its_context(tmp_path: Path) -> None:
     lock = KeyLock(tmp_path)
     lock.change_key(FIRST, lambda: None)
     sealed = lock.protect(b"secret", b"a")

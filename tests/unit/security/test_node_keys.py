@@ -30,7 +30,7 @@ def bundle(root: certificates.KeyPair, request: certificates.Request | None = No
     return NodeBundle(request.key_pem, certificate, root.certificate_pem)
 
 
-def test_there_are_none_at_first(tmp_path: Path) -> None:
+def test_new_folder_has_no_keys(tmp_path: Path) -> None:
     keys = NodeKeys(tmp_path)
     assert not keys.exists()
     with pytest.raises(SecurityError, match="This node has no certificate in"):
@@ -38,7 +38,7 @@ def test_there_are_none_at_first(tmp_path: Path) -> None:
     keys.remove()
 
 
-def test_what_is_saved_is_loaded_and_replaced(tmp_path: Path, root: certificates.KeyPair) -> None:
+def test_saved_keys_are_loaded_and_replaced(tmp_path: Path, root: certificates.KeyPair) -> None:
     keys = NodeKeys(tmp_path / "state")
     for _ in range(3):
         saved = bundle(root)
@@ -60,7 +60,7 @@ def test_what_is_saved_is_loaded_and_replaced(tmp_path: Path, root: certificates
     assert not folder.exists()
 
 
-def test_a_request_is_the_same_until_it_is_answered(
+def test_pending_request_keeps_its_key_until_saved(
     tmp_path: Path, root: certificates.KeyPair
 ) -> None:
     first = NodeKeys(tmp_path).pending_request()
@@ -75,9 +75,7 @@ def test_a_request_is_the_same_until_it_is_answered(
     assert NodeKeys(tmp_path).pending_request().key_pem != first.key_pem
 
 
-def test_what_does_not_fit_together_is_not_saved(
-    tmp_path: Path, root: certificates.KeyPair
-) -> None:
+def test_mismatched_bundle_is_not_saved(tmp_path: Path, root: certificates.KeyPair) -> None:
     keys = NodeKeys(tmp_path)
     good = bundle(root)
     keys.save(good, now=NOW)
@@ -92,7 +90,7 @@ def test_what_does_not_fit_together_is_not_saved(
     assert keys.load() == good
 
 
-def test_after_a_crash_at_any_step_a_whole_set_is_there(
+def test_crash_at_any_step_leaves_a_complete_key_set(
     tmp_path: Path, root: certificates.KeyPair
 ) -> None:
     """Fail the disk at each system call in turn, and then load the keys again."""
@@ -132,7 +130,7 @@ def _stops_after(calls: int, call: Callable[[int], None]) -> Callable[[int], Non
     return stopping
 
 
-def test_a_full_disk_leaves_the_set_before(tmp_path: Path, root: certificates.KeyPair) -> None:
+def test_full_disk_keeps_the_previous_key_set(tmp_path: Path, root: certificates.KeyPair) -> None:
     old = bundle(root)
     NodeKeys(tmp_path).save(old, now=NOW)
 
@@ -153,5 +151,5 @@ def test_a_lost_file_is_named(tmp_path: Path, root: certificates.KeyPair) -> Non
         NodeKeys(tmp_path).load()
 
 
-def test_keys_do_not_show(root: certificates.KeyPair) -> None:
+def test_keys_are_hidden_in_repr(root: certificates.KeyPair) -> None:
     assert "PRIVATE" not in repr(bundle(root))

@@ -21,7 +21,7 @@ def root() -> certificates.KeyPair:
     return certificates.create_root("c1", now=NOW)
 
 
-def test_the_caller_is_whom_the_certificate_names(root: certificates.KeyPair) -> None:
+def test_caller_is_identified_by_its_certificate(root: certificates.KeyPair) -> None:
     csr = certificates.create_request().csr_pem
     worker = certificates.issue_node_certificate(
         root, csr, node_id="n1", cluster_id="c1", role=Role.WORKER, now=NOW
@@ -46,7 +46,7 @@ def test_the_caller_on_the_unix_socket_is_local() -> None:
 @pytest.mark.parametrize(
     "context", [{}, {"transport_security_type": [b"ssl"]}, {"x509_pem_cert": [b"nonsense"]}]
 )
-def test_who_shows_nothing_is_nobody(context: dict[str, list[bytes]]) -> None:
+def test_caller_without_credentials_is_rejected(context: dict[str, list[bytes]]) -> None:
     with pytest.raises(SecurityError):
         caller_from_auth_context(context)
 
@@ -62,7 +62,7 @@ def test_roles_are_checked_at_every_method() -> None:
         authorize(manager, "/swarm.api.v1.Raft/Unknown", ALLOWED)
 
 
-def test_a_certificate_of_another_cluster_does_not_do() -> None:
+def test_certificate_of_another_cluster_is_rejected() -> None:
     manager = Caller(Role.MANAGER, "n1", "c2", "node n1")
     with pytest.raises(AccessDenied, match="node n1 belongs to cluster c2, but this is c1"):
         authorize(manager, "/swarm.api.v1.Raft/Stream", ALLOWED, cluster_id="c1")

@@ -40,7 +40,7 @@ def check(root: KeyPair) -> TicketCheck:
     return TicketCheck("c1", lambda: root.certificate_pem)
 
 
-def test_a_member_is_let_in_for_ten_minutes(root: KeyPair, check: TicketCheck) -> None:
+def test_member_ticket_is_valid_for_ten_minutes(root: KeyPair, check: TicketCheck) -> None:
     ticket = issue_ticket(a_node(root, Role.MANAGER), "n1", now=NOW)
     for _ in range(2):
         check.check(ticket, "n1", now=NOW)
@@ -51,9 +51,7 @@ def test_a_member_is_let_in_for_ten_minutes(root: KeyPair, check: TicketCheck) -
             check.check(ticket, "n2", now=NOW)
 
 
-def test_nobody_but_a_manager_of_this_swarm_writes_tickets(
-    root: KeyPair, check: TicketCheck
-) -> None:
+def test_only_managers_of_this_cluster_issue_tickets(root: KeyPair, check: TicketCheck) -> None:
     stranger = create_root("c1", now=NOW)
     good = issue_ticket(a_node(root, Role.MANAGER), "n1", now=NOW)
     for signed in (

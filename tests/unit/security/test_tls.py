@@ -83,7 +83,7 @@ async def refused(asking: Awaitable[bytes]) -> str:
     return str(caught.value.details())
 
 
-async def test_nodes_and_administrators_get_in_with_their_names(
+async def test_nodes_and_administrators_are_authenticated(
     root: certificates.KeyPair,
 ) -> None:
     server, worker = bundle(root, "m1"), bundle(root, "w1", Role.WORKER)
@@ -105,7 +105,7 @@ async def test_nodes_and_administrators_get_in_with_their_names(
     ]
 
 
-async def test_a_proxy_for_what_is_outside_is_not_asked_for_nodes(
+async def test_node_channels_ignore_the_http_proxy(
     root: certificates.KeyPair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Channels between nodes must ignore an HTTP proxy that is set for pulling images."""
@@ -117,7 +117,7 @@ async def test_a_proxy_for_what_is_outside_is_not_asked_for_nodes(
         await ask(tls.manager_channel(f"127.0.0.1:{port}", bundle(root, "m2")))
 
 
-async def test_who_has_no_certificate_of_the_cluster_is_refused(
+async def test_client_without_cluster_certificate_is_rejected(
     issue_server_only: Callable[..., bytes],
     root: certificates.KeyPair,
 ) -> None:
@@ -176,7 +176,7 @@ async def _presented(port: int) -> bytes:
     return await asyncio.to_thread(tls.presented_certificate, "127.0.0.1", port, timeout=10)
 
 
-async def test_a_listener_keeps_its_certificate_until_there_is_another(
+async def test_listener_reloads_only_a_changed_certificate(
     root: certificates.KeyPair,
 ) -> None:
     """Replacing the certificate at every handshake crashes gRPC with concurrent clients.
@@ -227,7 +227,7 @@ async def test_a_joiner_pins_the_root_by_its_token(root: certificates.KeyPair) -
     assert all(isinstance(caller, SecurityError) for caller in service.callers)
 
 
-async def test_somebody_in_the_middle_is_found_out(root: certificates.KeyPair) -> None:
+async def test_man_in_the_middle_is_detected(root: certificates.KeyPair) -> None:
     """The attacker either relays the real root without a matching certificate, or sends a fake."""
     theirs = certificates.create_root("c1", now=NOW)
     middle = bundle(theirs, "m1")
@@ -266,13 +266,13 @@ def listening() -> Callable[[], int]:
     return lambda: port
 
 
-def test_nobody_listening_is_said_clearly(listening: Callable[[], int]) -> None:
+def test_closed_port_gets_a_clear_error(listening: Callable[[], int]) -> None:
     port = listening()
     with pytest.raises(SecurityError, match=f"127.0.0.1:{port} can't be reached .*refused"):
         tls.presented_certificate("127.0.0.1", port, timeout=5)
 
 
-def test_a_listener_that_stays_silent_is_given_up() -> None:
+def test_silent_listener_times_out() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
         with pytest.raises(SecurityError, match="can't be reached"):

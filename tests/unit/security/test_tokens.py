@@ -59,7 +59,7 @@ def test_a_generated_token_pins_its_root() -> None:
         (lambda t: "SWMTKN-1-" + "z" * 50 + t[-26:], "a typing mistake"),
     ],
 )
-def test_what_is_no_token_is_refused_with_the_reason(change, message: str) -> None:  # type: ignore[no-untyped-def]
+def test_invalid_token_is_rejected_with_the_reason(change, message: str) -> None:  # type: ignore[no-untyped-def]
     text = change(tokens.generate_token(ROOT))
     with pytest.raises(SecurityError, match=message) as caught:
         tokens.parse_token(text)
@@ -67,7 +67,7 @@ def test_what_is_no_token_is_refused_with_the_reason(change, message: str) -> No
     assert len(text) < 25 or text[-25:] not in str(caught.value)
 
 
-def test_a_secret_does_not_show() -> None:
+def test_secret_is_hidden_in_repr() -> None:
     token = tokens.parse_token(tokens.generate_token(ROOT))
     assert token.secret not in repr(token)
     with pytest.raises(ValueError, match="16 bytes"):
@@ -81,6 +81,6 @@ def test_comparison() -> None:
 
 
 @given(st.binary(min_size=16, max_size=16))
-def test_every_secret_survives(secret: bytes) -> None:
+def test_any_secret_survives_format_and_parse(secret: bytes) -> None:
     token = tokens.parse_token(tokens.format_token(ROOT, secret))
     assert base36.decode(token.secret, 16) == secret

@@ -76,22 +76,22 @@ BAD = {
 
 
 @pytest.mark.parametrize("name", list(GOOD))
-def test_a_history_that_can_be_explained(name: str) -> None:
+def test_linearizable_history_is_accepted(name: str) -> None:
     assert check(GOOD[name]) is None
 
 
 @pytest.mark.parametrize("name", list(BAD))
-def test_a_history_that_can_not(name: str) -> None:
+def test_non_linearizable_history_is_rejected(name: str) -> None:
     assert check(BAD[name]) is not None
 
 
-def test_keys_are_independent_and_may_begin_with_something() -> None:
+def test_keys_are_independent_and_can_have_initial_values() -> None:
     other = Operation("r", Op.READ, "other", "x", 1, 2)
     assert check([write("a", 1, 2), other], {"other": "x"}) is None
     assert check([write("a", 1, 2), other]) is not None
 
 
-def test_an_anomaly_names_the_operation_and_what_was_there() -> None:
+def test_anomaly_names_the_operation_and_actual_value() -> None:
     anomaly = check([write("a", 1, 2), write("b", 3, 4), read("a", 5, 6)])
     assert anomaly is not None
     assert anomaly.operation == read("a", 5, 6)
@@ -100,7 +100,7 @@ def test_an_anomaly_names_the_operation_and_what_was_there() -> None:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_it_agrees_with_trying_every_order(seed: int) -> None:
+def test_checker_agrees_with_brute_force(seed: int) -> None:
     rng = random.Random(seed)
     verdicts = {True: 0, False: 0}
     for _ in range(250):
@@ -170,7 +170,7 @@ def test_a_long_history_of_many_clients_is_checked_in_one_pass() -> None:
     assert check(history) is not None
 
 
-def test_too_many_writes_at_once_are_said_to_be_too_many() -> None:
+def test_too_many_concurrent_writes_are_reported() -> None:
     crowd = [write(f"v{number}", 1, 10 + number) for number in range(24)]
     with pytest.raises(TooComplexError, match="24 writes overlap"):
         check([*crowd, read("v3", 2, 50)])
@@ -191,14 +191,14 @@ def test_a_history_is_a_file_of_lines(tmp_path: Path) -> None:
         (json.dumps({**json.loads(read("a", 1, 2).to_json()), "returned_at": None}), "returned"),
     ],
 )
-def test_what_is_no_history_is_refused_with_its_line(tmp_path: Path, line: str, why: str) -> None:
+def test_invalid_history_is_rejected_with_its_line(tmp_path: Path, line: str, why: str) -> None:
     file = tmp_path / "history.jsonl"
     file.write_text(read("a", 1, 2).to_json() + "\n" + line + "\n")
     with pytest.raises(ValueError, match=f"line 2: .*{why}"):
         load(file)
 
 
-def test_the_command_says_what_is_wrong(tmp_path: Path) -> None:
+def test_command_reports_a_non_linearizable_history(tmp_path: Path) -> None:
     file = tmp_path / "history.jsonl"
     command = [sys.executable, "-m", "swarm.simulation.linearizability", str(file)]
     file.write_text(write("a", 1, 2).to_json() + "\n")

@@ -28,14 +28,14 @@ def test_overlap_is_limited_and_calm_follows_each_storm(managers: int) -> None:
             assert fault.ends_s <= 100
 
 
-def test_every_kind_is_drawn_and_no_other_than_asked_for() -> None:
+def test_all_requested_fault_kinds_and_no_others_are_drawn() -> None:
     drawn = {fault.kind for seed in SEEDS for fault in draw(seed, 3, 60, list(Kind))}
     assert drawn == set(Kind)
     some = [Kind.KILL, Kind.PAUSE]
     assert {fault.kind for seed in SEEDS for fault in draw(seed, 5, 60, some)} == set(some)
 
 
-def test_a_fault_at_the_leader_has_it_first_whoever_it_is() -> None:
+def test_leader_fault_targets_the_current_leader_first() -> None:
     fault = Fault(Kind.PAUSE, 0, 1, (2, 3, 1), 1, at_leader=True, other_way=False)
     assert fault.aimed(1) == (1, 2, 3)
     assert fault.aimed(None) == (2, 3, 1)

@@ -39,13 +39,13 @@ def _creation(name: str) -> api.LogPayload:
     return api.LogPayload(proposed_at_ns=1, transactions=[api.Transaction(changes=[change])])
 
 
-def test_the_same_up_to_what_all_know_to_be_committed_is_equal(tmp_path: Path) -> None:
+def test_replicas_are_compared_up_to_the_common_commit(tmp_path: Path) -> None:
     ahead = disk(tmp_path / "ahead", ["a", "b", "c"], 4)
     behind = disk(tmp_path / "behind", ["a", "b"], 3)
     found = compare([ahead, behind])
     assert (found.index, found.difference) == (3, "")
 
 
-def test_another_row_is_named_by_its_table(tmp_path: Path) -> None:
+def test_differing_row_is_reported_with_its_table(tmp_path: Path) -> None:
     found = compare([disk(tmp_path / "x", ["a", "b"], 3), disk(tmp_path / "y", ["b", "a"], 3)])
     assert "TABLE_SERVICE at index 3" in found.difference

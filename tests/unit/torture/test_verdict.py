@@ -19,7 +19,7 @@ def read(at: float, value: str | None, client: str = "reader", key: str = KEY) -
     return Operation(client, Op.READ, key, value, at, at + 0.5)
 
 
-def test_a_history_in_order_is_in_order() -> None:
+def test_valid_history_has_no_violations() -> None:
     verdict = judge([cas(1, None, "a"), read(2, "a"), cas(3, "a", "b"), read(4, "b")])
     assert verdict.violations == []
     assert verdict.figures["linearizable"]

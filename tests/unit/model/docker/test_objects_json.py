@@ -86,7 +86,7 @@ def test_a_nodes_spec_survives_json(
     assert codec.from_json(api.NodeSpec, node_spec_to_json(spec)) == spec
 
 
-def test_a_role_that_is_none() -> None:
+def test_invalid_role_is_rejected() -> None:
     with pytest.raises(ApiError, match='invalid role: "king": use worker, manager'):
         codec.from_json(api.NodeSpec, {"Role": "king"})
 
@@ -135,7 +135,9 @@ def test_a_failed_task() -> None:
 @pytest.mark.parametrize(
     ("state", "ports"), [(api.TASK_STATE_RUNNING, 1), (api.TASK_STATE_FAILED, 0)]
 )
-def test_host_ports_are_a_running_tasks(state: api.TaskState.ValueType, ports: int) -> None:
+def test_host_ports_are_shown_only_for_a_running_task(
+    state: api.TaskState.ValueType, ports: int
+) -> None:
     port = api.PortConfig(target_port=90, published_port=9000, publish_mode=api.PUBLISH_MODE_HOST)
     view = api.TaskView(
         task=api.Task(status=api.TaskStatus(state=state)),
@@ -197,7 +199,7 @@ def test_info_of_a_manager() -> None:
     assert shown["Cluster"]["ID"] == "x5es"
 
 
-def test_tls_info_is_of_the_root() -> None:
+def test_tls_info_describes_the_root_certificate() -> None:
     root = create_root("x5es", now=datetime.now(UTC))
     shown = tls_info_to_json(root.certificate_pem)
     assert shown["TrustRoot"].startswith("-----BEGIN CERTIFICATE-----")

@@ -80,7 +80,7 @@ def test_host_access_outlives_a_client_that_drops_it() -> None:
     assert spec == current
 
 
-def test_what_is_said_is_changed() -> None:
+def test_fields_sent_by_the_client_are_changed() -> None:
     current = _full()
     body = _written(current, Mode={"Replicated": {"Replicas": 7}})
     body["TaskTemplate"]["ContainerSpec"]["OomScoreAdj"] = 5
@@ -98,7 +98,7 @@ def test_what_is_said_is_changed() -> None:
         ("demo:latest@sha256:1", "demo:latest", "demo:latest"),
     ],
 )
-def test_a_tag_written_out_is_no_other_image(before: str, written: str, after: str) -> None:
+def test_explicit_default_tag_is_not_an_image_change(before: str, written: str, after: str) -> None:
     current, spec = _full(), _full()
     current.task.container.image, spec.task.container.image = before, written
     preserve_service_fields(spec, current)
@@ -117,7 +117,7 @@ def test_rolling_drain_is_preserved_while_node_is_drained() -> None:
     assert not spec.HasField("drain")
 
 
-def test_what_is_not_said_of_a_cluster_stays() -> None:
+def test_omitted_cluster_fields_are_preserved() -> None:
     current = api.ClusterSpec()
     _fill(current)
     said = {"Name": "text", "Labels": {}, "Orchestration": {"TaskHistoryRetentionLimit": 7}}

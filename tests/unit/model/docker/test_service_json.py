@@ -18,7 +18,7 @@ from swarm.model.docker.service import (
 ENGINE = Path(__file__).parent / "engine"
 
 
-def test_a_spec_of_dockers_comes_back_as_it_was() -> None:
+def test_docker_spec_survives_a_round_trip() -> None:
     spec = json.loads((ENGINE / "service_full.json").read_text())["Spec"]
     assert json.dumps(service_spec_to_json(service_spec_from_json(spec))) == json.dumps(spec)
 
@@ -39,7 +39,7 @@ def test_a_service_looks_as_docker_shows_it() -> None:
     assert json.dumps(shown) == json.dumps(captured)
 
 
-def test_what_is_left_out_of_a_plain_service() -> None:
+def test_plain_service_omits_unset_fields() -> None:
     spec = api.ServiceSpec(
         annotations=api.Annotations(name="plain"),
         task=api.TaskSpec(
@@ -77,7 +77,7 @@ def test_what_is_left_out_of_a_plain_service() -> None:
     }
 
 
-def test_status_comes_only_with_a_list_that_asks() -> None:
+def test_status_is_included_only_on_request() -> None:
     view = api.ServiceView(spec=api.ServiceSpec(), running_tasks=2, desired_tasks=3)
     assert "ServiceStatus" not in service_to_json(view)
     assert service_to_json(view, with_status=True)["ServiceStatus"] == {
@@ -108,7 +108,7 @@ def test_status_comes_only_with_a_list_that_asks() -> None:
         ),
     ],
 )
-def test_what_is_wrong_is_named(source: dict[str, object], message: str) -> None:
+def test_error_names_the_invalid_field(source: dict[str, object], message: str) -> None:
     with pytest.raises(ApiError, match="^" + message.replace("(", r"\(")):
         service_spec_from_json(source)
 
@@ -298,7 +298,7 @@ def test_every_spec_survives_json(spec: api.ServiceSpec) -> None:
     assert service_spec_from_json(source) == spec
 
 
-def test_a_mode_may_be_written_in_small_letters() -> None:
+def test_mode_can_be_lowercase() -> None:
     """Docker's Python SDK writes the service mode in lower case."""
     spec = service_spec_from_json({"Mode": {"replicated": {"Replicas": 3}}})
     assert spec.replicated.replicas == 3
