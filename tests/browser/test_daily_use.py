@@ -102,7 +102,7 @@ def test_scale_bad_image_and_go_back_show_plans_first(page, local, tmp_path):
 
 
 @pytest.mark.parametrize("button", ["Restart", "Remove"])
-def test_change_by_somebody_else_is_answered_with_new_plan(page, local, button):
+def test_concurrent_change_shows_a_new_plan(page, local, button):
     create(local, "web", replicas=1)
     visit(page, "/services/web")
     dialog = page.get_by_role("dialog")
@@ -205,7 +205,7 @@ def test_pasted_compose_file_is_planned_then_deployed(page, local):
     expect(page.get_by_role("row", name="shop_web")).to_contain_text("1/1")
 
 
-def test_keyboard_alone_finds_reads_and_scales_a_service(page, local):
+def test_service_can_be_found_and_scaled_by_keyboard(page, local):
     create(local, "api", replicas=1)
     create(local, "web", replicas=1)
 

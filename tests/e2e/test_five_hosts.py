@@ -31,7 +31,7 @@ def hosts() -> Iterator[Hosts]:
 
 @pytest.mark.long
 @pytest.mark.timeout(300)
-def test_five_machines_and_one_of_them_less(hosts: Hosts) -> None:
+def test_five_machines_install_and_one_uninstalls(hosts: Hosts) -> None:
     first, *others = hosts.all.values()
     assert "is now a manager" in first.run(*INSTALL, "--init", "--advertise-addr", "eth0")
     tokens = {

@@ -136,7 +136,7 @@ def machines(request: pytest.FixtureRequest) -> Iterator[Hosts]:
     [page for page in PAGES if page != HTTPS_PAGE and any(b.is_run for b in blocks_of(page))],
     ids=lambda p: p.name,
 )
-def test_a_page_does_what_it_says(page: Path, machines: Hosts) -> None:
+def test_commands_of_each_docs_page_work(page: Path, machines: Hosts) -> None:
     run_blocks(blocks_of(page), machines)
 
 
@@ -157,7 +157,7 @@ def run_blocks(blocks: Sequence[Block], machines: Hosts) -> None:
             shell.close()
 
 
-def test_few_blocks_are_left_out() -> None:
+def test_few_docs_code_blocks_are_skipped() -> None:
     blocks = [(page.name, block) for page in PAGES for block in blocks_of(page)]
     left_out = [(name, block.line) for name, block in blocks if not block.is_run]
     assert len(left_out) <= len(blocks) / BLOCKS_PER_LEFT_OUT, left_out

@@ -56,9 +56,7 @@ def ended(local: Local, number: signal.Signals) -> int:
 
 @pytest.mark.long
 @pytest.mark.parametrize("runtime", ["process", "oci", "docker"], indirect=True)
-def test_the_quickstart_ends_with_a_cluster_that_lost_its_leader(
-    locals_: Locals, runtime: str
-) -> None:
+def test_quickstart_runs_to_its_end_and_cleans_up(locals_: Locals, runtime: str) -> None:
     local = locals_.folder()
     if runtime == "process":
         # The quickstart must work again after a killed run and after a complete run.
@@ -112,7 +110,7 @@ def test_the_failover_demonstration(locals_: Locals, runtime: str) -> None:
 
 
 @pytest.mark.long
-def test_the_demonstration_leaves_an_existing_cluster_as_it_was(locals_: Locals) -> None:
+def test_demonstration_leaves_existing_cluster_unchanged(locals_: Locals) -> None:
     local = locals_.up(3, 1)
     local.do("service", "create", "--name", "web", "swarm/demo")
     shows_a_failover(local.do("local", "demo", "failover", timeout_s=200))

@@ -103,7 +103,7 @@ def test_no_request_fails_in_update_rollback_or_drain(locals_: Locals) -> None:
 
 
 @pytest.mark.long
-def test_an_update_that_fails_is_rolled_back_and_nobody_notices(locals_: Locals) -> None:
+def test_failed_update_rolls_back_without_failed_requests(locals_: Locals) -> None:
     local = locals_.up(1, 1)
     words = ("--name=web", "--replicas=2", f"-p={PORT}:8000", *UPDATE, "swarm/demo")
     local.do("service", "create", "--update-failure-action=rollback", *words)

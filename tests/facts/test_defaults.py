@@ -55,7 +55,7 @@ def test_services():
     assert (config.parallelism, update_status.monitor_ns(config)) == (1, 5 * SECOND)
 
 
-def test_a_node_that_fails_a_service():
+def test_node_failure_limit_is_five_in_five_minutes():
     assert (nodes.FAILURES_MAX, nodes.FAILURE_WINDOW_NS) == (5, 300 * SECOND)
 
 

@@ -19,7 +19,7 @@ DIFFERENCES = TESTS.parent / "docs" / "reference" / "differences.md"
 SHOWN: dict[str, tuple[str, ...]] = {
     # The cluster, managers, Raft
     "cluster: create": ("test_init", "test_a_cluster_begins_with_one_manager"),
-    "cluster: addresses": ("test_init", "test_what_cannot_join_is_told_why"),
+    "cluster: addresses": ("test_init", "test_failed_join_reports_the_reason"),
     "cluster: live tuning": (
         "test_swarm_update",
         "test_settings_are_updated_and_the_rest_stays",
@@ -27,7 +27,7 @@ SHOWN: dict[str, tuple[str, ...]] = {
         "test_cluster_setting_limits_old_snapshots",
     ),
     "cluster: join": ("test_join", "test_a_node_joins_with_the_role_of_its_token_once"),
-    "cluster: leave": ("test_leave", "test_a_manager_leaves_by_force_only"),
+    "cluster: leave": ("test_leave", "test_manager_can_leave_only_with_force"),
     "raft: check quorum": ("test_a_leader_without_answers_steps_down_and_another_wins",),
     "raft: snapshots": ("test_snapshots_follow_the_cluster_interval",),
     "raft: size limits": ("test_oversized_request_gets_a_one_line_error",),
@@ -38,7 +38,7 @@ SHOWN: dict[str, tuple[str, ...]] = {
         "test_manager_without_log_needs_new_raft_id",
     ),
     "managers: address change": (
-        "test_the_others_find_it_again",
+        "test_moved_manager_is_found_by_the_others",
         "test_lost_manager_gets_new_address_if_reachable",
     ),
     "managers: promote and demote": (
@@ -50,7 +50,7 @@ SHOWN: dict[str, tuple[str, ...]] = {
     ),
     "managers: lost quorum": (
         "test_force_new_cluster_recovers_from_lost_quorum",
-        "test_without_a_quorum_it_says_so_and_tasks_go_on",
+        "test_lost_quorum_is_reported_and_tasks_keep_running",
     ),
     "managers: backup and restore": ("test_restore_creates_cluster_that_old_nodes_rejoin",),
     "managers: encrypted at rest": (
@@ -70,7 +70,7 @@ SHOWN: dict[str, tuple[str, ...]] = {
     ),
     "renewal": (
         "test_renewal_is_between_half_and_four_fifths_of_the_lifetime",
-        "test_renewed_certificates_are_used_and_streams_go_on",
+        "test_streams_survive_certificate_renewal",
     ),
     # Nodes, agents, dispatcher
     "nodes: ls, inspect, update, rm": (
@@ -204,10 +204,10 @@ SHOWN: dict[str, tuple[str, ...]] = {
         "test_unknown_placeholders_are_refused_by_name",
     ),
     "services: a driver that can't says which field": (
-        "test_what_cannot_be_honoured_is_refused",
+        "test_unsupported_settings_are_rejected",
         "test_refusals_name_the_field_and_leave_nothing",
     ),
-    "services: logs": ("test_logs", "test_followed_logs_go_on_when_the_leader_is_killed"),
+    "services: logs": ("test_logs", "test_followed_logs_continue_after_leader_is_killed"),
     "services: ls, ps, inspect": (
         "test_ls",
         "test_ps_shows_a_slots_history",
@@ -257,8 +257,8 @@ SHOWN: dict[str, tuple[str, ...]] = {
         "test_a_secret_is_in_memory_for_its_tasks_and_nowhere_else",
     ),
     "managers: autolock": (
-        "test_a_manager_is_out_until_somebody_gives_the_key",
-        "test_the_lock_follows_the_swarms_settings_on_every_manager",
+        "test_locked_manager_waits_for_the_unlock_key",
+        "test_autolock_setting_applies_to_every_manager",
     ),
     "configs": ("test_targets_modes_and_owners", "test_templates"),
     "stacks": ("test_the_textbook_example", "test_stack_rm_removes_only_its_services_and_secrets"),
@@ -299,10 +299,10 @@ def names_of_tests() -> frozenset[str]:
 
 
 @pytest.mark.parametrize("fact", list(SHOWN))
-def test_is_shown(fact: str):
+def test_each_fact_names_existing_tests(fact: str):
     assert set(SHOWN[fact]) <= names_of_tests()
 
 
 @pytest.mark.parametrize("fact", list(DIFFERENT))
-def test_is_a_difference_that_is_written_down(fact: str):
+def test_each_difference_is_documented(fact: str):
     assert DIFFERENT[fact] in DIFFERENCES.read_text()

@@ -117,7 +117,7 @@ def test_a_certificate_is_made_and_used(daemons: Daemons, tmp_path: Path) -> Non
     assert (code, told.splitlines()[1]) == (0, "bob: admin ann")
 
 
-def test_where_it_can_not_be_kept(daemons: Daemons, tmp_path: Path) -> None:
+def test_cert_create_rejects_bad_folder_expiry_or_name(daemons: Daemons, tmp_path: Path) -> None:
     (only,) = daemons.cluster(1)
     user = User(tmp_path)
     socket = f"unix://{only.socket}"

@@ -73,7 +73,7 @@ def locals_() -> Iterator[Locals]:
     made.close()
 
 
-def test_a_terminal_is_the_containers_through_any_manager(locals_: Locals) -> None:
+def test_terminal_attaches_through_any_manager(locals_: Locals) -> None:
     local = locals_.up(3, 0)
     hosts = local.hosts()
     the_end_of_a_pipe_is_the_end_of_stdin(local, hosts[1])
@@ -129,7 +129,7 @@ def the_end_of_a_pipe_is_the_end_of_stdin(local: Local, host: str) -> None:
 
 
 @pytest.mark.long
-def test_a_command_in_a_container_through_any_manager(locals_: Locals) -> None:
+def test_exec_works_through_any_manager(locals_: Locals) -> None:
     local = locals_.up(3, 0)
     hosts = local.hosts()
     local.do("service", "create", "--name", "web", "--replicas", "2", "any", "sleep", "1000")
@@ -167,7 +167,7 @@ def test_a_command_in_a_container_through_any_manager(locals_: Locals) -> None:
     assert local.do("exec", "web", "echo", "one") == "one\n"
 
 
-def test_containers_are_told_by_signals(locals_: Locals) -> None:
+def test_signals_reach_containers(locals_: Locals) -> None:
     local = locals_.up(1, 1)
     script = "trap 'echo hup' HUP; trap 'exit 3' TERM; trap '' INT; echo up; "
     script += "while :; do sleep 0.1; done"

@@ -53,7 +53,7 @@ def secrets_in(folder: Path) -> list[str]:
     return found
 
 
-def test_a_manager_is_out_until_somebody_gives_the_key(daemons: Daemons) -> None:
+def test_locked_manager_waits_for_the_unlock_key(daemons: Daemons) -> None:
     node = daemons.new().start()
     code, said = swarmctl(node, "swarm", "init", "--autolock")
     assert code == 0, said
@@ -92,7 +92,7 @@ def test_a_manager_is_out_until_somebody_gives_the_key(daemons: Daemons) -> None
 
 
 @pytest.mark.long
-def test_the_lock_follows_the_swarms_settings_on_every_manager(daemons: Daemons) -> None:
+def test_autolock_setting_applies_to_every_manager(daemons: Daemons) -> None:
     nodes = daemons.cluster(3)
     assert all(secrets_in(node.state_dir) for node in nodes)
     assert "no unlock key is set" in swarmctl(nodes[0], "swarm", "unlock-key")[1]

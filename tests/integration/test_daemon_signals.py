@@ -63,7 +63,7 @@ def engine_labels(node: Daemon) -> dict[str, str]:
     return dict(node.nodes()[node.name].node.description.engine.labels)
 
 
-def test_from_ready_to_stopped(daemons: Daemons, systemd: Systemd) -> None:
+def test_systemd_is_notified_of_ready_reload_and_stop(daemons: Daemons, systemd: Systemd) -> None:
     node = daemons.new()
     file = daemons.folder / "swarmd.toml"
     file.write_text('label = ["zone=a"]\n')
@@ -96,7 +96,7 @@ def test_from_ready_to_stopped(daemons: Daemons, systemd: Systemd) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="giving a file to a group takes root")
-def test_the_socket_is_the_groups(daemons: Daemons) -> None:
+def test_socket_belongs_to_the_configured_group(daemons: Daemons) -> None:
     group = grp.getgrnam("nogroup" if sys.platform == "linux" else "nobody")
     node = daemons.new().start("--group", group.gr_name)
     status = node.socket.stat()
@@ -107,7 +107,7 @@ def test_the_socket_is_the_groups(daemons: Daemons) -> None:
     assert said.splitlines()[-1].startswith("swarmd: Group no-such-group doesn't exist")
 
 
-def test_a_manager_takes_more_connections_than_a_shell_allows(daemons: Daemons) -> None:
+def test_daemon_raises_its_open_file_limit(daemons: Daemons) -> None:
     """A manager that runs out of file descriptors can't write its Raft log."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(soft, 1024), hard))

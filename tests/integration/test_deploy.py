@@ -50,7 +50,7 @@ def test_all_shell_scripts_are_clean() -> None:
     assert [path.name for path in found if not os.access(path, os.X_OK)] == []
 
 
-def test_installed_into_a_scratch_root_verified_and_removed(tmp_path: Path) -> None:
+def test_install_verify_and_uninstall_in_a_scratch_root(tmp_path: Path) -> None:
     root = tmp_path / "root"
     install = (ROOT / "deploy/install.sh", "--root", root, "--venv", VENV)
     run(*install)
@@ -83,7 +83,7 @@ def test_installed_into_a_scratch_root_verified_and_removed(tmp_path: Path) -> N
     assert not (root / "var/lib/swarm").exists()
 
 
-def test_a_unit_that_is_another_one_is_a_change(tmp_path: Path) -> None:
+def test_install_rewrites_and_reports_a_changed_unit(tmp_path: Path) -> None:
     """A changed unit file must be reported, so that the installer restarts swarmd."""
     install = (ROOT / "deploy/install.sh", "--root", tmp_path, "--venv", VENV)
     run(*install)
@@ -95,7 +95,7 @@ def test_a_unit_that_is_another_one_is_a_change(tmp_path: Path) -> None:
     assert unit.read_text() == before
 
 
-def test_an_environment_may_be_named_from_where_one_is(tmp_path: Path) -> None:
+def test_venv_path_can_be_relative(tmp_path: Path) -> None:
     install = (ROOT / "deploy/install.sh", "--root", tmp_path, "--venv", VENV.name)
     run(*install, cwd=VENV.parent)
     assert (tmp_path / "usr/local/bin/swarmd").readlink() == VENV / "bin/swarmd"
@@ -103,9 +103,7 @@ def test_an_environment_may_be_named_from_where_one_is(tmp_path: Path) -> None:
     assert f"ExecStart={VENV}/bin/swarmd " in unit.read_text()
 
 
-def test_a_wheelhouse_may_be_named_from_where_one_is(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_wheelhouse_path_can_be_relative(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Relative paths must be resolved first, because pip runs in the checkout."""
     script = runpy.run_path(str(ROOT / "deploy/environment.py"))
     wheelhouses: list[Path] = []
@@ -150,7 +148,7 @@ def test_install_ignores_umask_and_swarm_host(tmp_path: Path) -> None:
     assert closed == [root / "var/lib/swarm"]
 
 
-def test_packages_that_are_installed_leave_the_token_alone(tmp_path: Path) -> None:
+def test_package_install_does_not_consume_token_on_stdin(tmp_path: Path) -> None:
     """The join token arrives on stdin, so apt-get must not be allowed to consume it."""
     script = (ROOT / "deploy/install.sh").read_text()
     function = script[script.index("has_static_busybox() {") : script.index("make_environment() {")]
@@ -169,7 +167,7 @@ def test_packages_that_are_installed_leave_the_token_alone(tmp_path: Path) -> No
     assert asked.endswith(" nftables iproute2 wireguard-tools busybox-static runc skopeo buildah")
 
 
-def test_no_environment_is_made_in_place_of_something_else(tmp_path: Path) -> None:
+def test_venv_does_not_overwrite_another_directory(tmp_path: Path) -> None:
     """A mistake such as `--venv ~` must not overwrite an existing directory."""
     letter = tmp_path / "letter"
     letter.write_text("dear")
@@ -182,7 +180,7 @@ def test_no_environment_is_made_in_place_of_something_else(tmp_path: Path) -> No
     assert done.stderr.startswith(f"swarm: {tmp_path} is not a virtual environment. ")
 
 
-def test_a_container_joins_as_soon_as_whom_it_is_to_join_answers(tmp_path: Path) -> None:
+def test_entrypoint_retries_join_until_it_succeeds(tmp_path: Path) -> None:
     programs = {
         "swarmctl": """
             case $1 in
@@ -242,7 +240,7 @@ def contents(root: Path) -> dict[str, tuple[int, bytes]]:
         (["--frobnicate"], "Unknown option --frobnicate"),
     ],
 )
-def test_a_wrong_option_is_refused_in_a_line_and_changes_nothing(
+def test_bad_option_gets_one_line_error_and_no_change(
     words: list[str], said: str, tmp_path: Path
 ) -> None:
     words = [word.replace("/nowhere", str(tmp_path / "nowhere")) for word in words]

@@ -76,7 +76,7 @@ def test_no_secret_is_in_the_bundle(daemons: Daemons, tmp_path: Path) -> None:
     assert "runtime  process works" in files["check.txt"]
 
 
-def test_with_no_daemon_it_says_so_in_the_bundle(tmp_path: Path, daemons: Daemons) -> None:
+def test_bundle_lists_errors_if_daemon_is_down(tmp_path: Path, daemons: Daemons) -> None:
     node = daemons.new()  # This daemon is deliberately never started.
     config = tmp_path / "swarmd.toml"
     config.write_text('runtime = "process"\n')

@@ -43,7 +43,7 @@ def registry(tmp_path: Path) -> Iterator[str]:
         yield address
 
 
-async def test_three_errors_and_two_images(registry: str, tmp_path: Path) -> None:
+async def test_pull_stores_images_and_explains_failures(registry: str, tmp_path: Path) -> None:
     runtime = FakeRuntime()
     archive = tmp_path / "pulled.tar"
     await pull(runtime, f"{registry}/public/app:1", "", archive)

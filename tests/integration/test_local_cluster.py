@@ -56,7 +56,7 @@ def test_a_cluster_is_ready_when_up_returns(locals_: Locals) -> None:
 
 
 @pytest.mark.long
-def test_two_clusters_at_once(locals_: Locals) -> None:
+def test_two_clusters_run_side_by_side(locals_: Locals) -> None:
     with ThreadPoolExecutor(2) as threads:
         one, other = threads.map(lambda _: locals_.up(1, 1), range(2))
     blocks = {record.load(local.folder).block for local in (one, other)}
@@ -103,7 +103,7 @@ def test_a_paused_leader_is_replaced_and_comes_back(locals_: Locals) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0 or shutil.which("nft") is None, reason="needs root and nft")
-def test_a_leader_cut_off_in_silence_is_replaced(locals_: Locals) -> None:
+def test_silently_partitioned_leader_is_replaced(locals_: Locals) -> None:
     local = locals_.up(3, 0)
     leader = local.leader()
     local.do("local", "partition", leader)
@@ -125,7 +125,7 @@ def test_a_leader_cut_off_in_silence_is_replaced(locals_: Locals) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
-def test_an_up_that_is_ended_leaves_nothing(locals_: Locals, number: signal.Signals) -> None:
+def test_interrupted_up_leaves_nothing_behind(locals_: Locals, number: signal.Signals) -> None:
     local = locals_.folder()
     words = ["local", "up", "--dir", str(local.folder), "--runtime", "process"]
     with subprocess.Popen(
@@ -212,7 +212,7 @@ def test_errors_say_what_to_do(locals_: Locals, words: tuple[str, ...], said: st
     assert not local.folder.exists()
 
 
-def test_files_of_others_in_the_folder_stay(locals_: Locals) -> None:
+def test_unrelated_files_in_the_folder_are_kept(locals_: Locals) -> None:
     local = locals_.folder()
     local.folder.mkdir()
     (local.folder / "notes").write_text("mine")
@@ -222,7 +222,7 @@ def test_files_of_others_in_the_folder_stay(locals_: Locals) -> None:
     shutil.rmtree(local.folder)
 
 
-def test_what_can_not_start_says_why_and_leaves_nothing(locals_: Locals) -> None:
+def test_failed_up_reports_the_reason_and_cleans_up(locals_: Locals) -> None:
     local = locals_.folder()
     environment = {**os.environ, "DOCKER_HOST": f"unix://{local.folder}/nobody"}
     words = ["local", "up", "--dir", str(local.folder), "--runtime", "docker"]

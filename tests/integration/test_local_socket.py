@@ -46,7 +46,7 @@ async def test_the_peers_uid_reaches_the_handler(tmp_path: Path, folder: str) ->
     assert not front.behind.parent.exists()
 
 
-async def test_the_group_reaches_the_socket_whatever_the_umask_is(tmp_path: Path) -> None:
+async def test_group_can_use_the_socket_with_any_umask(tmp_path: Path) -> None:
     front = LocalSocket(tmp_path / "run" / "s.sock", tmp_path / "behind")
     mask = os.umask(0o077)
     try:

@@ -207,7 +207,7 @@ async def test_socket_watch_ends_when_node_stops_managing(
         await asyncio.wait_for(waiting, 5)
 
 
-async def test_who_joins_a_lone_manager_is_told_its_address_of_now(manager: OneManager) -> None:
+async def test_joining_node_gets_new_address_of_only_manager(manager: OneManager) -> None:
     """A manager's address can change, or it can gain a VPN address that others can't reach."""
     (before,) = manager.store.members()
     now = Addresses("0.0.0.0", "203.0.113.7", 2377)
@@ -236,7 +236,7 @@ async def test_manager_with_peers_keeps_its_known_address(
     assert manager.store.member(before.raft_id) == before
 
 
-async def test_a_stranger_who_asks_nothing_holds_no_connection(
+async def test_idle_unauthenticated_connections_are_closed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Unauthenticated clients on the join port must not use up the manager's file descriptors."""
@@ -290,7 +290,7 @@ async def test_lost_manager_gets_new_address_if_reachable(
     await server.stop(0)
 
 
-async def test_a_manager_that_answers_where_it_is_known_stays_there(
+async def test_manager_keeps_known_address_if_it_answers_there(
     manager: OneManager, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A restarted manager may report a VPN address that the others can't reach.
@@ -316,7 +316,7 @@ async def test_a_manager_that_answers_where_it_is_known_stays_there(
     await server.stop(0)
 
 
-async def test_a_worker_is_no_user_and_no_manager(manager: OneManager, asks: Asks) -> None:
+async def test_worker_cannot_call_user_or_manager_methods(manager: OneManager, asks: Asks) -> None:
     bundle, _ = await manager.join(manager.token("worker"))
     async with manager.channel(bundle) as channel:
         code, said = await refused(asks(channel).ListServices(api.ListServicesRequest()))
@@ -354,7 +354,7 @@ async def test_manager_calls_control_api_only_for_a_user(manager: OneManager, as
     assert row.who == "uid 1000"
 
 
-async def test_many_calls_on_one_stream_are_answered_each_by_itself(manager: OneManager) -> None:
+async def test_calls_on_one_stream_get_separate_answers(manager: OneManager) -> None:
     async with manager.admin() as channel:
         calls = CallStream(channel)
         leader: ControlAsyncStub = ControlStub(calls)  # type: ignore[arg-type]
@@ -376,7 +376,7 @@ async def test_many_calls_on_one_stream_are_answered_each_by_itself(manager: One
         assert len(again.services) == 100, "the next call opens another stream"
 
 
-async def test_a_stream_takes_single_calls_of_the_control_api_alone(manager: OneManager) -> None:
+async def test_call_stream_accepts_only_unary_control_calls(manager: OneManager) -> None:
     async with manager.admin() as channel:
         stream = ControlStub(channel).Calls()
         methods = ("Control/Watch", "Control/RegisterImages", "Daemon/Info", "Daemon/Init", "x")
@@ -454,7 +454,7 @@ def noted(manager: OneManager) -> list[api.AdminCertificate]:
     return list(cluster.admin_certificates)
 
 
-async def test_a_node_that_was_removed_is_told_so(manager: OneManager) -> None:
+async def test_removed_node_is_told_of_its_removal(manager: OneManager) -> None:
     bundle, answer = await manager.join(manager.token("worker"))
     async with manager.admin() as channel:
         await ControlStub(channel).RemoveNode(
@@ -505,7 +505,7 @@ async def _no_leader(timeout_s: float) -> None:
     raise Unavailable("The swarm does not have a leader.")
 
 
-async def test_certificates_of_others_and_old_ones_do_not_get_in(manager: OneManager) -> None:
+async def test_foreign_and_expired_certificates_are_rejected(manager: OneManager) -> None:
     keys = create_request()
     foreign = issue_node_certificate(
         create_root("someothercluster", now=datetime.now(UTC)),
@@ -579,7 +579,7 @@ async def test_tokens_choose_the_role_and_wrong_ones_are_refused(manager: OneMan
     assert len(list(manager.store.nodes())) == 3
 
 
-async def test_a_token_of_another_cluster_shows_its_secret_to_nobody(
+async def test_token_of_another_cluster_is_never_revealed(
     manager: OneManager, tmp_path: Path
 ) -> None:
     """The CA digest is checked before the join secret is sent, so an impostor learns nothing."""
@@ -612,7 +612,7 @@ async def test_the_join_listener_takes_no_large_messages(manager: OneManager) ->
     assert code is grpc.StatusCode.RESOURCE_EXHAUSTED
 
 
-async def test_no_secret_in_what_users_and_nodes_see(manager: OneManager) -> None:
+async def test_answers_to_users_and_nodes_contain_no_secret(manager: OneManager) -> None:
     root_key = manager.root.key_pem
     secret = manager.token("manager").rsplit("-", 1)[1].encode()
     async with manager.admin() as channel:
@@ -668,7 +668,7 @@ async def test_stored_login_is_only_for_the_images_registry(manager: OneManager)
     assert [Login.from_header(one, "theirs.example") for one in stored] == [None] * 3
 
 
-async def test_an_agent_speaks_for_its_own_node_alone(manager: OneManager) -> None:
+async def test_agent_can_act_only_for_its_own_node(manager: OneManager) -> None:
     """A status report for another node's task is ignored."""
     victim, victim_answer = await manager.join(manager.token("worker"), "victim")
     evil, _ = await manager.join(manager.token("worker"), "evil")
@@ -707,7 +707,7 @@ async def _until(true: object) -> None:
             await asyncio.sleep(0.01)
 
 
-async def test_a_watch_begins_with_what_is_and_goes_on_without_a_gap(manager: OneManager) -> None:
+async def test_watch_sends_current_state_then_every_change(manager: OneManager) -> None:
     async with manager.admin() as channel:
         stub = ControlStub(channel)
         await stub.CreateService(a_service("first"))
@@ -727,7 +727,7 @@ async def test_a_watch_begins_with_what_is_and_goes_on_without_a_gap(manager: On
         resumed.cancel()
 
 
-async def test_a_request_asked_again_takes_effect_once(manager: OneManager) -> None:
+async def test_repeated_request_takes_effect_once(manager: OneManager) -> None:
     async with manager.admin() as channel:
         request = a_service("once")
         first = await ControlStub(channel).CreateService(request)
@@ -739,7 +739,7 @@ async def test_a_request_asked_again_takes_effect_once(manager: OneManager) -> N
     assert "once" in said
 
 
-async def test_each_noun_is_updated_by_its_own_method(manager: OneManager) -> None:
+async def test_each_object_kind_has_its_own_update_method(manager: OneManager) -> None:
     async with manager.admin() as channel:
         stub = ControlStub(channel)
         created = (await stub.CreateService(a_service("web"))).service
@@ -781,7 +781,7 @@ async def test_each_noun_is_updated_by_its_own_method(manager: OneManager) -> No
     ("version", "said"),
     [(FORMAT, "this manager is stopping"), (FORMAT + 1, "Upgrade swarmd on this node")],
 )
-async def test_a_snapshot_that_is_not_taken_is_refused_in_a_line(
+async def test_rejected_snapshot_gets_error_without_traceback(
     manager: OneManager, caplog: pytest.LogCaptureFixture, version: int, said: str
 ) -> None:
     """This covers a manager that is stopping and one that is older than the leader."""
@@ -804,7 +804,7 @@ async def test_a_snapshot_that_is_not_taken_is_refused_in_a_line(
     assert "Traceback" not in caplog.text
 
 
-async def test_whoever_asks_a_manager_that_stops_is_told_so(manager: OneManager) -> None:
+async def test_stopping_manager_answers_unavailable(manager: OneManager) -> None:
     """The node's local socket stays open after its manager has stopped."""
     stopped = manager.role.manager
     async with asyncio.timeout(20):

@@ -35,7 +35,7 @@ def machines() -> Iterator[list[Host]]:
         daemon.wait()
 
 
-def test_the_others_find_it_again(machines: list[Host]) -> None:
+def test_moved_manager_is_found_by_the_others(machines: list[Host]) -> None:
     def ask(host: Host, *words: str) -> str:
         return host.run(sys.executable, "-m", "swarm.cli", *words)
 

@@ -52,7 +52,7 @@ def processes(nodes: list[Daemon]) -> dict[str, list[int]]:
     return found
 
 
-def test_all_killed_at_once_and_started_again(daemons: Daemons) -> None:
+def test_cluster_recovers_after_all_nodes_are_killed(daemons: Daemons) -> None:
     nodes = daemons.cluster(3, 1)
     nodes[0].create_service("web", 8)
     until(lambda: len(nodes[0].running()) == 8)
@@ -78,7 +78,7 @@ def test_all_killed_at_once_and_started_again(daemons: Daemons) -> None:
     assert processes(nodes) == before
 
 
-def test_sigterm_ends_quickly_and_the_leader_hands_over(daemons: Daemons) -> None:
+def test_sigterm_exits_quickly_and_transfers_leadership(daemons: Daemons) -> None:
     *managers, worker = nodes = daemons.cluster(3, 1)
     managers[0].create_service("web", 4)
     until(lambda: len(managers[0].running()) == 4)
@@ -115,7 +115,7 @@ def is_alive_pid(pid: int) -> bool:
     return True
 
 
-def test_sigterm_of_what_is_alone_waits_for_nobody(daemons: Daemons) -> None:
+def test_single_node_exits_quickly_on_sigterm(daemons: Daemons) -> None:
     for node in (daemons.new().start(), daemons.cluster(1)[0]):
         code, seconds = node.terminate()
         assert code == 0
@@ -175,7 +175,7 @@ def leader_of_running(managers: list[Daemon]) -> int:
 
 
 @pytest.mark.long
-def test_without_a_quorum_it_says_so_and_tasks_go_on(daemons: Daemons) -> None:
+def test_lost_quorum_is_reported_and_tasks_keep_running(daemons: Daemons) -> None:
     managers = daemons.cluster(3)
     managers[0].create_service("web", 3)
     until(lambda: len(managers[0].running()) == 3)

@@ -36,7 +36,7 @@ def refused(call, *args: object, **fields: object) -> str:
     return said
 
 
-def test_what_cannot_join_is_told_why(daemons: Daemons) -> None:
+def test_failed_join_reports_the_reason(daemons: Daemons) -> None:
     manager, joiner, stranger = (daemons.new().start() for _ in range(3))
     cluster = manager.init()
     other = stranger.init()
@@ -69,7 +69,7 @@ def test_what_cannot_join_is_told_why(daemons: Daemons) -> None:
     assert "not a swarm manager" in refused(late.nodes)
 
 
-def test_ports_that_are_taken_are_named_with_their_holder(daemons: Daemons) -> None:
+def test_port_conflict_names_the_process_using_the_port(daemons: Daemons) -> None:
     manager, node = daemons.new().start(), daemons.new().start()
     for port in (2377, 2378):
         with socket.create_server((node.address, port)):
@@ -115,7 +115,7 @@ def test_a_worker_leaves_is_removed_and_joins_again(daemons: Daemons) -> None:
     until(lambda: settled(manager, 1, 2))
 
 
-def test_a_manager_leaves_by_force_only(daemons: Daemons) -> None:
+def test_manager_can_leave_only_with_force(daemons: Daemons) -> None:
     manager = daemons.cluster(1)[0]
     assert "--force" in refused(manager.leave)
     assert manager.nodes()
@@ -145,7 +145,7 @@ def one_line(said: str) -> str:
     return line
 
 
-def test_a_state_folder_that_cannot_be_used(daemons: Daemons) -> None:
+def test_unusable_state_folder_is_rejected(daemons: Daemons) -> None:
     node = daemons.cluster(1)[0]
     second = daemons.new()
     second.state_dir = node.state_dir
@@ -186,7 +186,7 @@ def damaged(path: Path) -> Iterator[None]:
         handle.write(head)
 
 
-def test_settings_that_cannot_be(daemons: Daemons) -> None:
+def test_invalid_settings_are_rejected(daemons: Daemons) -> None:
     file = daemons.folder / "swarmd.toml"
     for content, said in (
         ('cpus = "many"', "cpus"),
@@ -234,7 +234,7 @@ def run_swarmd(*flags: str) -> "subprocess.CompletedProcess[str]":
     )
 
 
-def test_a_node_without_a_runtime_says_so(daemons: Daemons) -> None:
+def test_missing_runtime_is_reported(daemons: Daemons) -> None:
     """The node still acts as a manager, and restarts its agent until a runtime works."""
     os.environ["DOCKER_HOST"] = f"unix://{daemons.folder}/none.sock"
     try:
@@ -278,7 +278,7 @@ def test_interrupted_join_keeps_node_id_on_retry(daemons: Daemons) -> None:
     "role",
     ["worker", *(pytest.param(role, marks=pytest.mark.long) for role in ("init", "manager"))],
 )
-def test_killed_at_any_moment_it_is_in_no_swarm_or_in_it_whole(daemons: Daemons, role: str) -> None:
+def test_kill_during_init_or_join_leaves_no_partial_state(daemons: Daemons, role: str) -> None:
     """Kill the daemon after increasing delays that span the duration of an init or join."""
     manager = daemons.new().start()
     cluster = manager.init()

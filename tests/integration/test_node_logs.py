@@ -21,7 +21,7 @@ def daemons() -> Iterator[Daemons]:
 
 
 @pytest.mark.long
-def test_followed_logs_go_on_when_the_leader_is_killed(daemons: Daemons) -> None:
+def test_followed_logs_continue_after_leader_is_killed(daemons: Daemons) -> None:
     nodes = daemons.cluster(3)
     spec = service("ticks", TICKS)
     spec.replicated.replicas = 3
@@ -64,7 +64,7 @@ def test_followed_logs_go_on_when_the_leader_is_killed(daemons: Daemons) -> None
         assert lines[task] == list(range(1, len(lines[task]) + 1)), "none lost, none twice"
 
 
-def test_a_task_that_no_node_began_is_missed_in_no_logs(daemons: Daemons) -> None:
+def test_logs_skip_rejected_tasks_without_a_warning(daemons: Daemons) -> None:
     (node,) = daemons.cluster(1)
     spec = service("refused", "true")
     spec.task.container.hostname = "processes-have-none"
@@ -77,7 +77,7 @@ def test_a_task_that_no_node_began_is_missed_in_no_logs(daemons: Daemons) -> Non
     assert list(node.control.ServiceLogs(request, timeout=20)) == []
 
 
-def test_following_ends_when_no_more_is_to_come(daemons: Daemons) -> None:
+def test_log_follow_ends_when_no_more_output_can_come(daemons: Daemons) -> None:
     (node,) = daemons.cluster(1)
     once, job, web = (service(name, "echo one; sleep 0.3; echo two") for name in ("a", "b", "c"))
     once.task.restart.condition = api.RESTART_CONDITION_NONE

@@ -119,7 +119,7 @@ def test_manager_without_log_needs_new_raft_id(daemons: Daemons) -> None:
     assert lost.info().raft_id not in (0, old)
 
 
-def test_renewed_certificates_are_used_and_streams_go_on(
+def test_streams_survive_certificate_renewal(
     daemons: Daemons, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The daemon is patched to renew its certificate every second."""

@@ -254,7 +254,7 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
     until(lambda: states(restored)["fresh"] == api.NODE_STATE_READY)
 
 
-def test_a_backup_goes_to_stdout_and_is_for_users_alone(daemons: Daemons) -> None:
+def test_backup_goes_to_stdout_and_is_only_for_users(daemons: Daemons) -> None:
     (manager,) = daemons.cluster(1)
     secret = passphrase_file(daemons)
     command = [sys.executable, "-m", "swarm.cli", "-H", f"unix://{manager.socket}"]
@@ -272,7 +272,7 @@ def test_a_backup_goes_to_stdout_and_is_for_users_alone(daemons: Daemons) -> Non
 
 
 @pytest.mark.long
-def test_a_damaged_log_is_refused_with_a_way_out_that_works(daemons: Daemons) -> None:
+def test_damaged_log_error_has_a_working_recovery_hint(daemons: Daemons) -> None:
     managers = daemons.cluster(3)
     damaged = next(one for one in managers if one is not leader_of(managers))
     rest = [one for one in managers if one is not damaged]
@@ -315,7 +315,7 @@ def test_the_backup_method_is_for_users_and_not_for_nodes(daemons: Daemons) -> N
 
 
 @pytest.mark.long
-def test_a_disk_from_the_past_brings_no_removed_member_back(daemons: Daemons) -> None:
+def test_old_disk_does_not_revive_a_removed_member(daemons: Daemons) -> None:
     """Simulate rolling a machine back to a snapshot from before its Raft member was removed."""
     managers = daemons.cluster(3)
     node = next(one for one in managers if one is not leader_of(managers))
@@ -348,7 +348,7 @@ def test_a_disk_from_the_past_brings_no_removed_member_back(daemons: Daemons) ->
     until(lambda: leader.running())
 
 
-def test_a_backup_that_finds_no_room_leaves_the_older_one(daemons: Daemons) -> None:
+def test_backup_on_full_disk_keeps_the_older_backup(daemons: Daemons) -> None:
     """A file size limit simulates a full disk."""
     (manager,) = daemons.cluster(1)
     secret = passphrase_file(daemons)

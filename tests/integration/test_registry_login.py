@@ -86,7 +86,7 @@ def test_a_login_is_checked_and_kept_for_its_owner(
     assert json.loads(config.read_text())["auths"] == {}
 
 
-def test_what_is_refused_is_not_kept_and_says_why(
+def test_failed_login_reports_the_reason(
     registry: str,
     config: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -111,7 +111,7 @@ def test_what_is_refused_is_not_kept_and_says_why(
 
 
 @pytest.mark.parametrize("key", ["credsStore", "credHelpers"])
-def test_a_helper_keeps_the_secret(
+def test_credential_helper_stores_the_password(
     registry: str,
     config: Path,
     tmp_path: Path,
@@ -141,7 +141,7 @@ def test_a_helper_keeps_the_secret(
     assert "secret" not in (tmp_path / "calls").read_text()
 
 
-def test_servers_as_docker_calls_them() -> None:
+def test_server_names_are_normalized_as_in_docker() -> None:
     hub = "https://index.docker.io/v1/"
     assert {server_of(name) for name in ("", "docker.io", "docker.io/library/redis", hub)} == {hub}
     assert server_of("https://registry.example.com/v2/") == "registry.example.com"

@@ -144,9 +144,7 @@ async def test_probe_without_an_engine(tmp_path: Path):
         ("/etc", 'exec: "/etc": ', 126),
     ],
 )
-async def test_a_command_that_can_not_be_run(
-    runtime: Runtime, command: str, words: str, exit_code: int
-):
+async def test_unrunnable_command_fails(runtime: Runtime, command: str, words: str, exit_code: int):
     await runtime.prepare(make_run("t1", "t1", DEMO_REFERENCE, command=(command,)))
     with pytest.raises(RuntimeFailed) as raised:
         await runtime.start("t1")
@@ -234,7 +232,7 @@ async def engine_volumes(runtime: DockerRuntime | OciRuntime) -> list[str]:
     )
 
 
-async def test_life_of_a_task(runtime: Runtime):
+async def test_task_lifecycle(runtime: Runtime):
     await runtime.prepare(sh("t1", "echo out; echo err >&2; exit 3"))
     # Preparing a task again reuses the existing container.
     await runtime.prepare(sh("t1", "exit 9"))
@@ -258,7 +256,7 @@ async def test_life_of_a_task(runtime: Runtime):
     assert await runtime.list() == []
 
 
-async def test_others_containers_are_not_ours(runtime: Runtime, node: Node):
+async def test_containers_of_other_owners_are_ignored(runtime: Runtime, node: Node):
     other = node.runtime("other")
     await other.prepare(sh("t1", "sleep 60"))
     try:
@@ -274,7 +272,7 @@ async def test_others_containers_are_not_ours(runtime: Runtime, node: Node):
         await other.close()
 
 
-async def test_an_agent_that_was_restarted_adopts(runtime: Runtime, node: Node):
+async def test_restarted_agent_adopts_its_containers(runtime: Runtime, node: Node):
     await runtime.prepare(sh("t1", "trap 'exit 5' TERM; echo up; while :; do sleep 0.1; done"))
     first = await runtime.start("t1")
     again = node.runtime()
@@ -301,7 +299,7 @@ async def test_stop_with_a_signal_and_kill(runtime: Runtime):
     await runtime.stop("unknown")
 
 
-async def test_signals_are_its_own_to_answer(runtime: Runtime):
+async def test_signals_reach_only_a_running_container(runtime: Runtime):
     script = "trap 'echo hup' HUP; trap 'exit 7' TERM; echo up; while :; do sleep 0.1; done"
     await runtime.prepare(sh("t1", script))
     with pytest.raises(RuntimeFailed):
@@ -554,7 +552,7 @@ async def test_cdi_device_brings_its_files_and_hooks(
     assert (tmp_path / "hooked").exists()
 
 
-async def test_a_command_that_is_not_there(runtime: Runtime):
+async def test_missing_command_fails(runtime: Runtime):
     await runtime.prepare(make_run("t1", "web.1.t1", DEMO_REFERENCE, command=("/nope",)))
     with pytest.raises(RuntimeFailed, match="/nope") as failed:
         await runtime.start("t1")
@@ -565,7 +563,7 @@ async def test_a_command_that_is_not_there(runtime: Runtime):
     assert (await runtime.list())[0].state is ContainerState.EXITED
 
 
-async def test_out_of_memory_is_told(runtime: Runtime):
+async def test_out_of_memory_kill_is_reported(runtime: Runtime):
     run = sh(
         "t1",
         "x=$(tail /dev/zero)",
@@ -594,7 +592,7 @@ async def test_refusals_name_the_field(runtime: Runtime):
     assert refused.value.field == "image"
 
 
-async def test_a_registry_that_is_not_there_is_no_missing_image(runtime: Runtime, node: Node):
+async def test_unreachable_registry_is_not_a_missing_image(runtime: Runtime, node: Node):
     if node.kind == "oci":
         with pytest.raises(RuntimeRefused, match="Get it with `swarmctl pull`"):
             await runtime.prepare(make_run("t1", "t1", "127.0.0.1:9/nothing:1"))
@@ -623,7 +621,7 @@ async def test_health(runtime: Runtime):
     assert [health.status async for health in runtime.health("t2")] == [HealthStatus.NONE]
 
 
-async def test_restarted_driver_measures_the_same(runtime: Runtime, node: Node):
+async def test_restarted_driver_reports_the_same_stats(runtime: Runtime, node: Node):
     """A docker driver that hasn't seen the start asks Docker, so this compares us with Docker."""
     script = "dd if=/dev/zero bs=20000000 count=1 | { head -c 1 >/dev/null; echo; sleep 600; }"
     await runtime.prepare(sh("t1", script))
@@ -700,7 +698,7 @@ async def test_exec_runs_as_given_user_and_ends_on_close(runtime: Runtime):
         assert "sleep 501" not in running
 
 
-async def test_a_command_beside_it_that_is_not_there(runtime: Runtime):
+async def test_exec_of_missing_command_fails(runtime: Runtime):
     await runtime.prepare(sh("t1", "sleep 600"))
     await runtime.start("t1")
     for tty in (False, True):
@@ -740,7 +738,7 @@ async def told(attachment: Attachment, end: bytes) -> bytes:
     raise AssertionError(f"it ended after {seen!r}")
 
 
-async def test_the_stdin_of_who_attaches_first_is_the_tasks(runtime: Runtime):
+async def test_first_attached_client_provides_task_stdin(runtime: Runtime):
     script = "echo early; cat; echo late >&2; exit 5"
     await runtime.prepare(sh("a1", script, open_stdin=True, attach_first=True))
     await runtime.start("a1")
@@ -758,7 +756,7 @@ async def test_the_stdin_of_who_attaches_first_is_the_tasks(runtime: Runtime):
     assert (b"typed\n") in [data for _, data in await output(runtime, "a1")]
 
 
-async def test_a_terminal_has_a_size_and_is_left_and_taken_up_again(node: Node):
+async def test_terminal_can_be_resized_and_reattached(node: Node):
     runtime = node.runtime()
     try:
         await runtime.prepare(sh("a2", "exec sh", tty=True, open_stdin=True, attach_first=True))
@@ -790,7 +788,7 @@ async def test_a_terminal_has_a_size_and_is_left_and_taken_up_again(node: Node):
         await runtime.close()
 
 
-async def test_without_open_stdin_there_is_nothing_to_read(runtime: Runtime):
+async def test_stdin_is_empty_without_open_stdin(runtime: Runtime):
     await runtime.prepare(sh("a3", "cat; echo done; exit 3"))
     await runtime.start("a3")
     assert (await runtime.wait("a3")).exit_code == 3

@@ -118,7 +118,7 @@ def test_image_may_have_as_many_layers_as_in_docker(tmp_path: Path):
         unmount(tmp_path / "root")
 
 
-def test_all_mounts_below_a_folder_go(tmp_path: Path):
+def test_all_mounts_below_a_folder_are_removed(tmp_path: Path):
     folder = tmp_path / "a folder"
     for name in ("layer", "root", "upper", "work"):
         (folder / name).mkdir(parents=True)
@@ -132,7 +132,7 @@ def test_all_mounts_below_a_folder_go(tmp_path: Path):
     assert str(tmp_path) not in Path("/proc/self/mountinfo").read_text()
 
 
-def test_whiteouts_hide_what_is_below(mounted):
+def test_whiteouts_hide_files_of_lower_layers(mounted):
     root = mounted(
         layer(("a", b"1"), ("d", None), ("d/x", b"1"), ("e", None), ("e/old", b"1"), ("f", None)),
         layer((".wh.a", b""), ("d/.wh.x", b""), ("d/y", b"2"), ("e", None), ("e/.wh..wh..opq", b""),
@@ -142,20 +142,20 @@ def test_whiteouts_hide_what_is_below(mounted):
     assert found == ["d", "d/y", "e", "e/new"]
 
 
-def test_a_layer_may_change_a_kind(mounted):
+def test_layer_can_swap_files_and_directories(mounted):
     root = mounted(layer(("x", None), ("x/in", b"1"), ("y", b"1")), layer(("x", b"2"), ("y", None)))
     assert (root / "x").read_bytes() == b"2"
     assert (root / "y").is_dir()
 
 
 @pytest.mark.parametrize("prefix", ["../../../", "/", "./../", "a/../../../"])
-def test_names_that_want_out_stay_inside(tmp_path: Path, prefix: str):
+def test_escaping_paths_stay_inside_the_root(tmp_path: Path, prefix: str):
     unpacked(layer(("escaped", b"x"), prefix=prefix), tmp_path / "in")
     assert [path.name for path in tmp_path.iterdir()] == ["in"]
     assert (tmp_path / "in" / "escaped").exists()
 
 
-def test_links_that_want_out_stay_inside(tmp_path: Path):
+def test_escaping_links_stay_inside_the_root(tmp_path: Path):
     outside = tmp_path / "outside"
     outside.mkdir()
     (outside / "file").write_text("mine")
@@ -180,12 +180,12 @@ def test_damaged_layers(tmp_path: Path, data: bytes):
     assert "Traceback" not in str(failed.value)
 
 
-def test_zstd_is_refused_in_words(tmp_path: Path):
+def test_zstd_layer_is_rejected_with_a_clear_error(tmp_path: Path):
     with pytest.raises(ValueError, match="zstd"):
         unpacked(b"\x28\xb5\x2f\xfd" + bytes(600), tmp_path / "in")
 
 
-def test_looking_into_a_root_follows_its_links_inside(tmp_path: Path):
+def test_symlinks_are_resolved_inside_the_root(tmp_path: Path):
     root = tmp_path / "root"
     (root / "etc").mkdir(parents=True)
     (root / "etc" / "real").write_text("in")
@@ -200,7 +200,7 @@ def test_looking_into_a_root_follows_its_links_inside(tmp_path: Path):
         resolve_inside(root, "loop")
 
 
-def test_a_new_volume_gets_what_the_image_has_there(tmp_path: Path):
+def test_new_volume_is_filled_from_the_image(tmp_path: Path):
     source, volume = tmp_path / "source", tmp_path / "volume"
     (source / "d").mkdir(parents=True)
     (source / "d" / "file").write_text("x")

@@ -172,7 +172,7 @@ async def node(identity: Identity):
             await node.detach(name.removeprefix(prefix))
 
 
-async def test_container_with_a_reused_address_is_reached_at_once(
+async def test_reused_address_is_reachable_immediately(
     node: Bridge, monkeypatch: pytest.MonkeyPatch
 ):
     # With only five addresses, one is soon reused.
@@ -208,7 +208,7 @@ async def test_bridge_keeps_its_mac_address_when_a_port_leaves(node: Bridge, is_
     assert len(set(seen)) == 1
 
 
-async def test_namespace_of_a_killed_agent_gives_its_address_back(node: Bridge, identity: Identity):
+async def test_namespace_of_killed_agent_releases_its_address(node: Bridge, identity: Identity):
     address = await Bridge(identity, nat=False).attach("half-made")
     assert await node.attach("new") == address
     assert not await asyncio.to_thread(os.path.exists, node.netns_path("half-made"))
@@ -259,7 +259,7 @@ async def test_terminal_and_exec(runtime: OciRuntime):
     await process.close()
 
 
-async def test_a_killed_monitor_takes_its_container_along(runtime: OciRuntime):
+async def test_container_dies_when_its_monitor_is_killed(runtime: OciRuntime):
     await runtime.prepare(sh("t", "sleep 600"))
     started = await runtime.start("t")
     monitor = runtime.task_dir("t").read_monitor()
@@ -273,7 +273,7 @@ async def test_a_killed_monitor_takes_its_container_along(runtime: OciRuntime):
     await asyncio.wait_for(wait_gone(process.process), 10)
 
 
-async def test_a_power_cut_and_the_agent_after_it(
+async def test_container_is_listed_as_exited_after_power_loss(
     runtime: OciRuntime, tmp_path: Path, identity: Identity
 ):
     await runtime.prepare(sh("t", "sleep 600"))
@@ -289,7 +289,7 @@ async def test_a_power_cut_and_the_agent_after_it(
     await again.close()
 
 
-async def test_what_was_half_prepared_is_prepared_anew(runtime: OciRuntime):
+async def test_half_prepared_task_is_prepared_again(runtime: OciRuntime):
     await runtime.prepare(sh("t", "echo hi"))
     (runtime.task_dir("t").path / "run.json").unlink()
     assert [found.state for found in await runtime.list()] == [ContainerState.CREATED]
@@ -363,7 +363,7 @@ async def test_an_image_without_a_shell_or_passwd(runtime: OciRuntime, tmp_path:
     assert (await runtime.wait("t")).exit_code == 0
 
 
-async def test_health_checks_that_hang_do_not_run_on_in_the_container(runtime: OciRuntime):
+async def test_hung_health_checks_are_killed_in_the_container(runtime: OciRuntime):
     check = api.HealthCheck(
         test=("CMD", "sleep", "611"), interval_ns=10**7, timeout_ns=3 * 10**8, retries=2
     )
@@ -380,7 +380,7 @@ async def test_health_checks_that_hang_do_not_run_on_in_the_container(runtime: O
     assert b"611" not in running
 
 
-async def test_a_task_that_is_given_up_while_it_is_made_leaves_nothing(
+async def test_task_cancelled_during_prepare_leaves_nothing(
     runtime: OciRuntime, monkeypatch: pytest.MonkeyPatch
 ):
     begun, go_on = threading.Event(), threading.Event()

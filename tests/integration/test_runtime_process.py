@@ -66,7 +66,7 @@ async def test_probe_runs_a_process_and_leaves_nothing(runtime: ProcessRuntime, 
     assert list((tmp_path / "process" / "tasks").iterdir()) == []
 
 
-async def test_runs_to_its_end_with_code_and_output(runtime: ProcessRuntime):
+async def test_finished_task_has_exit_code_and_output(runtime: ProcessRuntime):
     await runtime.prepare(sh("t1", "echo out; echo err >&2; printf tail; exit 3"))
     started = await runtime.start("t1")
     assert started.started_at_ns > 0
@@ -101,7 +101,7 @@ async def test_names_labels_and_states_in_the_list(runtime: ProcessRuntime):
     assert exited.exit.exit_code == 128 + signal.SIGKILL
 
 
-async def test_stop_by_its_signal_then_by_force(runtime: ProcessRuntime):
+async def test_stop_sends_the_stop_signal_then_kills(runtime: ProcessRuntime):
     await runtime.prepare(sh("soft", "trap 'exit 7' INT; echo up; while :; do sleep 0.05; done"))
     await runtime.prepare(sh("hard", "trap '' TERM; echo up; while :; do sleep 0.05; done"))
     for task_id in ("soft", "hard"):
@@ -115,7 +115,7 @@ async def test_stop_by_its_signal_then_by_force(runtime: ProcessRuntime):
     await runtime.stop("unknown")
 
 
-async def test_what_a_task_leaves_behind_dies_with_it(runtime: ProcessRuntime):
+async def test_leftover_processes_die_with_their_task(runtime: ProcessRuntime):
     await runtime.prepare(sh("t1", "setsid sleep 600 & echo $!; exit 0"))
     await runtime.start("t1")
     assert (await asyncio.wait_for(runtime.wait("t1"), 10)).exit_code == 0
@@ -176,9 +176,7 @@ async def test_a_command_that_cannot_be_started(runtime: ProcessRuntime, tmp_pat
         (sh("../t", "true"), "task_id"),
     ],
 )
-async def test_what_cannot_be_honoured_is_refused(
-    runtime: ProcessRuntime, run: TaskRun, field: str
-):
+async def test_unsupported_settings_are_rejected(runtime: ProcessRuntime, run: TaskRun, field: str):
     with pytest.raises(RuntimeRefused) as refused:
         await runtime.prepare(run)
     assert refused.value.field == field
@@ -212,7 +210,7 @@ asyncio.run(main())
     assert (await runtime.wait("long")).exit_code == 128 + signal.SIGTERM
 
 
-async def test_a_killed_monitor_is_an_unknown_end(runtime: ProcessRuntime, tmp_path: Path):
+async def test_killed_monitor_gives_an_unknown_exit_code(runtime: ProcessRuntime, tmp_path: Path):
     await runtime.prepare(sh("t1", "sleep 600 & echo $!; wait"))
     started = await runtime.start("t1")
     child = int(await first_line(runtime, "t1"))
@@ -301,7 +299,7 @@ async def test_exec_with_a_terminal(runtime: ProcessRuntime):
             await run("t1", ExecOptions(("no-such-program-here",)))
 
 
-async def test_a_command_that_nobody_waits_for(runtime: ProcessRuntime, tmp_path: Path):
+async def test_detached_exec_runs_the_command(runtime: ProcessRuntime, tmp_path: Path):
     await runtime.prepare(sh("t1", "read x", open_stdin=True))
     await runtime.start("t1")
     os.mkfifo(tmp_path / "told")
@@ -310,7 +308,9 @@ async def test_a_command_that_nobody_waits_for(runtime: ProcessRuntime, tmp_path
     assert await asyncio.to_thread((tmp_path / "told").read_text) == "b\n"
 
 
-async def test_health_turns_and_ends_with_the_task(runtime: ProcessRuntime, tmp_path: Path):
+async def test_health_stream_reports_changes_until_task_ends(
+    runtime: ProcessRuntime, tmp_path: Path
+):
     flag = tmp_path / "healthy"
     check = api.HealthCheck(
         test=("CMD-SHELL", f"test -e {flag}"), interval_ns=20_000_000, retries=2
@@ -333,7 +333,7 @@ async def test_without_a_check_health_is_none(runtime: ProcessRuntime):
     assert [health.status async for health in runtime.health("t1")] == [HealthStatus.NONE]
 
 
-async def test_many_at_once_and_nothing_left(runtime: ProcessRuntime, tmp_path: Path):
+async def test_concurrent_tasks_leave_no_files_behind(runtime: ProcessRuntime, tmp_path: Path):
     ids = [f"t{number}" for number in range(20)]
 
     async def live(task_id: str) -> int | None:
@@ -347,7 +347,7 @@ async def test_many_at_once_and_nothing_left(runtime: ProcessRuntime, tmp_path: 
     assert list((tmp_path / "process" / "tasks").iterdir()) == []
 
 
-async def test_secrets_are_in_memory_while_the_task_is_there(runtime: ProcessRuntime):
+async def test_secrets_stay_in_memory_while_the_task_exists(runtime: ProcessRuntime):
     files = (
         TaskFile("/run/secrets/a/key", b"secret", mode=0o400),
         TaskFile("/motd", b"hello", mode=0o444),
@@ -382,7 +382,7 @@ async def test_a_task_of_another_user_reads_its_secrets(runtime: ProcessRuntime)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may become another user")
-async def test_a_task_of_another_user_is_at_home_where_they_are(runtime: ProcessRuntime):
+async def test_task_gets_home_and_name_of_its_own_user(runtime: ProcessRuntime):
     """The task must not inherit swarmd's $HOME, which its user can't write to."""
     nobody = pwd.getpwuid(65534)
     for user, said in ("65534", f"{nobody.pw_dir} {nobody.pw_name}"), ("54321", "/ 54321"):
@@ -393,7 +393,7 @@ async def test_a_task_of_another_user_is_at_home_where_they_are(runtime: Process
         await runtime.remove(user)
 
 
-async def test_output_waits_for_who_attaches_first_and_for_who_is_slow(
+async def test_output_waits_for_first_attach_and_slow_reader(
     runtime: ProcessRuntime, tmp_path: Path
 ):
     size = 1_000_000
@@ -432,7 +432,7 @@ async def test_stdin_once_closes_when_last_client_detaches(
     assert (await asyncio.wait_for(runtime.wait("t1"), 10)).exit_code == 5
 
 
-async def test_a_task_whose_files_a_power_cut_emptied_is_prepared_anew(
+async def test_task_emptied_by_power_loss_is_prepared_again(
     runtime: ProcessRuntime, tmp_path: Path
 ):
     await runtime.prepare(sh("t1", "exit 4"))
@@ -444,7 +444,7 @@ async def test_a_task_whose_files_a_power_cut_emptied_is_prepared_anew(
     assert (await runtime.wait("t1")).exit_code == 4
 
 
-async def test_after_a_start_of_the_machine_nobody_is_taken_for_a_task(
+async def test_reused_pid_after_reboot_is_not_taken_for_a_task(
     runtime: ProcessRuntime, tmp_path: Path
 ):
     """After a reboot, another process may have the monitor's PID and start time."""
@@ -462,7 +462,7 @@ async def test_after_a_start_of_the_machine_nobody_is_taken_for_a_task(
     await runtime.kill("t1")
 
 
-async def test_a_spawner_that_is_killed_fails_no_start(runtime: ProcessRuntime, tmp_path: Path):
+async def test_killed_spawner_does_not_fail_a_start(runtime: ProcessRuntime, tmp_path: Path):
     for task_id in ("t1", "t2"):
         await runtime.prepare(sh(task_id, "sleep 600"))
     await runtime.start("t1")
@@ -498,7 +498,7 @@ async def test_a_task_that_has_filled_the_disk_has_an_exit_code(small_disk: Path
     await runtime.close()
 
 
-async def test_the_end_of_a_task_does_not_wait_for_who_is_slow(runtime: ProcessRuntime):
+async def test_task_exit_does_not_wait_for_a_slow_reader(runtime: ProcessRuntime):
     size = 400_000
     await runtime.prepare(sh("t1", f"read x; head -c {size} /dev/zero", open_stdin=True))
     await runtime.start("t1")

@@ -16,7 +16,7 @@ def config(tmp_path: Path, **fields: str) -> RuntimeConfig:
     return RuntimeConfig(tmp_path, Identity("c", "n"), nat=False, **fields)
 
 
-async def test_auto_passes_over_what_does_not_work(tmp_path: Path):
+async def test_auto_skips_runtimes_that_do_not_work(tmp_path: Path):
     nothing = {"docker_host": str(tmp_path / "none.sock"), "oci_runtime": "no-such-runtime"}
     choice = await choose_runtime("auto", config(tmp_path, **nothing))
     assert choice.runtime.name == "process"
@@ -26,7 +26,7 @@ async def test_auto_passes_over_what_does_not_work(tmp_path: Path):
     await choice.runtime.close()
 
 
-async def test_auto_takes_docker_first(tmp_path: Path, dockerd: Path):
+async def test_auto_prefers_docker(tmp_path: Path, dockerd: Path):
     choice = await choose_runtime("auto", config(tmp_path, docker_host=str(dockerd)))
     assert (choice.runtime.name, choice.reasons) == ("docker", [])
     await choice.runtime.close()
@@ -42,18 +42,18 @@ async def test_auto_stays_with_the_runtime_that_has_tasks(tmp_path: Path):
         await choose_runtime("auto", engineless, with_tasks="docker")
 
 
-async def test_a_named_one_that_does_not_work_is_an_error(tmp_path: Path):
+async def test_chosen_runtime_that_does_not_work_is_an_error(tmp_path: Path):
     with pytest.raises(RuntimeFailed, match=r"docker: .*none\.sock") as failed:
         await choose_runtime("docker", config(tmp_path, docker_host=str(tmp_path / "none.sock")))
     assert "\n" not in str(failed.value)
 
 
-async def test_an_unknown_name_lists_the_known(tmp_path: Path):
+async def test_unknown_runtime_error_lists_known_runtimes(tmp_path: Path):
     with pytest.raises(RuntimeFailed, match="auto, docker, oci, process"):
         await choose_runtime("rocket", config(tmp_path))
 
 
-async def test_the_process_runtime_says_what_it_cannot(tmp_path: Path):
+async def test_process_runtime_rejects_image_load(tmp_path: Path):
     choice = await choose_runtime("process", config(tmp_path))
     images = choice.runtime.images
     assert await images.has("swarm/demo:latest")
@@ -62,7 +62,7 @@ async def test_the_process_runtime_says_what_it_cannot(tmp_path: Path):
     await choice.runtime.close()
 
 
-async def test_without_a_static_busybox_it_says_what_to_install(
+async def test_missing_static_busybox_gets_an_install_hint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     (tmp_path / "busybox").write_bytes(b"#!/bin/sh\n")
@@ -81,5 +81,5 @@ async def test_without_a_static_busybox_it_says_what_to_install(
         ("other/swarm/demo", False),
     ],
 )
-def test_what_is_the_demo(reference: str, expected: bool):
+def test_demo_image_references_are_recognized(reference: str, expected: bool):
     assert is_demo(reference) is expected

@@ -87,7 +87,7 @@ def the_agent_is_killed_and_adopts(local: Local, digest: str) -> None:
     until(lambda: local.do("service", "logs", "web").count(digest) == 2)
 
 
-def test_what_is_not_there_or_in_the_way_is_said(locals_: Locals, tmp_path: Path) -> None:
+def test_invalid_secret_commands_get_clear_errors(locals_: Locals, tmp_path: Path) -> None:
     local = locals_.up(1, 0)
     (tmp_path / "data").write_text("data")
     data = str(tmp_path / "data")

@@ -23,7 +23,7 @@ def measured(local: Local, *references: str) -> dict[str, dict[str, Any]]:
     return {row["Name"]: row for row in map(json.loads, lines)}
 
 
-def test_what_tasks_use_on_all_nodes(locals_: Locals) -> None:
+def test_stats_show_task_usage_on_all_nodes(locals_: Locals) -> None:
     local = locals_.up(1, 1)
     local.do("service", "create", "--name", "web", "--replicas", "2", "any", "sleep", "1000")
     local.do("run", "-d", "--name", "busy", "any", "sh", "-c", "while :; do :; done")

@@ -58,7 +58,7 @@ def left_of(folder: Path) -> Sequence[str]:
     return [line for line in lines if f"{folder}/" in line]
 
 
-def test_what_clients_saw_under_faults_is_linearizable(folder: Path) -> None:
+def test_client_history_under_faults_is_linearizable(folder: Path) -> None:
     run = start(folder, "--minutes", "0.5", "--seed", "5")
     said, _ = run.communicate()
     assert run.returncode == 0, said
@@ -74,7 +74,7 @@ def test_what_clients_saw_under_faults_is_linearizable(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
-def test_nothing_is_left_of_a_run_that_is_cut_off(folder: Path, number: int) -> None:
+def test_interrupted_run_leaves_nothing_behind(folder: Path, number: int) -> None:
     run = start(folder, "--minutes", "5", "--seed", "6")
     history = folder / "out" / "history.jsonl"
     until(lambda: history.exists() and history.stat().st_size, 60, "clients are at work")

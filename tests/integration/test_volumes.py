@@ -107,7 +107,7 @@ def test_compose_down_removes_volumes_on_request(locals_: Locals, tmp_path: Path
 
 
 @pytest.mark.long
-def test_what_else_an_engine_has_is_left_alone(
+def test_unrelated_engine_volumes_are_not_touched(
     locals_: Locals, dockerd: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DOCKER_HOST", f"unix://{dockerd}")

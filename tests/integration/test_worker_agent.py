@@ -302,7 +302,7 @@ async def test_a_task_from_assignment_to_removal(dispatcher, agent, tmp_path):
     await dispatcher.until(lambda: "heartbeat" in dispatcher.said)
 
 
-async def test_an_agent_killed_finds_its_tasks_and_starts_none_twice(dispatcher, agent, tmp_path):
+async def test_killed_agent_adopts_tasks_without_restarting_them(dispatcher, agent, tmp_path):
     await dispatcher.until(lambda: dispatcher.hellos)
     for name in ("stays", "ends"):
         wait = f"while [ ! -e {tmp_path}/go-{name} ]; do sleep 0.05; done"
@@ -327,7 +327,7 @@ async def test_an_agent_killed_finds_its_tasks_and_starts_none_twice(dispatcher,
 
 
 @pytest.mark.parametrize("how", ["stdin", "SIGTERM", "stop"])
-async def test_when_the_agent_ends_its_tasks_stay(dispatcher, agent, how):
+async def test_tasks_keep_running_when_the_agent_exits(dispatcher, agent, how):
     await dispatcher.until(lambda: dispatcher.hellos)
     dispatcher.run("t1", "exec sleep 60")
     status = await dispatcher.until_state("t1", api.TASK_STATE_RUNNING)
@@ -454,14 +454,14 @@ async def test_refusals_failures_and_health_become_states(dispatcher, fake):
     assert ("stop", "ill") in fake.calls
 
 
-async def test_a_defect_of_a_driver_fails_the_task_and_no_more(dispatcher, fake):
+async def test_driver_bug_fails_only_the_task(dispatcher, fake):
     fake.failures["broken"] = ZeroDivisionError("division by zero")
     dispatcher.run("broken", "true")
     status = await dispatcher.until_state("broken", api.TASK_STATE_FAILED)
     assert status.err == "ZeroDivisionError: division by zero"
 
 
-async def test_preparing_what_nobody_wants_any_more_is_given_up(dispatcher, fake):
+async def test_prepare_is_cancelled_when_task_is_shut_down(dispatcher, fake):
     begun, ended = asyncio.Event(), asyncio.Event()
 
     async def hang(run):
@@ -480,7 +480,7 @@ async def test_preparing_what_nobody_wants_any_more_is_given_up(dispatcher, fake
         await ended.wait()
 
 
-async def test_a_database_that_fails_is_told_and_tried_again(dispatcher, fake):
+async def test_database_error_is_reported_and_retried(dispatcher, fake):
     save = fake.database.save
 
     def fail(*_):
@@ -496,7 +496,7 @@ async def test_a_database_that_fails_is_told_and_tried_again(dispatcher, fake):
     await dispatcher.until(lambda: "t1" in fake.tasks)
 
 
-async def test_what_it_cannot_start_with_is_said_in_a_line(tmp_path):
+async def test_startup_errors_are_reported_in_one_line(tmp_path):
     for config in ("not json", json.dumps({"state_dir": str(tmp_path)})):
         process = await asyncio.create_subprocess_exec(
             sys.executable,

@@ -34,7 +34,7 @@ def states(cluster: Cluster) -> dict[str, int]:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_a_lost_worker_is_known_to_be_down_within_five_seconds(seed: int) -> None:
+def test_lost_worker_is_marked_down_within_five_seconds(seed: int) -> None:
     # Delay every tick slightly, as on a busy machine.
     cluster = begun(Scenario(seed, workers=3, tick_late_s=0.005 * (seed % 5)))
 
@@ -56,7 +56,7 @@ def test_a_lost_worker_is_known_to_be_down_within_five_seconds(seed: int) -> Non
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_lone_manager_leads_at_once_again_and_again(seed: int) -> None:
+def test_only_manager_leads_immediately_after_each_restart(seed: int) -> None:
     cluster = begun(Scenario(seed, managers=1))
     machine = next(iter(cluster.machines.values()))
     assert machine.manager is not None

@@ -46,13 +46,13 @@ def run(*arguments: str, hash_seed: str = "0") -> subprocess.CompletedProcess[st
 
 
 @pytest.mark.parametrize("seed", mark_others_long(regressions(), default=[*regressions()][::5]))
-def test_a_seed_that_failed_once(seed: int) -> None:
+def test_regression_seeds_pass(seed: int) -> None:
     result, _ = simulate(seed, regressions()[seed])
     assert not result.failed, why(result)
 
 
 @pytest.mark.parametrize("seed", mark_others_long(range(5000, 5010), default=range(5000, 5003)))
-def test_a_calm_cluster_does_what_it_is_asked(seed: int) -> None:
+def test_cluster_without_faults_fulfills_requests(seed: int) -> None:
     result, _ = simulate(seed, allowed=())
     assert not result.failed, why(result)
     assert result.operations["writes"] > 5
@@ -74,7 +74,7 @@ def test_a_trace_is_the_same_in_every_process(seed: int) -> None:
     assert first.stdout == second.stdout
 
 
-def test_the_last_line_sums_up() -> None:
+def test_last_line_is_a_summary() -> None:
     done = run("--seeds", "4", "--first", "7", "--faults", "manager_crash,drop")
     assert done.returncode == 0, done.stdout
     summary = json.loads(done.stdout.splitlines()[-1])
@@ -94,7 +94,7 @@ def test_the_last_line_sums_up() -> None:
         (("--replay", "-1"), "'-1' is not a whole number"),
     ],
 )
-def test_what_it_does_not_know_is_refused_in_one_line(arguments: tuple[str, str], why: str) -> None:
+def test_unknown_arguments_get_a_one_line_error(arguments: tuple[str, str], why: str) -> None:
     refused = run(*arguments)
     assert refused.returncode == 2
     assert refused.stdout == ""
@@ -102,7 +102,7 @@ def test_what_it_does_not_know_is_refused_in_one_line(arguments: tuple[str, str]
     assert refused.stderr.count("\n") == 1
 
 
-def test_every_seed_that_fails_is_named_with_how_to_replay_it() -> None:
+def test_failed_seeds_are_listed_with_a_replay_command() -> None:
     failed = run("--mutant", "stale-reads", "--seeds", "8", "--first", "0")
     assert failed.returncode == 1
     seeds = json.loads(failed.stdout.splitlines()[-1])["failed_seeds"]
@@ -117,7 +117,7 @@ def die(seed: int, mutant: str, faults: tuple[str, ...]) -> NoReturn:
     os._exit(9)
 
 
-def test_a_process_that_dies_is_said_to_have_died(
+def test_crashed_simulator_process_is_reported(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(runner, "_run_seed", die)
