@@ -859,3 +859,16 @@ async def test_copy_cannot_leave_through_a_mounted_proc(runtime: Runtime, source
     assert [piece async for piece in contents.read_files("/host/proc", stat_only=True)]
     with pytest.raises(PathNotFound):
         await anext(contents.read_files(f"/host/proc/{os.getpid()}/root/etc", stat_only=True))
+
+
+@pytest.mark.parametrize("node", ["docker"], indirect=True)
+async def test_slow_start_keeps_the_first_output(
+    runtime: Runtime, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("swarm.worker.runtime.docker.runtime.HOLD_S", 0)
+    await runtime.prepare(sh("t1", "echo first", attach_first=True))
+    await runtime.start("t1")
+    attachment = await runtime.attach("t1")
+    assert attachment is not None
+    assert [piece.data async for piece in attachment.output()] == [b"first\n"]
+    await attachment.close()

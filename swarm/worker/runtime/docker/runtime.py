@@ -8,7 +8,7 @@ import math
 import os
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Any, Self
 
@@ -207,10 +207,15 @@ class DockerRuntime(port.Runtime):
             try:
                 await self._start_once(container)
             except DockerError as error:
+                await self._release_held(task_id)
                 raise port.RuntimeFailed(
                     describe_error(error), await self._exit_code(container)
                 ) from None
         started = self._started[task_id] = state.parse_started(await self._inspect(container))
+        if task_id in self._held:
+            # The time counts from now, because a busy Docker can take longer than that to start.
+            loop = asyncio.get_running_loop()
+            loop.call_later(HOLD_S, lambda: loop.create_task(self._release_held(task_id)))
         return started
 
     async def _start_once(self, container: DockerContainer) -> None:
@@ -237,8 +242,6 @@ class DockerRuntime(port.Runtime):
     async def _attach_early(self, task_id: str, container: DockerContainer) -> None:
         found = await self._inspect(container)
         self._held[task_id] = await DockerAttachment.open(container, found["Config"])
-        loop = asyncio.get_running_loop()
-        loop.call_later(HOLD_S, lambda: loop.create_task(self._release_held(task_id)))
 
     async def _release_held(self, task_id: str) -> None:
         held = self._held.pop(task_id, None)
@@ -251,11 +254,16 @@ class DockerRuntime(port.Runtime):
             return held
         container = await self._get_container(task_id)
         found = await self._inspect(container)
-        return (
-            await DockerAttachment.open(container, found["Config"])
-            if found["State"]["Running"]
-            else None
-        )
+        if not found["State"]["Running"]:
+            return None
+        async with AsyncExitStack() as unused:
+            attachment = await DockerAttachment.open(container, found["Config"])
+            unused.push_async_callback(attachment.close)
+            # If the container has exited meanwhile, Docker would never end the connection.
+            if not (await self._inspect(container))["State"]["Running"]:
+                return None
+            unused.pop_all()
+        return attachment
 
     async def wait(self, task_id: str) -> port.Exit:
         while True:
