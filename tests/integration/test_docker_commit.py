@@ -59,7 +59,8 @@ def test_commit_keeps_files_and_settings_but_no_mounts(docker: DockerCli, tmp_pa
     docker.do("export", f"--output={tmp_path / 'root.tar'}", task)
     with tarfile.open(tmp_path / "root.tar") as archive:
         names = set(archive.getnames())
-    assert ({"made/file", "bin/sh"} - names, {"bin/demo", "data/rows"} & names) == (set(), set())
+    assert {"made/file", "bin/sh", "run"} <= names
+    assert not {"bin/demo", "data/rows"} & names
     assert b"classified" not in (tmp_path / "root.tar").read_bytes()
 
     assert "not a valid change" in docker.run("commit", "--change=RUN true", task).stderr

@@ -195,9 +195,12 @@ def _print_root(job: dict[str, Any]) -> None:
     _enter_container(job["root"], [], read_only=True)
     os.chdir("/")
     # The mount point of a file, such as a secret, is an empty file that the runtime has created.
-    targets = (Path("/", target).resolve() for _, target, _ in job["binds"])
-    hidden = {str(target) for target in targets if target.is_file()}
-    changes = _find_changes("/", image, {*hidden, *(() if is_export else _KERNEL_FOLDERS)})
+    targets = (os.path.realpath(target) for _, target, _ in job["binds"])
+    hidden = {target for target in targets if Path(target).is_file()}
+    if is_export:
+        _pack_changes(one for one in _find_changes("/", {}, ()) if one[0] not in hidden)
+        return
+    changes = _find_changes("/", image, {*hidden, *_KERNEL_FOLDERS})
     if job["action"] == "diff":
         json.dump([{"Path": path, "Kind": kind} for path, kind in changes], sys.stdout)
     else:
