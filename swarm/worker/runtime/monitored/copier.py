@@ -290,7 +290,7 @@ class _PaddedFile(NamedTuple):
 
     file: BinaryIO
 
-    def read(self, size: int, /) -> bytes:
+    def read(self, size: int = 0, /) -> bytes:
         return (self.file.read(size) or b"").ljust(size, b"\0")
 
 
