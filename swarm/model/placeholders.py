@@ -17,7 +17,7 @@ from swarm.model.tasks import container_name_of
 from swarm.model.units import ellipsis
 
 _SHOWN_WIDTH = 100
-# A manager checks this many characters of one spec's templates, which takes a few milliseconds.
+# A manager checks this many characters of one spec's templates, which takes up to 30 ms.
 _CHECKED_LENGTH_MAX = 4096
 
 Values = Mapping[str, "str | Values"]
