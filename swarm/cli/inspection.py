@@ -16,7 +16,7 @@ from swarm.cli.network.list import inspect_network
 from swarm.cli.node.inspect import node_json
 from swarm.cli.output.inspect import print_inspect
 from swarm.cli.secrets_configs import CONFIG, SECRET
-from swarm.client import AmbiguousError, Client, NotFoundError
+from swarm.client import AmbiguousError, Client, NotFoundError, SwarmError
 from swarm.model.docker import codec
 from swarm.model.docker.container import container_to_json
 from swarm.model.docker.image import image_to_json
@@ -65,12 +65,12 @@ def _print_objects(
     session: Session, kinds: Sequence[str], references: Sequence[str], format: str | None
 ) -> None:
     objects: list[object] = []
-    errors: list[str] = []
+    errors: list[SwarmError] = []
     for reference in references:
         try:
             objects.append(_find_object(session.client, kinds, reference))
         except (NotFoundError, AmbiguousError) as error:
-            errors.append(error.message)
+            errors.append(error)
     print_inspect(objects, errors, format=format)
 
 

@@ -108,7 +108,7 @@ def inspect(session: Session, names: tuple[str, ...], format: str | None) -> Non
     known = all_volumes(session.client)
     found = [volume_to_json(one) for name in names for one in known if one.name == name]
     there = {one.name for one in known}
-    errors = [_no_such(name).message for name in names if name not in there]
+    errors = [_no_such(name) for name in names if name not in there]
     print_inspect(found, errors, format=format)
 
 

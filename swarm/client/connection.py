@@ -27,7 +27,9 @@ from swarm.client.errors import (
     SwarmError,
     UnavailableError,
     UnusableEndpointError,
+    WorkerNodeError,
 )
+from swarm.model.rejections import NOT_A_MANAGER, ON_A_WORKER
 
 if TYPE_CHECKING:
     import grpc
@@ -56,7 +58,6 @@ _CHANGE_ATTEMPTS = 10
 _IN_USE = "is in use by the following"
 _TOO_LARGE = "message larger than max"
 _AMBIGUOUS = " is ambiguous ("
-_NOT_A_MANAGER = "This node is not a swarm manager"
 _RETRIED = frozenset({StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED, StatusCode.CANCELLED})
 
 
@@ -399,6 +400,8 @@ def from_rpc_error(error: CallError) -> SwarmError:
             return AmbiguousError(f"Error response from daemon: {details}")
         case StatusCode.FAILED_PRECONDITION if _IN_USE in details:
             return InUseError(f"Error response from daemon: {details}")
+        case StatusCode.FAILED_PRECONDITION if details == ON_A_WORKER:
+            return WorkerNodeError(f"Error response from daemon: {details}")
         case StatusCode.ABORTED:
             return OutdatedError(f"Error response from daemon: {details}")
         case StatusCode.OUT_OF_RANGE:
@@ -452,7 +455,7 @@ def _detail_rank(error: CallError) -> int:
 def _is_not_manager(error: CallError) -> bool:
     """Return True if the error came from a worker or from a daemon outside any cluster."""
     details = error.details
-    return error.code == StatusCode.FAILED_PRECONDITION and _NOT_A_MANAGER in details
+    return error.code == StatusCode.FAILED_PRECONDITION and NOT_A_MANAGER in details
 
 
 def _one_line(text: str) -> str:

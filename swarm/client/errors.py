@@ -40,6 +40,10 @@ class InUseError(SwarmError):
     """A network, secret or config can't be removed, because a service still needs it."""
 
 
+class WorkerNodeError(SwarmError):
+    """The call needs a manager, but it reached a worker."""
+
+
 class InvalidHostError(SwarmError):
     """A manager's address can't be parsed."""
 

@@ -101,9 +101,21 @@ def parse_host_ip(text: str) -> str:
 
 def format_host_port(host_ip: str, port: int | str) -> str:
     """Format a port and optional host IP, as in "80", "127.0.0.1:80" or "[::1]:80"."""
-    if not host_ip:
-        return str(port)
-    return f"[{host_ip}]:{port}" if ":" in host_ip else f"{host_ip}:{port}"
+    return join_host_port(host_ip, port) if host_ip else str(port)
+
+
+def join_host_port(host: str, port: int | str) -> str:
+    """Return HOST:PORT, with brackets around an IPv6 address."""
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def partition_host_port(text: str) -> tuple[str, str]:
+    """Split HOST, HOST:PORT or [IPv6]:PORT without checking the parts. A missing port is ""."""
+    if text.startswith("["):
+        host, _, rest = text[1:].partition("]")
+        return host, rest.removeprefix(":")
+    host, _, port = text.partition(":")
+    return (text, "") if ":" in port else (host, port)
 
 
 def addresses_overlap(host_ip: str, other: str) -> bool:
@@ -119,6 +131,17 @@ def ip_of(address: api.NetworkAddress) -> str:
 def primary_ip_of(addresses: Iterable[api.NetworkAddress]) -> str:
     """Return the task IP that published ports are forwarded to, or "" if there is none."""
     return next((ip_of(address) for address in addresses if address.primary), "")
+
+
+def node_port_of(join_port: int) -> int:
+    """Return the TCP port on which a manager serves the cluster's nodes and clients."""
+    return join_port + 1
+
+
+def join_address_of(node_address: str) -> str:
+    """Return a manager's address for `swarm join`, given the HOST:PORT that nodes use."""
+    host, _, port = node_address.rpartition(":")
+    return f"{host}:{int(port) - 1}"
 
 
 def registry_port(join_port: int) -> int:

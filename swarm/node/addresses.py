@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarm.model.networks import join_host_port, node_port_of, partition_host_port
 from swarm.node.errors import AddressError
 
 JOIN_PORT = 2377
@@ -29,7 +30,7 @@ class Addresses:
 
     @property
     def node_port(self) -> int:
-        return self.join_port + 1
+        return node_port_of(self.join_port)
 
     @property
     def join_address(self) -> str:
@@ -95,12 +96,7 @@ def resolve_data_path(text: str) -> str:
 
 def split_host_port(text: str, default_port: int) -> tuple[str, int]:
     """Parse HOST, HOST:PORT or [IPv6]:PORT. Raise AddressError if the text is invalid."""
-    host, port = text, ""
-    if text.startswith("["):
-        host, _, rest = text[1:].partition("]")
-        port = rest.removeprefix(":")
-    elif text.count(":") == 1:
-        host, _, port = text.partition(":")
+    host, port = partition_host_port(text)
     try:
         # Validate the host name now, because getaddrinfo() would raise a confusing UnicodeError.
         host.encode("idna")
@@ -113,10 +109,6 @@ def split_host_port(text: str, default_port: int) -> tuple[str, int]:
     if not port.isdecimal() or not 0 < int(port) < 65535:
         raise AddressError(f"address '{text}': the port must be a number from 1 to 65534")
     return host, int(port)
-
-
-def join_host_port(host: str, port: int) -> str:
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def is_unspecified(host: str) -> bool:

@@ -16,6 +16,7 @@ from swarm.manager.core.recovery import NothingToRecover
 from swarm.manager.core.validate import ErrorCode, InvalidRequest
 from swarm.manager.manager import Manager, Unavailable
 from swarm.model.local_calls import ACCEPTS_LOCAL, LOCAL_METHODS
+from swarm.model.rejections import NOT_IN_A_SWARM, ON_A_WORKER
 from swarm.node.agent_control import call_agent, stream_from_agent
 from swarm.node.errors import DISK_ERRORS, AddressError, NodeError
 from swarm.node.identity import LOCKED
@@ -24,15 +25,6 @@ from swarm.node.node import Node
 from swarm.version import VERSION
 
 log = logging.getLogger(__name__)
-
-NOT_A_MANAGER = (
-    "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. "
-    "Please run this command on a manager node or promote the current node to a manager."
-)
-NOT_IN_A_SWARM = (
-    "This node is not a swarm manager. Use `swarmctl init` or `swarmctl join` to connect this "
-    "node to swarm and try again."
-)
 
 
 class DaemonApi(DaemonServicer):
@@ -192,7 +184,7 @@ class ControlOnSocket:
         server = self._node.manager_server
         if server is None:
             identity = self._node.identity
-            reason = NOT_A_MANAGER if identity.exists else NOT_IN_A_SWARM
+            reason = ON_A_WORKER if identity.exists else NOT_IN_A_SWARM
             reason = LOCKED if identity.is_locked else reason
             raise InvalidRequest(reason, ErrorCode.FAILED_PRECONDITION)
         return server

@@ -19,7 +19,8 @@ from swarm.api.v1.join_pb2_grpc import CertificatesStub, JoinStub
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.manager.api.join import TOO_MANY
 from swarm.model.messages import copy_with
-from swarm.node.addresses import JOIN_PORT, Addresses, join_host_port, split_host_port
+from swarm.model.networks import join_host_port, node_port_of
+from swarm.node.addresses import JOIN_PORT, Addresses, split_host_port
 from swarm.node.errors import AddressError, JoinError
 from swarm.node.listeners import CHANNEL_OPTIONS
 from swarm.security import certificates
@@ -230,5 +231,5 @@ def addresses_of(managers: Sequence[api.ManagerAddress], remotes: Sequence[str])
         # A mistyped address can be ignored, because the join succeeded through another one.
         with suppress(AddressError):
             host, port = split_host_port(remote, JOIN_PORT)
-            addresses.append(join_host_port(host, port + 1))
+            addresses.append(join_host_port(host, node_port_of(port)))
     return tuple(dict.fromkeys(addresses))

@@ -32,7 +32,8 @@ from swarm.manager.api.join import CertificatesApi, JoinApi
 from swarm.manager.api.managers import ManagersApi
 from swarm.manager.api.raft import RaftApi
 from swarm.model.limits import MESSAGE_BYTES_MAX
-from swarm.node.addresses import Addresses, join_host_port, resolve_host
+from swarm.model.networks import join_host_port
+from swarm.node.addresses import Addresses, resolve_host
 from swarm.node.errors import AddressError, ListenError
 from swarm.worker.network.port_holder import holder_of
 

@@ -31,6 +31,7 @@ from swarm.manager.image_nodes import ImageNodes
 from swarm.manager.logs import LogBroker
 from swarm.manager.manager import Manager, RemovedFromCluster, Unavailable
 from swarm.manager.raft_disk import RaftDisk
+from swarm.model.networks import join_address_of
 from swarm.node.addresses import LOOPBACK, Addresses, is_local_address
 from swarm.node.config import NodeConfig
 from swarm.node.listeners import CHANNEL_OPTIONS, check_ports_free, serve_join_port, serve_node_port
@@ -224,8 +225,7 @@ class ManagerServer:
             if await self._is_reachable(address, member.node_id) and not await self._is_reachable(
                 member.address, member.node_id
             ):
-                host, _, port = address.rpartition(":")
-                await self.manager.move_member(member, address, f"{host}:{int(port) - 1}")
+                await self.manager.move_member(member, address, join_address_of(address))
 
     async def _is_reachable(self, address: str, node_id: str) -> bool:
         async with self._open_node_channel(address, node_id) as channel:

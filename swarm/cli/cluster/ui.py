@@ -22,16 +22,17 @@ from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.flags import LIST, Value, docker_bool_option, metavar
 from swarm.cli.framework.session import Session
+from swarm.model.networks import join_host_port, partition_host_port
 from swarm.ui.access import BehindProxy, IpNetwork, Login, Policy, ReadOnly
 
 _DEFAULT_HOST, _DEFAULT_PORT = "127.0.0.1", 8377
 
 
 def _parse_address(text: str) -> tuple[str, int]:
-    address = urlsplit(f"//{text}")
-    if not address.hostname or address.port is None:
+    host, port = partition_host_port(text)
+    if not (host and port.isdecimal() and int(port) <= 65535):
         raise ValueError("use HOST:PORT, such as 0.0.0.0:8377")
-    return address.hostname, address.port
+    return host, int(port)
 
 
 def _parse_url(text: str) -> str:
@@ -134,7 +135,7 @@ def _open_socket(listen: tuple[str, int] | None, policy: Policy) -> socket.socke
 
 def _link_to(listening: socket.socket, policy: Policy) -> str:
     host, port, *_ = listening.getsockname()
-    url = f"http://[{host}]:{port}/" if ":" in host else f"http://{host}:{port}/"
+    url = f"http://{join_host_port(host, port)}/"
     return f"{url}login?code={policy.code}" if isinstance(policy, Login) else url
 
 

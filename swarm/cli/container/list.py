@@ -26,13 +26,13 @@ from swarm.cli.output.ports import format_port
 from swarm.cli.output.tables import Column, print_list
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.containers import list_containers, read_container
+from swarm.client.errors import WorkerNodeError
 from swarm.model.containers import ALIVE_STATES, STATES, Container, is_container, object_id_of
 from swarm.model.tasks import is_terminal
 from swarm.model.units import NS_PER_SECOND, ellipsis, human_duration, quote, truncate_id
 
 _COMMAND_WIDTH = 20
 _PENDING_NOTICE_S = 3.0
-_WORKER_REFUSAL = "Worker nodes can't be used"
 FILTERS = ("ancestor", "id", "label", "name", "status")
 _COLUMNS = (
     Column("ID", "CONTAINER ID", truncate_id),
@@ -200,12 +200,10 @@ def prune_containers(
 
 @contextlib.contextmanager
 def hint_on_worker(command: str) -> Generator[None]:
-    """If a worker refuses a call in the block, name the Docker command that works there."""
+    """If a worker rejects a call in the block, name the Docker command that works there."""
     try:
         yield
-    except SwarmError as error:
-        if _WORKER_REFUSAL not in error.message:
-            raise
+    except WorkerNodeError as error:
         raise CliError(
             "This node is not a swarm manager. Run this command on a manager, or use `docker -H "
             f"unix:///var/run/swarm/docker.sock {command}` for this node's containers."

@@ -60,13 +60,13 @@ def try_each(references: Iterable[str], act: Callable[[str], object]) -> None:
 
 def find_each(
     references: Iterable[str], get: Callable[[str], Item]
-) -> tuple[list[Item], list[str]]:
-    """Look up names or IDs, and return the objects found and a list of error messages."""
+) -> tuple[list[Item], list[SwarmError]]:
+    """Look up names or IDs, and return the objects found and an error for each of the others."""
     found: list[Item] = []
-    errors: list[str] = []
+    errors: list[SwarmError] = []
     for reference in references:
         try:
             found.append(get(reference))
         except NotFoundError as error:
-            errors.append(error.message)
+            errors.append(error)
     return found, errors

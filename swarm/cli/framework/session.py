@@ -13,7 +13,10 @@ if TYPE_CHECKING:
 
 
 class Session:
-    """Holds swarmctl's global options and a lazily created client."""
+    """Holds swarmctl's global options and a lazily created client.
+
+    This is not a dataclass, because importing `dataclasses` would slow down every command.
+    """
 
     def __init__(
         self,

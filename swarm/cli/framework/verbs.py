@@ -72,7 +72,7 @@ def inspect_command(
         if to_text and pretty:
             click.echo(separator.join(map(to_text, objects)), nl=False)
             if errors:
-                raise CliError("\n".join(errors))
+                raise CliError("\n".join(error.message for error in errors))
         else:
             from swarm.cli.output.inspect import print_inspect
 

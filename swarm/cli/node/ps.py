@@ -28,4 +28,4 @@ def ps(session: Session, nodes: tuple[str, ...], **options: Any) -> None:
         request = api.ListTasksRequest(node_ids=dict.fromkeys(view.node.id for view in found))
         list_tasks(session.client, request, **options)
     if errors:
-        raise CliError("\n".join(errors))
+        raise CliError("\n".join(error.message for error in errors))

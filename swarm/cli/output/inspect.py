@@ -6,6 +6,7 @@ import sys
 from collections.abc import Mapping, Sequence
 
 from swarm.cli.framework.errors import EXIT_TEMPLATE, CliError
+from swarm.client import SwarmError
 from swarm.gotemplate import Template, TemplateError, to_json
 
 _JSON = "json"
@@ -13,7 +14,7 @@ _JSON = "json"
 
 def print_inspect(
     objects: Sequence[object],
-    errors: Sequence[str] = (),
+    errors: Sequence[SwarmError] = (),
     *,
     format: str | None = None,
     absent: Mapping[str, object] | None = None,
@@ -24,7 +25,7 @@ def print_inspect(
     `absent` gives templates default values for missing keys.
     """
     template = parse_template(format) if format and format != _JSON else None
-    failed = list(errors)
+    failed = [error.message for error in errors]
     if template is None:
         text = _json_array(objects, compact=format == _JSON)
     else:

@@ -6,38 +6,34 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from swarm.cli.framework.errors import CliError
-from swarm.client import SwarmError
 from swarm.gotemplate import Template, TemplateError
 
 _SHAPING_FUNCTIONS = ("json", "split", "join", "title", "lower", "upper", "truncate")
 
 
-def _parse_template(source: str) -> Template:
-    unescaped = source.strip(" ").replace("\\t", "\t").replace("\\n", "\n")
+def render_lines(
+    source: str,
+    rows: Sequence[Mapping[str, object]],
+    header_by_field: Mapping[str, str] | None = None,
+) -> list[str]:
+    """Render one line for each row, after a header line if `header_by_field` is given.
+
+    Raise CliError if the template is invalid.
+    """
     try:
-        return Template.parse(unescaped)
+        template = Template.parse(source.strip(" ").replace("\\t", "\t").replace("\\n", "\n"))
+        lines = [template.render(row, strict=True) for row in rows]
     except TemplateError as error:
-        raise _bad_template(error) from error
+        raise CliError(f"template parsing error: {error}") from error
+    return lines if header_by_field is None else [_render_header(template, header_by_field), *lines]
 
 
-def render_rows(source: str, rows: Sequence[Mapping[str, object]]) -> list[str]:
-    template = _parse_template(source)
-    try:
-        return [template.render(row, strict=True) for row in rows]
-    except TemplateError as error:
-        raise _bad_template(error) from error
-
-
-def _bad_template(error: TemplateError) -> SwarmError:
-    return CliError(f"template parsing error: {error}")
-
-
-def render_header(source: str, header_by_field: Mapping[str, str]) -> str:
-    """Render the header row of a table template. Functions such as `lower` leave headers as is."""
+def _render_header(template: Template, header_by_field: Mapping[str, str]) -> str:
+    """Render the header line. Functions such as `lower` don't change the column titles."""
     headers: dict[str, object] = {**header_by_field, "Label": _label_header}
     functions: dict[str, Callable[..., Any]] = dict.fromkeys(_SHAPING_FUNCTIONS, _first_text)
     try:
-        return _parse_template(source).render(headers, functions=functions)
+        return template.render(headers, functions=functions)
     except TemplateError:
         return ""
 

@@ -59,16 +59,15 @@ def _format_rows(
 ) -> str:
     """Return the rows as JSON lines, or rendered through a template."""
     # The default table doesn't need these modules, and they are slow to import.
-    from swarm.cli.output.row_templates import render_header, render_rows
+    from swarm.cli.output.row_templates import render_lines
     from swarm.gotemplate import to_json
 
     if format == _JSON:
         return "".join(f"{to_json(row)}\n" for row in rows)
     if not format.startswith(_TABLE):
-        return "".join(f"{line}\n" for line in render_rows(format, rows))
-    source = format.removeprefix(_TABLE)
-    header = render_header(source, {column.field: column.header for column in columns})
-    lines = [header, *render_rows(source, rows)]
+        return "".join(f"{line}\n" for line in render_lines(format, rows))
+    header_by_field = {column.field: column.header for column in columns}
+    lines = render_lines(format.removeprefix(_TABLE), rows, header_by_field)
     return tabulate(cells.split("\t") for line in lines for cells in line.split("\n"))
 
 

@@ -31,4 +31,4 @@ def ps(session: Session, services: tuple[str, ...], **flags: Any) -> None:
         list_tasks(session.client, request, **flags)
         warn_of_quarantine(found)
     if errors:
-        raise CliError("\n".join(error.removeprefix("Error: ") for error in errors))
+        raise CliError("\n".join(error.reason for error in errors))

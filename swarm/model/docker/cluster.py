@@ -10,7 +10,7 @@ from swarm.model.docker import json_values as values
 from swarm.model.docker.codec import from_json, to_json
 from swarm.model.docker.enum_names import AVAILABILITY, LOCAL_NODE_STATE
 from swarm.model.docker.json_values import Json, meta_to_json, to_base64
-from swarm.model.networks import fill_settings
+from swarm.model.networks import fill_settings, join_address_of
 
 # Docker's clients send this listen address if the user gave none. We treat it as unset, so that
 # swarmd's own setting applies.
@@ -91,7 +91,7 @@ def info_to_json(
     """
     peers = [{"NodeID": node, "Addr": address} for node, address in (managers or {}).items()]
     if not peers:
-        peers = [{"NodeID": "", "Addr": _join_address(one)} for one in info.manager_addresses]
+        peers = [{"NodeID": "", "Addr": join_address_of(one)} for one in info.manager_addresses]
     shown: Json = {
         "NodeID": info.node_id,
         "NodeAddr": info.node_address,
@@ -104,12 +104,6 @@ def info_to_json(
         shown |= {"Nodes": view.nodes, "Managers": view.managers}
         shown["Cluster"] = cluster_to_json(view.cluster, tls_info)
     return shown
-
-
-def _join_address(node_address: str) -> str:
-    """Return the address for `swarm join`, whose port is one below the port that nodes use."""
-    host, _, port = node_address.rpartition(":")
-    return f"{host}:{int(port) - 1}"
 
 
 def tls_info_to_json(root_pem: bytes) -> Json:

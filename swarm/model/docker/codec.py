@@ -24,10 +24,9 @@ M = TypeVar("M", bound=Message)
 _INTEGER_BITS = {FieldDescriptor.CPPTYPE_INT32: 31, FieldDescriptor.CPPTYPE_UINT32: 32}
 
 
-class _Converter:
-    def __init__(self, encode: Callable[[Any], Any], decode: Callable[[Json, str], Any]) -> None:
-        self.encode = encode
-        self.decode = decode
+class _Converter(NamedTuple):
+    encode: Callable[[Any], Any]
+    decode: Callable[[Json, str], Any]
 
 
 class JsonField(NamedTuple):

@@ -20,6 +20,7 @@ import pytest
 from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlServicer, add_ControlServicer_to_server
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer, add_DaemonServicer_to_server
+from swarm.model.rejections import ON_A_WORKER
 
 NS = 1_000_000_000
 CODES = grpc.StatusCode
@@ -197,7 +198,7 @@ class Manager(ControlServicer, DaemonServicer):
         if self.refuse:
             context.abort(CODES.UNAVAILABLE, self.refuse)
         if self.foreign:
-            context.abort(CODES.FAILED_PRECONDITION, "This node is not a swarm manager: ask one")
+            context.abort(CODES.FAILED_PRECONDITION, ON_A_WORKER)
 
     def _once(self, request: Any, context: grpc.ServicerContext, act: Callable[[], Any]) -> Any:
         """Apply a change once per request ID, dropping the response if the test asks for it."""

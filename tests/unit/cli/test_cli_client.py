@@ -17,6 +17,8 @@ from swarm.client.endpoints import (
     find_certificates,
     parse_endpoints,
 )
+from swarm.client.errors import WorkerNodeError
+from swarm.model.rejections import ON_A_WORKER
 from swarm.security.certificates import (
     ADMIN_LIFETIME,
     KeyPair,
@@ -327,11 +329,9 @@ def test_worker_is_skipped(client_of, start, cluster) -> None:
     worker.foreign = True
     with client_of(worker.host, manager.host) as client:
         assert list_services(client) == []
-    with client_of(worker.host) as client, pytest.raises(SwarmError) as error:
+    with client_of(worker.host) as client, pytest.raises(WorkerNodeError) as error:
         list_services(client)
-    assert error.value.message == (
-        "Error response from daemon: This node is not a swarm manager: ask one"
-    )
+    assert error.value.message == f"Error response from daemon: {ON_A_WORKER}"
 
 
 def test_silent_manager_is_skipped(client_of, start, sockets: Path) -> None:

@@ -54,7 +54,9 @@ def test_template_is_applied_to_each_object() -> None:
 
 def test_found_objects_are_printed_before_errors(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(CliError) as caught:
-        print_inspect([WEB], ["no such service: a", "no such service: b"], format="{{.ID}}")
+        print_inspect(
+            [WEB], [CliError(f"no such service: {name}") for name in "ab"], format="{{.ID}}"
+        )
     assert capsys.readouterr().out == "1\n"
     assert caught.value.message == "no such service: a\nno such service: b"
     assert caught.value.exit_code == 1

@@ -10,11 +10,11 @@ from collections.abc import Iterable
 
 import pytest
 
+from swarm.model.networks import join_host_port
 from swarm.node.addresses import (
     Addresses,
     address_towards,
     is_local_address,
-    join_host_port,
     resolve_addresses,
     split_host_port,
 )
