@@ -7,7 +7,6 @@ once however often it is sent.
 
 from __future__ import annotations
 
-import copy
 import os
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -159,8 +158,8 @@ class Connection:
         sent: Any = request
         if changes and not sent.request_id:
             # Set the request ID on a copy, so that the caller can reuse its request.
-            sent = copy.deepcopy(sent)
-            sent.request_id = os.urandom(16).hex()
+            sent = sent.__class__(request_id=os.urandom(16).hex())
+            sent.MergeFrom(request)
 
         def attempt(stubs: Stubs, timeout_s: float) -> Response:
             return method(stubs)(sent, timeout=timeout_s)

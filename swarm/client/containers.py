@@ -6,7 +6,6 @@ import threading
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.client.client import Client
@@ -95,14 +94,17 @@ def get_by_container_name(client: Client, name: str) -> api.ServiceView:
     return found[0]
 
 
-@dataclass
 class Runs:
-    """The watched state of a container's tasks. Finished tasks are kept even after deletion."""
+    """The watched state of a container's tasks. Finished tasks are kept even after deletion.
 
-    tasks: dict[str, api.Task] = field(default_factory=dict[str, api.Task])
-    # The IDs of the tasks that haven't been deleted from the cluster's store.
-    stored_ids: set[str] = field(default_factory=set[str])
-    has_service: bool = False
+    This is not a dataclass, because importing `dataclasses` would slow down `swarmctl ps`.
+    """
+
+    def __init__(self, tasks: dict[str, api.Task] | None = None) -> None:
+        self.tasks = {} if tasks is None else tasks
+        # The IDs of the tasks that haven't been deleted from the cluster's store.
+        self.stored_ids: set[str] = set()
+        self.has_service = False
 
 
 @contextmanager

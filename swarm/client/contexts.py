@@ -6,9 +6,9 @@ Each context is a folder in `~/.swarm/contexts` that holds copies of the certifi
 from __future__ import annotations
 
 import json
+import pathlib
 import re
 from collections.abc import Mapping, Sequence
-from pathlib import Path
 from typing import Any, NamedTuple, cast
 
 from swarm.client.endpoints import (
@@ -25,7 +25,7 @@ from swarm.client.endpoints import (
 from swarm.client.errors import SwarmError
 
 DEFAULT = "default"
-NAME_PATTERN = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.+-]+")
+NAME_PATTERN = r"[a-zA-Z0-9][a-zA-Z0-9_.+-]+"
 META_FILE = "context.json"
 
 
@@ -67,7 +67,8 @@ def current_name(environment: Mapping[str, str]) -> str:
     if named := environment.get("SWARM_CONTEXT"):
         return named
     try:
-        return current_file(environment).read_text().strip() or DEFAULT
+        with open(current_file(environment)) as file:  # noqa: PTH123 - pathlib is slow to import
+            return file.read().strip() or DEFAULT
     except OSError:
         return DEFAULT
 
@@ -76,7 +77,7 @@ def load(environment: Mapping[str, str], name: str) -> Context:
     """Read a saved context. Raise SwarmError if it doesn't exist."""
     folder = contexts_dir(environment) / name
     try:
-        if not NAME_PATTERN.fullmatch(name):
+        if not re.fullmatch(NAME_PATTERN, name):
             raise FileNotFoundError
         meta = cast("Mapping[str, Any]", json.loads((folder / META_FILE).read_bytes()))
     except (OSError, ValueError):
@@ -97,9 +98,9 @@ def list_names(environment: Mapping[str, str]) -> list[str]:
     return sorted(path.parent.name for path in contexts_dir(environment).glob(f"*/{META_FILE}"))
 
 
-def contexts_dir(environment: Mapping[str, str]) -> Path:
-    return user_config_dir(environment) / "contexts"
+def contexts_dir(environment: Mapping[str, str]) -> pathlib.Path:
+    return pathlib.Path(user_config_dir(environment), "contexts")
 
 
-def current_file(environment: Mapping[str, str]) -> Path:
-    return user_config_dir(environment) / "current-context"
+def current_file(environment: Mapping[str, str]) -> str:
+    return f"{user_config_dir(environment)}/current-context"

@@ -1,17 +1,20 @@
-"""Parses manager addresses and locates the client certificate."""
+"""Parses manager addresses and locates the client certificate.
+
+Every swarmctl command runs this code. It uses `os.path`, because `pathlib` is slow to import.
+"""
 
 from __future__ import annotations
 
 import os
+import pathlib
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import NamedTuple
 
 from swarm.client.errors import InvalidHostError, SwarmError
 
 CA_FILE, CERT_FILE, KEY_FILE = "ca.pem", "cert.pem", "key.pem"
-SYSTEM_SOCKET = Path("/var/run/swarm/swarmd.sock")
+SYSTEM_SOCKET = "/var/run/swarm/swarmd.sock"
 _DEFAULT_PORT = 2378
 _SOCKET_PATH_BYTES_MAX = 107
 
@@ -27,9 +30,9 @@ class Endpoint(NamedTuple):
 class Certificates(NamedTuple):
     """Paths of the cluster's root certificate and of an administrator's certificate and key."""
 
-    ca: Path
-    cert: Path
-    key: Path
+    ca: pathlib.Path
+    cert: pathlib.Path
+    key: pathlib.Path
 
     def read(self) -> tuple[bytes, bytes, bytes]:
         """Return the root certificate, the private key and the client certificate as PEM."""
@@ -84,7 +87,7 @@ def parse_endpoints(hosts: Sequence[str]) -> list[Endpoint]:
 def default_endpoint(environment: Mapping[str, str]) -> Endpoint:
     """Return the system daemon's socket, or the per-user socket if it is the only one present."""
     sockets = [SYSTEM_SOCKET, *_user_sockets(environment)]
-    socket = next((path for path in sockets if path.exists()), sockets[0])
+    socket = next((path for path in sockets if os.path.exists(path)), sockets[0])
     return _parse_endpoint(f"unix://{socket}")
 
 
@@ -95,28 +98,28 @@ def find_certificates(
 
     Paths in `files` take precedence over SWARM_CERT_PATH, which takes precedence over ~/.swarm.
     """
-    given = {name: Path(path) for name, path in (files or {}).items() if path}
-    folder = environment.get("SWARM_CERT_PATH")
-    if not given and not folder and not (user_config_dir(environment) / CERT_FILE).exists():
+    given = {name: pathlib.Path(path) for name, path in (files or {}).items() if path}
+    folder, own = environment.get("SWARM_CERT_PATH"), user_config_dir(environment)
+    if not given and not folder and not os.path.exists(f"{own}/{CERT_FILE}"):
         return None
-    base = Path(folder) if folder else user_config_dir(environment)
+    base = pathlib.Path(folder or own)
     ca, cert, key = (given.get(name, base / name) for name in (CA_FILE, CERT_FILE, KEY_FILE))
     return Certificates(ca, cert, key)
 
 
-def user_config_dir(environment: Mapping[str, str]) -> Path:
+def user_config_dir(environment: Mapping[str, str]) -> str:
     """Return ~/.swarm, which holds the user's default certificate and contexts."""
-    return Path(environment.get("HOME") or "/") / ".swarm"
+    return os.path.join(environment.get("HOME") or "/", ".swarm")
 
 
-def _user_sockets(environment: Mapping[str, str]) -> list[Path]:
+def _user_sockets(environment: Mapping[str, str]) -> list[str]:
     runtime_dir = environment.get("XDG_RUNTIME_DIR")
     if runtime_dir:
-        return [Path(runtime_dir) / "swarm" / "swarmd.sock"]
+        return [f"{runtime_dir}/swarm/swarmd.sock"]
     if os.geteuid() == 0:
         return []
-    data = environment.get("XDG_DATA_HOME") or str(Path.home() / ".local" / "share")
-    return [Path(data) / "swarm" / "swarmd.sock"]
+    data = environment.get("XDG_DATA_HOME") or os.path.expanduser("~/.local/share")
+    return [f"{data}/swarm/swarmd.sock"]
 
 
 def _parse_endpoint(text: str) -> Endpoint:
@@ -124,7 +127,7 @@ def _parse_endpoint(text: str) -> Endpoint:
     if not separator:
         scheme, rest = ("unix", text) if text.startswith("/") else ("tcp", text)
     if scheme == "unix" and rest:
-        path = Path(rest).absolute()
+        path = os.path.abspath(rest)
         if len(os.fsencode(path)) > _SOCKET_PATH_BYTES_MAX:
             raise InvalidHostError(
                 f'invalid host "{text}": the path of a unix socket can have at most '

@@ -15,8 +15,8 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from swarm.gotemplate.errors import TemplateError
-from swarm.gotemplate.functions import to_json
 from swarm.gotemplate.limits import Limits
+from swarm.gotemplate.values import to_json
 
 if TYPE_CHECKING:
     from swarm.gotemplate import nodes

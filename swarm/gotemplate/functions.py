@@ -6,8 +6,6 @@ adds the position.
 
 from __future__ import annotations
 
-import base64
-import json
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
@@ -232,7 +230,7 @@ class _Texts:
 
     def json(self, value: Any) -> str:
         try:
-            return self._formatter.count_text(to_json(value))
+            return self._formatter.count_text(values.to_json(value))
         except (TypeError, ValueError, RecursionError):
             return ""
 
@@ -269,22 +267,3 @@ class _Texts:
         if length < 0:
             raise ValueError(f"slice bounds out of range [:{length}]")
         return text[:length]
-
-
-def to_json(value: Any, indent: int | None = None) -> str:
-    """Encode a value as JSON with Go's spacing, keeping key order and omitting methods."""
-    if values.is_mapping(value):
-        value = {key: item for key, item in values.as_mapping(value).items() if not callable(item)}
-    separators = (",", ":") if indent is None else (",", ": ")
-    return json.dumps(
-        value, ensure_ascii=False, separators=separators, indent=indent, default=_json_default
-    )
-
-
-def _json_default(value: Any) -> Any:
-    """Convert the values that the json module can't encode, such as bytes and methods."""
-    if isinstance(value, bytes):
-        return base64.b64encode(value).decode()
-    if values.is_mapping(value):
-        return dict(values.as_mapping(value))
-    return None if values.is_nil(value) or callable(value) else str(value)

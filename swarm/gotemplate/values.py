@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import base64
+import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar, cast
 
@@ -116,3 +118,22 @@ def float_text(number: float, precision: int | None = None) -> str:
     if point >= len(digits):
         return f"{sign}{digits}{'0' * (point - len(digits))}"
     return f"{sign}{digits[:point]}.{digits[point:]}"
+
+
+def to_json(value: Any, indent: int | None = None) -> str:
+    """Encode a value as JSON with Go's spacing, keeping key order and omitting methods."""
+    if is_mapping(value):
+        value = {key: item for key, item in as_mapping(value).items() if not callable(item)}
+    separators = (",", ":") if indent is None else (",", ": ")
+    return json.dumps(
+        value, ensure_ascii=False, separators=separators, indent=indent, default=_json_default
+    )
+
+
+def _json_default(value: Any) -> Any:
+    """Convert the values that the json module can't encode, such as bytes and methods."""
+    if isinstance(value, bytes):
+        return base64.b64encode(value).decode()
+    if is_mapping(value):
+        return dict(as_mapping(value))
+    return None if is_nil(value) or callable(value) else str(value)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from typing import NamedTuple
 
 from swarm import api
 from swarm.model.networks import fixed_addresses_of
@@ -124,8 +124,7 @@ def was_cancelled(task: api.Task) -> bool:
     return state < api.TASK_STATE_STARTING and not is_desired_running(task)
 
 
-@dataclass(frozen=True, slots=True)
-class Container:
+class Container(NamedTuple):
     """A Docker-style view of a container. `task` is its most recent task, if it has one."""
 
     service: api.Service

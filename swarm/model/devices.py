@@ -10,18 +10,18 @@ from swarm import api
 
 ALL_DEVICES = -1
 # A Container Device Interface (CDI) name is VENDOR/CLASS=NAME, such as "nvidia.com/gpu=all".
-_CDI_NAME = re.compile(r"[A-Za-z][\w.-]*/[A-Za-z][\w.-]*=\w[\w.:-]*")
-_PERMISSIONS = re.compile(r"[rwm]{1,3}")
+_CDI_NAME = r"[A-Za-z][\w.-]*/[A-Za-z][\w.-]*=\w[\w.:-]*"
+_PERMISSIONS = r"[rwm]{1,3}"
 
 
 def is_cdi_name(source: str) -> bool:
-    return _CDI_NAME.fullmatch(source) is not None
+    return re.fullmatch(_CDI_NAME, source) is not None
 
 
 def parse_device(text: str) -> api.Device:
     """Parse SOURCE[:TARGET][:PERMISSIONS] or a CDI name. Raise ValueError if it is invalid."""
     source, *rest = [text] if is_cdi_name(text) else text.split(":")
-    permissions = rest.pop() if rest and _PERMISSIONS.fullmatch(rest[-1]) else ""
+    permissions = rest.pop() if rest and re.fullmatch(_PERMISSIONS, rest[-1]) else ""
     if len(rest) > 1:
         raise ValueError(f"invalid device '{text}'. Write SOURCE[:TARGET][:rwm].")
     device = api.Device(source=source, target="".join(rest), permissions=permissions)
@@ -36,7 +36,7 @@ def check_device(device: api.Device) -> None:
     for path in (device.source, device.target or "/"):
         if not path.startswith("/") or "\0" in path:
             raise ValueError(f"invalid device path {path!r}: it must be an absolute path")
-    if device.permissions and not _PERMISSIONS.fullmatch(device.permissions):
+    if device.permissions and not re.fullmatch(_PERMISSIONS, device.permissions):
         raise ValueError(f"invalid device permissions {device.permissions!r}: use r, w and m")
 
 

@@ -1,8 +1,10 @@
 """Names, defaults and address ranges of networks, shared by managers, agents and clients."""
 
+from __future__ import annotations
+
+import ipaddress
 import re
 from collections.abc import Iterable
-from ipaddress import IPv4Address, IPv4Network, IPv6Address, ip_address
 
 from swarm import api
 
@@ -89,10 +91,10 @@ def parse_host_ip(text: str) -> str:
     if not text:
         return ""
     try:
-        address = ip_address(text.removeprefix("[").removesuffix("]"))
+        address = ipaddress.ip_address(text.removeprefix("[").removesuffix("]"))
     except ValueError:
         raise ValueError(f"invalid IP address: {text}") from None
-    if isinstance(address, IPv6Address):
+    if isinstance(address, ipaddress.IPv6Address):
         address = address.ipv4_mapped or address
     if address.is_multicast or "%" in text:
         raise ValueError(f"a port can't be published on the address {text}")
@@ -149,9 +151,9 @@ def registry_port(join_port: int) -> int:
     return join_port + 4
 
 
-def is_host_address(ip: str, subnet: IPv4Network) -> bool:
+def is_host_address(ip: str, subnet: ipaddress.IPv4Network) -> bool:
     """Return True if `ip` is an address of the subnet other than its first and its last."""
     try:
-        return subnet[0] < IPv4Address(ip) < subnet[-1]
+        return subnet[0] < ipaddress.IPv4Address(ip) < subnet[-1]
     except ValueError:
         return False

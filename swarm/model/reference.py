@@ -4,10 +4,9 @@ The grammar and the defaults follow Docker's distribution/reference library.
 """
 
 import functools
+import ipaddress
 import re
-from dataclasses import dataclass
-from ipaddress import ip_address
-from urllib.parse import urlsplit
+from typing import NamedTuple
 
 DEFAULT_DOMAIN = "docker.io"
 _LEGACY_DOMAIN = "index.docker.io"
@@ -21,21 +20,22 @@ _NAME_LENGTH_MAX = 255
 
 _COMPONENT = r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*"
 _DOMAIN_PART = r"(?:[a-zA-Z0-9]|[a-zA-Z0-9][a-zA-Z0-9-]*[a-zA-Z0-9])"
-_DOMAIN = re.compile(rf"(?:{_DOMAIN_PART}(?:\.{_DOMAIN_PART})*|\[[a-fA-F0-9:]+\])(?::[0-9]+)?")
-_PATH = re.compile(rf"{_COMPONENT}(?:/{_COMPONENT})*")
-_TAG = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}")
-_HEX = re.compile(r"[0-9a-f]{32,}")
+_DOMAIN = rf"(?:{_DOMAIN_PART}(?:\.{_DOMAIN_PART})*|\[[a-fA-F0-9:]+\])(?::[0-9]+)?"
+_PATH = rf"{_COMPONENT}(?:/{_COMPONENT})*"
+_TAG = r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}"
+_HEX = r"[0-9a-f]{32,}"
 # Maps each digest algorithm that Docker accepts to its number of hex digits.
 _HEX_LENGTHS = {"sha256": 64, "sha384": 96, "sha512": 128}
-_BARE_ID = re.compile(r"[0-9a-f]{64}")
+_BARE_ID = r"[0-9a-f]{64}"
 
 
 class InvalidReference(ValueError):  # noqa: N818
     """A string is not a valid image reference."""
 
 
-@dataclass(frozen=True, slots=True)
-class Reference:
+class Reference(NamedTuple):
+    """A parsed image reference."""
+
     domain: str
     path: str
     # A reference may have a tag, a digest, both or neither.
@@ -78,7 +78,7 @@ class Reference:
 @functools.lru_cache(maxsize=256)
 def parse(text: str) -> Reference:
     """Parse an image reference, or raise InvalidReference."""
-    if _BARE_ID.fullmatch(text):
+    if re.fullmatch(_BARE_ID, text):
         raise InvalidReference(
             f"'{text}' is the id of an image. Give the image a tag, and use that."
         )
@@ -86,13 +86,13 @@ def parse(text: str) -> Reference:
     if at:
         _check_digest(text, digest)
     rest, tag = _split_tag(rest)
-    if tag is not None and not _TAG.fullmatch(tag):
+    if tag is not None and not re.fullmatch(_TAG, tag):
         raise InvalidReference(f"'{text}': the tag '{tag}' is invalid")
     domain, path = _split_domain(rest)
-    if not _DOMAIN.fullmatch(domain):
+    if not re.fullmatch(_DOMAIN, domain):
         raise InvalidReference(f"'{text}': the registry '{domain}' is invalid")
-    if not _PATH.fullmatch(path):
-        if _PATH.fullmatch(path.lower()):
+    if not re.fullmatch(_PATH, path):
+        if re.fullmatch(_PATH, path.lower()):
             raise InvalidReference(f"'{text}': repository name ({path}) must be lowercase")
         raise InvalidReference(f"'{text}' is not a valid repository/tag")
     if len(domain) + 1 + len(path) > _NAME_LENGTH_MAX:
@@ -130,9 +130,11 @@ def is_loopback(registry: str) -> bool:
 
     Docker allows plain HTTP for local registries.
     """
+    from urllib.parse import urlsplit
+
     try:
         host = urlsplit(f"//{registry}").hostname or ""
-        return host == "localhost" or ip_address(host).is_loopback
+        return host == "localhost" or ipaddress.ip_address(host).is_loopback
     except ValueError:
         return False
 
@@ -159,7 +161,7 @@ def _split_domain(name: str) -> tuple[str, str]:
 
 def _check_digest(text: str, digest: str) -> None:
     algorithm, _, digits = digest.partition(":")
-    if algorithm not in _HEX_LENGTHS or not _HEX.fullmatch(digits):
+    if algorithm not in _HEX_LENGTHS or not re.fullmatch(_HEX, digits):
         raise InvalidReference(f"'{text}': the digest '{digest}' is invalid")
     length = _HEX_LENGTHS[algorithm]
     if len(digits) != length:

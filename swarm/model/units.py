@@ -31,12 +31,12 @@ _DURATION_UNITS = {
     "m": NS_PER_MINUTE,
     "h": NS_PER_HOUR,
 }
-_DURATION_PART = re.compile(r"([0-9]*)(\.[0-9]*)?([^0-9.]*)")
-_SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?) ?(?:([kmgtp])(?:i?b)?|b)?", re.IGNORECASE | re.ASCII)
+_DURATION_PART = r"([0-9]*)(\.[0-9]*)?([^0-9.]*)"
+_SIZE = r"([0-9]+(?:\.[0-9]+)?) ?(?:([kmgtp])(?:i?b)?|b)?"
 _SIZE_PREFIXES = "kmgtp"
 _BINARY_UNITS = ("B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB", "ZiB", "YiB")
 _DECIMAL_UNITS = ("B", "kB", "MB", "GB", "TB", "PB", "EB", "ZB", "YB")
-_RATIONAL = re.compile(r"[+-]?([0-9]+/[0-9]+|([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]{1,4})?)")
+_RATIONAL = r"[+-]?([0-9]+/[0-9]+|([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]{1,4})?)"
 _LONGEST_NUMBER = 64
 
 
@@ -61,7 +61,7 @@ def parse_duration(text: str) -> int:
         raise ValueError(invalid)
     total = 0
     while rest:
-        part = _DURATION_PART.match(rest)
+        part = re.match(_DURATION_PART, rest)
         assert part is not None, "the pattern matches the empty text"
         whole, fraction, unit = part[1], part[2] or "", part[3]
         if (not whole and not fraction[1:]) or len(whole) > _LONGEST_NUMBER:
@@ -131,7 +131,7 @@ def parse_bytes(text: str) -> int:
     """Parse a size in binary units, such as "512m" or "64KiB" (go-units RAMInBytes)."""
     from fractions import Fraction
 
-    match = _SIZE.fullmatch(text)
+    match = re.fullmatch(_SIZE, text, re.IGNORECASE | re.ASCII)
     if match is None or len(text) > _LONGEST_NUMBER:
         raise ValueError(f"invalid size: '{text}'")
     number, prefix = match[1], (match[2] or "").lower()
@@ -156,7 +156,7 @@ def parse_cpus(text: str) -> int:
     """Parse a CPU count such as "0.5" or "1/4" into nano-CPUs (docker/cli opts.ParseCPUs)."""
     from fractions import Fraction
 
-    if len(text) > _LONGEST_NUMBER or not _RATIONAL.fullmatch(text):
+    if len(text) > _LONGEST_NUMBER or not re.fullmatch(_RATIONAL, text):
         raise ValueError(f"failed to parse {text} as a rational number")
     try:
         nano = Fraction(text) * NANO_CPUS

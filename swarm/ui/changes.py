@@ -8,8 +8,9 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from swarm import api
-from swarm.cli.compose.deploy import deploy_request, locate_errors, services_of
+from swarm.cli.compose.deploy import deploy_request, locate_errors
 from swarm.cli.compose.files import read_stack
+from swarm.cli.compose.stack_services import services_of
 from swarm.cli.service.change import with_replicas
 from swarm.cli.service.plan import plan_to_json
 from swarm.cli.service.resolve import pin_images, pin_new_image

@@ -50,7 +50,7 @@ def create(
     from swarm.security.certificates import create_request, validity_of
 
     environment = session.environment
-    chosen = out or environment.get("SWARM_CERT_PATH") or str(user_config_dir(environment))
+    chosen = out or environment.get("SWARM_CERT_PATH") or user_config_dir(environment)
     folder = Path(chosen).absolute()
     _prepare_folder(folder, force=force)
     if expiry is not None and expiry <= 0:

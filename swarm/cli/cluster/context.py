@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -133,10 +134,10 @@ def _create_context(
     """Save a new context with copies of its certificate files."""
     if name == contexts.DEFAULT:
         raise CliError('"default" is a reserved context name')
-    if not contexts.NAME_PATTERN.fullmatch(name):
+    if not re.fullmatch(contexts.NAME_PATTERN, name):
         raise CliError(
             f'context name "{name}" is invalid, names are validated against regexp '
-            f'"^{contexts.NAME_PATTERN.pattern}$"'
+            f'"^{contexts.NAME_PATTERN}$"'
         )
     if name in contexts.list_names(environment):
         raise CliError(f'context "{name}" already exists')
@@ -154,11 +155,12 @@ def _create_context(
 
 def _use_context(environment: Mapping[str, str], name: str) -> None:
     """Make `name` the current context. Raise SwarmError if it doesn't exist."""
+    current = Path(contexts.current_file(environment))
     if name == contexts.DEFAULT:
-        contexts.current_file(environment).unlink(missing_ok=True)
+        current.unlink(missing_ok=True)
         return
     contexts.load(environment, name)
-    write_atomically(contexts.current_file(environment), name.encode(), 0o600)
+    write_atomically(current, name.encode(), 0o600)
 
 
 def _remove_context(environment: Mapping[str, str], name: str, *, force: bool) -> None:

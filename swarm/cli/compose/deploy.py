@@ -11,13 +11,14 @@ from typing import TYPE_CHECKING
 import click
 
 from swarm import api
+from swarm.cli.compose.stack_services import services_of
 from swarm.cli.framework.errors import CliError
 from swarm.cli.output.specdiff import diff_specs
 from swarm.cli.service.resolve import keep_image, pin_images
 from swarm.cli.service.wait import wait_for_service
 from swarm.client import Client, SwarmError
 from swarm.model.docker.service import readable_spec_to_json
-from swarm.model.stacks import IMAGE_LABEL, stack_of
+from swarm.model.stacks import IMAGE_LABEL
 from swarm.model.units import NS_PER_SECOND
 
 if TYPE_CHECKING:
@@ -198,26 +199,6 @@ def _describe_change(change: api.StackChange) -> str:
         return f"Unchanged {noun} {change.name}"
     known = f" (id: {change.id})" if change.action == api.STACK_ACTION_UPDATED else ""
     return f"{_PROGRESS_VERBS[change.action]} {noun} {change.name}{known}"
-
-
-def services_of(client: Client, name: str) -> list[api.ServiceView]:
-    """Return a stack's services, sorted by name."""
-    services = client.services.list()
-    found = [view for view in services if stack_name(view) == name]
-    return sorted(found, key=lambda view: view.service.name)
-
-
-def stack_name(view: api.ServiceView) -> str:
-    """Return the name of the service's stack, or "" if it isn't part of one."""
-    return stack_of(view.spec.annotations.labels)
-
-
-def require_services(client: Client, name: str) -> list[api.ServiceView]:
-    """Return a stack's services. Raise CliError if it has none."""
-    found = services_of(client, name)
-    if not found:
-        raise CliError(f"nothing found in stack: {name}")
-    return found
 
 
 def build_images(client: Client, builds: Sequence[Build], *, quiet: bool = False) -> None:

@@ -10,7 +10,7 @@ import click
 
 from swarm import api
 from swarm.cli.compose.files import ComposeOptions
-from swarm.cli.compose.stack import remove_stack
+from swarm.cli.compose.stack_deploy import remove_stack
 from swarm.cli.compose.state import read_states
 from swarm.cli.compose.stop import end_tasks, remove_services, stop_services, timeout_option
 from swarm.cli.framework.command import DockerCommand

@@ -15,7 +15,7 @@ import click
 
 from swarm import api
 from swarm.cli import regular_file
-from swarm.cli.compose.deploy import services_of
+from swarm.cli.compose.stack_services import services_of
 from swarm.cli.compose.state import ServiceState, read_states
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import LIST, STRING, option_group

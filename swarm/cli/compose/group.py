@@ -14,10 +14,8 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.compose.deploy import (
-    stack_name,
-)
 from swarm.cli.compose.files import ComposeOptions, file_flags, print_notes, read_stack
+from swarm.cli.compose.stack_services import stack_name
 from swarm.cli.compose.state import ServiceState, read_states
 from swarm.cli.framework.command import DockerGroup, lazy_verb
 from swarm.cli.framework.errors import CliError

@@ -12,11 +12,12 @@ import click
 
 from swarm import api
 from swarm.cli.compose.attached import AttachedUp
-from swarm.cli.compose.deploy import deploy, services_of
+from swarm.cli.compose.deploy import deploy
 from swarm.cli.compose.files import ComposeOptions, print_notes
 from swarm.cli.compose.images import image_flags, provide_images
 from swarm.cli.compose.output import ProjectOutput
 from swarm.cli.compose.running import parse_scale
+from swarm.cli.compose.stack_services import services_of
 from swarm.cli.compose.startup import Startup
 from swarm.cli.compose.state import ServiceState, read_states
 from swarm.cli.compose.stop import remove_services, timeout_option

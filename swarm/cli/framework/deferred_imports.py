@@ -1,4 +1,6 @@
-"""Defers the import of modules that our dependencies import eagerly but most commands never use.
+"""Defers the import of modules that are imported eagerly although most commands never use them.
+
+Only `import pathlib` is deferred. `from pathlib import Path` loads the real module immediately.
 
 `importlib.util.LazyLoader` doesn't help, because an `import` statement for a lazy module is enough
 to load it.
@@ -18,7 +20,7 @@ _RARELY_USED = (
     "google.protobuf.internal.python_message",
     "google.protobuf.descriptor_database", "google.protobuf.text_encoding",
     "ast", "base64", "binascii", "calendar", "csv", "difflib", "gettext", "inspect", "ipaddress",
-    "json", "platform", "shlex", "textwrap", "tokenize",
+    "json", "pathlib", "platform", "shlex", "textwrap", "tokenize",
 )  # fmt: skip
 
 

@@ -9,8 +9,8 @@ from datetime import UTC, datetime
 from swarm.cli.framework.errors import CliError
 from swarm.model.units import NS_PER_SECOND, human_duration, parse_duration
 
-_SECONDS = re.compile(r"([0-9]{1,10})(?:\.([0-9]+))?", re.ASCII)
-_FRACTION = re.compile(r"\.([0-9]+)")
+_SECONDS = r"([0-9]{1,10})(?:\.([0-9]+))?"
+_FRACTION = r"\.([0-9]+)"
 _LAST_NS = 2**63 - 1
 
 
@@ -33,7 +33,7 @@ def parse_time(flag: str, text: str | None, now_ns: int) -> int:
 
 def _absolute_ns(flag: str, text: str) -> int:
     try:
-        if seconds := _SECONDS.fullmatch(text):
+        if seconds := re.fullmatch(_SECONDS, text):
             return int(seconds[1]) * NS_PER_SECOND + int((seconds[2] or "").ljust(9, "0")[:9])
         return _timestamp_ns(text)
     except ValueError:
@@ -43,9 +43,9 @@ def _absolute_ns(flag: str, text: str) -> int:
 
 
 def _timestamp_ns(text: str) -> int:
-    fraction = _FRACTION.search(text)
+    fraction = re.search(_FRACTION, text)
     ns = int(fraction[1].ljust(9, "0")[:9]) if fraction else 0
-    moment = datetime.fromisoformat(_FRACTION.sub("", text))
+    moment = datetime.fromisoformat(re.sub(_FRACTION, "", text))
     # Use mktime for local time, because datetime.timestamp() fails on 9999-12-31.
     seconds = time.mktime(moment.timetuple()) if moment.tzinfo is None else moment.timestamp()
     return int(seconds) * NS_PER_SECOND + ns

@@ -23,8 +23,7 @@ _PEOPLE = (
     "liskov", "lovelace", "mccarthy", "meitner", "newton", "noether", "pascal", "pike", "ritchie",
     "shannon", "thompson", "turing",
 )  # fmt: skip
-_DIGITS = re.compile(r"([0-9]+)")
-_DOCKER_HUB = re.compile(r"^(docker\.io/library/|docker\.io/)")
+_DIGITS = r"([0-9]+)"
 
 
 def random_name() -> str:
@@ -50,12 +49,12 @@ def display_image(image: str) -> str:
         if at:
             return image
         name += ":latest"
-    return _DOCKER_HUB.sub("", name)
+    return name.removeprefix("docker.io/library/").removeprefix("docker.io/")
 
 
 def natural_key(text: str) -> list[tuple[int, int, str]]:
     """Return a sort key that puts "web.2" before "web.10"."""
-    parts = enumerate(_DIGITS.split(text))
+    parts = enumerate(re.split(_DIGITS, text))
     return [(1, int(part), "") if number % 2 else (0, 0, part) for number, part in parts]
 
 

@@ -18,7 +18,6 @@ from swarm.cli.service.flags import CREATE, UNSUPPORTED_IN_BOTH, spec_flags
 from swarm.cli.service.resolve import pin_images
 from swarm.cli.service.spec import create_spec
 from swarm.cli.service.values import resolve_env
-from swarm.cli.service.wait import wait_for_service
 from swarm.compose import envfile
 
 
@@ -61,6 +60,8 @@ def create(session: Session, image: str, command: tuple[str, ...], **flags: Any)
     service_id = answer.service.service.id
     click.echo(service_id)
     if not flags["detach"]:
+        from swarm.cli.service.wait import wait_for_service
+
         wait_for_service(
             session.client,
             service_id,

@@ -45,7 +45,8 @@ SERVICE = CREATE | UPDATE
 ALL = SERVICE | RUN
 
 
-@dataclass(frozen=True)
+# Each generated method slows down `service create`, so these classes get only `__init__`.
+@dataclass(eq=False, repr=False)
 class Flag:
     """A command-line flag and the spec field that it sets."""
 
@@ -75,7 +76,7 @@ class Flag:
             yield click.option(*self.names.split(), type=self.parser, help=text)
 
 
-@dataclass(frozen=True)
+@dataclass(eq=False, repr=False)
 class ListFlag(Flag):
     """A repeatable flag, which usually becomes --NAME-add and --NAME-rm in `service update`."""
 

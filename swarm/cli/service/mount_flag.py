@@ -6,7 +6,7 @@ Syntax and error messages follow opts/mount.go in docker/cli.
 from __future__ import annotations
 
 import os
-from pathlib import Path
+import pathlib
 
 from swarm import api
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
@@ -120,7 +120,7 @@ def _set_option(mount: api.Mount, key: str, value: str) -> bool:
             mount.type = MOUNT_TYPE.value_of(value.lower())
         case "source" | "src":
             is_relative = value == "." or value.startswith("./")
-            mount.source = str(Path(value).absolute()) if is_relative else value
+            mount.source = str(pathlib.Path(value).absolute()) if is_relative else value
         case "target" | "dst" | "destination":
             mount.target = value
         case "readonly" | "ro":

@@ -14,7 +14,7 @@ from swarm.model.docker.json_values import ApiError
 from swarm.model.networks import parse_host_ip
 
 _PORT_MAX = 65_535
-_LONG_SYNTAX = re.compile(r"\w+=\w+(,\w+=\w+)*")
+_LONG_SYNTAX = r"\w+=\w+(,\w+=\w+)*"
 
 
 def parse_publish(text: str) -> list[api.PortConfig]:
@@ -22,7 +22,7 @@ def parse_publish(text: str) -> list[api.PortConfig]:
 
     Examples: "8080:80/tcp", "127.0.0.1:8000-8002:80-82", "target=80,mode=host".
     """
-    return [_parse_long(text)] if _LONG_SYNTAX.search(text) else _parse_short(text)
+    return [_parse_long(text)] if re.search(_LONG_SYNTAX, text) else _parse_short(text)
 
 
 def _parse_long(text: str) -> api.PortConfig:

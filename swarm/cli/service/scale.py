@@ -11,7 +11,6 @@ from swarm.cli.framework.flags import UINT
 from swarm.cli.framework.session import Session
 from swarm.cli.service import change_flags
 from swarm.cli.service.change import Change, change_service, plan_change, print_plan, with_replicas
-from swarm.cli.service.wait import wait_for_service
 from swarm.client import SwarmError
 
 _NOT_SCALABLE = "scale can only be used with replicated or replicated-job mode"
@@ -58,6 +57,8 @@ def scale(
         done.append((name, answer.service.service.id))
         click.echo(f"{name} scaled to {replicas}")
     for name, service_id in () if detach else done:
+        from swarm.cli.service.wait import wait_for_service
+
         try:
             if not wait_for_service(
                 session.client, service_id, name, timeout_s=change_flags.seconds(wait_timeout)

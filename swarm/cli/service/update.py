@@ -18,7 +18,6 @@ from swarm.cli.service.change import change_service, plan_change, print_plan
 from swarm.cli.service.flags import UNSUPPORTED_IN_BOTH, UPDATE, spec_flags
 from swarm.cli.service.spec import removals_without_effect, update_spec
 from swarm.cli.service.values import resolve_env
-from swarm.cli.service.wait import wait_for_service
 from swarm.client import Client
 
 
@@ -95,6 +94,8 @@ def _report_update(
     _print_warnings(answer.warnings)
     click.echo(service)
     if not flags["detach"]:
+        from swarm.cli.service.wait import wait_for_service
+
         wait_for_service(
             client,
             answer.service.service.id,

@@ -35,7 +35,7 @@ _ULIMITS = frozenset(
         "stack",
     ]
 )
-_DOMAIN = re.compile(r"[a-zA-Z0-9_]([a-zA-Z0-9_-]*[a-zA-Z0-9_])?(\.[a-zA-Z0-9_-]+)*\.?")
+_DOMAIN = r"[a-zA-Z0-9_]([a-zA-Z0-9_-]*[a-zA-Z0-9_])?(\.[a-zA-Z0-9_-]+)*\.?"
 ALL_CAPABILITIES = "ALL"
 RESET_CAPABILITIES = "RESET"
 
@@ -157,7 +157,7 @@ def parse_address(text: str) -> str:
 
 def parse_domain(text: str) -> str:
     stripped = text.strip()
-    if stripped != "." and not _DOMAIN.fullmatch(stripped):
+    if stripped != "." and not re.fullmatch(_DOMAIN, stripped):
         raise ValueError(f"{text} is not a valid domain")
     return stripped
 

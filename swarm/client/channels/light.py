@@ -11,7 +11,6 @@ import threading
 import time
 from collections.abc import Iterator
 from typing import Any
-from urllib.parse import unquote
 
 from google.protobuf.descriptor import MethodDescriptor
 
@@ -92,6 +91,8 @@ class LightChannel:
             stream.cancel()
         code = StatusCode(int(stream.headers.get("grpc-status", StatusCode.UNKNOWN.value)))
         if code is not StatusCode.OK:
+            from urllib.parse import unquote
+
             raise CallError(code, unquote(stream.headers.get("grpc-message", "")))
 
     def _error(self, code: StatusCode, details: str, deadline: float) -> CallError:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from dataclasses import replace
 
 from swarm import api
 from swarm.cli.framework.flags import filter_choices
@@ -164,7 +163,7 @@ def expand_placeholders(container: Container, node: api.Node) -> Container:
     with suppress(PlaceholderError):  # The task's status reports this error.
         values = placeholder_values(task, spec, node.id, machine.hostname, machine.platform)
         expand_container(spec.task.container, values)
-    return replace(container, spec=spec)
+    return container._replace(spec=spec)
 
 
 ROUTES = (

@@ -7,7 +7,7 @@ import re
 from swarm import api
 from swarm.model import defaults
 
-_ATTEMPTS = re.compile("[0-9]{1,9}")
+_ATTEMPTS = "[0-9]{1,9}"
 
 
 def parse_restart(text: str) -> api.RestartPolicy:
@@ -24,7 +24,7 @@ def parse_restart(text: str) -> api.RestartPolicy:
             policy.condition = api.RESTART_CONDITION_ANY
         case "on-failure":
             policy.condition = api.RESTART_CONDITION_ON_FAILURE
-            if colon and not _ATTEMPTS.fullmatch(count):
+            if colon and not re.fullmatch(_ATTEMPTS, count):
                 raise ValueError("write on-failure:COUNT")
             policy.max_attempts = int(count) if colon else 0
         case _:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import subprocess
 import sys
 from typing import Any
@@ -424,22 +423,19 @@ def test_missing_stdin_reads_as_empty() -> None:
     assert done.stderr.startswith("Cannot perform an interactive login from a non TTY device")
 
 
-def test_ctrl_c_during_startup_exits_silently() -> None:
-    program = (
-        "import os, signal, sys\n"
-        "import swarm.cli.__main__ as swarmctl\n"
-        "if sys.argv[1:]: os.kill(os.getpid(), signal.SIGINT)\n"
-        "code = swarmctl.main(['--version'])\n"
-        "sys.exit(code or signal.getsignal(signal.SIGINT) is not signal.default_int_handler)\n"
-    )
-
-    def run_it(*words: str) -> tuple[int, bytes]:
-        command = [sys.executable, "-c", program, *words]
-        done = subprocess.run(command, capture_output=True, check=False)
-        return done.returncode, done.stderr
-
-    assert run_it() == (0, b"")
-    assert run_it("interrupted") == (-signal.SIGINT, b"")
+def test_ctrl_c_during_imports_exits_without_a_traceback() -> None:
+    program = """
+import signal, sys
+from swarm.cli.__main__ import main
+def interrupt(event, arguments):
+    if event == "import" and arguments[0] == "click":
+        signal.raise_signal(signal.SIGINT)
+signal.signal(signal.SIGINT, signal.default_int_handler)
+sys.addaudithook(interrupt)
+sys.exit(main(["--version"]))
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, check=False)
+    assert (done.returncode, done.stdout, done.stderr) == (130, b"", b"")
 
 
 def test_help_is_also_a_command(capsys: pytest.CaptureFixture[str]) -> None:

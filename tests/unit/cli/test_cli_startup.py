@@ -48,13 +48,16 @@ DAILY_COMMANDS = (
 )
 # Each of these takes 1 to 5 ms, so only the commands that need one may import it.
 OPTIONAL_MODULES = {
-    "dataclasses", "gettext", "inspect", "json", "locale", "platform", "textwrap",
+    "dataclasses", "gettext", "inspect", "ipaddress", "json", "locale", "pathlib", "platform",
+    "signal", "textwrap", "urllib.parse", "swarm.cli.compose.deploy", "swarm.gotemplate.functions",
     "swarm.cli.service.flags", "swarm.cli.service.plan", "swarm.cli.service.wait",
     "swarm.client.registry_logins", "swarm.gotemplate", "swarm.gotemplate.parser",
     "swarm.model.containers", "swarm.model.docker.codec", "swarm.model.reference",
 }  # fmt: skip
-# Dataclasses import `inspect` in most versions of Python.
-TO_CHANGE_SPEC = {"dataclasses", "inspect", "swarm.cli.service.flags", "swarm.cli.service.wait"}
+TO_CHANGE_SPEC = {"dataclasses", "swarm.cli.service.flags", "swarm.cli.service.wait"}
+if sys.version_info >= (3, 12):
+    # These versions need `inspect` to define a dataclass.
+    TO_CHANGE_SPEC.add("inspect")
 NEEDED_BY_COMMAND = {
     "service create --name web nginx": {*TO_CHANGE_SPEC, "swarm.model.reference"},
     "service ls": set[str](),
@@ -64,6 +67,8 @@ NEEDED_BY_COMMAND = {
     "service scale web=3": {"swarm.cli.service.wait"},
     "service logs web": set[str](),
     "node ls": set[str](),
+    "stack ls": set[str](),
+    "ps": {"swarm.model.containers"},
     "service rm web": set[str](),
 }
 

@@ -1,0 +1,171 @@
+"""The `swarmctl stack` commands that read Compose files or change a stack."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from swarm import api
+from swarm.cli.compose.deploy import (
+    build_images,
+    deploy_request,
+    locate_errors,
+    print_changes,
+    resolve_images,
+    wait_for_services,
+)
+from swarm.cli.compose.deploy import deploy as deploy_stack
+from swarm.cli.compose.deploy import diff as show_diff
+from swarm.cli.compose.files import file_flags, print_notes, read_project, read_stack
+from swarm.cli.framework.command import DockerCommand
+from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.flags import (
+    STRING,
+    docker_bool_option,
+    ignored_option,
+)
+from swarm.cli.framework.session import Session
+from swarm.cli.service.change_flags import check_format, plan_flags, wait_timeout_flag
+from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, show_plan
+from swarm.cli.service.values import comma_separated
+from swarm.client import NotFoundError
+from swarm.client.registry_logins import registry_auth
+from swarm.compose.dialect import Dialect
+
+if TYPE_CHECKING:
+    from swarm.compose.stack import Stack
+
+
+@click.command(
+    "deploy",
+    cls=DockerCommand,
+    aliases=("up",),
+    help="Deploy a new stack or update an existing stack",
+)
+@file_flags("--compose-file", "-c")
+@docker_bool_option(
+    "--detach",
+    "-d",
+    help="Exit immediately instead of waiting for the stack services to converge",
+    default=True,
+)
+@docker_bool_option("--prune", help="Prune services that are no longer referenced")
+@plan_flags
+@docker_bool_option("--quiet", "-q", help="Suppress progress output")
+@click.option(
+    "--resolve-image",
+    type=STRING,
+    default="always",
+    help='Query the registry to resolve image digest and supported platforms ("always", '
+    '"changed", "never")',
+)
+@wait_timeout_flag
+@docker_bool_option(
+    "--with-registry-auth", help="Send registry authentication details to Swarm agents"
+)
+@click.argument("name", metavar="STACK")
+@click.pass_obj
+def deploy(
+    session: Session,
+    name: str,
+    detach: bool,
+    prune: bool,
+    plan: bool,
+    check_index: int | None,
+    format: str | None,
+    quiet: bool,
+    resolve_image: str,
+    wait_timeout: int | None,
+    with_registry_auth: bool,
+    **sources: Any,
+) -> None:
+    if resolve_image not in ("always", "changed", "never"):
+        raise CliError(f"Invalid option {resolve_image} for flag --resolve-image")
+    read = _load_stack(session, name, **sources)
+    check_format(plan, format)
+    login = partial(registry_auth, session.environment) if with_registry_auth else None
+    resolve_images(session.client, read, resolve_image, login)
+    if plan:
+        request = deploy_request(read, prune=prune, check_index=check_index)
+        change = api.PlannedChange(deploy_stack=request)
+        with locate_errors(read):
+            code = show_plan(session.client, [change], format)
+        raise click.exceptions.Exit(code)
+    build_images(session.client, read.builds)
+    services = deploy_stack(
+        session.client, read, prune=prune, quiet=quiet, check_index=check_index, login=login
+    )
+    if not detach:
+        wait_for_services(session.client, services, quiet=quiet, timeout=wait_timeout)
+
+
+@click.command("diff", cls=DockerCommand, help="Show how a stack differs from its Compose file")
+@file_flags("--compose-file", "-c")
+@docker_bool_option("--prune", help="Include services that are no longer referenced")
+@click.argument("name", metavar="STACK")
+@click.pass_obj
+def diff(session: Session, name: str, prune: bool, **sources: Any) -> None:
+    read = _load_stack(session, name, **sources)
+    resolve_images(session.client, read, "always")
+    differs = show_diff(session.client, read, prune=prune)
+    raise click.exceptions.Exit(EXIT_CHANGES if differs else EXIT_NOTHING_TO_DO)
+
+
+@click.command(
+    "config",
+    cls=DockerCommand,
+    help="Outputs the final config file, after doing merges and interpolations",
+    unsupported=("--skip-interpolation",),
+)
+@file_flags("--compose-file", "-c")
+@click.pass_obj
+def config(session: Session, files: tuple[str, ...], **sources: Any) -> None:
+    from swarm.compose.yaml_text import dump
+
+    named = _split_paths(files)
+    project = read_project(named, session.environment, Dialect.STACK, **sources)
+    print_notes(project.notes)
+    click.echo(dump(project.tree), nl=False)
+
+
+@click.command(
+    "rm", cls=DockerCommand, aliases=("remove", "down"), help="Remove one or more stacks"
+)
+@ignored_option("--detach", "-d", help="Do not wait for stack removal", default=True)
+@click.argument("names", metavar="STACK", nargs=-1, required=True)
+@click.pass_obj
+def rm(session: Session, names: tuple[str, ...]) -> None:
+    for name in names:
+        remove_stack(session, name)
+
+
+def remove_stack(session: Session, name: str) -> None:
+    """Remove a stack and print what was removed. As in Docker, a missing stack isn't an error."""
+    try:
+        changes = session.client.stacks.remove(name)
+    except NotFoundError:
+        click.echo(f"Nothing found in stack: {name}", err=True)
+        return
+    print_changes(changes)
+
+
+def _split_paths(files: Sequence[str]) -> list[str]:
+    """Split comma-separated --compose-file values. Raise CliError if there are none."""
+    try:
+        named = [name for text in files for name in comma_separated(text)]
+    except ValueError as error:
+        raise CliError(f"--compose-file: {error}") from None
+    if not named:
+        raise CliError("please specify a Compose file (with --compose-file)")
+    return named
+
+
+def _load_stack(session: Session, name: str, files: Sequence[str], **sources: Any) -> Stack:
+    named = _split_paths(files)
+    project = read_project(named, session.environment, Dialect.STACK, name=name, **sources)
+    read = read_stack(project, name)
+    print_notes(read.notes)
+    return read
