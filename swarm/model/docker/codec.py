@@ -24,9 +24,15 @@ M = TypeVar("M", bound=Message)
 _INTEGER_BITS = {FieldDescriptor.CPPTYPE_INT32: 31, FieldDescriptor.CPPTYPE_UINT32: 32}
 
 
-class _Converter(NamedTuple):
-    encode: Callable[[Any], Any]
-    decode: Callable[[Json, str], Any]
+class _Converter:
+    """The functions that convert one field to JSON and back.
+
+    A dataclass would slow down `inspect`. A NamedTuple would hide the lambdas' types from pyright.
+    """
+
+    def __init__(self, encode: Callable[[Any], Any], decode: Callable[[Json, str], Any]) -> None:
+        self.encode = encode
+        self.decode = decode
 
 
 class JsonField(NamedTuple):
