@@ -95,6 +95,8 @@ REGISTRY_HOSTS_MAX = 16
 # sends no heartbeats. Services, secrets and configs each have the first limit.
 OBJECTS_PER_STACK_MAX = 1_000
 NETWORKS_PER_STACK_MAX = 100
+# Checking this many characters of placeholders can take a second.
+TEMPLATE_LENGTH_PER_STACK_MAX = 64 << 10
 
 # Volume definitions are capped because `volume ls` returns them all in one message.
 VOLUME_DEFINITIONS_MAX = 10_000

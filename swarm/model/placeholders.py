@@ -57,28 +57,37 @@ def check_placeholders(spec: api.ServiceSpec) -> None:
     Managers call this, so its work is limited. Only the task's node finds errors in very long or
     slow templates, and errors that depend on the node or the task.
     """
-    if b"{{" not in spec.task.container.SerializeToString():
+    if not (templates := select_checked_templates(spec.task.container)):
         return
     task = api.Task(service_name=spec.annotations.name, slot=1)
     values = placeholder_values(task, spec, "", "", api.Platform())
+    for text in templates:
+        limits = Limits(steps=len(text), characters=_CHECKED_LENGTH_MAX)
+        try:
+            Template.parse(text).render(values, strict=True, limits=limits)
+        except RenderAbortedError:
+            pass
+        except TemplateError as error:
+            # The value of an environment variable may be a password.
+            name, equals, _ = text.partition("=")
+            raise _describe_error(f"{name}=…" if equals else text, error) from None
+
+
+def select_checked_templates(container: api.ContainerSpec) -> list[str]:
+    """Return the texts with placeholders that a manager checks. Their total length is limited."""
+    templates: list[str] = []
     length_left = _CHECKED_LENGTH_MAX
 
-    def check(text: str) -> str:
+    def collect(text: str) -> str:
         nonlocal length_left
         if "{{" in text and len(text) <= length_left:
             length_left -= len(text)
-            limits = Limits(steps=len(text), characters=_CHECKED_LENGTH_MAX)
-            try:
-                Template.parse(text).render(values, strict=True, limits=limits)
-            except RenderAbortedError:
-                pass
-            except TemplateError as error:
-                # The value of an environment variable may be a password.
-                name, equals, _ = text.partition("=")
-                raise _describe_error(f"{name}=…" if equals else text, error) from None
+            templates.append(text)
         return text
 
-    _rewrite_container(copy_with(spec.task.container), check)
+    if b"{{" in container.SerializeToString():
+        _rewrite_container(copy_with(container), collect)
+    return templates
 
 
 def escape_container(container: api.ContainerSpec) -> None:

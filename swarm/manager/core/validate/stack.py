@@ -22,8 +22,10 @@ from swarm.manager.core.store.objects import unwrap
 from swarm.manager.core.store.ports import PortKey, port_key
 from swarm.manager.core.validate import networks, objects, secrets_configs, service, stack_versions
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
+from swarm.model.limits import TEMPLATE_LENGTH_PER_STACK_MAX
 from swarm.model.messages import copy_with
 from swarm.model.networks import fixed_addresses_of
+from swarm.model.placeholders import select_checked_templates
 from swarm.model.restart import has_run
 from swarm.model.stacks import ONE_OFF_OF_LABEL, STACK_LABEL
 
@@ -41,6 +43,7 @@ def deploy(
     """
     check_name(request.name)
     _check_unique(request.services)
+    _check_template_length(request.services)
     work = _Deployment(view, request.name, ids, now_ns, who)
     # Create networks with explicit subnets first, so that their subnets aren't allocated to other
     # networks.
@@ -78,6 +81,15 @@ def _check_unique(specs: Sequence[api.ServiceSpec]) -> None:
     for name, count in Counter(spec.annotations.name for spec in specs).items():
         if count > 1:
             raise InvalidRequest(f"The stack has {count} services named {name}. Rename them.")
+
+
+def _check_template_length(specs: Sequence[api.ServiceSpec]) -> None:
+    length = sum(len(t) for spec in specs for t in select_checked_templates(spec.task.container))
+    if length > TEMPLATE_LENGTH_PER_STACK_MAX:
+        raise InvalidRequest(
+            f"The stack has {length} characters in values with placeholders. At most "
+            f"{TEMPLATE_LENGTH_PER_STACK_MAX} are possible. Split it into several stacks."
+        )
 
 
 @contextmanager

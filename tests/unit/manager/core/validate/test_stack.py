@@ -315,6 +315,15 @@ def test_two_services_with_one_name_are_rejected(cluster):
         cluster.deploy(spec("s_web"), spec("s_web", image="y"))
 
 
+def test_stack_with_too_many_placeholders_is_rejected(cluster):
+    services = [spec(f"s_web{number}") for number in range(17)]
+    for each in services:
+        each.task.container.env.append("A={{.Node.ID}}".ljust(4096, "x"))
+    with pytest.raises(InvalidRequest, match="69632 characters in values with placeholders"):
+        cluster.deploy(*services)
+    assert len(cluster.deploy(*services[:16])) == 16
+
+
 def test_secret_can_be_repeated_only_with_same_content(cluster):
     assert cluster.deploy(secret("s_key"), secret("s_key")) == [("s_key", CREATED)]
     with pytest.raises(InvalidRequest, match="Two secrets named s_key differ"):
