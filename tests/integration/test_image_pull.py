@@ -6,6 +6,7 @@ import base64
 import hashlib
 import json
 import shutil
+import tarfile
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -115,6 +116,25 @@ async def test_cluster_image_is_preferred_to_registry(registry: str, tmp_path: P
     assert len(Registry.asked) == seen
     assert asked[:2] == ["built/here:1", name]
     assert images.reported.digests == [built.id]
+
+
+async def test_untagged_name_is_loaded_into_an_engine_with_a_tag(tmp_path: Path) -> None:
+    tags: list[str] = []
+
+    class Engine:
+        async def has(self, _: str) -> bool:
+            return bool(tags)
+
+        async def load(self, archive: Path) -> None:
+            with tarfile.open(archive) as saved:
+                tags.extend(json.load(saved.extractfile("manifest.json"))[0]["RepoTags"])
+
+    layout = Layout(tmp_path / "images")
+    images = NodeImages(layout, "cluster", "node", FakeRuntime(), a_bundle, lambda: None)
+    await write_demo_image(tmp_path / "built.tar", "app:latest")
+    (built,) = await images.store.load(tmp_path / "built.tar")
+    await images.load_into(Engine(), "app", built.id)
+    assert tags == ["app:latest"]
 
 
 def a_bundle() -> NodeBundle:

@@ -12,7 +12,7 @@ import grpc.aio
 
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
-from swarm.model.reference import is_demo
+from swarm.model.reference import is_demo, short_name
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel, node_channel
 from swarm.worker.actions import CONTAINER_ACTIONS
@@ -238,7 +238,8 @@ class NodeImages:
                 return known_as
             async with self.store.scratch_dir() as folder:
                 archive = folder / "archive.tar"
-                await self.store.save([(digest, [name] if name else [])], archive)
+                # Docker refuses to load a name without a tag, so `short_name` adds ":latest".
+                await self.store.save([(digest, [short_name(name)] if name else [])], archive)
                 await engine.load(archive)
             if known_as := await _known_as(engine, config, digest):
                 return known_as
