@@ -8,6 +8,7 @@ import os
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
+from functools import partial
 from itertools import chain
 from pathlib import Path
 
@@ -23,38 +24,34 @@ def main() -> None:
         "--transcripts", type=Path, default=Path("build"), help="save each side's results here"
     )
     parser.add_argument(
-        "--run", nargs="*", choices=SIDES, default=SIDES, help="reuse the other sides' transcripts"
+        "--run", nargs="*", choices=SIDES, default=SIDES, help="type these sides again"
     )
     arguments = parser.parse_args()
-    if arguments.run and os.geteuid() != 0:
+    if os.geteuid() != 0:
         sys.exit("The test machines need root.")
     own = Path(__file__).parent / f"{arguments.name}.txt"
     path = own if own.exists() else Path(arguments.name)
     parts = read_parts(path)
-    transcripts = {side: arguments.transcripts / f"{path.stem}.{side}.jsonl" for side in SIDES}
-    for side in arguments.run:
-        _record(side, parts, transcripts[side])
-    dockers, ours = (_load(side, parts, transcripts[side]) for side in SIDES)
-    print(*describe_differences(dockers, ours), sep="\n")
+    results: dict[str, list[Result]] = {}
+    for side in SIDES:
+        files = [arguments.transcripts / f"{path.stem}.{side}.{n}.json" for n in range(len(parts))]
+        get_results = partial(_get_results, side, may_reuse=side not in arguments.run)
+        with ThreadPoolExecutor(len(parts)) as threads:
+            results[side] = list(chain.from_iterable(threads.map(get_results, parts, files)))
+    print(*describe_differences(results["docker"], results["swarm"]), sep="\n")
 
 
-def _record(side: str, parts: list[Part], transcript: Path) -> None:
-    def type_part(part: Part) -> list[Result]:
-        with machines_of(side, part) as hosts:
-            return list(part.type_on(hosts))
-
+def _get_results(side: str, part: Part, transcript: Path, *, may_reuse: bool) -> list[Result]:
+    """Type a part and save its results, unless a transcript of its commands may be reused."""
+    if may_reuse and transcript.exists():
+        results = [Result(**fields) for fields in json.loads(transcript.read_text())]
+        if [result.line for result in results] == part.compared_lines:
+            return results
     print(f"Recording {transcript}. This takes a few minutes.", file=sys.stderr)
-    with ThreadPoolExecutor(len(parts)) as threads:
-        results = list(chain.from_iterable(threads.map(type_part, parts)))
+    with machines_of(side, part) as hosts:
+        results = list(part.type_on(hosts))
     transcript.parent.mkdir(parents=True, exist_ok=True)
-    transcript.write_text("".join(json.dumps(asdict(result)) + "\n" for result in results))
-
-
-def _load(side: str, parts: list[Part], transcript: Path) -> list[Result]:
-    lines = transcript.read_text().splitlines() if transcript.exists() else []
-    results = [Result(**json.loads(line)) for line in lines]
-    if [result.line for result in results] != [line for p in parts for line in p.compared_lines]:
-        sys.exit(f"{transcript} doesn't hold these commands. Record it with --run {side}.")
+    transcript.write_text(json.dumps(list(map(asdict, results)), indent=1))
     return results
 
 
