@@ -14,7 +14,7 @@ pytestmark = pytest.mark.skipif(
     os.geteuid() != 0 or shutil.which("runc") is None, reason="the oci runtime needs root and runc"
 )
 
-# Each task of the database adds a row.
+# Each task of the database adds a row. It runs on a worker, because the test kills its node.
 BLOG = """\
 name: blog
 services:
@@ -22,7 +22,10 @@ services:
     image: swarm/demo
     entrypoint: sh -c "echo row >> /data/rows; trap exit TERM; sleep 1000 & wait"
     volumes: ["rows:/data"]
-    deploy: {restart_policy: {delay: 0s}, update_config: {monitor: 1s}}
+    deploy:
+      placement: {constraints: [node.role == worker]}
+      restart_policy: {delay: 0s}
+      update_config: {monitor: 1s}
 volumes:
   rows:
 """
@@ -77,8 +80,6 @@ def test_database_stays_with_its_volume(local: Local, tmp_path: Path) -> None:
     local.do("node", "update", "--availability", "active", home)
     assert (node_of(local, "blog_db"), local.rows_of("blog_db")) == (home, 6)
 
-    if home == "manager-1":
-        return  # Skip the rest, because killing the only manager would stop all scheduling.
     local.do("local", "kill", home)
     waits = f"volume blog_rows is on {home}, which is down."
     until(lambda: waits in local.do("service", "ps", "--no-trunc", "blog_db"), saying=waits)
