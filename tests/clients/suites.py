@@ -47,6 +47,11 @@ class Package:
             return Path(shutil.copy(file, folder))
 
 
+DOCKER_PY = Package(
+    "docker", "7.2.0", "a3f45fdeb9165e2d25d9a1d02ddf3bc70fb572cf5ebbf9b58558c22caf29b71f"
+)
+
+
 @dataclass(frozen=True)
 class Suite:
     """Some test files of a source package, and the tests in them that can't pass by design.

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tests.clients.nodes import installed_nodes
-from tests.clients.suites import Package, Suite, run_suite
+from tests.clients.suites import DOCKER_PY, Package, Suite, run_suite
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
@@ -19,11 +19,7 @@ DOCKER_PY_SWARM = Suite(
     source=Package(
         "docker", "7.0.0", "323736fb92cd9418fc5e7133bc953e11a9da04f4483f828b527db553f1e7e5a3"
     ),
-    wheels=[
-        Package(
-            "docker", "7.2.0", "a3f45fdeb9165e2d25d9a1d02ddf3bc70fb572cf5ebbf9b58558c22caf29b71f"
-        )
-    ],
+    wheels=[DOCKER_PY],
     # The system's Python has the other packages that these tests import.
     python="/usr/bin/python3",
     folder="tests/integration",
