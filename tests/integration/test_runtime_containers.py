@@ -186,6 +186,51 @@ async def test_volumes_outlive_their_tasks_until_they_are_removed(node: Node, ru
     await runtime.volumes.remove("things")
 
 
+def volume_with(target: str = "/v", **options: str) -> tuple[api.Mount]:
+    kind = api.MOUNT_TYPE_VOLUME
+    return (api.Mount(type=kind, source="shared", target=target, volume_options=options),)
+
+
+async def run_to_end(runtime: Runtime, run: TaskRun) -> list[bytes]:
+    await runtime.prepare(run)
+    await runtime.start(run.task_id)
+    await runtime.wait(run.task_id)
+    return [line.strip() for _, line in await output(runtime, run.task_id)]
+
+
+async def test_volume_on_a_host_folder_is_filled_and_never_deleted(runtime: Runtime, tmp_path):
+    folder = tmp_path / "on-host"
+    folder.mkdir()
+    mounts = volume_with("/etc", type="none", o="bind", device=str(folder))
+    await run_to_end(runtime, sh("t1", "echo kept > /etc/file", mounts=mounts))
+    await runtime.remove("t1")
+    # The second task names no options, so it gets those of the first.
+    assert await run_to_end(runtime, sh("t2", "cat /v/file", mounts=volume_with())) == [b"kept"]
+    (volume,) = await runtime.volumes.list()
+    assert volume.options == mounts[0].volume_options
+    await runtime.remove("t2")
+    await runtime.volumes.remove("shared")
+    assert {"file", "passwd"} <= {path.name for path in folder.iterdir()}
+
+
+async def test_tmpfs_volume_is_shared_until_its_last_task_is_gone(runtime: Runtime):
+    mounts = volume_with(type="tmpfs", device="tmpfs", o="size=64k,noexec")
+    await runtime.prepare(sh("t1", "echo hi > /v/file; echo written; sleep 1000", mounts=mounts))
+    await runtime.start("t1")
+    await first_line(runtime, "t1")
+    script = "cat /v/file; grep ' /v ' /proc/mounts"
+    content, mounted = await run_to_end(runtime, sh("t2", script, mounts=mounts))
+    assert (content, b"size=64k" in mounted, b"noexec" in mounted) == (b"hi", True, True)
+    assert await runtime.volumes.on_disk(["shared"]) == []
+    await runtime.remove("t2")
+    assert await run_to_end(runtime, sh("t3", "ls /v", mounts=mounts)) == [b"file"]
+    await runtime.remove("t3")
+    await runtime.remove("t1")
+    assert await run_to_end(runtime, sh("t4", "ls /v", mounts=mounts)) == []
+    await runtime.remove("t4")
+    await runtime.volumes.remove("shared")
+
+
 async def test_an_anonymous_volume_stays_with_its_slot(
     node: Node, runtime: DockerRuntime | OciRuntime, tmp_path: Path
 ):

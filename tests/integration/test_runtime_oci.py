@@ -345,6 +345,25 @@ async def test_refusals_name_the_field_and_leave_nothing(
     assert await runtime.list() == []
 
 
+@pytest.mark.parametrize(
+    ("options", "reason"),
+    [
+        ({"o": "password=hunter2"}, "It needs type and device"),
+        ({"type": "nosuchfs", "device": "//server", "o": "password=hunter2"}, "No such device"),
+        ({"type": "none", "device": "/no/such/place", "o": "bind"}, "No such file"),
+    ],
+)
+async def test_volume_that_cannot_be_mounted_is_refused(
+    runtime: OciRuntime, options: dict[str, str], reason: str
+):
+    mount = api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/x", source="v", volume_options=options)
+    with pytest.raises(RuntimeRefused, match=reason) as refused:
+        await runtime.prepare(sh("t", "x", mounts=(mount,)))
+    assert "hunter2" not in str(refused.value)
+    assert await runtime.list() == []
+    assert not runtime._volume_mounts._directory.exists()
+
+
 async def test_an_image_without_a_shell_or_passwd(runtime: OciRuntime, tmp_path: Path):
     program = PROGRAMS.get(os.uname().machine)
     if program is None:

@@ -19,6 +19,11 @@ from swarm.model.stacks import ANONYMOUS_LABEL
 from swarm.worker.runtime.port import TaskRun
 from swarm.worker.runtime.volumes import SERVICE_LABEL, SLOT_LABEL
 
+# Volumes on these network or in-memory file systems don't tie a task to this node.
+_NOT_ON_DISK = re.compile(
+    r"nfs\d?|cifs|smb\w*|ceph|glusterfs|lustre|beegfs|afs|ocfs2|gfs2|9p|virtiofs|fuse\..*|tmpfs|ramfs"
+)
+
 
 def container_mounts(
     run: TaskRun, image: Mapping[str, Any], node: str = ""
@@ -81,3 +86,11 @@ def file_system_type(path: Path) -> str:
     """Return the type of the file system that contains the path, or "" if it is unknown."""
     mounts = read_host_mounts()
     return next((mounts[parent] for parent in (path, *path.parents) if parent in mounts), "")
+
+
+def is_on_local_disk(options: Mapping[str, str]) -> bool:
+    """Return True if a volume with these options stores its data only on this machine's disk."""
+    kind = options.get("type", "")
+    if kind in ("none", "bind") or "bind" in options.get("o", "").split(","):
+        kind = file_system_type(Path(options.get("device", "")))
+    return not _NOT_ON_DISK.fullmatch(kind)

@@ -13,15 +13,11 @@ from aiodocker import Docker, DockerError
 from swarm import api
 from swarm.worker.runtime.docker.errors import describe_error, engine_errors
 from swarm.worker.runtime.docker.logs import unix_ns
-from swarm.worker.runtime.mounts import file_system_type
+from swarm.worker.runtime.mounts import is_on_local_disk
 from swarm.worker.runtime.port import CLUSTER_LABEL, RuntimeRefused
 from swarm.worker.runtime.volumes import node_volume
 
 _ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
-# Volumes on these network or in-memory file systems don't tie a task to this node.
-_NOT_ON_DISK = re.compile(
-    r"nfs\d?|cifs|smb\w*|ceph|glusterfs|lustre|beegfs|afs|ocfs2|gfs2|9p|virtiofs|fuse\..*|tmpfs|ramfs"
-)
 
 
 class DockerVolumes:
@@ -109,11 +105,4 @@ def _parse_volume(shown: dict[str, Any], *, in_use: bool) -> api.Volume:
 
 
 def _is_local(shown: Mapping[str, Any]) -> bool:
-    """Return True if the volume's data is stored only on this machine's local disk."""
-    options: dict[str, str] = shown.get("Options") or {}
-    if shown["Driver"] != "local":
-        return False
-    kind = options.get("type", "")
-    if kind in ("none", "bind") or "bind" in options.get("o", "").split(","):
-        kind = file_system_type(Path(options.get("device", "")))
-    return not _NOT_ON_DISK.fullmatch(kind)
+    return shown["Driver"] == "local" and is_on_local_disk(shown.get("Options") or {})

@@ -35,6 +35,7 @@ from swarm.worker.runtime.oci.root import (
     sync_file_system,
     unmount,
 )
+from swarm.worker.runtime.oci.volume_mounts import VolumeMounts, check_options
 from swarm.worker.runtime.port import HOST_GATEWAY, LOOPBACK, RuntimeRefused, TaskRun
 from swarm.worker.runtime.task_files import MountedFile
 
@@ -56,6 +57,7 @@ class BundleInputs:
 
     directory: Path
     volumes: Path
+    volume_mounts: VolumeMounts
     kept_roots: KeptRoots
     layers: list[Path]
     image: Mapping[str, Any]
@@ -85,11 +87,11 @@ def _creates_source(mount: api.Mount) -> bool:
 
 
 def _check_volume(mount: api.Mount) -> None:
-    if mount.volume_driver not in ("", "local") or mount.volume_options:
+    if mount.volume_driver not in ("", "local"):
         raise RuntimeRefused(
-            f"Volume {mount.source}: volume drivers and their options need the docker runtime.",
-            "mounts",
+            f"Volume {mount.source}: drivers other than local need the docker runtime.", "mounts"
         )
+    check_options(mount)
     if mount.source and not VOLUME_NAME.fullmatch(mount.source):
         raise RuntimeRefused(f'"{mount.source}" is not a volume name', "mounts")
 
@@ -191,10 +193,12 @@ def _bind_mounts(run: TaskRun, inputs: BundleInputs, root: Path) -> list[BindMou
         elif mount.type == api.MOUNT_TYPE_VOLUME:
             anonymous = inputs.directory / "volumes" / str(number)
             path = inputs.volumes / mount.source if mount.source else anonymous
+            content = None if mount.volume_no_copy else resolve_inside(root, mount.target)
             if not path.exists():
-                make_volume(
-                    path, None if mount.volume_no_copy else resolve_inside(root, mount.target)
-                )
+                make_volume(path, None if mount.volume_options else content)
+            if mount.volume_options:
+                # The volume's own folder stays empty. It only records that the volume exists.
+                path = inputs.volume_mounts.mount(run.task_id, mount, content)
             binds.append(BindMount(str(path), mount.target, mount.read_only))
     return binds
 

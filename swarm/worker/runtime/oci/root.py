@@ -28,15 +28,16 @@ def mount_overlay(target: Path, layers: list[Path], upper: Path, work: Path) -> 
     lower = [str(layer) for layer in dict.fromkeys(reversed(layers))]
     writable = f"upperdir={upper},workdir={work}"
     with ExitStack() as opened:
-        options = f"lowerdir={':'.join(lower)},{writable}".encode()
-        if len(options) > OPTIONS_BYTES_MAX:
+        options = f"lowerdir={':'.join(lower)},{writable}"
+        if len(os.fsencode(options)) > OPTIONS_BYTES_MAX:
             short = [_short_path(layer, opened) for layer in lower]
-            options = f"lowerdir={':'.join(short)},{writable}".encode()
-        if len(options) > OPTIONS_BYTES_MAX:
+            options = f"lowerdir={':'.join(short)},{writable}"
+        if len(os.fsencode(options)) > OPTIONS_BYTES_MAX:
             raise RuntimeRefused(f"the image has too many layers ({len(layers)})", "image")
-        if _libc.mount(b"overlay", os.fsencode(target), b"overlay", 0, options) != 0:
-            why = os.strerror(ctypes.get_errno())
-            raise RuntimeFailed(f"cannot mount an overlay at {target}: {why}")
+        try:
+            mount_file_system("overlay", target, "overlay", 0, options)
+        except OSError as error:
+            raise RuntimeFailed(f"cannot mount an overlay at {target}: {error.strerror}") from None
 
 
 def _short_path(folder: str, opened: ExitStack) -> str:
@@ -51,8 +52,18 @@ def _short_path(folder: str, opened: ExitStack) -> str:
 
 def bind_folder(source: Path, target: Path) -> None:
     """Bind-mount the folder `source` at `target`. Raise RuntimeFailed if the mount fails."""
-    if _libc.mount(os.fsencode(source), os.fsencode(target), None, MS_BIND, None) != 0:
-        raise RuntimeFailed(f"cannot mount {source}: {os.strerror(ctypes.get_errno())}")
+    try:
+        mount_file_system(str(source), target, "", MS_BIND, "")
+    except OSError as error:
+        raise RuntimeFailed(f"cannot mount {source}: {error.strerror}") from None
+
+
+def mount_file_system(device: str, target: Path, kind: str, flags: int, options: str) -> None:
+    """Call mount(2), and raise OSError if it fails."""
+    names = map(os.fsencode, (device, target, kind))
+    if _libc.mount(*names, ctypes.c_ulong(flags), os.fsencode(options)) != 0:
+        code = ctypes.get_errno()
+        raise OSError(code, os.strerror(code))
 
 
 def unmount(target: Path) -> None:

@@ -33,6 +33,7 @@ from swarm.worker.runtime.oci.images import OciImages
 from swarm.worker.runtime.oci.kept_roots import KeptRoots
 from swarm.worker.runtime.oci.network import OciNetworks
 from swarm.worker.runtime.oci.root import unmount
+from swarm.worker.runtime.oci.volume_mounts import VolumeMounts
 from swarm.worker.runtime.oci.volumes import OciVolumes
 from swarm.worker.runtime.port import (
     LOOPBACK,
@@ -85,6 +86,7 @@ class OciRuntime(MonitoredRuntime):
         self._volumes = OciVolumes(
             state_dir / "volumes", identity.cluster_id, self._users_of_volumes
         )
+        self._volume_mounts = VolumeMounts(identity)
         self._kept_roots = KeptRoots(state_dir / "roots")
         self._network = OciNetworks(identity, nat=nat)
         self._files = TaskFiles(identity.cluster_id, identity.node_id)
@@ -186,6 +188,7 @@ class OciRuntime(MonitoredRuntime):
             inputs = bundle.BundleInputs(
                 directory=task.path,
                 volumes=self._volumes.directory,
+                volume_mounts=self._volume_mounts,
                 kept_roots=self._kept_roots,
                 layers=layers,
                 image=image,
@@ -193,8 +196,8 @@ class OciRuntime(MonitoredRuntime):
                 network=network,
                 cgroup=self._cgroup_path(run.task_id),
             )
-            self._volumes.claim(run.container.mounts)
-            bundle.write_bundle(run, inputs)
+            mounts = self._volumes.claim(run.container.mounts)
+            bundle.write_bundle(run.with_mounts(mounts), inputs)
             names = [layer.name for layer in layers]
             task.write_run(
                 {**record, "address": network.address, "netns": network.netns, "layers": names}
@@ -267,6 +270,7 @@ class OciRuntime(MonitoredRuntime):
             await asyncio.to_thread(cgroup.remove_group, self._cgroup_path(task_id))
         await asyncio.to_thread(unmount, task.path / "rootfs")
         await asyncio.to_thread(self._kept_roots.release, task_id)
+        await asyncio.to_thread(self._volume_mounts.release, task_id)
         await asyncio.to_thread(self._files.remove, task_id)
         await self.remove_dir(task_id)
         self._preparing.pop(task_id, None)

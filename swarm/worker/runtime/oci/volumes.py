@@ -14,9 +14,10 @@ from pathlib import Path
 from typing import Any
 
 from swarm import api
+from swarm.model.messages import copy_with
 from swarm.worker.images.layout import replace_file
 from swarm.worker.images.room import tree_bytes
-from swarm.worker.runtime.mounts import volume_names
+from swarm.worker.runtime.mounts import is_on_local_disk, volume_names
 from swarm.worker.runtime.oci.bundle import VOLUME_NAME
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.volumes import node_volume
@@ -55,29 +56,33 @@ class OciVolumes:
         finally:
             del self._reserved[task_id]
 
-    def claim(self, mounts: Sequence[api.Mount]) -> None:
-        """Record that the named volumes in `mounts` belong to this cluster.
+    def claim(self, mounts: Sequence[api.Mount]) -> tuple[api.Mount, ...]:
+        """Record that the named volumes in `mounts` belong to this cluster, and return the mounts.
 
-        Call this blocking method before creating the volumes, so that a crash can't leave one
-        without an owner.
+        A mount without options gets those with which its volume was last used. Call this blocking
+        method before creating the volumes, so that a crash can't leave one without an owner.
         """
         self.directory.mkdir(parents=True, exist_ok=True)
-        for mount in mounts:
+        claimed = tuple(map(copy_with, mounts))
+        for mount in claimed:
             if mount.type == api.MOUNT_TYPE_VOLUME and mount.source:
                 with self._claiming:
-                    self._claim_volume(mount)
+                    mount.volume_options.update(self._claim_volume(mount))
+        return claimed
 
-    def _claim_volume(self, mount: api.Mount) -> None:
+    def _claim_volume(self, mount: api.Mount) -> dict[str, str]:
+        """Update the volume's record, and return its options."""
         exists = (self.directory / mount.source).exists()
         before = self._read_record(mount.source) if exists else {}
-        if before.get("cluster_id") == self._cluster_id:
-            return
-        record = {
-            "cluster_id": self._cluster_id,
-            "created_at_ns": before.get("created_at_ns", time.time_ns()),
-            "labels": dict(mount.volume_labels),
-        }
-        replace_file(self._record_path(mount.source), json.dumps(record).encode())
+        record = dict(before)
+        if before.get("cluster_id") != self._cluster_id:
+            record["cluster_id"], record["labels"] = self._cluster_id, dict(mount.volume_labels)
+            record.setdefault("created_at_ns", time.time_ns())
+        if mount.volume_options:
+            record["options"] = dict(mount.volume_options)
+        if record != before:
+            replace_file(self._record_path(mount.source), json.dumps(record).encode())
+        return record.get("options", {})
 
     def _own_volumes(
         self, names: Collection[str] | None = None
@@ -95,6 +100,7 @@ class OciVolumes:
             return [
                 node_volume(path.name, record.get("labels", {}))
                 for path, record in self._own_volumes(names)
+                if is_on_local_disk(record.get("options", {}))
             ]
 
         try:
@@ -114,6 +120,7 @@ class OciVolumes:
                 mountpoint=str(path),
                 created_at_ns=record.get("created_at_ns", 0),
                 labels=record.get("labels", {}),
+                options=record.get("options", {}),
                 in_use=path.name in used,
             )
             for path, record in self._own_volumes()

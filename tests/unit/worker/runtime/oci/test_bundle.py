@@ -19,6 +19,8 @@ from swarm.worker.runtime.oci import bundle, root
 from swarm.worker.runtime.oci.bundle import BundleInputs, write_bundle
 from swarm.worker.runtime.oci.kept_roots import KeptRoots
 from swarm.worker.runtime.oci.network import ContainerNetwork
+from swarm.worker.runtime.oci.volume_mounts import VolumeMounts
+from swarm.worker.runtime.port import Identity
 from tests.task_runs import make_run
 
 IMAGE: Mapping[str, Any] = {"Cmd": ["/run"]}
@@ -50,6 +52,7 @@ def surroundings(folder: Path, name: str) -> BundleInputs:
     return BundleInputs(
         directory=folder / name,
         volumes=folder / "volumes",
+        volume_mounts=VolumeMounts(Identity("c", "n")),
         kept_roots=KeptRoots(folder / "roots"),
         layers=[layer],
         image=IMAGE,

@@ -1,0 +1,152 @@
+"""Mounts the file systems of volumes that have the options `type`, `device` and `o`.
+
+The options mean the same as for Docker's driver `local`, and as in `mount -t TYPE -o O DEVICE`.
+See https://docs.docker.com/reference/cli/docker/volume/create/#opt.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import socket
+import subprocess
+import sys
+import tarfile
+import threading
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from weakref import WeakValueDictionary
+
+from swarm import api
+from swarm.worker.core.network.facts import router_mark
+from swarm.worker.runtime.monitored import copier
+from swarm.worker.runtime.mounts import read_host_mounts
+from swarm.worker.runtime.oci.root import MS_BIND, mount_file_system, unmount
+from swarm.worker.runtime.port import Identity, RuntimeRefused
+
+_MS_REMOUNT, _MS_REC = 0x20, 0x4000
+# Maps each word of `o` that is a flag of mount(2) to its bit. Other words go to the file system.
+_FLAG_BY_WORD = {
+    **dict.fromkeys(("defaults", "rw", "suid", "dev", "exec", "async", "atime"), 0),
+    "ro": 0x1, "nosuid": 0x2, "nodev": 0x4, "noexec": 0x8, "sync": 0x10, "dirsync": 0x80,
+    "noatime": 0x400, "nodiratime": 0x800, "relatime": 1 << 21, "strictatime": 1 << 24,
+    "bind": MS_BIND, "rbind": MS_BIND | _MS_REC,
+}  # fmt: skip
+
+
+def check_options(mount: api.Mount) -> None:
+    """Raise RuntimeRefused if a volume's options are unknown or incomplete."""
+    keys = set(mount.volume_options)
+    if keys and keys - {"o"} != {"type", "device"}:
+        raise RuntimeRefused(
+            f"Volume {mount.source} has the options {', '.join(sorted(keys))}. It needs type and "
+            "device, and can also have o.",
+            "mounts",
+        )
+
+
+class VolumeMounts:
+    """A node's mounted volumes. Each stays mounted while a task's container uses it.
+
+    The mount points are outside the node's state folder. Otherwise deleting that folder or a volume
+    could delete the files on a file server. All methods block.
+    """
+
+    def __init__(self, identity: Identity) -> None:
+        mark = router_mark(identity.cluster_id, identity.node_id)
+        self._directory = Path(f"/run/swarm-volumes-{mark}")
+        # Each volume has its own lock, because an unreachable server blocks its mount for minutes.
+        self._lock_by_name = WeakValueDictionary[str, threading.Lock]()
+        self._lock = threading.Lock()
+
+    def mount(self, task_id: str, volume: api.Mount, content: Path | None) -> Path:
+        """Mount the volume for a task, and return the mount point. Raise RuntimeRefused on failure.
+
+        If the file system is empty, it gets a copy of the folder `content`.
+        """
+        options = dict(volume.volume_options)
+        key = json.dumps([volume.source or (task_id, volume.target), options], sort_keys=True)
+        folder = self._directory / hashlib.sha256(key.encode()).hexdigest()[:32]
+        target = folder / "data"
+        with self._lock_of(folder):
+            with self._lock:
+                self._directory.mkdir(mode=0o700, exist_ok=True)
+                (folder / "users").mkdir(parents=True, exist_ok=True)
+            (folder / "users" / task_id).touch()
+            try:
+                if target not in read_host_mounts():
+                    target.mkdir(exist_ok=True)
+                    _mount_device(options, target)
+                if content is not None and content.is_dir() and _is_empty_and_writable(target):
+                    _copy_into(target, content)
+            except (OSError, ValueError) as error:
+                # The message leaves out `o`, which can contain a password.
+                why = getattr(error, "strerror", None) or error
+                raise RuntimeRefused(
+                    f"Can't mount {options['device']} (type {options['type']}) as volume "
+                    f"{volume.source or volume.target}: {why}",
+                    "mounts",
+                ) from None
+        return target
+
+    def release(self, task_id: str) -> None:
+        """Unmount the task's volumes, unless other tasks use them. This never deletes data."""
+        for user in list(self._directory.glob(f"*/users/{task_id}")):
+            folder = user.parent.parent
+            with self._lock_of(folder):
+                if list(user.parent.iterdir()) == [user]:
+                    unmount(folder / "data")
+                user.unlink(missing_ok=True)
+                with self._lock, suppress(OSError):  # Only empty folders can be removed.
+                    user.parent.rmdir()
+                    (folder / "data").rmdir()
+                    folder.rmdir()
+                    self._directory.rmdir()
+
+    def _lock_of(self, folder: Path) -> threading.Lock:
+        with self._lock:
+            return self._lock_by_name.setdefault(folder.name, threading.Lock())
+
+
+def _mount_device(options: Mapping[str, str], target: Path) -> None:
+    # We call mount(2) ourselves, because mount(8) would show passwords in the process list.
+    words = [word for word in options.get("o", "").split(",") if word]
+    flags = 0
+    for word in words:
+        flags |= _FLAG_BY_WORD.get(word, 0)
+    data = ",".join(_resolve_server(word) for word in words if word not in _FLAG_BY_WORD)
+    mount_file_system(options["device"], target, options["type"], flags, data)
+    if flags & MS_BIND and flags & ~(MS_BIND | _MS_REC):
+        # The kernel ignores flags such as "ro" when it creates a bind mount.
+        mount_file_system("", target, "", flags | _MS_REMOUNT, "")
+
+
+def _resolve_server(word: str) -> str:
+    """Replace the name in `addr=NAME` with its address, because the kernel can't look it up."""
+    key, _, host = word.partition("=")
+    return f"addr={socket.getaddrinfo(host, None)[0][4][0]}" if key == "addr" else word
+
+
+def _is_empty_and_writable(folder: Path) -> bool:
+    with os.scandir(folder) as entries:
+        return next(entries, None) is None and os.access(folder, os.W_OK)
+
+
+def _copy_into(volume: Path, content: Path) -> None:
+    """Copy an image's folder into a mounted volume, or raise ValueError with the reason.
+
+    Other containers may be using the volume, and could plant links to the host's files. The copier
+    is safe from these, because it runs in a chroot.
+    """
+    job = {"action": "write", "path": "/", "root": str(volume), "binds": [], "read_only": False}
+    command = [sys.executable, "-I", "-S", copier.__file__, json.dumps(job)]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        # If the copier fails, it closes the pipe and says why.
+        with suppress(BrokenPipeError), tarfile.open(fileobj=process.stdin, mode="w|") as archive:
+            archive.add(content, ".")
+        _, error = process.communicate()
+    if process.returncode:
+        reason = error.decode(errors="replace")
+        raise ValueError(f"copying the image's files failed ({reason}). Set volume-nocopy.")
