@@ -140,7 +140,7 @@ def _copy_into(volume: Path, content: Path) -> None:
     Other containers may be using the volume, and could plant links to the host's files. The copier
     is safe from these, because it runs in a chroot.
     """
-    job = {"action": "write", "path": "/", "root": str(volume), "binds": [], "read_only": False}
+    job = {"action": "write", "path": "/", "root": str(volume), "binds": (), "read_only": False}
     command = [sys.executable, "-I", "-S", copier.__file__, json.dumps(job)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         # If the copier fails, it closes the pipe and says why.
