@@ -26,7 +26,8 @@ def _init_swarm(request: Request) -> str:
     node_id = client.daemon.init(init).node_id
 
     def apply_spec() -> None:
-        # InitRequest lacks some of the settings, and a recovered cluster keeps its old ones.
+        # This second call is needed, because init takes only some of the cluster's settings.
+        # With --force-new-cluster it takes none of them.
         cluster = client.cluster.get().cluster
         merged = copy_with(cluster.spec)
         merged.MergeFrom(spec)

@@ -63,9 +63,9 @@ def _check_pattern(pattern: str) -> None:
     repeats_group = re.search(r"\)[*+{]", pattern)
     if operators > _OPERATORS_MAX or repeats_group or len(pattern) > _PATTERN_LENGTH_MAX:
         raise ApiError(
-            "This name filter is too complex for a limited socket. Use at most "
-            f"{_PATTERN_LENGTH_MAX} characters, at most {_OPERATORS_MAX} of *+?{{( and no "
-            "repeated group."
+            "The name filter is too complex for this restricted Docker socket. Use at most "
+            f"{_PATTERN_LENGTH_MAX} characters and {_OPERATORS_MAX} of the operators *+?{{(. "
+            "Don't repeat a group, as in (ab)+."
         )
 
 

@@ -25,7 +25,7 @@ ENTRY_BYTES_MAX = 8 << 20
 # The size limit for messages between managers must allow for a Raft log entry plus headers. It also
 # leaves room for the larger entries that earlier releases wrote.
 MESSAGE_BYTES_MAX = 32 << 20
-# A user's request has gRPC's default size limit. Parsing can take 40 times as much memory.
+# Users' requests are limited to gRPC's usual 4 MiB, because parsing one can take 160 MiB.
 REQUEST_BYTES_MAX = 4 << 20
 # Error messages quote user input, and managers remember the last 50,000 results.
 ERROR_LENGTH_MAX = 2_000

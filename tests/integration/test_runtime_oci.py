@@ -348,7 +348,7 @@ async def test_refusals_name_the_field_and_leave_nothing(
 @pytest.mark.parametrize(
     ("options", "reason"),
     [
-        ({"o": "password=hunter2"}, "It needs type and device"),
+        ({"o": "password=hunter2"}, 'needs "type" and "device"'),
         ({"type": "nosuchfs", "device": "//server", "o": "password=hunter2"}, "No such device"),
         ({"type": "none", "device": "/no/such/place", "o": "bind"}, "No such file"),
     ],

@@ -19,7 +19,8 @@ from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.port import Contents, RuntimeRefused, Snapshot
 
 _DOCKER_LAYER_TYPE = "application/vnd.docker.image.rootfs.diff.tar.gzip"
-# These fields describe the old image. Docker's engine adds the last two, with the task's labels.
+# These fields of an image's configuration are dropped, because they describe the old image or the
+# container.
 _OUTDATED_FIELDS = ("author", "comment", "container", "container_config")
 
 

@@ -20,8 +20,8 @@ from tests.clients.nodes import INSTALL
 from tests.hosts import Host, Hosts
 
 SIDES = ("docker", "swarm")
-# Each script starts the side's daemon, or restarts it. The command files call it `restart-daemon`.
-# The mark makes install.sh restart a swarmd that runs.
+# The next two scripts start or restart a machine's daemon. One is installed as `restart-daemon`.
+# install.sh restarts a running swarmd only if /run/swarm-changed exists.
 _RESTART_SWARMD = f"""
 touch /run/swarm-changed
 {TRUST} SWARMD_RUNTIME=oci {INSTALL} --venv {sys.prefix}

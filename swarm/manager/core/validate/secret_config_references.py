@@ -86,8 +86,8 @@ def warnings_about(container: api.ContainerSpec) -> Iterator[str]:
         noun, _, _, name = _describe_reference(reference)
         if (mode := reference.file.mode) > FILE_PERMISSIONS:
             yield (
-                f"The {noun} {name} gets the mode 0{mode & FILE_PERMISSIONS:o}, because "
-                f"0{mode:o} is too large. Write modes in octal, such as 0600."
+                f"The {noun} {name} has the mode {mode} in decimal, which gives the permissions "
+                f"0{mode & FILE_PERMISSIONS:o}. Write modes in octal, such as 0600."
             )
 
 

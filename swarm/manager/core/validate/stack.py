@@ -87,8 +87,8 @@ def _check_template_length(specs: Sequence[api.ServiceSpec]) -> None:
     length = sum(len(t) for spec in specs for t in select_checked_templates(spec.task.container))
     if length > TEMPLATE_LENGTH_PER_STACK_MAX:
         raise InvalidRequest(
-            f"The stack has {length} characters in values with placeholders. At most "
-            f"{TEMPLATE_LENGTH_PER_STACK_MAX} are possible. Split it into several stacks."
+            f"The stack's templates, such as {{{{.Node.ID}}}}, have {length} characters in total. "
+            f"The limit is {TEMPLATE_LENGTH_PER_STACK_MAX}. Split it into several stacks."
         )
 
 

@@ -59,7 +59,8 @@ class RouterSync:
     def request_reconfiguration(self) -> None:
         """Schedule a full resync after the node's number or the VXLAN port has changed.
 
-        A read in progress has set up the router with the old values, so its result is ignored.
+        Reading the router also creates its devices. If a read is in progress, it uses the old
+        number and port, so its result is ignored.
         """
         self._is_read_outdated = True
         self.request_repair()

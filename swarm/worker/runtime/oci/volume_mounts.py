@@ -41,8 +41,8 @@ def check_options(mount: api.Mount) -> None:
     keys = set(mount.volume_options)
     if keys and keys - {"o"} != {"type", "device"}:
         raise RuntimeRefused(
-            f"Volume {mount.source} has the options {', '.join(sorted(keys))}. It needs type and "
-            "device, and can also have o.",
+            f'The volume "{mount.source}" has the options {", ".join(sorted(keys))}. It needs '
+            '"type" and "device". The only other option is "o".',
             "mounts",
         )
 

@@ -241,4 +241,4 @@ def test_decimal_file_mode_is_accepted_with_a_warning() -> None:
     service.task.container.secrets.add(secret_name="key", file=api.FileTarget(name="key", mode=600))
     check(service)
     [warning] = warnings_about(service)
-    assert warning.startswith("The secret key gets the mode 0130, because 01130 is too large.")
+    assert "key has the mode 600 in decimal, which gives the permissions 0130." in warning
