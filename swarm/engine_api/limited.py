@@ -26,7 +26,7 @@ _creating = threading.Lock()
 # The filter "name" of these routes is a regular expression.
 _PATHS_WITH_PATTERNS = ("/containers/json", "/networks")
 # These limits allow a filter such as "^/?(web|db)_.*", and keep a match within milliseconds.
-_OPERATORS_MAX, _PATTERN_LENGTH_MAX = 3, 200
+_OPERATORS_MAX, _ALTERNATIVES_MAX, _PATTERN_LENGTH_MAX = 3, 8, 200
 
 
 def limit_routes(routes: Iterable[Route], access: Access) -> list[Route]:
@@ -47,25 +47,28 @@ def _hide_fields(route: Route) -> Handler:
 
     def handle(request: Request) -> object:
         if route.path in _PATHS_WITH_PATTERNS:
-            for pattern in parse_filters(request.query.get("filters", "")).get("name", ()):
-                _check_pattern(pattern)
+            _check_patterns(parse_filters(request.query.get("filters", "")).get("name", ()))
         return select_fields(route.handler(request), fields)
 
     return handle
 
 
-def _check_pattern(pattern: str) -> None:
-    """Raise ApiError if a regular expression could take long to match.
+def _check_patterns(patterns: Iterable[str]) -> None:
+    """Raise ApiError if these regular expressions together could take long to match.
 
     Python needs years for some short patterns, and no other request is served in that time.
     """
-    operators = sum(map(pattern.count, "*+?{("))
-    repeats_group = re.search(r"\)[*+{]", pattern)
-    if operators > _OPERATORS_MAX or repeats_group or len(pattern) > _PATTERN_LENGTH_MAX:
+    text = "|".join(patterns)
+    if (
+        len(text) > _PATTERN_LENGTH_MAX
+        or sum(map(text.count, "*+?{(")) > _OPERATORS_MAX
+        or text.count("|") >= _ALTERNATIVES_MAX
+        or re.search(r"\)[*+{]", text)
+    ):
         raise ApiError(
             "The name filter is too complex for this restricted Docker socket. Use at most "
-            f"{_PATTERN_LENGTH_MAX} characters and {_OPERATORS_MAX} of the operators *+?{{(. "
-            "Don't repeat a group, as in (ab)+."
+            f"{_PATTERN_LENGTH_MAX} characters, {_ALTERNATIVES_MAX} alternatives and "
+            f"{_OPERATORS_MAX} of the operators *+?{{(. Don't repeat a group, as in (ab)+."
         )
 
 

@@ -22,6 +22,7 @@ from swarm.worker.runtime.monitored.power_failure import kill_node
 from swarm.worker.runtime.namespaces import NETNS_DIRECTORY
 from swarm.worker.runtime.oci import bundle
 from swarm.worker.runtime.oci.bridge import Bridge
+from swarm.worker.runtime.oci.root import mount_file_system, unmount
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import (
     ContainerState,
@@ -362,6 +363,66 @@ async def test_volume_that_cannot_be_mounted_is_refused(
     assert "hunter2" not in str(refused.value)
     assert await runtime.list() == []
     assert not runtime._volume_mounts._directory.exists()
+
+
+def volume_at(target: str, **options: str) -> tuple[api.Mount]:
+    kind = api.MOUNT_TYPE_VOLUME
+    return (api.Mount(type=kind, source="v", target=target, volume_options=options),)
+
+
+async def run_script(runtime: OciRuntime, task_id: str, script: str, mounts: tuple[api.Mount]):
+    await runtime.prepare(sh(task_id, script, mounts=mounts))
+    await runtime.start(task_id)
+    assert (await runtime.wait(task_id)).exit_code == 0
+
+
+async def test_new_options_never_hide_a_local_volume(runtime: OciRuntime):
+    with pytest.raises(RuntimeRefused, match="No such device"):
+        await runtime.prepare(sh("t1", "x", mounts=volume_at("/v", type="typo", device="tmpfs")))
+    await run_script(runtime, "t2", "touch /v/rows", volume_at("/v"))
+    with pytest.raises(RuntimeRefused, match="already has files"):
+        await runtime.prepare(sh("t3", "x", mounts=volume_at("/v", type="tmpfs", device="tmpfs")))
+    await run_script(runtime, "t4", "cat /v/rows", volume_at("/v"))
+
+
+async def test_new_task_sees_a_replaced_host_folder(runtime: OciRuntime, tmp_path: Path):
+    folder = tmp_path / "db"
+    folder.mkdir()
+    mounts = volume_at("/v", type="none", o="bind", device=str(folder))
+    await run_script(runtime, "t1", "touch /v/old", mounts)
+    folder.rename(tmp_path / "db.old")
+    folder.mkdir()
+    await run_script(runtime, "t2", "touch /v/new", mounts)
+    assert [path.name for path in folder.iterdir()] == ["new"]
+
+
+async def test_half_filled_volume_is_refused_until_emptied(runtime: OciRuntime, tmp_path: Path):
+    folder = tmp_path / "small"
+    folder.mkdir()
+    mount_file_system("tmpfs", folder, "tmpfs", 0, "size=4k")
+    try:
+        run = sh("t", "x", mounts=volume_at("/bin", type="none", o="bind", device=str(folder)))
+        for reason in ("No space left", "only partly"):
+            with pytest.raises(RuntimeRefused, match=reason):
+                await runtime.prepare(run)
+    finally:
+        unmount(folder)
+
+
+async def test_removing_a_task_leaves_the_hosts_mounts(runtime: OciRuntime, tmp_path: Path):
+    folder, shared = tmp_path / "mnt", 1 << 20  # systemd makes all mounts shared.
+    folder.mkdir()
+    mount_file_system("tmpfs", folder, "tmpfs", 0, "")
+    try:
+        mount_file_system("", folder, "", shared, "")
+        (folder / "disk").mkdir()
+        mount_file_system("tmpfs", folder / "disk", "tmpfs", 0, "")
+        mounts = volume_at("/v", type="none", o="rbind", device=str(folder))
+        await run_script(runtime, "t", "touch /v/disk/rows", mounts)
+        await runtime.remove("t")
+        assert (folder / "disk/rows").exists()
+    finally:
+        unmount(folder)
 
 
 async def test_an_image_without_a_shell_or_passwd(runtime: OciRuntime, tmp_path: Path):

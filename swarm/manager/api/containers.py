@@ -68,6 +68,7 @@ class ContainerMethods(ImageMethods):
         answer.image.names[:] = names
         answer.image.ClearField("registry_digests")
         clamp_message(answer.image, FROM_NODE)
+        images.check_committed(self.store, answer.image)
         await self._register_images([answer.image], node_id, context)
         return answer
 

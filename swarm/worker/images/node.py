@@ -12,6 +12,7 @@ import grpc.aio
 
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
+from swarm.model.networks import join_host_port
 from swarm.model.reference import is_demo, short_name
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel, node_channel
@@ -84,8 +85,7 @@ class NodeImages:
         await asyncio.to_thread(self.store.clear_scratch)
         self._ageing = asyncio.create_task(self._collect_garbage())
         port = await self._server.start(listen_host)
-        shown = f"[{advertise_host}]" if ":" in advertise_host else advertise_host
-        self._address = f"{shown}:{port}"
+        self._address = join_host_port(advertise_host, port)
 
     async def close(self) -> None:
         for task in [*self._keeping.values(), self._forgetting, self._ageing]:

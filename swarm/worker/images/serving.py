@@ -24,6 +24,7 @@ from swarm.api.v1.network_pb2_grpc import add_NetworkNodeServicer_to_server
 from swarm.api.v1.usage_pb2_grpc import add_TaskNodeServicer_to_server
 from swarm.api.v1.volume_pb2_grpc import add_VolumeNodeServicer_to_server
 from swarm.daemon.keepalive import SERVER_KEEPALIVE
+from swarm.model.networks import join_host_port
 from swarm.model.reference import full_name, is_demo, parse, short_name
 from swarm.security.certificates import Role
 from swarm.security.errors import AccessDenied, SecurityError
@@ -115,9 +116,8 @@ class ImageServer:
 
     async def start(self, host: str) -> int:
         """Listen on a free port and return it, or raise RuntimeFailed if `host` isn't local."""
-        shown = f"[{host}]" if ":" in host else host
         try:
-            port = self._server.add_secure_port(f"{shown}:0", self._credentials)
+            port = self._server.add_secure_port(join_host_port(host, 0), self._credentials)
         except RuntimeError:
             port = 0
         if not port:

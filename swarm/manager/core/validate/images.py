@@ -186,6 +186,24 @@ def register(view: View, images: Iterable[api.Image], who: str) -> api.Transacti
     return rows.to_transaction(who)
 
 
+def check_committed(view: View, image: api.Image) -> None:
+    """Raise InvalidRequest unless an image that a worker has committed is new to the cluster.
+
+    A commit always has new digests, because it contains the time. With a known digest, a hostile
+    worker could pass its image off as another one.
+    """
+    is_known = (
+        view.image(image.id) is not None
+        or view.services_using(api.TABLE_IMAGE, image.id)
+        or any(row.config_digest == image.config_digest for row in view.images())
+    )
+    if is_known or not {image.id, image.config_digest} <= {blob.digest for blob in image.blobs}:
+        raise InvalidRequest(
+            "The container's node reported an invalid image, so nothing was stored.",
+            ErrorCode.FAILED_PRECONDITION,
+        )
+
+
 def tag(view: View, source: str, target: str, who: str) -> api.Transaction:
     """Build a transaction that gives image `source` the additional name `target`."""
     name = normal_name(without_address(view, target))

@@ -6,7 +6,7 @@ import asyncio
 import json
 import sys
 from asyncio.subprocess import PIPE, Process
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Mapping
 from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -74,9 +74,8 @@ class LocalContents:
     async def _run_copier(self, action: str, path: str) -> AsyncGenerator[Process]:
         if "\0" in path:
             raise RuntimeRefused("a path can't contain a null byte")
-        job = json.dumps({**self.file_system, "action": action, "path": path or "/"})
         process = await asyncio.create_subprocess_exec(
-            sys.executable, "-I", "-S", copier.__file__, job, stdin=PIPE, stdout=PIPE, stderr=PIPE
+            *copier_command(self.file_system, action, path), stdin=PIPE, stdout=PIPE, stderr=PIPE
         )
         try:
             yield process
@@ -105,6 +104,12 @@ class LocalContents:
             reason = error.decode(errors="replace").partition("\n")[0]
             raise RuntimeRefused(f"ps: {reason or 'no process matches these arguments'}")
         return select_processes(table.decode(errors="replace"), pids)
+
+
+def copier_command(file_system: Mapping[str, Any], action: str, path: str) -> list[str]:
+    """Return the command line of copier.py, which documents the parameters."""
+    job = json.dumps({**file_system, "action": action, "path": path or "/"})
+    return [sys.executable, "-I", "-S", copier.__file__, job]
 
 
 def select_processes(table: str, pids: Collection[int]) -> api.ListProcessesResponse:

@@ -127,6 +127,12 @@ def read_inside(root: Path, path: str) -> str:
         return ""
 
 
+def is_empty(folder: Path) -> bool:
+    """Return True if the folder has no entries, without listing all of them."""
+    with os.scandir(folder) as entries:
+        return next(entries, None) is None
+
+
 def copy_up(source: Path, volume: Path) -> None:
     """Copy an image directory into a new volume, preserving owners and permissions."""
     if not source.is_dir():

@@ -184,7 +184,7 @@ class OciRuntime(MonitoredRuntime):
         task.path.mkdir(parents=True, mode=0o700, exist_ok=True)
         network = await self._network.attach(run)
 
-        def build() -> None:
+        def build(mounts: Sequence[api.Mount]) -> None:
             inputs = bundle.BundleInputs(
                 directory=task.path,
                 volumes=self._volumes.directory,
@@ -196,15 +196,19 @@ class OciRuntime(MonitoredRuntime):
                 network=network,
                 cgroup=self._cgroup_path(run.task_id),
             )
-            mounts = self._volumes.claim(run.container.mounts)
+            self._volumes.claim(mounts)
             bundle.write_bundle(run.with_mounts(mounts), inputs)
+            self._volumes.record_options(mounts)
             names = [layer.name for layer in layers]
             task.write_run(
                 {**record, "address": network.address, "netns": network.netns, "layers": names}
             )
 
         with self._volumes.reserve_for(run.task_id, run.container.mounts):
-            await asyncio.to_thread(build)
+            mounts = self._volumes.with_options(run.container.mounts)
+            may_hang = any(mount.volume_options for mount in mounts)
+            threads = self._volume_mounts.threads if may_hang else None
+            await asyncio.get_running_loop().run_in_executor(threads, build, mounts)
 
     async def start(self, task_id: str) -> Started:
         task = self.task_dir(task_id)
@@ -270,7 +274,10 @@ class OciRuntime(MonitoredRuntime):
             await asyncio.to_thread(cgroup.remove_group, self._cgroup_path(task_id))
         await asyncio.to_thread(unmount, task.path / "rootfs")
         await asyncio.to_thread(self._kept_roots.release, task_id)
-        await asyncio.to_thread(self._volume_mounts.release, task_id)
+        if (mounted := self._volume_mounts).is_user(task_id):
+            await asyncio.get_running_loop().run_in_executor(
+                mounted.threads, mounted.release, task_id
+            )
         await asyncio.to_thread(self._files.remove, task_id)
         await self.remove_dir(task_id)
         self._preparing.pop(task_id, None)

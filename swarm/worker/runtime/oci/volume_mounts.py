@@ -11,22 +11,27 @@ import json
 import os
 import socket
 import subprocess
-import sys
 import tarfile
 import threading
 from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import reduce
+from operator import or_
 from pathlib import Path
 from weakref import WeakValueDictionary
 
 from swarm import api
 from swarm.worker.core.network.facts import router_mark
-from swarm.worker.runtime.monitored import copier
+from swarm.worker.runtime.monitored.contents import copier_command
 from swarm.worker.runtime.mounts import read_host_mounts
-from swarm.worker.runtime.oci.root import MS_BIND, mount_file_system, unmount
+from swarm.worker.runtime.oci.root import MS_BIND, is_empty, mount_file_system, unmount
 from swarm.worker.runtime.port import Identity, RuntimeRefused
 
-_MS_REMOUNT, _MS_REC = 0x20, 0x4000
+_MS_REMOUNT, _MS_REC, _MS_SLAVE = 0x20, 0x4000, 0x80000
+# A volume contains this file while it is being filled with the image's files.
+_COPYING = ".swarm-copying"
+_THREADS_MAX = 32
 # Maps each word of `o` that is a flag of mount(2) to its bit. Other words go to the file system.
 _FLAG_BY_WORD = {
     **dict.fromkeys(("defaults", "rw", "suid", "dev", "exec", "async", "atime"), 0),
@@ -51,13 +56,16 @@ class VolumeMounts:
     """A node's mounted volumes. Each stays mounted while a task's container uses it.
 
     The mount points are outside the node's state folder. Otherwise deleting that folder or a volume
-    could delete the files on a file server. All methods block.
+    could delete the files on a file server.
+
+    An unreachable server blocks `mount` and `release` for minutes. Call them on `threads`, so that
+    they can't use up the threads that other tasks need.
     """
 
     def __init__(self, identity: Identity) -> None:
+        self.threads = ThreadPoolExecutor(_THREADS_MAX)
         mark = router_mark(identity.cluster_id, identity.node_id)
         self._directory = Path(f"/run/swarm-volumes-{mark}")
-        # Each volume has its own lock, because an unreachable server blocks its mount for minutes.
         self._lock_by_name = WeakValueDictionary[str, threading.Lock]()
         self._lock = threading.Lock()
 
@@ -76,11 +84,12 @@ class VolumeMounts:
                 (folder / "users").mkdir(parents=True, exist_ok=True)
             (folder / "users" / task_id).touch()
             try:
-                if target not in read_host_mounts():
+                if not _is_mounted(options, target):
+                    unmount(target)  # Running containers keep their own copy of a stale mount.
                     target.mkdir(exist_ok=True)
                     _mount_device(options, target)
-                if content is not None and content.is_dir() and _is_empty_and_writable(target):
-                    _copy_into(target, content)
+                if content is not None and content.is_dir():
+                    _fill_if_empty(target, content)
             except (OSError, ValueError) as error:
                 # The message leaves out `o`, which can contain a password.
                 why = getattr(error, "strerror", None) or error
@@ -91,9 +100,13 @@ class VolumeMounts:
                 ) from None
         return target
 
+    def is_user(self, task_id: str) -> bool:
+        """Return True if the task has a mounted volume. This doesn't block."""
+        return bool(self._markers_of(task_id))
+
     def release(self, task_id: str) -> None:
         """Unmount the task's volumes, unless other tasks use them. This never deletes data."""
-        for user in list(self._directory.glob(f"*/users/{task_id}")):
+        for user in self._markers_of(task_id):
             folder = user.parent.parent
             with self._lock_of(folder):
                 if list(user.parent.iterdir()) == [user]:
@@ -105,22 +118,43 @@ class VolumeMounts:
                     folder.rmdir()
                     self._directory.rmdir()
 
+    def _markers_of(self, task_id: str) -> list[Path]:
+        with self._lock:
+            return list(self._directory.glob(f"*/users/{task_id}"))
+
     def _lock_of(self, folder: Path) -> threading.Lock:
         with self._lock:
             return self._lock_by_name.setdefault(folder.name, threading.Lock())
 
 
+def _parse_words(options: Mapping[str, str]) -> tuple[int, list[str]]:
+    """Split the option `o` into the flags of mount(2) and the words for the file system."""
+    words = [word for word in options.get("o", "").split(",") if word]
+    flags = reduce(or_, (_FLAG_BY_WORD.get(word, 0) for word in words), 0)
+    return flags, [word for word in words if word not in _FLAG_BY_WORD]
+
+
+def _is_mounted(options: Mapping[str, str], target: Path) -> bool:
+    """Return True if the device is mounted, and its folder or share hasn't been replaced since."""
+    flags, _ = _parse_words(options)
+    try:
+        source = options["device"] if flags & MS_BIND else target
+        return target in read_host_mounts() and target.samefile(source)
+    except OSError:
+        return False
+
+
 def _mount_device(options: Mapping[str, str], target: Path) -> None:
     # We call mount(2) ourselves, because mount(8) would show passwords in the process list.
-    words = [word for word in options.get("o", "").split(",") if word]
-    flags = 0
-    for word in words:
-        flags |= _FLAG_BY_WORD.get(word, 0)
-    data = ",".join(_resolve_server(word) for word in words if word not in _FLAG_BY_WORD)
+    flags, words = _parse_words(options)
+    data = ",".join(map(_resolve_server, words))
     mount_file_system(options["device"], target, options["type"], flags, data)
-    if flags & MS_BIND and flags & ~(MS_BIND | _MS_REC):
-        # The kernel ignores flags such as "ro" when it creates a bind mount.
-        mount_file_system("", target, "", flags | _MS_REMOUNT, "")
+    if flags & MS_BIND:
+        # Without this, unmounting the volume would also unmount disks below the host's folder.
+        mount_file_system("", target, "", _MS_SLAVE | _MS_REC, "")
+        if flags & ~(MS_BIND | _MS_REC):
+            # The kernel ignores flags such as "ro" when it creates a bind mount.
+            mount_file_system("", target, "", flags | _MS_REMOUNT, "")
 
 
 def _resolve_server(word: str) -> str:
@@ -129,9 +163,18 @@ def _resolve_server(word: str) -> str:
     return f"addr={socket.getaddrinfo(host, None)[0][4][0]}" if key == "addr" else word
 
 
-def _is_empty_and_writable(folder: Path) -> bool:
-    with os.scandir(folder) as entries:
-        return next(entries, None) is None and os.access(folder, os.W_OK)
+def _fill_if_empty(volume: Path, content: Path) -> None:
+    """Copy `content` into an empty volume. Raise ValueError if an earlier copy is unfinished."""
+    marker = volume / _COPYING
+    if os.path.lexists(marker):
+        raise ValueError(
+            "the image's files have only partly been copied into it. Empty the volume to copy them "
+            f"again, or delete its file {_COPYING}."
+        )
+    if is_empty(volume) and os.access(volume, os.W_OK):
+        marker.touch(exist_ok=False)
+        _copy_into(volume, content)
+        marker.unlink()
 
 
 def _copy_into(volume: Path, content: Path) -> None:
@@ -140,8 +183,7 @@ def _copy_into(volume: Path, content: Path) -> None:
     Other containers may be using the volume, and could plant links to the host's files. The copier
     is safe from these, because it runs in a chroot.
     """
-    job = {"action": "write", "path": "/", "root": str(volume), "binds": (), "read_only": False}
-    command = [sys.executable, "-I", "-S", copier.__file__, json.dumps(job)]
+    command = copier_command({"root": str(volume), "binds": (), "read_only": False}, "write", "/")
     with subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         # If the copier fails, it closes the pipe and says why.
         with suppress(BrokenPipeError), tarfile.open(fileobj=process.stdin, mode="w|") as archive:

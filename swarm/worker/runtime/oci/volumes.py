@@ -19,6 +19,7 @@ from swarm.worker.images.layout import replace_file
 from swarm.worker.images.room import tree_bytes
 from swarm.worker.runtime.mounts import is_on_local_disk, volume_names
 from swarm.worker.runtime.oci.bundle import VOLUME_NAME
+from swarm.worker.runtime.oci.root import is_empty
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 from swarm.worker.runtime.volumes import node_volume
 
@@ -56,33 +57,54 @@ class OciVolumes:
         finally:
             del self._reserved[task_id]
 
-    def claim(self, mounts: Sequence[api.Mount]) -> tuple[api.Mount, ...]:
-        """Record that the named volumes in `mounts` belong to this cluster, and return the mounts.
+    def claim(self, mounts: Sequence[api.Mount]) -> None:
+        """Record that the named volumes in `mounts` belong to this cluster.
 
-        A mount without options gets those with which its volume was last used. Call this blocking
-        method before creating the volumes, so that a crash can't leave one without an owner.
+        Call this blocking method before creating the volumes, so that a crash can't leave one
+        without an owner.
         """
         self.directory.mkdir(parents=True, exist_ok=True)
-        claimed = tuple(map(copy_with, mounts))
-        for mount in claimed:
-            if mount.type == api.MOUNT_TYPE_VOLUME and mount.source:
-                with self._claiming:
-                    mount.volume_options.update(self._claim_volume(mount))
-        return claimed
+        for mount in filter(_is_named_volume, mounts):
+            with self._claiming:
+                self._claim_volume(mount)
 
-    def _claim_volume(self, mount: api.Mount) -> dict[str, str]:
-        """Update the volume's record, and return its options."""
+    def _claim_volume(self, mount: api.Mount) -> None:
         exists = (self.directory / mount.source).exists()
         before = self._read_record(mount.source) if exists else {}
-        record = dict(before)
-        if before.get("cluster_id") != self._cluster_id:
-            record["cluster_id"], record["labels"] = self._cluster_id, dict(mount.volume_labels)
-            record.setdefault("created_at_ns", time.time_ns())
-        if mount.volume_options:
-            record["options"] = dict(mount.volume_options)
-        if record != before:
-            replace_file(self._record_path(mount.source), json.dumps(record).encode())
-        return record.get("options", {})
+        if before.get("cluster_id") == self._cluster_id:
+            return
+        record = {"created_at_ns": time.time_ns(), **before}
+        record |= {"cluster_id": self._cluster_id, "labels": dict(mount.volume_labels)}
+        replace_file(self._record_path(mount.source), json.dumps(record).encode())
+
+    def with_options(self, mounts: Sequence[api.Mount]) -> tuple[api.Mount, ...]:
+        """Return the mounts. One without options gets those with which its volume last worked.
+
+        Raise RuntimeRefused if a mount's options would hide the files of a local volume.
+        """
+        completed = tuple(map(copy_with, mounts))
+        for mount in filter(_is_named_volume, completed):
+            folder = self.directory / mount.source
+            if not folder.exists():
+                continue
+            if mount.volume_options and not is_empty(folder):
+                raise RuntimeRefused(
+                    f'The volume "{mount.source}" already has files on this node, and its new '
+                    "options would hide them. Use another name, or remove the volume.",
+                    "mounts",
+                )
+            if not mount.volume_options:
+                mount.volume_options.update(self._read_record(mount.source).get("options", {}))
+        return completed
+
+    def record_options(self, mounts: Sequence[api.Mount]) -> None:
+        """Record the options of volumes that have been mounted successfully. This call blocks."""
+        for mount in filter(_is_named_volume, mounts):
+            with self._claiming:
+                record = self._read_record(mount.source)
+                if record.get("options", {}) != dict(mount.volume_options):
+                    record["options"] = dict(mount.volume_options)
+                    replace_file(self._record_path(mount.source), json.dumps(record).encode())
 
     def _own_volumes(
         self, names: Collection[str] | None = None
@@ -183,6 +205,10 @@ class OciVolumes:
         # A power failure can leave the metadata file empty.
         except (FileNotFoundError, ValueError):
             return {}
+
+
+def _is_named_volume(mount: api.Mount) -> bool:
+    return mount.type == api.MOUNT_TYPE_VOLUME and bool(mount.source)
 
 
 def _delete_folder(folder: Path) -> int:

@@ -221,3 +221,13 @@ def test_pulled_tag_follows_its_registry_but_not_its_alias(store: Store) -> None
     assert chosen(digest=B) == chosen(failure=api.RESOLVE_FAILURE_DENIED) == A
     assert chosen(digest=CONFIG) == CONFIG
     assert chosen(failure=api.RESOLVE_FAILURE_UNREACHABLE) == ""
+
+
+def test_committed_image_must_be_new(store: Store) -> None:
+    images.check_committed(store, image(A))
+    with pytest.raises(InvalidRequest, match="invalid image"):
+        images.check_committed(store, api.Image(id=A, config_digest=CONFIG))
+    commit(store, images.register(store, [image(A)], "me"))
+    for forged in (image(A), image(B)):  # The second has the first one's configuration.
+        with pytest.raises(InvalidRequest, match="invalid image"):
+            images.check_committed(store, forged)
