@@ -95,7 +95,7 @@ class DirtyServices:
             _add_count(tally.slots, slot_key(task), sign)
             _add_count(tally.wanted_of, task.revision, sign)
             tally.wanted += sign
-        if task.desired_state < api.TASK_STATE_REMOVE:
+        if task.desired_state != api.TASK_STATE_REMOVE:
             tally.lingering += sign
         if not tally.uses_of:
             del self.tallies[service_id]
