@@ -214,6 +214,7 @@ def test_worker_on_oci_refuses_hostile_requests(daemons: Daemons) -> None:
         (worker, "/containers/web/top?ps_args=" + "x" * 200_000, 400),
         (limited, "/containers/json?filters=" + "[" * 100_000, 400),
         (limited, list_named("(.|.)*!"), 400),
+        (limited, list_named(f"({'|' * 62})" * 3 + "!"), 400),
         (limited, list_named(".*" * 50 + "!"), 400),
     ):
         assert call(docker, "GET", path)[0] == status, path[:50]
