@@ -16,8 +16,6 @@ import threading
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from functools import reduce
-from operator import or_
 from pathlib import Path
 from weakref import WeakValueDictionary
 
@@ -130,7 +128,9 @@ class VolumeMounts:
 def _parse_words(options: Mapping[str, str]) -> tuple[int, list[str]]:
     """Split the option `o` into the flags of mount(2) and the words for the file system."""
     words = [word for word in options.get("o", "").split(",") if word]
-    flags = reduce(or_, (_FLAG_BY_WORD.get(word, 0) for word in words), 0)
+    flags = 0
+    for word in words:
+        flags |= _FLAG_BY_WORD.get(word, 0)
     return flags, [word for word in words if word not in _FLAG_BY_WORD]
 
 
