@@ -7,7 +7,6 @@ import gzip
 import hashlib
 import io
 import os
-import shutil
 import subprocess
 import sys
 import tarfile
@@ -91,13 +90,14 @@ async def test_build_cleanup_does_not_block_the_event_loop(
     """If cleanup blocked heartbeats for five seconds, the node's tasks would be rescheduled."""
     lives = threading.Event()
     waited: list[bool] = []
-    remove = shutil.rmtree
+    remove = os.rmdir
 
-    def rmtree(*given: Any, **options: Any) -> None:
-        waited.append(lives.wait(2))
-        remove(*given, **options)
+    def rmdir(path: Any, **options: Any) -> None:
+        if str(path).endswith("context"):
+            waited.append(lives.wait(2))
+        remove(path, **options)
 
-    monkeypatch.setattr(shutil, "rmtree", rmtree)
+    monkeypatch.setattr(os, "rmdir", rmdir)
     asyncio.get_running_loop().call_later(0.05, lives.set)
     async with store.scratch_dir() as folder:
         (folder / "context").mkdir()
