@@ -13,6 +13,7 @@ from swarm.cli.container.run import _build_spec
 from swarm.cli.container.stop import _RunningTasks
 from swarm.cli.framework.errors import CliError
 from swarm.cli.output.names import natural_key
+from swarm.cli.service.logs import LogWriter
 from swarm.cli.service.mount_flag import parse_mount, parse_tmpfs, parse_volume
 from swarm.cli.service.port_flag import parse_publish
 from swarm.cli.service.values import parse_host, parse_ulimit
@@ -361,6 +362,32 @@ def test_run_prints_the_reason_for_waiting(manager, cluster, capfd, swarmctl) ->
 
 def test_run_prints_the_last_output(writes_and_ends, manager, swarmctl) -> None:
     assert swarmctl("run", "demo:1").out == "1\n2\n"
+
+
+@pytest.fixture
+def holds_back_a_line(manager_class, monkeypatch) -> None:
+    """Make every container exit after its stderr was printed, but before an older line was."""
+    held = api.LogLine(timestamp_ns=1, data=b"no newline", partial=True)
+    error = api.LogLine(timestamp_ns=2, data=b"err", stream=api.LOG_STREAM_STDERR)
+    is_printed, write = threading.Event(), LogWriter.write
+
+    def service_logs(_self, request, _context):
+        if request.options.follow:
+            yield api.ServiceLogsResponse(lines=[error])
+        elif request.options.stdout and request.options.since_ns <= held.timestamp_ns:
+            yield api.ServiceLogsResponse(lines=[held])
+
+    def watch_tasks(_client, _service_id):
+        assert is_printed.wait(20)
+        yield api.Task(status=api.TaskStatus(state=api.TASK_STATE_COMPLETE))
+
+    monkeypatch.setattr(manager_class, "ServiceLogs", service_logs)
+    monkeypatch.setattr(LogWriter, "write", lambda *given: (write(*given), is_printed.set()))
+    monkeypatch.setattr("swarm.cli.container.logs.watch_tasks", watch_tasks)
+
+
+def test_run_prints_a_line_that_stderr_has_overtaken(holds_back_a_line, manager, swarmctl) -> None:
+    assert swarmctl("run", "demo:1").out == "no newline"
 
 
 def test_logs_follow_a_container_until_it_is_stopped(manager, cluster, swarmctl) -> None:
