@@ -6,8 +6,9 @@ from enum import Enum, auto
 class Dialect(Enum):
     """Selects whether a file is interpreted as by `docker compose` or by `docker stack deploy`.
 
-    The two differ in the default restart policy, in whether `depends_on` is enforced, in whether a
-    variable's default value may contain variables, and in how a command is split into words.
+    The two differ in the default restart policy, in whether `depends_on` is enforced, in whether an
+    unhealthy container is stopped, in whether a variable's default value may contain variables, and
+    in how a command is split into words.
     """
 
     COMPOSE = auto()

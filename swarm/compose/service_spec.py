@@ -55,6 +55,7 @@ def service_spec(
     notes: list[Note] = []
     fields.pop_node("build")  # The client builds the image before it deploys the stack.
     container = _parse_container(name, fields, names)
+    container.health_is_advisory = _is_health_advisory(node, project.dialect)
     _apply_command(container, fields, project.dialect, notes)
     task = api.TaskSpec(container=container)
     spec = api.ServiceSpec(
@@ -92,6 +93,14 @@ def image_of(name: str, node: Mapping, stack: str) -> str:
     return f"{stack}-{name}"
 
 
+def _is_health_advisory(node: Mapping, dialect: Dialect) -> bool:
+    """Return True if an unhealthy container keeps running and gets traffic, as in Docker Compose.
+
+    A service with `update_config` asks for Swarm's rolling updates, which rely on health checks.
+    """
+    return dialect is Dialect.COMPOSE and at_path(node, ("deploy", "update_config")) is None
+
+
 def _default_restart(
     node: Mapping, container: api.ContainerSpec, dialect: Dialect, completes: bool
 ) -> str:
@@ -102,10 +111,8 @@ def _default_restart(
     mode = at_path(node, ("deploy", "mode"))
     if dialect is Dialect.STACK or (isinstance(mode, Scalar) and mode.text != "replicated"):
         return "on-failure" if completes else ""
-    # Docker Compose leaves an unhealthy container running, so it can recover. We stop unhealthy
-    # containers, so a service with a health check must be restarted on failure.
-    is_checked = container.HasField("health_check") and "NONE" not in container.health_check.test
-    return "on-failure" if is_checked else "no"
+    # A container that is stopped for being unhealthy needs a replacement.
+    return "no" if container.health_is_advisory else "on-failure"
 
 
 def _parse_container(name: str, fields: Fields, names: Names) -> api.ContainerSpec:

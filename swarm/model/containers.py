@@ -15,7 +15,7 @@ from swarm import api
 from swarm.model.networks import fixed_addresses_of
 from swarm.model.restart import should_restart
 from swarm.model.stacks import RUN_LABEL
-from swarm.model.tasks import container_name_of, is_desired_running, is_terminal
+from swarm.model.tasks import container_name_of, health_remark, is_desired_running, is_terminal
 from swarm.model.units import NS_PER_SECOND, human_duration
 
 STATES = ("created", "dead", "exited", "paused", "removing", "restarting", "running")
@@ -236,5 +236,4 @@ class Container(NamedTuple):
         if state == "restarting":
             return f"Restarting {since(task.meta.created_at_ns)} ago"
         health = "starting" if task.status.state == api.TASK_STATE_STARTING else self.health
-        remark = {"none": "", "starting": " (health: starting)"}.get(health, f" ({health})")
-        return f"Up {since(task.running_at_ns or task.status.timestamp_ns)}{remark}"
+        return f"Up {since(task.running_at_ns or task.status.timestamp_ns)}{health_remark(health)}"

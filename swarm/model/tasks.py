@@ -31,6 +31,20 @@ def is_terminal(task: api.Task) -> bool:
     return task.status.state > api.TASK_STATE_RUNNING
 
 
+def is_healthy(task: api.Task, spec: api.ServiceSpec) -> bool:
+    """Return True if the task is running and passes its health check, if it has one."""
+    if task.status.state != api.TASK_STATE_RUNNING:
+        return False
+    # Unless its health is advisory, a task is running only while it is healthy.
+    is_advisory = spec.task.container.health_is_advisory
+    return not is_advisory or task.status.container.health in ("", "healthy")
+
+
+def health_remark(health: str) -> str:
+    """Return the suffix that `docker ps` adds to a container's status, such as " (healthy)"."""
+    return {"": "", "none": "", "starting": " (health: starting)"}.get(health, f" ({health})")
+
+
 def is_desired_running(task: api.Task) -> bool:
     """Return True if the task is meant to run, and so counts as a replica of its service."""
     return task.desired_state <= api.TASK_STATE_RUNNING

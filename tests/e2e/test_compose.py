@@ -109,7 +109,12 @@ def test_up_shows_output_and_ends_with_its_services(project: Project):
 def test_exit_code_from_stops_the_other_services(project: Project):
     project.write("""
         services:
-          db: {<<: *demo, container_name: my-db, restart: always}
+          db:
+            <<: *demo
+            container_name: my-db
+            restart: always
+            # As in Docker Compose, an unhealthy container keeps running and can be reached.
+            healthcheck: {test: 'false', interval: 1s, retries: 1}
           test:
             <<: *demo
             command: sh -c 'until wget -qO /dev/null my-db:8000; do sleep 0.1; done; exit 7'
@@ -187,7 +192,7 @@ def test_run_has_the_settings_of_its_service(project: Project):
             volumes: ["data:/data"]
             secrets: [key]
             ports: ["8000"]
-            depends_on: [db]
+            depends_on: {db: {condition: service_healthy}}
         volumes: {data: }
         secrets: {key: {file: key}}
         """)

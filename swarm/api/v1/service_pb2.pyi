@@ -111,7 +111,7 @@ class _DependencyConditionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_D
     DEPENDENCY_CONDITION_STARTED: _DependencyCondition.ValueType  # 0
     """All desired tasks of the dependency are running, or have run and exited."""
     DEPENDENCY_CONDITION_HEALTHY: _DependencyCondition.ValueType  # 1
-    """All desired tasks are running. A task with a health check is running only once it is healthy."""
+    """All desired tasks are running, and pass their health check if they have one."""
     DEPENDENCY_CONDITION_COMPLETED: _DependencyCondition.ValueType  # 2
     """All desired tasks have completed. This applies to jobs and to services that don't restart."""
 
@@ -120,7 +120,7 @@ class DependencyCondition(_DependencyCondition, metaclass=_DependencyConditionEn
 DEPENDENCY_CONDITION_STARTED: DependencyCondition.ValueType  # 0
 """All desired tasks of the dependency are running, or have run and exited."""
 DEPENDENCY_CONDITION_HEALTHY: DependencyCondition.ValueType  # 1
-"""All desired tasks are running. A task with a health check is running only once it is healthy."""
+"""All desired tasks are running, and pass their health check if they have one."""
 DEPENDENCY_CONDITION_COMPLETED: DependencyCondition.ValueType  # 2
 """All desired tasks have completed. This applies to jobs and to services that don't restart."""
 Global___DependencyCondition: _TypeAlias = DependencyCondition  # noqa: Y015

@@ -149,8 +149,7 @@ def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.Servi
         if not flags["use_aliases"]:
             network.ClearField("aliases")
     container = spec.task.container
-    # Disable the service's health check. It would probably fail while a different command is
-    # running, and the container would then be stopped.
+    # The service's health check would probably fail while a different command is running.
     container.health_check.CopyFrom(api.HealthCheck(test=["NONE"]))
     container.open_stdin = flags["interactive"]
     container.tty = not flags["no_tty"] and sys.stdin.isatty() and sys.stdout.isatty()

@@ -20,7 +20,7 @@ from swarm.cli.service.wait import (
     warn_of_port_faults,
 )
 from swarm.client import Client
-from swarm.model.tasks import has_exited, slot_key
+from swarm.model.tasks import has_exited, is_healthy, slot_key
 from swarm.model.units import NS_PER_SECOND
 
 
@@ -28,8 +28,8 @@ class Startup:
     """Tracks the startup of a project's services and prints their progress.
 
     As in Docker Compose, a container counts as started even if it exits right away. A service that
-    was already running must complete its rolling update. With `must_run`, any failed task is an
-    error.
+    was already running must complete its rolling update. With `must_run`, health checks must
+    pass, and any failed or unhealthy task is an error.
 
     `before` holds the state of the project's services before the command changed anything.
     """
@@ -62,7 +62,7 @@ class Startup:
                     return
                 if timeout_s is not None and time.monotonic() - began >= timeout_s:
                     first = waiting[0]
-                    raise CliError(timeout_message(first.name, _progress(first), timeout_s))
+                    raise CliError(timeout_message(first.name, self._progress(first), timeout_s))
 
     def wait_for_dependencies(self, client: Client, name: str, others: Sequence[str]) -> None:
         """Wait until service `name` is no longer blocked by its dependencies, `others`.
@@ -76,7 +76,7 @@ class Startup:
                     return
                 for state in held:
                     self._check_dependencies(state, states)
-                    self._print_progress(state, _progress(state))
+                    self._print_progress(state, self._progress(state))
 
     def check(self, states: Sequence[ServiceState]) -> list[ServiceState]:
         """Print new progress messages, and return the services that have yet to start.
@@ -88,7 +88,7 @@ class Startup:
         for state in states:
             if state.name in self._started:
                 continue
-            progress = _progress(state)
+            progress = self._progress(state)
             if self._has_started(state, progress):
                 self._started.add(state.name)
                 warn_of_port_faults(state.name, progress)
@@ -96,9 +96,11 @@ class Startup:
         return [state for state in states if state.name not in self._started]
 
     def _has_started(self, state: ServiceState, progress: Convergence) -> bool:
-        for task in self._failed_tasks(state):
+        for task in self._failed_tasks(state, must_be_healthy=self._must_run):
             if self._must_run or not has_exited(task):
                 raise CliError(f"container {state.label_of(task)} {_describe_failure(task)}")
+        if self._awaits_health(state):
+            return False
         if progress.converged or state.is_stopped:
             return True
         is_update = self._must_run or state.name in self.running_before
@@ -122,8 +124,9 @@ class Startup:
     def _check_dependency(
         self, state: ServiceState, condition: api.DependencyCondition.ValueType
     ) -> None:
-        for task in self._failed_tasks(state):
-            if condition == api.DEPENDENCY_CONDITION_HEALTHY or not has_exited(task):
+        must_be_healthy = condition == api.DEPENDENCY_CONDITION_HEALTHY
+        for task in self._failed_tasks(state, must_be_healthy=must_be_healthy):
+            if must_be_healthy or not has_exited(task):
                 raise CliError(
                     f"dependency failed to start: container {state.label_of(task)} "
                     f"{_describe_failure(task)}"
@@ -138,9 +141,27 @@ class Startup:
         revision = state.view.service.task_revision
         return [t for t in state.tasks if t.revision == revision and t.id not in self.old_task_ids]
 
-    def _failed_tasks(self, state: ServiceState) -> list[api.Task]:
-        failed = (api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
-        return [task for task in self._new_tasks(state) if task.status.state in failed]
+    def _failed_tasks(
+        self, state: ServiceState, *, must_be_healthy: bool = False
+    ) -> list[api.Task]:
+        return [
+            task
+            for task in self._new_tasks(state)
+            if task.status.state in (api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
+            or (must_be_healthy and _runs_unhealthy(task))
+        ]
+
+    def _awaits_health(self, state: ServiceState) -> bool:
+        return self._must_run and any(
+            task.status.state == api.TASK_STATE_RUNNING and not is_healthy(task, state.view.spec)
+            for task in self._new_tasks(state)
+        )
+
+    def _progress(self, state: ServiceState) -> Convergence:
+        progress = progress_of(state.view, state.task_views)
+        if progress.view.message or not self._awaits_health(state):
+            return progress
+        return progress._replace(view=progress.view._replace(message="waits for its health check"))
 
     def _print_progress(self, state: ServiceState, progress: Convergence) -> None:
         view = progress.view
@@ -163,13 +184,14 @@ class Startup:
                 )
 
 
-def _progress(state: ServiceState) -> Convergence:
-    return progress_of(state.view, state.task_views)
+def _runs_unhealthy(task: api.Task) -> bool:
+    status = task.status
+    return status.state == api.TASK_STATE_RUNNING and status.container.health == "unhealthy"
 
 
 def _describe_failure(task: api.Task) -> str:
+    if _runs_unhealthy(task) or (has_exited(task) and "unhealthy" in task.status.err):
+        return "is unhealthy"
     if not has_exited(task):
         return f"can't run: {task.status.err}"
-    if "unhealthy" in task.status.err:
-        return "is unhealthy"
     return f"exited ({task.status.container.exit_code})"

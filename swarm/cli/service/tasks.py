@@ -16,6 +16,7 @@ from swarm.cli.output.tables import Column, print_list
 from swarm.client import Client
 from swarm.model.docker.enum_names import TASK_STATE
 from swarm.model.docker.task_status import desired_state, error_of, host_ports
+from swarm.model.tasks import health_remark
 from swarm.model.units import ellipsis, human_duration, truncate_id
 
 task_flags = flags.option_group(
@@ -110,20 +111,26 @@ def _task_row(view: api.TaskView, name: str, node: str) -> dict[str, object]:
     task, error = view.task, " ".join(error_of(view.task).split())
     if view.node_down and task.status.state <= api.TASK_STATE_RUNNING:
         error = error or "its node is down"
-    age_ns = time.time_ns() - task.status.timestamp_ns
     return {
         "ID": task.id,
         "Name": name,
         "Image": view.spec.task.container.image,
         "Node": node,
         "DesiredState": desired_state(view).capitalize(),
-        "CurrentState": (
-            f"{TASK_STATE.name_of(task.status.state).capitalize()} "
-            f"{human_duration(max(age_ns, 0)).lower()} ago"
-        ),
+        "CurrentState": _current_state(view),
         "Error": f'"{error}"' if error else "",
         "Ports": ",".join(format_port(port) for port in host_ports(view)),
     }
+
+
+def _current_state(view: api.TaskView) -> str:
+    """Return a text such as "Running 5 seconds ago", with the health if the state hides it."""
+    status = view.task.status
+    age = human_duration(max(time.time_ns() - status.timestamp_ns, 0)).lower()
+    text = f"{TASK_STATE.name_of(status.state).capitalize()} {age} ago"
+    if status.state == api.TASK_STATE_RUNNING and view.spec.task.container.health_is_advisory:
+        return text + health_remark(status.container.health)
+    return text
 
 
 def _task_name(task: api.Task, no_resolve: bool) -> str:

@@ -318,6 +318,8 @@ class Reconciler:
                 self._work_queue.cancel_wait(new.id)
             self._work_queue.add_slot(slot_key(new))
             self._queue_dependents(new.service_name)
+        elif old.status.container.health != new.status.container.health:
+            self._queue_dependents(new.service_name)
 
     def _still_fits(self, task: api.Task, view: View) -> bool:
         """Return True if the task should run and its assigned node, if any, is still suitable."""

@@ -431,9 +431,9 @@ class TaskStateMachine:
     def _shows_health_changes(self) -> bool:
         """True if each change in health should be sent to the managers as a new status.
 
-        Only standalone containers need this. A service task's health is reflected in its state.
+        An ordinary service's task doesn't need this, because its state reflects its health.
         """
-        return self.spec is not None and is_container(self.spec)
+        return self._health_is_advisory or (self.spec is not None and is_container(self.spec))
 
     @property
     def _health_word(self) -> str:

@@ -165,6 +165,27 @@ def test_exit_code_of_up_if_a_container_fails(deployed, cluster, swarmctl, words
         assert done.out == "web-1  | oops\nweb-1 exited with code 3\n"
 
 
+@pytest.mark.parametrize(
+    ("health", "error", "remark"),
+    [
+        ("healthy", "", "(healthy)"),
+        ("unhealthy", "container db-1 is unhealthy", "(unhealthy)"),
+        ("starting", "waits for its health check", "(health: starting)"),
+    ],
+)
+def test_only_up_wait_needs_a_healthy_container(deployed, cluster, swarmctl, health, error, remark):
+    def place(_cluster, service_id):
+        cluster.run_all(service_id)
+        [*cluster.tasks.values()][-1].status.container.health = health
+
+    cluster.place = place
+    assert swarmctl("compose", "up", "-d", "db").code == 0
+    assert f" ago {remark}" in swarmctl("compose", "ps").out
+    done = swarmctl("compose", "up", "-q", "--wait", "--wait-timeout", "1ms", "db")
+    assert done.code == (1 if error else 0)
+    assert error in done.err
+
+
 @pytest.mark.parametrize("words", ["", "-d"])
 def test_up_ends_if_a_container_can_not_start(deployed, cluster, swarmctl, words):
     end_new_tasks(cluster, "shop_db", None, err="No such image: db")

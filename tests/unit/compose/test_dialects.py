@@ -75,12 +75,25 @@ def test_default_is_plain_text_only_in_stack_files(files, written, compose, stac
         ("restart: always", ANY, ANY),
         ("deploy: {restart_policy: {condition: on-failure}}", ON_FAILURE, ON_FAILURE),
         ("deploy: {mode: global}", ANY, ANY),
-        ("healthcheck: {test: 'true'}", ON_FAILURE, ANY),
-        ("healthcheck: {disable: true}", NONE, ANY),
+        ("healthcheck: {test: 'true'}", NONE, ANY),
+        ("deploy: {update_config: {order: start-first}}", ON_FAILURE, ANY),
     ],
 )
 def test_default_restart_policy_depends_on_the_verb(files, keys, compose, stack):
     assert [spec.task.restart.condition for spec in read_both(files, keys)] == [compose, stack]
+
+
+@pytest.mark.parametrize(
+    ("keys", "in_compose"),
+    [
+        ("", True),
+        ("healthcheck: {test: 'false'}, deploy: {replicas: 2}", True),
+        ("deploy: {update_config: {order: start-first}}", False),
+    ],
+)
+def test_health_is_advisory_only_in_compose(files, keys, in_compose):
+    specs = read_both(files, keys)
+    assert [spec.task.container.health_is_advisory for spec in specs] == [in_compose, False]
 
 
 @pytest.mark.parametrize(

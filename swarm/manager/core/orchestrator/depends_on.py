@@ -12,7 +12,14 @@ from graphlib import CycleError, TopologicalSorter
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.model.modes import is_job, is_per_node
-from swarm.model.tasks import SlotKey, has_exited, is_desired_running, is_terminal, slot_key
+from swarm.model.tasks import (
+    SlotKey,
+    has_exited,
+    is_desired_running,
+    is_healthy,
+    is_terminal,
+    slot_key,
+)
 
 
 def unmet_dependencies(view: View, spec: api.ServiceSpec) -> Iterator[api.ServiceDependency]:
@@ -79,8 +86,9 @@ def _is_met(
     ready = _slots_in_state(of_newest, api.TASK_STATE_COMPLETE)
     if dependency.condition != api.DEPENDENCY_CONDITION_COMPLETED:
         # Count outdated running tasks too, since a service with a paused update still works.
-        ready |= _slots_in_state(tasks, api.TASK_STATE_RUNNING)
+        ready |= {slot_key(task) for task in tasks if is_healthy(task, spec)}
         if dependency.condition == api.DEPENDENCY_CONDITION_STARTED:
+            ready |= _slots_in_state(tasks, api.TASK_STATE_RUNNING)
             # As in Docker Compose, a container that has already exited counts as started.
             ready |= {slot_key(task) for task in of_newest if has_exited(task)}
         if is_job(spec):

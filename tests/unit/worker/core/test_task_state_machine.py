@@ -131,6 +131,17 @@ def test_an_unhealthy_task_is_stopped_and_fails(world):
     assert status.container.exit_code == 143
 
 
+def test_task_with_advisory_health_runs_and_reports_changes(world):
+    world.health["t1"] = HealthStatus.STARTING
+    world.assign("t1", api.ServiceSpec(task={"container": {"health_is_advisory": True}}))
+    for health in (HealthStatus.STARTING, HealthStatus.UNHEALTHY, HealthStatus.HEALTHY):
+        world.pass_time(1)
+        world.report_health("t1", health)
+        world.pass_time(1)
+        status = world.status("t1")
+        assert (status.state, status.container.health) == (api.TASK_STATE_RUNNING, health.value)
+
+
 def test_a_stopped_task_is_shut_down_whatever_its_exit_code(world):
     world.assign("t1")
     world.pass_time(1)

@@ -244,8 +244,12 @@ class SmallCluster:
 
     # Workers
 
-    def report(self, task: api.Task, state: int, at_ns: int | None = None) -> None:
+    def report(
+        self, task: api.Task, state: int, at_ns: int | None = None, health: str = ""
+    ) -> None:
         status = api.TaskStatus(state=state, timestamp_ns=at_ns or self.now_ns)
+        if health:
+            status.container.health = health
         change = api.TaskStatusChange(task_id=task.id, status=status)
         applied = self.apply([api.Transaction(changes=[api.Change(task_status=change)])])
         self.commit(self.handle(applied.changes))

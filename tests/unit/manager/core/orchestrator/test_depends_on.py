@@ -68,6 +68,19 @@ def test_dependency_chain_starts_in_order(cluster):
     assert len(cluster.running("web")) == 1
 
 
+def test_only_service_healthy_waits_for_advisory_health(cluster):
+    spec = cluster.spec()
+    spec.task.container.health_is_advisory = True
+    create_held(cluster, "db", [], spec=spec)
+    create_held(cluster, "api", ["db"])
+    create_held(cluster, "web", ["db"], api.DEPENDENCY_CONDITION_HEALTHY)
+    (db,) = cluster.tasks("db")
+    for number, health in enumerate(("starting", "unhealthy", "healthy")):
+        cluster.report(db, api.TASK_STATE_RUNNING, cluster.now_ns + number, health)
+        assert cluster.tasks("api")
+        assert bool(cluster.tasks("web")) == (health == "healthy")
+
+
 @pytest.mark.parametrize("kind", ["job", "service"])
 def test_completion_of_a_dependency_is_awaited(cluster, kind):
     spec = cluster.spec(restart=api.RestartPolicy(condition=api.RESTART_CONDITION_NONE))
