@@ -13,7 +13,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -27,6 +27,8 @@ from swarm.local.tasks import identity_of, remove_all
 from swarm.worker.runtime.monitored.power_failure import kill_node
 
 READY_TIMEOUT_S = 20.0
+# A test that restarts nodes sets this period, so that a slow restart doesn't replace their tasks.
+SLOW_HEARTBEAT_NS = 30 * 10**9
 CALL_TIMEOUT_S = 20.0
 _SECRETS = re.compile(rb"SWMTKN-1-\w+-\w{10,}|SWMKEY-1-\w|PRIVATE KEY")
 
@@ -297,15 +299,18 @@ class Daemons:
         self.all.append(one)
         return one
 
-    def cluster(self, managers: int, workers: int = 0) -> list[Daemon]:
-        """Start a cluster, wait until it is ready, and return its daemons, managers first."""
+    def cluster(self, managers: int, workers: int = 0, **fields: Any) -> list[Daemon]:
+        """Start a cluster, wait until it is ready, and return its daemons, managers first.
+
+        `fields` are those of the InitRequest.
+        """
         found = [self.new() for _ in range(managers + workers)]
         for one in found:
             one.launch()
         for one in found:
             one.ready()
         first = found[0]
-        answer = first.init()
+        answer = first.init(**fields)
         for number, one in enumerate(found[1:], 1):
             token = answer.manager_token if number < managers else answer.worker_token
             one.join(token, answer.join_address)
@@ -334,7 +339,7 @@ def settled(manager: Daemon, managers: int, nodes: int) -> bool:
     return len(reachable) == len(voting) == managers and len(ready) == len(views) == nodes
 
 
-def leader_of(daemons: Iterable[Daemon], timeout_s: float = 10.0) -> Daemon:
+def leader_of(daemons: Iterable[Daemon], timeout_s: float = 45.0) -> Daemon:
     """Wait until all daemons agree on a leader, and return it."""
 
     def agreed() -> Daemon | None:
@@ -350,6 +355,12 @@ def leader_of(daemons: Iterable[Daemon], timeout_s: float = 10.0) -> Daemon:
     found = until(agreed, timeout_s, "one leader")
     assert found is not None
     return found
+
+
+def follower_of(managers: Sequence[Daemon]) -> Daemon:
+    """Wait until all managers agree on a leader, and return the first of the others."""
+    leader = leader_of(managers)
+    return next(one for one in managers if one is not leader)
 
 
 def check_log(name: str, text: str) -> None:

@@ -30,7 +30,7 @@ def hosts() -> Iterator[Hosts]:
 
 
 @pytest.mark.long
-@pytest.mark.timeout(300)
+@pytest.mark.timed
 def test_five_machines_install_and_one_uninstalls(hosts: Hosts) -> None:
     first, *others = hosts.all.values()
     assert "is now a manager" in first.run(*INSTALL, "--init", "--advertise-addr", "eth0")

@@ -15,8 +15,6 @@ from pathlib import Path
 import pytest
 from local_clusters import Local, Locals, processes_of, until
 
-pytestmark = pytest.mark.timeout(240)
-
 
 @pytest.fixture
 def locals_() -> Iterator[Locals]:

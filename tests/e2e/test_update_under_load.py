@@ -109,7 +109,8 @@ def test_failed_update_rolls_back_without_failed_requests(locals_: Locals) -> No
     local.do("service", "create", "--update-failure-action=rollback", *words)
     before = set(local.running("web"))
     # Without a health check, a task counts as running before its program listens.
-    local.answer("worker-1", PORT)
+    with load([local.address("worker-1")]) as seen:
+        until(lambda: before <= set(seen.answered_by), saying="every task listens")
     with load([local.address("worker-1")]) as seen:
         update = local.run("service", "update", "--image=swarm/none", "web")
         until(lambda: before <= set(seen.answered_by), saying="every task answers")

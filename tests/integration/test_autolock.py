@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from daemons import Daemon, Daemons, leader_of, until
+from daemons import Daemon, Daemons, follower_of, until
 
 from swarm import api
 
@@ -55,7 +55,7 @@ def secrets_in(folder: Path) -> list[str]:
 
 def test_locked_manager_waits_for_the_unlock_key(daemons: Daemons) -> None:
     node = daemons.new().start()
-    code, said = swarmctl(node, "swarm", "init", "--autolock")
+    code, said = swarmctl(node, "swarm", "init", "--autolock", "--dispatcher-heartbeat=30s")
     assert code == 0, said
     key = unlock_key_of(node)
     assert key.startswith("SWMKEY-1-")
@@ -103,7 +103,7 @@ def test_autolock_setting_applies_to_every_manager(daemons: Daemons) -> None:
     until(lambda: not any(secrets_in(node.state_dir) for node in nodes))
 
     # A manager that was down during a key rotation is unlocked with the old key.
-    away = next(node for node in nodes if node is not leader_of(nodes))
+    away = follower_of(nodes)
     away.terminate()
     here = [node for node in nodes if node is not away]
     new = unlock_key_of(here[0], "--rotate")

@@ -21,8 +21,6 @@ from local_clusters import Local, Locals, until
 
 from swarm.engine_api.server import THREADS
 
-pytestmark = pytest.mark.timeout(180)
-
 COMPOSE = """
 version: "3.8"
 services:

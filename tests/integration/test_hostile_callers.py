@@ -17,11 +17,11 @@ from swarm.security.certificates import create_request
 from swarm.security.tls import manager_channel
 from tests.torture.hostile.run import Settings, attack
 
-pytestmark = pytest.mark.timeout(240)
 MIB = 1 << 20
 
 
 @pytest.mark.long
+@pytest.mark.timed
 async def test_extreme_values_in_every_message_stop_nobody() -> None:
     figures, wrong = await attack(Settings(messages=3_000, seed=5))
     assert wrong == []

@@ -10,7 +10,7 @@ from daemons import Daemons
 from swarm import api
 from swarm.client import Client, SwarmError
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(180)]
+pytestmark = pytest.mark.long
 
 
 @pytest.fixture(scope="module")

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import grpc
 import pytest
-from daemons import Daemon, Daemons, leader_of, settled, until
+from daemons import SLOW_HEARTBEAT_NS, Daemon, Daemons, leader_of, settled, until
 
 from swarm import api
 
@@ -53,7 +53,7 @@ def processes(nodes: list[Daemon]) -> dict[str, list[int]]:
 
 
 def test_cluster_recovers_after_all_nodes_are_killed(daemons: Daemons) -> None:
-    nodes = daemons.cluster(3, 1)
+    nodes = daemons.cluster(3, 1, heartbeat_period_ns=SLOW_HEARTBEAT_NS)
     nodes[0].create_service("web", 8)
     until(lambda: len(nodes[0].running()) == 8)
     tasks, before = nodes[0].running(), processes(nodes)
@@ -63,7 +63,7 @@ def test_cluster_recovers_after_all_nodes_are_killed(daemons: Daemons) -> None:
     assert processes(nodes) == before
     for node in nodes:
         node.launch()
-    leader = leader_of(nodes[:3], 20)
+    leader = leader_of(nodes[:3])
     until(lambda: settled(leader, 3, 4), 30)
     until(lambda: leader.running() == tasks)
     # An agent that starts also runs a container to see whether its runtime works.
@@ -78,6 +78,8 @@ def test_cluster_recovers_after_all_nodes_are_killed(daemons: Daemons) -> None:
     assert processes(nodes) == before
 
 
+@pytest.mark.long
+@pytest.mark.timed
 def test_sigterm_exits_quickly_and_transfers_leadership(daemons: Daemons) -> None:
     *managers, worker = nodes = daemons.cluster(3, 1)
     managers[0].create_service("web", 4)
@@ -101,7 +103,7 @@ def test_sigterm_exits_quickly_and_transfers_leadership(daemons: Daemons) -> Non
     assert processes(nodes) == before
     for node in nodes:
         node.launch()
-    leader = leader_of(managers, 20)
+    leader = leader_of(managers)
     until(lambda: settled(leader, 3, 4), 30)
     until(lambda: leader.running() == tasks)
     assert "during" in service_names(leader)
@@ -115,6 +117,8 @@ def is_alive_pid(pid: int) -> bool:
     return True
 
 
+@pytest.mark.long
+@pytest.mark.timed
 def test_single_node_exits_quickly_on_sigterm(daemons: Daemons) -> None:
     for node in (daemons.new().start(), daemons.cluster(1)[0]):
         code, seconds = node.terminate()
@@ -175,6 +179,7 @@ def leader_of_running(managers: list[Daemon]) -> int:
 
 
 @pytest.mark.long
+@pytest.mark.timed
 def test_lost_quorum_is_reported_and_tasks_keep_running(daemons: Daemons) -> None:
     managers = daemons.cluster(3)
     managers[0].create_service("web", 3)

@@ -234,6 +234,8 @@ def run_swarmd(*flags: str) -> "subprocess.CompletedProcess[str]":
     )
 
 
+@pytest.mark.long
+@pytest.mark.timed
 def test_missing_runtime_is_reported(daemons: Daemons) -> None:
     """The node still acts as a manager, and restarts its agent until a runtime works."""
     os.environ["DOCKER_HOST"] = f"unix://{daemons.folder}/none.sock"

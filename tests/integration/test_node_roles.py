@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 import grpc
 import pytest
-from daemons import Daemon, Daemons, leader_of, settled, until
+from daemons import SLOW_HEARTBEAT_NS, Daemon, Daemons, follower_of, leader_of, settled, until
 
 from swarm import api
 from swarm.security.certificates import validity_of
@@ -98,7 +98,7 @@ def test_the_leader_is_demoted_and_its_tasks_stay(daemons: Daemons) -> None:
 @pytest.mark.long
 def test_manager_without_log_needs_new_raft_id(daemons: Daemons) -> None:
     managers = daemons.cluster(3)
-    lost = next(one for one in managers if one is not leader_of(managers))
+    lost = follower_of(managers)
     rest = [one for one in managers if one is not lost]
     old = lost.info().raft_id
     lost.kill()
@@ -137,8 +137,7 @@ def test_streams_survive_certificate_renewal(
         "        return None\n"
         "sys.meta_path.insert(0, Patch())\n"
     )
-    managers = daemons.cluster(2, 1)
-    first, second, worker = managers
+    first, second, worker = daemons.cluster(2, 1, heartbeat_period_ns=SLOW_HEARTBEAT_NS)
     first.create_service("web", 3)
     until(lambda: len(first.running()) == 3)
     tasks = first.running()

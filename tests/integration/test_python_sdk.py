@@ -6,13 +6,11 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
-import pytest
 from local_clusters import Locals
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "use-from-python.md"
 
 
-@pytest.mark.timeout(180)
 def test_sdk_example_prints_the_documented_output() -> None:
     blocks = dict(re.findall(r"^```(\w+)\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL))
     with closing(Locals()) as clusters:

@@ -11,7 +11,7 @@ from pathlib import Path
 import grpc
 import grpc.aio
 import pytest
-from daemons import Daemon, Daemons, leader_of, settled, until
+from daemons import Daemon, Daemons, follower_of, leader_of, settled, until
 
 from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
@@ -68,7 +68,7 @@ def test_force_new_cluster_recovers_from_lost_quorum(
     daemons: Daemons,
 ) -> None:
     *managers, worker = daemons.cluster(3, 1)
-    survivor = next(one for one in managers if one is not leader_of(managers))
+    survivor = follower_of(managers)
     lost = [one for one in managers if one is not survivor]
     service = survivor.create_service("web", 8)
     until(lambda: len(survivor.running()) == 8)
@@ -177,7 +177,7 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
     tokens = manager.tokens()
     secret = passphrase_file(daemons)
     backup = daemons.folder / "swarm.backup"
-    by = next(one for one in (manager, follower) if one is not leader_of([manager, follower]))
+    by = follower_of([manager, follower])
     said = swarmctl(by, "cluster", "backup", "--passphrase-file", secret, str(backup))
     assert str(backup) in said
     assert backup.stat().st_mode & 0o777 == 0o600
@@ -274,7 +274,7 @@ def test_backup_goes_to_stdout_and_is_only_for_users(daemons: Daemons) -> None:
 @pytest.mark.long
 def test_damaged_log_error_has_a_working_recovery_hint(daemons: Daemons) -> None:
     managers = daemons.cluster(3)
-    damaged = next(one for one in managers if one is not leader_of(managers))
+    damaged = follower_of(managers)
     rest = [one for one in managers if one is not damaged]
     old = damaged.info().raft_id
     damaged.kill()
@@ -318,7 +318,7 @@ def test_the_backup_method_is_for_users_and_not_for_nodes(daemons: Daemons) -> N
 def test_old_disk_does_not_revive_a_removed_member(daemons: Daemons) -> None:
     """Simulate rolling a machine back to a snapshot from before its Raft member was removed."""
     managers = daemons.cluster(3)
-    node = next(one for one in managers if one is not leader_of(managers))
+    node = follower_of(managers)
     rest = [one for one in managers if one is not node]
     old = node.info().raft_id
     node.terminate()

@@ -181,6 +181,7 @@ def test_a_database_keeps_its_rows_on_an_engine(
 ) -> None:
     monkeypatch.setenv("DOCKER_HOST", f"unix://{dockerd}")
     local = locals_.up(1, 0, "docker")
+    local.do("swarm", "update", "--dispatcher-heartbeat=30s")  # A slow restart must keep the task.
     keeps_its_rows(local, tmp_path)
     local.do("local", "kill", "--daemon-only", "--all")
     local.do("local", "start", "--all")

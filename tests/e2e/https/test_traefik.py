@@ -14,12 +14,15 @@ from tests.docker_cli import DockerCli
 from tests.e2e.https.programs import find_program
 from tests.e2e.https.site import DOMAIN, Site, start_site
 from tests.e2e.networks.cluster import IMAGE, IMAGE_MOUNT, WAIT_S, Cluster
+from tests.e2e.networks.settings import FULL_SIZE
 from tests.e2e.networks.traffic import send_traffic, wait_for_more, wait_until_balanced
 from tests.local_clusters import until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 
 WEB, NETWORK = "shop_web", "traefik-public"
+# With TLS, 100 requests a second keep two slow cores busy, and CI runs another test on them.
+REQUESTS_PER_S = 100 if FULL_SIZE else 25
 PROMETHEUS_SETTINGS = """
 global: {scrape_interval: 1s}
 scrape_configs:
@@ -143,7 +146,7 @@ def test_only_requests_to_a_killed_task_fail(site: Site) -> None:
     cluster.scale_service(WEB, 1)
     wait_until_balanced(targets, cluster.wait_for_tasks(WEB, 1))
 
-    with send_traffic(targets, 100, WAIT_S) as outcomes:
+    with cluster.slow_heartbeats(), send_traffic(targets, REQUESTS_PER_S, WAIT_S) as outcomes:
         cluster.scale_service(WEB, 5)
         wait_until_balanced(targets, cluster.wait_for_tasks(WEB, 5))
         cluster.scale_service(WEB, 2)

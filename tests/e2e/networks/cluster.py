@@ -182,6 +182,15 @@ class Cluster:
     def scale_service(self, name: str, replicas: int) -> None:
         self.client.services.edit(name, lambda spec: setattr(spec.replicated, "replicas", replicas))
 
+    @contextmanager
+    def slow_heartbeats(self) -> Generator[None]:
+        """Give a node 45 s to restart during the block, before managers replace its tasks."""
+        self.swarmctl("swarm update --dispatcher-heartbeat 10s")
+        try:
+            yield
+        finally:
+            self.swarmctl("swarm update --dispatcher-heartbeat 1s")
+
     def list_rows(self, service: str) -> list[api.Task]:
         """Return all of the service's tasks as the managers have stored them."""
         service_id = self.client.services.get(service).service.id

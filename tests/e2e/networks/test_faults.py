@@ -20,6 +20,7 @@ from tests.e2e.networks.traffic import (
     Target,
     list_published,
     send_traffic,
+    wait_for_answer,
     wait_for_more,
     wait_until_balanced,
 )
@@ -75,10 +76,8 @@ def wait_until_healthy(cluster: Cluster) -> None:
 
 @pytest.fixture
 def slow_heartbeats(cluster: Cluster) -> Generator[None]:
-    """Keep managers from replacing the tasks of a node that restarts within `RESTART_S`."""
-    cluster.swarmctl("swarm update --dispatcher-heartbeat 10s")
-    yield
-    cluster.swarmctl("swarm update --dispatcher-heartbeat 1s")
+    with cluster.slow_heartbeats():
+        yield
 
 
 @runs_on("oci", "docker")
@@ -210,7 +209,7 @@ def test_agent_restart_without_managers_fails_no_request(cluster: Cluster) -> No
         targets = [Target(task, "web"), published[-1]]
         outcomes = stack.enter_context(send_traffic(targets, REQUESTS_PER_S, RESTART_S))
         task.node.signal_processes(AGENT)
-        until(lambda: task.try_asking("web"), WAIT_S, "the new agent resolves names")
+        wait_for_answer(Target(task, "web"))
         wait_for_more(outcomes, 2 * REQUESTS_PER_S)
 
     assert not list_failures(outcomes)

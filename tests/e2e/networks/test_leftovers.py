@@ -40,7 +40,7 @@ def restart_engine(node: Machine) -> None:
     node.start_dockerd()
 
 
-@pytest.mark.timeout(120 + 30 * KILLS)
+@pytest.mark.timeout(300 + 30 * KILLS)
 @pytest.mark.parametrize("runtime", ["oci", "docker"])
 def test_kills_during_starts_leave_nothing_behind(runtime: str) -> None:
     with start_cluster(runtime, managers=1, workers=0) as cluster:

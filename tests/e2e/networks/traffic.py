@@ -10,7 +10,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from tests.e2e.networks.callers import TIMEOUT_S, Caller, send_request
+from tests.e2e.networks.callers import TIMEOUT_S, Answer, Caller, send_request
 from tests.e2e.networks.cluster import WAIT_S, Cluster, Task
 from tests.local_clusters import until
 
@@ -37,17 +37,32 @@ def list_published(cluster: Cluster, port: int = 8080) -> list[Target]:
     return [Target(cluster.outside, node.address, port) for node in cluster.nodes]
 
 
+def wait_for_answer(target: Target, *, udp: bool = False) -> Answer:
+    """Send requests until one is answered. After `WAIT_S`, raise the last request's error.
+
+    The first timeout is short, because packets are dropped while a route is missing. Later ones are
+    longer, because a busy machine answers slowly.
+    """
+    deadline, timeout_s = time.monotonic() + WAIT_S, 0.5
+    while True:
+        try:
+            return target.caller.ask(target.host, target.port, udp=udp, timeout_s=timeout_s)
+        except OSError as error:
+            if time.monotonic() > deadline:
+                error.add_note(f"{target} didn't answer within {WAIT_S:g} s.")
+                raise
+            if isinstance(error, TimeoutError):
+                timeout_s = min(2 * timeout_s, TIMEOUT_S)
+            time.sleep(0.02)
+
+
 def wait_until_balanced(targets: Iterable[Target], tasks: Sequence[Task]) -> None:
     """Wait until each of the tasks has answered through each target."""
-    deadline = time.monotonic() + WAIT_S
-    for caller, host, port in targets:
-        missing = {task.id for task in tasks}
+    for target in targets:
+        deadline, missing = time.monotonic() + WAIT_S, {task.id for task in tasks}
         while missing:
-            assert time.monotonic() < deadline, f"{missing} never answered at {host}:{port}"
-            if answer := caller.try_asking(host, port):
-                missing.discard(answer.task_id)
-            else:
-                time.sleep(0.02)
+            assert time.monotonic() < deadline, f"{missing} never answered at {target}"
+            missing.discard(wait_for_answer(target).task_id)
 
 
 def wait_for_more(outcomes: Sequence[Outcome], count: int) -> None:
@@ -79,7 +94,8 @@ def send_traffic(
     def send_all() -> None:
         due = time.monotonic()
         for target in itertools.cycle(targets):
-            due += 1 / per_second
+            # Missed requests are skipped. Catching up would overload a busy machine even more.
+            due = max(due + 1 / per_second, time.monotonic())
             if stopped.wait(due - time.monotonic()):
                 return
             requests.append(pool.submit(send_one, target))
