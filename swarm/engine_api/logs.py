@@ -25,8 +25,9 @@ from swarm.model.docker.json_values import ApiError
 
 
 def _service_logs(request: protocol.Request) -> protocol.Stream:
+    """Stream a service's logs. As in Docker, `follow` continues after the last task's end."""
     view = request.client.services.get(request.path["id"])
-    return _stream_logs(request, view.service.id, view.service.id, view.spec)
+    return _stream_logs(request, view.service.id, view.service.id, view.spec, until_removed=True)
 
 
 def _task_logs(request: protocol.Request) -> protocol.Stream:
@@ -51,12 +52,14 @@ def _stream_logs(
     spec: api.ServiceSpec,
     *,
     may_follow: bool = True,
+    until_removed: bool = False,
 ) -> protocol.Stream:
     """Stream a service's or task's logs. Without a TTY, stdout and stderr are multiplexed."""
     query = request.query
     options = log_options(query.get("since"), query.get("until"), query.get("tail", "all"))
     options.follow = may_follow and request.get_bool("follow")
     options.until_stopped = is_container(spec)
+    options.until_removed = until_removed
     options.stdout, options.stderr = request.get_bool("stdout"), request.get_bool("stderr")
     if not (options.stdout or options.stderr):
         raise ApiError("Bad parameters: you must choose at least one stream")

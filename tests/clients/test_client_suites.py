@@ -102,12 +102,7 @@ AIODOCKER = Suite(
         "test_services.py",
         "test_swarm.py",
     ],
-    passes_min=31,
-    known_failures={
-        "test_services.py::test_logs_services_stream": (
-            "Following a service's logs ends with its last task. In Docker it never ends."
-        ),
-    },
+    passes_min=32,
 )
 SUITES = {
     "docker-py-swarm": DOCKER_PY_SWARM,

@@ -19,6 +19,7 @@ import pytest
 from docker_cli import DockerCli
 from local_clusters import Local, Locals, until
 
+from swarm.engine_api.protocol import STDOUT, frame
 from swarm.engine_api.server import THREADS
 
 COMPOSE = """
@@ -256,6 +257,19 @@ def test_commands_of_clients_that_ask_for_no_upgrade(docker: Docker) -> None:
     assert docker.get(start, "POST", "{}").status == 400
     assert "Privileged is not supported" in docker.run("exec", "--privileged", name, "id").stderr
     docker.do("service", "rm", "plain")
+
+
+def test_followed_service_log_outlives_the_last_task(docker: Docker) -> None:
+    options = ("--detach", "--no-resolve-image", "--name=once", "--restart-condition=none")
+    docker.do("service", "create", *options, "--env=A=1", "swarm/demo", "sh", "-c", "echo $A")
+    state = ("service", "ps", "--format={{.CurrentState}}", "once")
+    until(lambda: docker.do(*state).startswith("Complete"), saying="its end")
+    with docker.get("/services/once/logs?follow=1&stdout=1") as log:
+        assert log.read(10) == frame(STDOUT, b"1\n")
+        docker.do("service", "update", "--detach", "--no-resolve-image", "--env-add=A=2", "once")
+        assert log.read(10) == frame(STDOUT, b"2\n")
+        docker.do("service", "rm", "once")
+        log.read()  # The stream ends with the service.
 
 
 def test_logs_of_a_terminal_are_as_it_showed_them(docker: Docker) -> None:

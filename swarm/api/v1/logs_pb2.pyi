@@ -45,6 +45,7 @@ class LogOptions(_message.Message):
     STDOUT_FIELD_NUMBER: _builtins.int
     STDERR_FIELD_NUMBER: _builtins.int
     UNTIL_STOPPED_FIELD_NUMBER: _builtins.int
+    UNTIL_REMOVED_FIELD_NUMBER: _builtins.int
     follow: _builtins.bool
     tail: _builtins.int
     """The number of lines to return from the end of the log. Negative returns all lines."""
@@ -55,6 +56,8 @@ class LogOptions(_message.Message):
     stderr: _builtins.bool
     until_stopped: _builtins.bool
     """With `follow`, end the stream when the service is scaled to 0."""
+    until_removed: _builtins.bool
+    """With `follow`, keep the stream open until the service is removed, even if all its tasks have ended."""
     def __init__(
         self,
         *,
@@ -65,10 +68,11 @@ class LogOptions(_message.Message):
         stdout: _builtins.bool = ...,
         stderr: _builtins.bool = ...,
         until_stopped: _builtins.bool = ...,
+        until_removed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["follow", b"follow", "since_ns", b"since_ns", "stderr", b"stderr", "stdout", b"stdout", "tail", b"tail", "until_ns", b"until_ns", "until_stopped", b"until_stopped"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["follow", b"follow", "since_ns", b"since_ns", "stderr", b"stderr", "stdout", b"stdout", "tail", b"tail", "until_ns", b"until_ns", "until_removed", b"until_removed", "until_stopped", b"until_stopped"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -40,22 +40,22 @@ class _Selection:
             if task is not None and task.node_id and task.status.state != api.TASK_STATE_REJECTED
         ]
 
-    def has_ended(self, until_stopped: bool) -> bool:
+    def has_ended(self, options: api.LogOptions) -> bool:
         """Return True if the selected services and tasks have finished producing logs."""
         tasks = map(self.store.task, self.task_ids)
         return all(task is None or is_terminal(task) for task in tasks) and all(
-            self._service_has_ended(service_id, until_stopped) for service_id in self.service_ids
+            self._service_has_ended(service_id, options) for service_id in self.service_ids
         )
 
-    def _service_has_ended(self, service_id: str, until_stopped: bool) -> bool:
+    def _service_has_ended(self, service_id: str, options: api.LogOptions) -> bool:
         service = self.store.service(service_id)
         spec = self.store.spec(service_id, service.revision) if service is not None else None
         if service is None or spec is None:
             return True
         is_stopped = spec.HasField("replicated") and not spec.replicated.replicas
-        return (until_stopped or not is_stopped) and has_run(
-            service, spec, self.store.tasks_of_service(service_id)
-        )
+        if options.until_removed or (is_stopped and not options.until_stopped):
+            return False
+        return has_run(service, spec, self.store.tasks_of_service(service_id))
 
 
 @dataclass
@@ -89,9 +89,7 @@ class TaskMethods(ControlRequests):
         options = request.options
         tasks = source.tasks()
         batches = (
-            self.logs.follow_logs(
-                source.tasks, options, lambda: source.has_ended(options.until_stopped)
-            )
+            self.logs.follow_logs(source.tasks, options, lambda: source.has_ended(options))
             if options.follow
             else self.logs.read_logs(tasks, options)
         )
