@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from swarm import api
+from swarm.model.volumes import is_named_volume
 from swarm.simulation.files import check_task_files
 from swarm.simulation.loop import Loop, Signal
 from swarm.simulation.violation import Violation
@@ -131,7 +132,7 @@ class Containers:
         mounted = [
             self.volumes.setdefault(mount.source, node_volume(mount.source, mount.volume_labels))
             for mount in container_mounts(run, {}, self.name)
-            if mount.type == api.MOUNT_TYPE_VOLUME and mount.source
+            if is_named_volume(mount)
         ]
         return delay, events.Prepared(run.task_id, mounted)
 

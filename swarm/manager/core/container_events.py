@@ -8,6 +8,7 @@ from swarm import api
 from swarm.manager.core.store import StoreChange, View
 from swarm.model.containers import Container, has_started, is_container
 from swarm.model.tasks import is_terminal
+from swarm.model.volumes import is_named_volume
 
 # Returns the spec of a service's revision, or None if it is no longer known.
 FindSpec = Callable[[str, int], api.ServiceSpec | None]
@@ -85,7 +86,7 @@ def _attachment_events(
             kind="network", action=network_action, id=network.network_id, attributes=attributes
         )
     for mount in container.spec.task.container.mounts:
-        if mount.type == api.MOUNT_TYPE_VOLUME and mount.source:
+        if is_named_volume(mount):
             attributes = {"container": container.id, "destination": mount.target}
             yield api.ClusterEvent(
                 kind="volume", action=volume_action, id=mount.source, attributes=attributes

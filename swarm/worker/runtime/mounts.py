@@ -16,6 +16,7 @@ from typing import Any
 
 from swarm import api
 from swarm.model.stacks import ANONYMOUS_LABEL
+from swarm.model.volumes import is_named_volume
 from swarm.worker.runtime.port import TaskRun
 from swarm.worker.runtime.volumes import SERVICE_LABEL, SLOT_LABEL
 
@@ -66,9 +67,7 @@ def _name_anonymous(mount: api.Mount, run: TaskRun, node: str) -> api.Mount:
 
 
 def volume_names(mounts: Sequence[api.Mount]) -> list[str]:
-    return [
-        mount.source for mount in mounts if mount.type == api.MOUNT_TYPE_VOLUME and mount.source
-    ]
+    return [mount.source for mount in mounts if is_named_volume(mount)]
 
 
 def read_host_mounts() -> dict[Path, str]:

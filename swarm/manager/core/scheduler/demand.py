@@ -10,6 +10,7 @@ from swarm.manager.core.data_paths import why_no_networks
 from swarm.manager.core.scheduler.constraint import Constraint, label_key, matches, parse_all
 from swarm.model.host_access import missing_access, needed_access
 from swarm.model.networks import ingress_ports, overlay_networks_of, predefined_network_of
+from swarm.model.volumes import is_named_volume
 
 # Maps Go's architecture names to those of `uname`. Images and nodes may use either.
 _ARCHITECTURES = {"amd64": "x86_64", "arm64": "aarch64"}
@@ -147,8 +148,7 @@ def _host_ports(spec: api.ServiceSpec) -> tuple[tuple[HostPort, str], ...]:
 
 def _is_data_on_node(mount: api.Mount) -> bool:
     return (
-        mount.type == api.MOUNT_TYPE_VOLUME
-        and mount.source != ""
+        is_named_volume(mount)
         and mount.volume_driver in ("", "local")
         and not mount.volume_options.get("type", "").startswith(_NON_LOCAL_FILESYSTEMS)
     )

@@ -18,6 +18,7 @@ from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model.limits import VOLUME_DEFINITIONS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.tasks import is_desired_running, is_terminal, slot_key_of
+from swarm.model.volumes import is_named_volume
 
 # An unclosed placeholder extends to the end. Otherwise the search would restart at every "{{".
 _PLACEHOLDER = re.compile(r"\{\{.*?(?:\}\}|\Z)", re.DOTALL)
@@ -102,7 +103,7 @@ class VolumeNames:
             for spec in specs
             if spec is not None
             for mount in spec.task.container.mounts
-            if mount.type == api.MOUNT_TYPE_VOLUME and mount.source
+            if is_named_volume(mount)
         }
         self._templates = [_literal_parts(source) for source in sources if "{{" in source]
         self._plain = sources

@@ -13,6 +13,7 @@ from swarm.model.docker.codec import to_json
 from swarm.model.docker.container import CONFIG_KEYS, HOST_CONFIG_KEYS, rename_keys
 from swarm.model.networks import HOST
 from swarm.model.security_options import format_security_options
+from swarm.model.volumes import is_named_volume
 from swarm.worker.runtime.port import CLUSTER_LABEL, NODE_LABEL, TASK_LABEL, Identity, TaskRun
 from swarm.worker.runtime.task_files import MountedFile
 
@@ -124,7 +125,7 @@ def _format_bind(mount: api.Mount) -> str:
 
 def _complete_mount(mount: api.Mount, identity: Identity) -> None:
     """Fill in a mount's defaults, and label a named volume as belonging to this cluster."""
-    if mount.type == api.MOUNT_TYPE_VOLUME and mount.source:
+    if is_named_volume(mount):
         mount.volume_labels[CLUSTER_LABEL] = identity.cluster_id
     if mount.volume_options:
         mount.volume_driver = mount.volume_driver or "local"

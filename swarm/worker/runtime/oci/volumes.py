@@ -15,6 +15,7 @@ from typing import Any
 
 from swarm import api
 from swarm.model.messages import copy_with
+from swarm.model.volumes import is_named_volume
 from swarm.worker.images.layout import replace_file
 from swarm.worker.images.room import tree_bytes
 from swarm.worker.runtime.mounts import is_on_local_disk, volume_names
@@ -64,7 +65,7 @@ class OciVolumes:
         without an owner.
         """
         self.directory.mkdir(parents=True, exist_ok=True)
-        for mount in filter(_is_named_volume, mounts):
+        for mount in filter(is_named_volume, mounts):
             with self._claiming:
                 self._claim_volume(mount)
 
@@ -83,7 +84,7 @@ class OciVolumes:
         Raise RuntimeRefused if a mount's options would hide the files of a local volume.
         """
         completed = tuple(map(copy_with, mounts))
-        for mount in filter(_is_named_volume, completed):
+        for mount in filter(is_named_volume, completed):
             folder = self.directory / mount.source
             if not folder.exists():
                 continue
@@ -99,7 +100,7 @@ class OciVolumes:
 
     def record_options(self, mounts: Sequence[api.Mount]) -> None:
         """Record the options of volumes that have been mounted successfully. This call blocks."""
-        for mount in filter(_is_named_volume, mounts):
+        for mount in filter(is_named_volume, mounts):
             with self._claiming:
                 record = self._read_record(mount.source)
                 if record.get("options", {}) != dict(mount.volume_options):
@@ -205,10 +206,6 @@ class OciVolumes:
         # A power failure can leave the metadata file empty.
         except (FileNotFoundError, ValueError):
             return {}
-
-
-def _is_named_volume(mount: api.Mount) -> bool:
-    return mount.type == api.MOUNT_TYPE_VOLUME and bool(mount.source)
 
 
 def _delete_folder(folder: Path) -> int:
