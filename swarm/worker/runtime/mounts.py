@@ -16,14 +16,9 @@ from typing import Any
 
 from swarm import api
 from swarm.model.stacks import ANONYMOUS_LABEL
-from swarm.model.volumes import is_named_volume
+from swarm.model.volumes import is_disk_file_system, is_named_volume
 from swarm.worker.runtime.port import TaskRun
 from swarm.worker.runtime.volumes import SERVICE_LABEL, SLOT_LABEL
-
-# Volumes on these network or in-memory file systems don't tie a task to this node.
-_NOT_ON_DISK = re.compile(
-    r"nfs\d?|cifs|smb\w*|ceph|glusterfs|lustre|beegfs|afs|ocfs2|gfs2|9p|virtiofs|fuse\..*|tmpfs|ramfs"
-)
 
 
 def container_mounts(
@@ -92,4 +87,4 @@ def is_on_local_disk(options: Mapping[str, str]) -> bool:
     kind = options.get("type", "")
     if kind in ("none", "bind") or "bind" in options.get("o", "").split(","):
         kind = file_system_type(Path(options.get("device", "")))
-    return not _NOT_ON_DISK.fullmatch(kind)
+    return is_disk_file_system(kind)

@@ -10,13 +10,10 @@ from swarm.manager.core.data_paths import why_no_networks
 from swarm.manager.core.scheduler.constraint import Constraint, label_key, matches, parse_all
 from swarm.model.host_access import missing_access, needed_access
 from swarm.model.networks import ingress_ports, overlay_networks_of, predefined_network_of
-from swarm.model.volumes import is_named_volume
+from swarm.model.volumes import is_disk_file_system, is_named_volume
 
 # Maps Go's architecture names to those of `uname`. Images and nodes may use either.
 _ARCHITECTURES = {"amd64": "x86_64", "arm64": "aarch64"}
-
-# Volumes on these file systems are remote or temporary, so they don't tie a task to a node.
-_NON_LOCAL_FILESYSTEMS = ("nfs", "cifs", "smb", "ceph", "gluster", "9p", "fuse.", "tmpfs")
 
 # A protocol and a port number.
 HostPort = tuple[int, int]
@@ -150,7 +147,7 @@ def _is_data_on_node(mount: api.Mount) -> bool:
     return (
         is_named_volume(mount)
         and mount.volume_driver in ("", "local")
-        and not mount.volume_options.get("type", "").startswith(_NON_LOCAL_FILESYSTEMS)
+        and is_disk_file_system(mount.volume_options.get("type", ""))
     )
 
 

@@ -213,11 +213,12 @@ def test_placeholders_in_a_volume_name_are_filled_in(cluster, source: str, name:
     assert start(cluster, "db", with_volume(cluster, source)) == "b"
 
 
-def test_volume_on_a_file_server_binds_no_task(cluster) -> None:
+@pytest.mark.parametrize("file_system", ["nfs", "nfs4", "fuse.sshfs", "lustre"])
+def test_volume_on_a_file_server_binds_no_task(cluster, file_system: str) -> None:
     have(cluster, "b")
     others_on(cluster, "b", 5)
     spec = with_volume(cluster)
-    spec.task.container.mounts[0].volume_options["type"] = "nfs"
+    spec.task.container.mounts[0].volume_options["type"] = file_system
     assert start(cluster, "db", spec) != "b"
 
 
