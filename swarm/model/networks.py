@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Iterable
+from functools import lru_cache
 
 from swarm import api
 
@@ -149,6 +150,16 @@ def join_address_of(node_address: str) -> str:
 def registry_port(join_port: int) -> int:
     """Return the TCP port of a manager's registry. The default, 2381, avoids etcd's 2379-2380."""
     return join_port + 4
+
+
+# The size is 4 * NETWORKS_MAX. Importing that limit would slow down swarmctl's start.
+@lru_cache(maxsize=8_000)
+def parse_subnet(text: str) -> ipaddress.IPv4Network | None:
+    """Return the subnet of a CIDR string such as "10.0.1.31/24", or None if it isn't valid IPv4."""
+    try:
+        return ipaddress.IPv4Network(text, strict=False)
+    except ValueError:
+        return None
 
 
 def is_host_address(ip: str, subnet: ipaddress.IPv4Network) -> bool:

@@ -11,10 +11,16 @@ from ipaddress import IPv4Address
 
 from swarm import api
 from swarm.manager.core.store import View
-from swarm.manager.core.store.address_index import addresses_held_by, parse_subnet
+from swarm.manager.core.store.address_index import addresses_held_by
 from swarm.manager.core.store.kinds import by_number
 from swarm.model.containers import has_virtual_addresses
-from swarm.model.networks import NODE_NUMBER_MAX, fixed_addresses_of, ip_of, overlay_networks_of
+from swarm.model.networks import (
+    NODE_NUMBER_MAX,
+    fixed_addresses_of,
+    ip_of,
+    overlay_networks_of,
+    parse_subnet,
+)
 
 
 class AddressUnavailable(Exception):  # noqa: N818  # an expected outcome

@@ -7,7 +7,6 @@ from ipaddress import IPv4Network
 from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable
 from swarm.manager.core.store import View
-from swarm.manager.core.store.address_index import parse_subnet
 from swarm.manager.core.store.ids import id_from_number
 from swarm.model.limits import TASKS_MAX
 from swarm.model.networks import (
@@ -16,6 +15,7 @@ from swarm.model.networks import (
     LOCAL_SUBNET,
     ROUTER_SUBNET,
     fill_settings,
+    parse_subnet,
 )
 
 # Maps each reserved IP range to its purpose. Networks must not overlap these ranges.

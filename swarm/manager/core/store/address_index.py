@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import lru_cache
 from ipaddress import IPv4Network
 
 from swarm import api
-from swarm.model.limits import NETWORKS_MAX
-from swarm.model.networks import ip_of
+from swarm.model.networks import ip_of, parse_subnet
 from swarm.model.tasks import is_terminal
 
 
@@ -102,15 +100,6 @@ def _add_count(counts: dict[str, int], key: str, sign: int) -> int:
     if not count:
         del counts[key]
     return count
-
-
-@lru_cache(maxsize=4 * NETWORKS_MAX)
-def parse_subnet(text: str) -> IPv4Network | None:
-    """Return the subnet of a CIDR string such as "10.0.1.31/24", or None if it isn't valid IPv4."""
-    try:
-        return IPv4Network(text, strict=False)
-    except ValueError:
-        return None
 
 
 def subnets_overlap(one: str, other: str) -> bool:

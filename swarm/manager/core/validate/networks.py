@@ -7,7 +7,7 @@ from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable
 from swarm.manager.core.allocator.subnets import RESERVED_RANGES, pick_subnet
 from swarm.manager.core.store import Draft, Ids, View
-from swarm.manager.core.store.address_index import network_conflict, parse_subnet, subnets_overlap
+from swarm.manager.core.store.address_index import network_conflict, subnets_overlap
 from swarm.manager.core.upgrade import is_upgrading, outdated_nodes
 from swarm.manager.core.validate import objects, resolve
 from swarm.manager.core.validate.annotations import check_labels, check_name
@@ -189,7 +189,7 @@ def _check_subnet(spec: api.NetworkSpec) -> None:
 
 
 def _require_subnet(setting: str, text: str) -> IPv4Network:
-    subnet = parse_subnet(text)
+    subnet = networks.parse_subnet(text)
     if subnet is None or subnet.prefixlen > networks.PREFIX_LENGTH_MAX:
         raise InvalidRequest(
             f"invalid {setting} '{text}'. Give an IPv4 range such as 10.0.9.0/24, with a prefix "
@@ -256,7 +256,7 @@ def _is_standalone(spec: api.ServiceSpec) -> bool:
 
 
 def _check_fixed_address(network: api.Network, ip: str, spec: api.ServiceSpec) -> None:
-    name, subnet = network.spec.annotations.name, parse_subnet(network.subnet)
+    name, subnet = network.spec.annotations.name, networks.parse_subnet(network.subnet)
     if subnet is None:
         raise InvalidRequest(f"network {name} has no addresses of its own")
     if not networks.is_host_address(ip, subnet) or ip == network.gateway:
