@@ -18,8 +18,9 @@ from swarm.cli.output.inspect import print_inspect
 from swarm.cli.output.names import label_fields, matches_name, natural_key, passes_filters
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.values import to_map
-from swarm.client import Client, NotFoundError
+from swarm.client import Client, InUseError, NotFoundError
 from swarm.model.docker.volume import volume_to_json
+from swarm.model.rejections import VOLUME_IN_USE
 from swarm.model.stacks import ANONYMOUS_LABEL
 from swarm.model.units import human_size
 
@@ -174,13 +175,15 @@ def all_volumes(client: Client) -> list[api.Volume]:
 def remove_volumes(
     client: Client, volumes: Sequence[api.Volume], *, keep_definition: bool = False
 ) -> None:
-    """Remove volumes, or raise CliError.
+    """Remove volumes. Raise InUseError if one is in use, and CliError for other failures.
 
     If any of them is known to be in use, fail before removing anything.
     """
     _, errors = _try_remove(client, volumes, dangling=False)
     if errors:
-        raise CliError("\n".join(errors))
+        # A node can know of users that the managers don't. It reports them only as text.
+        message = "\n".join(errors)
+        raise InUseError(message) if VOLUME_IN_USE in message else CliError(message)
     if not keep_definition:
         _remove_definitions(client, volumes)
 

@@ -28,7 +28,7 @@ from swarm.client.errors import (
     UnusableEndpointError,
     WorkerNodeError,
 )
-from swarm.model.rejections import NOT_A_MANAGER, ON_A_WORKER
+from swarm.model.rejections import IMAGE_CONFLICT, NOT_A_MANAGER, ON_A_WORKER, VOLUME_IN_USE
 
 if TYPE_CHECKING:
     import grpc
@@ -54,7 +54,7 @@ _ROUND_PAUSE_S = 0.1
 _UNREACHABLE_ROUNDS = 3
 """How many times to try each address before giving up, if no manager has ever responded."""
 _CHANGE_ATTEMPTS = 10
-_IN_USE = "is in use by the following"
+_IN_USE = ("is in use by the following", VOLUME_IN_USE, IMAGE_CONFLICT)
 _TOO_LARGE = "message larger than max"
 _AMBIGUOUS = " is ambiguous ("
 _RETRIED = frozenset({StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED, StatusCode.CANCELLED})
@@ -397,7 +397,7 @@ def from_rpc_error(error: CallError) -> SwarmError:
             return NotFoundError(f"Error: {_no_such(details)}")
         case StatusCode.INVALID_ARGUMENT if _AMBIGUOUS in details:
             return AmbiguousError(f"Error response from daemon: {details}")
-        case StatusCode.FAILED_PRECONDITION if _IN_USE in details:
+        case StatusCode.FAILED_PRECONDITION if any(words in details for words in _IN_USE):
             return InUseError(f"Error response from daemon: {details}")
         case StatusCode.FAILED_PRECONDITION if details == ON_A_WORKER:
             return WorkerNodeError(f"Error response from daemon: {details}")

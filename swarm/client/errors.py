@@ -37,7 +37,7 @@ class UnavailableError(SwarmError):
 
 
 class InUseError(SwarmError):
-    """A network, secret or config can't be removed, because a service still needs it."""
+    """An object can't be removed, because a service, a container or another tag still uses it."""
 
 
 class WorkerNodeError(SwarmError):

@@ -9,7 +9,7 @@ from itertools import groupby
 from swarm import api
 from swarm.cli.framework.pruning import PRUNE_FILTERS
 from swarm.cli.image.group import FILTERS, filter_images, image_json, load_lines, prune_images
-from swarm.client import NotFoundError, SwarmError
+from swarm.client import InUseError, NotFoundError
 from swarm.engine_api.protocol import Request, Response, Route, Stream, json_line
 from swarm.model.docker.image import history_to_json, size_of
 from swarm.model.docker.json_values import ApiError, Json, map_to_json
@@ -74,11 +74,8 @@ def _remove_image(request: Request) -> list[Json] | Response:
     try:
         with _no_such_image(name):
             return _removed_to_json(images.remove(name, force=request.get_bool("force")), shown_ids)
-    except SwarmError as error:
-        _, conflict, why = error.message.partition("conflict: ")
-        if not conflict:
-            raise
-        return Response(409, {"message": conflict + why})
+    except InUseError as error:
+        return Response(409, {"message": error.reason})
 
 
 def _prune_images(request: Request) -> Json:

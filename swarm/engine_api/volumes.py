@@ -15,13 +15,14 @@ from swarm.cli.volume import (
     prune_volumes,
     remove_volumes,
 )
-from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client import Client, InUseError, NotFoundError, SwarmError
 from swarm.client.containers import list_containers
 from swarm.engine_api.protocol import ConflictError, Request, Response, Route
 from swarm.model.containers import ALIVE_STATES
 from swarm.model.docker.json_values import Json, get_map, get_text, reject_keys
 from swarm.model.docker.versions import API_VERSION
 from swarm.model.docker.volume import volume_to_json
+from swarm.model.rejections import volume_in_use_message
 from swarm.model.stacks import ANONYMOUS_LABEL
 
 # A node deletes a container shortly after it is removed from the cluster. No event reports this, so
@@ -68,12 +69,10 @@ def _remove_volume(request: Request) -> Response:
     except NotFoundError:
         if not request.get_bool("force"):
             raise
-    except SwarmError as error:
-        if "volume is in use" not in error.message:
-            raise
+    except InUseError as error:
         # Our error names tasks. Docker's names containers, which users then pass to `docker rm`.
-        users = ", ".join(_containers_with(client, name))
-        reason = f"remove {name}: volume is in use - [{users}]" if users else error.reason
+        users = _containers_with(client, name)
+        reason = volume_in_use_message(name, users) if users else error.reason
         raise ConflictError(reason) from None
     return Response(204)
 

@@ -1,8 +1,12 @@
-"""The messages with which a node that is not a manager rejects calls for a manager.
+"""The rejections that clients recognise by their words.
 
 swarmd sends them, and the client turns them into errors. Docker's tools look for the same words.
 """
 
+from collections.abc import Iterable
+
+IMAGE_CONFLICT = "conflict: unable to"
+VOLUME_IN_USE = "volume is in use"
 NOT_A_MANAGER = "This node is not a swarm manager"
 ON_A_WORKER = (
     f"{NOT_A_MANAGER}. Worker nodes can't be used to view or modify cluster state. "
@@ -12,3 +16,7 @@ NOT_IN_A_SWARM = (
     f"{NOT_A_MANAGER}. Use `swarmctl init` or `swarmctl join` to connect this node to swarm and "
     "try again."
 )
+
+
+def volume_in_use_message(name: str, users: Iterable[str]) -> str:
+    return f"remove {name}: {VOLUME_IN_USE} - [{', '.join(users)}]"

@@ -12,6 +12,7 @@ from operator import attrgetter
 from typing import Any, Generic, TypeVar
 
 from swarm import api
+from swarm.model.rejections import IMAGE_CONFLICT
 
 StoreObject = (
     api.Cluster
@@ -132,7 +133,7 @@ KINDS: Sequence[Kind[Any]] = (
         names=lambda image: image.names,
         ids_in_spec=lambda spec: filter(None, [image_id_of(spec.task.container)]),
         name_taken="Another image was given the name {name} meanwhile. Run the command again.",
-        in_use="conflict: unable to remove image '{name}' (cannot be forced) - it is used by the "
+        in_use=f"{IMAGE_CONFLICT} remove image '{{name}}' (cannot be forced) - it is used by the "
         "following {services}",
     ),
     Kind(

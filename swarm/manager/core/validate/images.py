@@ -13,6 +13,7 @@ from swarm.model.docker.image import size_of
 from swarm.model.manifests import INDEX_TYPES, MANIFEST_TYPE
 from swarm.model.messages import copy_with
 from swarm.model.reference import InvalidReference, Reference, is_demo, parse
+from swarm.model.rejections import IMAGE_CONFLICT
 
 _SHORTEST_ID = 4
 _SHA256 = "sha256:"
@@ -234,7 +235,7 @@ def remove(view: View, text: str, force: bool, who: str) -> Removal:
     else:
         if not name and len(image.names) > 1 and not force:
             raise InvalidRequest(
-                f"conflict: unable to delete {short_id(image.id)} (must be forced) - image is "
+                f"{IMAGE_CONFLICT} delete {short_id(image.id)} (must be forced) - image is "
                 "referenced in multiple repositories",
                 ErrorCode.FAILED_PRECONDITION,
             )

@@ -17,6 +17,7 @@ from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
 from swarm.model.limits import VOLUME_DEFINITIONS_MAX
 from swarm.model.messages import copy_with
+from swarm.model.rejections import volume_in_use_message
 from swarm.model.tasks import is_desired_running, is_terminal, slot_key_of
 from swarm.model.volumes import is_named_volume
 
@@ -194,10 +195,7 @@ def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:
         else:
             users = [*_users_on_nodes(users_by_name.get(name, ()), node_ids)]
         if users:
-            raise InvalidRequest(
-                f"remove {name}: volume is in use - [{', '.join(users)}]",
-                ErrorCode.FAILED_PRECONDITION,
-            )
+            raise InvalidRequest(volume_in_use_message(name, users), ErrorCode.FAILED_PRECONDITION)
 
 
 def _users_of_slot(view: View, volume: api.NodeVolume, node_ids: Collection[str]) -> Iterator[str]:

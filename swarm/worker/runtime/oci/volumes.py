@@ -15,6 +15,7 @@ from typing import Any
 
 from swarm import api
 from swarm.model.messages import copy_with
+from swarm.model.rejections import volume_in_use_message
 from swarm.model.volumes import is_named_volume
 from swarm.worker.images.layout import replace_file
 from swarm.worker.images.room import tree_bytes
@@ -170,7 +171,7 @@ class OciVolumes:
         gone = self.directory / f".{name}.{secrets.token_hex(4)}.gone"
         if self._is_ours(self._read_record(name)):
             if users := self._in_use().get(name):
-                raise RuntimeRefused(f"remove {name}: volume is in use - [{', '.join(users)}]")
+                raise RuntimeRefused(volume_in_use_message(name, users))
             with suppress(FileNotFoundError):
                 (self.directory / name).rename(gone)
             self._record_path(name).unlink(missing_ok=True)
