@@ -196,16 +196,15 @@ class OciRuntime(MonitoredRuntime):
                 network=network,
                 cgroup=self._cgroup_path(run.task_id),
             )
-            self._volumes.claim(mounts)
             bundle.write_bundle(run.with_mounts(mounts), inputs)
-            self._volumes.record_options(mounts)
+            self._volumes.record_options(run.container.mounts)
             names = [layer.name for layer in layers]
             task.write_run(
                 {**record, "address": network.address, "netns": network.netns, "layers": names}
             )
 
         with self._volumes.reserve_for(run.task_id, run.container.mounts):
-            mounts = self._volumes.with_options(run.container.mounts)
+            mounts = await asyncio.to_thread(self._volumes.claim, run.container.mounts)
             may_hang = any(mount.volume_options for mount in mounts)
             threads = self._volume_mounts.threads if may_hang else None
             await asyncio.get_running_loop().run_in_executor(threads, build, mounts)

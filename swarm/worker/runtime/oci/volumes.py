@@ -59,54 +59,55 @@ class OciVolumes:
         finally:
             del self._reserved[task_id]
 
-    def claim(self, mounts: Sequence[api.Mount]) -> None:
-        """Record that the named volumes in `mounts` belong to this cluster.
+    def claim(self, mounts: Sequence[api.Mount]) -> tuple[api.Mount, ...]:
+        """Record that the named volumes in `mounts` belong to this cluster, and return the mounts.
+
+        A mount without options gets those with which its volume last worked. Raise RuntimeRefused
+        if a mount's options would hide the files of a local volume.
 
         Call this blocking method before creating the volumes, so that a crash can't leave one
         without an owner.
         """
-        self.directory.mkdir(parents=True, exist_ok=True)
-        for mount in filter(is_named_volume, mounts):
-            with self._claiming:
-                self._claim_volume(mount)
-
-    def _claim_volume(self, mount: api.Mount) -> None:
-        exists = (self.directory / mount.source).exists()
-        before = self._read_record(mount.source) if exists else {}
-        if before.get("cluster_id") == self._cluster_id:
-            return
-        record = {"created_at_ns": time.time_ns(), **before}
-        record |= {"cluster_id": self._cluster_id, "labels": dict(mount.volume_labels)}
-        replace_file(self._record_path(mount.source), json.dumps(record).encode())
-
-    def with_options(self, mounts: Sequence[api.Mount]) -> tuple[api.Mount, ...]:
-        """Return the mounts. One without options gets those with which its volume last worked.
-
-        Raise RuntimeRefused if a mount's options would hide the files of a local volume.
-        """
         completed = tuple(map(copy_with, mounts))
-        for mount in filter(is_named_volume, completed):
-            folder = self.directory / mount.source
-            if not folder.exists():
-                continue
-            if mount.volume_options and not is_empty(folder):
-                raise RuntimeRefused(
-                    f'The volume "{mount.source}" already has files on this node, and its new '
-                    "options would hide them. Use another name, or remove the volume.",
-                    "mounts",
-                )
+        named = list(filter(is_named_volume, completed))
+        for mount in named:
+            self._check_hides_nothing(mount)
+        self.directory.mkdir(parents=True, exist_ok=True)
+        for mount in named:
+            with self._claiming:
+                record = self._claim_volume(mount)
             if not mount.volume_options:
-                mount.volume_options.update(self._read_record(mount.source).get("options", {}))
+                mount.volume_options.update(record.get("options", {}))
         return completed
 
+    def _check_hides_nothing(self, mount: api.Mount) -> None:
+        folder = self.directory / mount.source
+        if mount.volume_options and folder.exists() and not is_empty(folder):
+            raise RuntimeRefused(
+                f'The volume "{mount.source}" already has files on this node, and its new '
+                "options would hide them. Use another name, or remove the volume.",
+                "mounts",
+            )
+
+    def _claim_volume(self, mount: api.Mount) -> dict[str, Any]:
+        """Make this cluster the volume's owner, and return the volume's record."""
+        exists = (self.directory / mount.source).exists()
+        record = self._read_record(mount.source) if exists else {}
+        if record.get("cluster_id") != self._cluster_id:
+            record = {"created_at_ns": time.time_ns(), **record}
+            record |= {"cluster_id": self._cluster_id, "labels": dict(mount.volume_labels)}
+            replace_file(self._record_path(mount.source), json.dumps(record).encode())
+        return record
+
     def record_options(self, mounts: Sequence[api.Mount]) -> None:
-        """Record the options of volumes that have been mounted successfully. This call blocks."""
-        for mount in filter(is_named_volume, mounts):
-            with self._claiming:
-                record = self._read_record(mount.source)
-                if record.get("options", {}) != dict(mount.volume_options):
-                    record["options"] = dict(mount.volume_options)
-                    replace_file(self._record_path(mount.source), json.dumps(record).encode())
+        """Record the options that these mounts set, once they have worked. This call blocks."""
+        for mount in mounts:
+            if is_named_volume(mount) and mount.volume_options:
+                with self._claiming:
+                    record = self._read_record(mount.source)
+                    if record.get("options") != dict(mount.volume_options):
+                        record["options"] = dict(mount.volume_options)
+                        replace_file(self._record_path(mount.source), json.dumps(record).encode())
 
     def _own_volumes(
         self, names: Collection[str] | None = None

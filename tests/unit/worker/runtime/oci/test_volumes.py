@@ -152,3 +152,15 @@ async def test_record_without_volume_is_ignored(
     volumes.claim([mount("db", of="later")])
     (volume,) = await volumes.list()
     assert volume.labels == {"of": "now"}
+
+
+def test_claim_adds_the_options_that_last_worked(tmp_path: Path) -> None:
+    volumes, options = OciVolumes(tmp_path, "ours", dict), {"type": "tmpfs", "device": "tmpfs"}
+    first = mount("db")
+    first.volume_options.update(options)
+    volumes.claim([first])
+    (tmp_path / "db").mkdir()
+    assert volumes.claim([mount("db")]) == (mount("db"),), "the options haven't worked yet"
+    volumes.record_options([first])
+    volumes.record_options([mount("db")])
+    assert volumes.claim([mount("db")]) == (first,)
