@@ -3,6 +3,7 @@
 import pytest
 
 from swarm import api
+from swarm.model.messages import copy_with
 
 SECOND = 1_000_000_000
 BACK = api.UPDATE_FAILURE_ACTION_ROLLBACK
@@ -423,6 +424,36 @@ def test_a_rollback_is_never_rolled_back(cluster):
     assert status(cluster).state == api.UPDATE_STATE_ROLLBACK_PAUSED
     assert status(cluster).message.startswith("rollback paused due to failure")
     assert image(cluster) == "one"
+
+
+def test_update_pauses_if_rollback_needs_a_taken_port(cluster):
+    published = spec(cluster, "one")
+    port = published.endpoint.ports.add(target_port=80, published_port=8080)
+    cluster.create_service("web", published, ports=[port])
+    cluster.obey()
+    update(cluster, failure_action=BACK)
+    cluster.create_service("other", published, ports=[port])
+    failed = fail_the_new_one(cluster)
+    assert status(cluster).state == api.UPDATE_STATE_PAUSED
+    paused, _, reason = status(cluster).message.partition(". It can't be rolled back: ")
+    assert paused == f"update paused due to failure or early termination of task {failed.id}"
+    assert "8080" in reason
+    assert "other" in reason
+    cluster.pass_time(30)
+    assert (image(cluster), revisions(cluster)) == ("two", [1, 1, 1, 2])
+    assert not cluster.failures
+
+
+def test_update_pauses_if_there_is_no_previous_version(cluster):
+    start(cluster)
+    update(cluster, failure_action=BACK)
+    service = copy_with(cluster.store.service("web"), previous_revision=0)
+    cluster.propose(lambda draft: draft.replace(service))
+    fail_the_new_one(cluster)
+    assert (status(cluster).state, image(cluster)) == (api.UPDATE_STATE_PAUSED, "two")
+    assert status(cluster).message.endswith(
+        ". It can't be rolled back, because the service has no previous version"
+    )
 
 
 def test_update_after_a_rollback_is_rolled_back_too(cluster):
