@@ -26,4 +26,5 @@ NETWORK_SEARCHES = {
     "plan-ignores-inputs": Search(CALM, 20, (UNROUTED, *CONVERGES)),
     "encryption-ignored": Search(CALM, 40, CONVERGES),
     "internal-network-open": Search(CALM, 40, CONVERGES, at=9),
+    "outdated-read-not-repeated": Search(CALM, 10, CONVERGES),
 }

@@ -73,6 +73,12 @@ def repair_removes_nothing(real: Real, self: RouterSync, found: Set[Fact]) -> ob
     return real(self, found & self._plan.facts)
 
 
+@mutant(RouterSync.request_reconfiguration)
+def outdated_read_not_repeated(real: Real, self: RouterSync) -> None:
+    """Plant a bug that discards a read made with old settings, but doesn't start another."""
+    self._is_read_outdated = True
+
+
 @mutant(NetworkCore.handle_event)
 def deleted_facts_ignored(
     real: Real, self: NetworkCore, event: events.NetworkEvent, now: float
