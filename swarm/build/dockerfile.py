@@ -129,6 +129,9 @@ def global_arguments(
     """Return the variables that FROM lines see: `automatic`, and the ARGs before the first stage.
 
     `automatic` holds the arguments that need no ARG line, such as TARGETARCH.
+
+    An unset variable counts as empty, because a FROM line always needs an answer. `Variables`
+    treats it as unknown instead, because a wrong guess would change the files of the image.
     """
     values = {name: build_args.get(name, value) for name, value in automatic.items()}
     for one in takewhile(lambda one: one.keyword == "ARG", instructions):
