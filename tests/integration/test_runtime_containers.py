@@ -154,12 +154,6 @@ async def test_unrunnable_command_fails(runtime: Runtime, command: str, words: s
     assert raised.value.exit_code == exit_code
 
 
-async def test_start_reports_the_variables_of_the_image(runtime: Runtime):
-    await runtime.prepare(sh("t1", "true"))
-    started = await runtime.start("t1")
-    assert "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin" in started.env
-
-
 async def test_volumes_outlive_their_tasks_until_they_are_removed(node: Node, runtime: Runtime):
     mounts = (
         api.Mount(

@@ -104,7 +104,6 @@ class ContainerStatus(_message.Message):
     HEALTH_FIELD_NUMBER: _builtins.int
     IMAGE_COMMAND_FIELD_NUMBER: _builtins.int
     LOCAL_ADDRESS_FIELD_NUMBER: _builtins.int
-    IMAGE_ENV_FIELD_NUMBER: _builtins.int
     container_id: _builtins.str
     pid: _builtins.int
     exit_code: _builtins.int
@@ -117,10 +116,6 @@ class ContainerStatus(_message.Message):
     def image_command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The start of the command line, if the image has given it. The spec's `args` follow."""
 
-    @_builtins.property
-    def image_env(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The container's environment variables that its spec doesn't set. They come from the image."""
-
     def __init__(
         self,
         *,
@@ -130,11 +125,10 @@ class ContainerStatus(_message.Message):
         health: _builtins.str = ...,
         image_command: _abc.Iterable[_builtins.str] | None = ...,
         local_address: _builtins.str = ...,
-        image_env: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "container_id", b"container_id", "exit_code", b"exit_code", "health", b"health", "image_command", b"image_command", "image_env", b"image_env", "local_address", b"local_address", "pid", b"pid"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "container_id", b"container_id", "exit_code", b"exit_code", "health", b"health", "image_command", b"image_command", "local_address", b"local_address", "pid", b"pid"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015

@@ -136,19 +136,14 @@ def _find_image(client: Client, reference: str) -> api.GetImageResponse:
         return api.GetImageResponse()
 
 
-def _image_of(client: Client, container: Container) -> Json:
-    """Return the JSON of the container's image. Only `Env` is known if the cluster lacks it."""
-    if _digest_of(container):
-        found = _find_image(client, container.spec.task.container.image)
-        if found.image.id:
-            return image_to_json(found.image, found.config)
-    return {"Config": {"Env": list(container.status.container.image_env)}}
-
-
 def _inspect_container(request: Request) -> Json:
     client, container = request.client, container_of(request)
     node = node_of(client, container)
-    shown = container_to_json(expand_placeholders(container, node), _image_of(client, container))
+    image = None
+    if _digest_of(container):
+        found = _find_image(client, container.spec.task.container.image)
+        image = image_to_json(found.image, found.config) if found.image.id else None
+    shown = container_to_json(expand_placeholders(container, node), image)
     shown["Config"]["Labels"] |= _node_label(container, {node.id: node.description.hostname})
     return shown
 

@@ -49,11 +49,11 @@ def rename_keys(source: Json, names: Mapping[str, str]) -> Json:
 
 
 def container_to_json(container: Container, image: Json | None = None) -> Json:
-    """Return the JSON of `docker inspect`. `image` has the known parts of the image's JSON."""
+    """Return the JSON of `docker inspect`. `image` is the image's JSON, if the cluster has it."""
     image = image or {}
     config = _config_to_json(container, image.get("Config") or {})
     path, *arguments = [*(config["Entrypoint"] or ()), *(config["Cmd"] or ())] or [""]
-    if "Id" not in image:
+    if not image:
         path, *arguments = container.command or [""]
     ports, networks = _port_bindings(container.ports), _networks_to_json(container)
     shown: Json = {

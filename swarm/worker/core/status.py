@@ -9,7 +9,6 @@ from swarm.worker.runtime.port import Exit, Started
 
 # These limits keep a status small, because it is stored for every task.
 _WORDS_MAX, _WORD_LENGTH_MAX = 32, 256
-_ENV_LENGTH_MAX = 2048
 
 
 def next_status(
@@ -38,18 +37,6 @@ def image_command(command: Sequence[str], container: api.ContainerSpec) -> Seque
     own_words = len(command) if container.command else len(container.args)
     words = command[: max(len(command) - own_words, 0)]
     return [word[:_WORD_LENGTH_MAX] for word in words[:_WORDS_MAX]]
-
-
-def image_env(env: Sequence[str], container: api.ContainerSpec) -> Sequence[str]:
-    """Return the variables that the container spec doesn't set, as many as fit in a status."""
-    own_names = {entry.partition("=")[0] for entry in container.env}
-    kept: list[str] = []
-    room = _ENV_LENGTH_MAX
-    for entry in env:
-        if entry.partition("=")[0] not in own_names and len(entry) <= room:
-            kept.append(entry)
-            room -= len(entry)
-    return kept
 
 
 def exit_error(end: Exit) -> str:

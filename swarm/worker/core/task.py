@@ -38,7 +38,7 @@ from swarm.worker.core.run import (
     why_forbidden,
 )
 from swarm.worker.core.secrets_configs import Dependencies, needs_files
-from swarm.worker.core.status import exit_error, image_command, image_env, next_status
+from swarm.worker.core.status import exit_error, image_command, next_status
 from swarm.worker.core.timers import Retries
 from swarm.worker.runtime.port import (
     ContainerState,
@@ -612,7 +612,6 @@ class TaskStateMachine:
         if self._started is not None and self.spec is not None:
             own = self.spec.task.container
             status.container.image_command[:] = image_command(self._started.command, own)
-            status.container.image_env[:] = image_env(self._started.env, own)
             if not self.task.addresses:
                 status.container.local_address = self._started.address
         return status

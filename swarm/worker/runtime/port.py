@@ -206,8 +206,6 @@ class Started:
     netns: str = ""
     # The main process's full command line. It is empty if the runtime driver doesn't use images.
     command: Sequence[str] = ()
-    # The image's environment variables. A driver may include the task's own variables too.
-    env: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,12 +1,9 @@
 """The body of `POST /containers/create` becomes the spec of a container."""
 
-from unittest.mock import Mock
-
 import pytest
 
 from swarm import api
 from swarm.engine_api.containers.config import container_spec_from_json
-from swarm.engine_api.containers.listing import _image_of
 from swarm.model.containers import Container
 from swarm.model.docker.container import container_to_json
 from swarm.model.docker.json_values import Json
@@ -55,16 +52,6 @@ def test_inspect_lists_volumes_of_image_and_client() -> None:
     image: Json = {"Config": {"Volumes": {"/db": {}}}}
     shown = container_to_json(Container(api.Service(id="a"), spec, None), image)
     assert shown["Config"]["Volumes"] == {"/db": {}, "/cache": {}}
-
-
-def test_inspect_shows_variables_of_a_registry_image() -> None:
-    spec, _ = container_spec_from_json({"Image": "app", "Env": ["A=1"]}, {})
-    view = api.TaskView(spec=spec)
-    view.task.status.container.image_env.append("PATH=/bin")
-    view.task.status.container.image_command.append("serve")
-    container = Container(api.Service(id="a"), spec, view)
-    shown = container_to_json(container, _image_of(Mock(), container))
-    assert (shown["Config"]["Env"], shown["Path"]) == (["PATH=/bin", "A=1"], "serve")
 
 
 @pytest.mark.parametrize("text", ["", "[1]", "{"])

@@ -46,7 +46,6 @@ def parse_started(shown: dict[str, Any]) -> Started:
         endpoints=endpoints,
         netns=f"/proc/{pid}/ns/net" if pid and not on_host else "",
         command=[*(shown["Config"].get("Entrypoint") or ()), *(shown["Config"].get("Cmd") or ())],
-        env=shown["Config"].get("Env") or (),
     )
 
 

@@ -232,7 +232,6 @@ class OciRuntime(MonitoredRuntime):
             },
             netns=netns,
             command=run.get("command", ()),
-            env=run.get("image_env", ()),
         )
 
     def _netns_of(self, task_id: str, run: dict[str, Any]) -> str:
@@ -362,7 +361,6 @@ def _run_record(run: TaskRun, image: dict[str, Any]) -> dict[str, Any]:
         "shell": image.get("Shell") or healthcheck.SHELL,
         "groups": list(run.container.groups),
         "command": main_command(run, image),
-        "image_env": image.get("Env") or (),
         "host_pid": run.container.host_pid,
         "volumes": volume_names(run.container.mounts),
     }

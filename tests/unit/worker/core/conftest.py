@@ -67,7 +67,6 @@ class World:
         self.health: dict[str, HealthStatus] = {}
         self.prepare_fails: dict[str, tuple[str, bool]] = {}
         self.start_fails: dict[str, tuple[object, ...]] = {}
-        self.env: list[str] = []
         self.held: set[type] = set()
         self.pending: list[tuple[effects.Effect, Callable[[], events.Event | None]]] = []
         self.waits: set[str] = set()
@@ -212,8 +211,9 @@ class World:
             container.starts += 1
             assert container.starts == 1, "started twice"
         endpoints = {Port(80): Endpoint("127.0.0.1", 40000)}
-        started = Started(f"c-{task_id}", 4711, self.now_ns, "10.213.0.2", endpoints, env=self.env)
-        return events.TaskStarted(task_id, started)
+        return events.TaskStarted(
+            task_id, Started(f"c-{task_id}", 4711, self.now_ns, "10.213.0.2", endpoints)
+        )
 
     def _do_Wait(self, effect: effects.Wait) -> events.Event | None:
         container = self.containers.get(effect.task_id)

@@ -25,15 +25,6 @@ def test_started_task_reports_running(world):
     assert world.containers["t1"].starts == 1
 
 
-def test_status_has_image_variables_that_fit(world):
-    spec = api.ServiceSpec()
-    spec.task.container.env.append("PASSWORD={{.Task.ID}}")
-    world.env = ["PASSWORD=t1", "PATH=/bin", f"A={'a' * 1500}", f"B={'b' * 1500}", "LANG=C"]
-    world.assign("t1", spec)
-    world.pass_time(1)
-    assert world.status("t1").container.image_env == ["PATH=/bin", f"A={'a' * 1500}", "LANG=C"]
-
-
 def test_task_with_desired_state_ready_is_not_started(world):
     world.assign("t1", desired=api.TASK_STATE_READY)
     world.pass_time(5)
