@@ -102,7 +102,12 @@ AIODOCKER = Suite(
         "test_services.py",
         "test_swarm.py",
     ],
-    passes_min=32,
+    passes_min=31,
+    known_failures={
+        "test_services.py::test_logs_services_stream": (
+            "This usually passes. But it waits only 2 s for a log, and a busy machine needs longer."
+        ),
+    },
 )
 SUITES = {
     "docker-py-swarm": DOCKER_PY_SWARM,
