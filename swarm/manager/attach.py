@@ -8,6 +8,7 @@ task keeps running.
 import asyncio
 import secrets
 import time
+from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass, field
@@ -19,6 +20,7 @@ from swarm import api
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.manager.core.validate import ErrorCode, InvalidRequest
 from swarm.manager.manager import AgentSession, Manager, Unavailable
+from swarm.model.limits import SPARE_ATTACH_STREAMS_PER_NODE_MAX
 
 # A sender blocks when this many frames are queued.
 _WAITING_MAX = 8
@@ -49,14 +51,21 @@ class AttachBroker:
         self._manager = manager
         self._open_channel = open_channel
         self._attachments: dict[str, _Attachment] = {}
+        # Counts each node's streams whose first message hasn't arrived yet.
+        self._opening_by_node = Counter[str]()
 
     async def serve_agent(
         self, node_id: str, shown: AsyncIterator[api.AttachOutput]
     ) -> AsyncIterator[api.AttachInput]:
-        """Forward the agent's output to the client. Yield the client's input until it detaches."""
-        first = await anext(shown, None)
+        """Forward the agent's output to the client. Yield the client's input until it detaches.
+
+        Raise Unavailable if the node opens many more streams than this manager has asked for.
+        """
+        first = await self._read_first_output(node_id, shown)
         attachment = self._attachments.get(first.attached.attach_id) if first is not None else None
         if first is None or attachment is None or attachment.session.node_id != node_id:
+            return
+        if attachment.answered:
             return
         attachment.answered = True
         await attachment.shown.put(first)
@@ -67,6 +76,18 @@ class AttachBroker:
         finally:
             showing.cancel()
             _close_queue(attachment.shown)
+
+    async def _read_first_output(
+        self, node_id: str, shown: AsyncIterator[api.AttachOutput]
+    ) -> api.AttachOutput | None:
+        asked = sum(one.session.node_id == node_id for one in self._attachments.values())
+        if self._opening_by_node[node_id] >= asked + SPARE_ATTACH_STREAMS_PER_NODE_MAX:
+            raise Unavailable("This node has opened streams that the manager didn't ask for.")
+        self._opening_by_node[node_id] += 1
+        try:
+            return await anext(shown, None)
+        finally:
+            self._opening_by_node -= Counter([node_id])
 
     def session_closed(self, session: AgentSession) -> None:
         """Close a disconnected agent's pending attach requests, so that they can be retried."""

@@ -32,6 +32,16 @@ ERROR_LENGTH_MAX = 2_000
 # The size limit for agent messages leaves room for 60 maximum-size task statuses.
 AGENT_MESSAGE_BYTES_MAX = 4 << 20
 
+# The calls of one node are capped, because gRPC buffers up to MESSAGE_BYTES_MAX for each call that
+# is being read. Every node has its own limits, so no node can take the place of another.
+REQUESTS_PER_NODE_MAX = 4
+# Further requests wait unread. An agent looks up at most 36 images at the same time.
+WAITING_REQUESTS_PER_NODE_MAX = 60
+# An agent has one session. The others may be on broken connections that haven't timed out yet.
+OPEN_SESSIONS_PER_NODE_MAX = 4
+# An agent may still be opening a stream for `attach` or `exec` after the client has left.
+SPARE_ATTACH_STREAMS_PER_NODE_MAX = 4
+
 
 # A manager takes a snapshot after this many bytes of log or after `snapshot_interval` entries,
 # whichever comes first.

@@ -47,6 +47,9 @@ _JOIN_IDLE_MS = 20_000
 # Disconnect clients that don't finish the TLS handshake within this time. Our own nodes give up on
 # a connection much sooner.
 _HANDSHAKE_MS = 20_000
+# A caller can send this much on a stream that isn't being read. By default, gRPC widens the window
+# on a fast link until it holds whole messages. This size allows 80 MiB/s at a round trip of 50 ms.
+_STREAM_WINDOW_BYTES = 4 << 20
 
 _SERVER_OPTIONS = (
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
@@ -108,7 +111,12 @@ async def serve_node_port(
     daemon: DaemonServicer | None = None,
 ) -> grpc.aio.Server:
     """Start the mutual TLS server that other nodes and remote administrators use."""
-    options = (*_SERVER_OPTIONS, ("grpc.server_handshake_timeout_ms", _HANDSHAKE_MS))
+    options = (
+        *_SERVER_OPTIONS,
+        ("grpc.server_handshake_timeout_ms", _HANDSHAKE_MS),
+        ("grpc.http2.bdp_probe", 0),
+        ("grpc.http2.lookahead_bytes", _STREAM_WINDOW_BYTES),
+    )
     server = _create_server((interceptor,), options)
     add_RaftServicer_to_server(raft, server)
     add_ManagersServicer_to_server(managers, server)

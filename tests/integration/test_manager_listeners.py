@@ -30,6 +30,7 @@ from swarm.manager.api.calls import CallStream
 from swarm.manager.core.store.snapshot import FORMAT
 from swarm.manager.manager import Unavailable
 from swarm.manager.transport import RAFT_ID_METADATA
+from swarm.model import limits
 from swarm.model.login import Login
 from swarm.node import listeners
 from swarm.node.addresses import Addresses
@@ -331,6 +332,58 @@ async def test_worker_cannot_call_user_or_manager_methods(manager: OneManager, a
         code, _ = await refused(RaftStub(channel).Stream())  # type: ignore[arg-type]
         assert code is grpc.StatusCode.PERMISSION_DENIED
     assert manager.store.service_by_name("evil") is None
+
+
+async def test_worker_is_refused_before_its_request_is_read(manager: OneManager) -> None:
+    """Parsing a crafted request takes 200 MiB. This call never sends its request."""
+    bundle, _ = await manager.join(manager.token("worker"))
+    async with manager.channel(bundle) as channel:
+        call = channel.stream_stream("/swarm.api.v1.Control/DeployStack")(timeout=60)
+        assert await call.code() is grpc.StatusCode.PERMISSION_DENIED
+
+
+@pytest.mark.parametrize(
+    ("name", "calls_max", "refusal", "answer"),
+    [
+        (
+            "FindImage",
+            limits.REQUESTS_PER_NODE_MAX + limits.WAITING_REQUESTS_PER_NODE_MAX,
+            "too many calls",
+            "The call has no request.",
+        ),
+        (
+            "Session",
+            limits.OPEN_SESSIONS_PER_NODE_MAX,
+            "too many calls",
+            "the agent ended the session",
+        ),
+        ("Attach", limits.SPARE_ATTACH_STREAMS_PER_NODE_MAX, "didn't ask for", ""),
+    ],
+)
+async def test_each_node_has_its_own_limit_of_open_calls(
+    manager: OneManager, name: str, calls_max: int, refusal: str, answer: str
+) -> None:
+    path = f"/swarm.api.v1.Dispatcher/{name}"
+    hostile, _ = await manager.join(manager.token("worker"))
+    honest, _ = await manager.join(manager.token("worker"), "w2")
+    async with manager.channel(hostile) as channel, manager.channel(honest) as other:
+        calls = [channel.stream_stream(path)(timeout=120) for _ in range(calls_max + 1)]
+        endings = [asyncio.create_task(call.details()) for call in calls]
+        assert refusal in await next(asyncio.as_completed(endings))
+        empty = other.stream_stream(path)(timeout=120)
+        await empty.wait_for_connection()
+        await empty.done_writing()
+        assert await empty.details() == answer
+        assert sum(call.done() for call in calls) == 1
+        for call in calls:
+            call.cancel()
+        await asyncio.gather(*endings)
+        for _ in range(600):
+            said = await channel.unary_stream(path)(b"", timeout=120).details()
+            if refusal not in said and "too often" not in said:
+                return
+            await asyncio.sleep(0.1)
+        pytest.fail("The cancelled calls still count.")
 
 
 async def _write_and_finish(stream: grpc.aio.StreamUnaryCall) -> object:

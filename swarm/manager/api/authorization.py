@@ -97,19 +97,21 @@ def who_of(context: "grpc.aio.ServicerContext[object, object]") -> tuple[str, bo
 
 def check_certificates(
     cluster_id: Callable[[], str], refuse: Callable[[roles.Caller, str], Awaitable[str]]
-) -> "Callable[[grpc.aio.ServicerContext[object, object], str], Awaitable[None]]":
+) -> "Callable[[grpc.aio.ServicerContext[object, object], str], Awaitable[str | None]]":
     """Return an authorization check for an `Interceptor`.
 
     `refuse(caller, method)` returns a reason to deny a caller with a valid certificate, such as a
-    removed node. It returns "" to allow the call.
+    removed node. It returns "" to allow the call. The check returns the caller's node id if the
+    method is one that workers may call.
     """
 
-    async def check(context: "grpc.aio.ServicerContext[object, object]", method: str) -> None:
+    async def check(context: "grpc.aio.ServicerContext[object, object]", method: str) -> str | None:
         caller = caller_of(context)
         roles.authorize(caller, method, ALLOWED, cluster_id=cluster_id())
         refused = await refuse(caller, method)
         if refused:
             raise AccessDenied(refused)
+        return caller.node_id if Role.WORKER in ALLOWED[method] else None
 
     return check
 

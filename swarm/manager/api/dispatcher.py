@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherServicer
 from swarm.manager.api.authorization import caller_of
+from swarm.manager.api.call_limit import CallLimit
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import READ_TIMEOUT_S
 from swarm.manager.attach import AttachBroker
@@ -14,7 +15,12 @@ from swarm.manager.core.validate import ErrorCode, InvalidRequest, images
 from swarm.manager.image_nodes import ImageNodes
 from swarm.manager.logs import LogBroker
 from swarm.manager.manager import AgentSession, Manager, Unavailable
-from swarm.model.limits import AGENT_MESSAGE_UNIT_BYTES, AGENT_MESSAGES, SESSIONS_PER_NODE
+from swarm.model.limits import (
+    AGENT_MESSAGE_UNIT_BYTES,
+    AGENT_MESSAGES,
+    OPEN_SESSIONS_PER_NODE_MAX,
+    SESSIONS_PER_NODE,
+)
 from swarm.model.rate_limit import RateLimit, TokenBucket
 
 
@@ -27,6 +33,7 @@ class DispatcherApi(DispatcherServicer):
         self._attached = attached
         self._image_nodes = image_nodes
         self._sessions = RateLimit(SESSIONS_PER_NODE)
+        self._open_sessions = CallLimit(OPEN_SESSIONS_PER_NODE_MAX)
 
     async def Session(  # type: ignore[override]
         self, request_iterator: AsyncIterator[api.AgentMessage], context: Context
@@ -34,17 +41,18 @@ class DispatcherApi(DispatcherServicer):
         node_id = caller_of(context).node_id
         if not self._sessions.allows(node_id, time.monotonic()):
             raise Unavailable("This agent connects too often. It tries again in a moment.")
-        session = self._manager.open_session(node_id)
-        reading = asyncio.create_task(self._read_messages(session, request_iterator))
-        try:
-            while (message := await session.outgoing.get()) is not None:
-                yield message
-            raise Unavailable(session.close_reason or "the agent ended the session")
-        finally:
-            reading.cancel()
-            self._logs.session_closed(session)
-            self._attached.session_closed(session)
-            self._manager.close_session(session)
+        async with self._open_sessions.admit_call(node_id):
+            session = self._manager.open_session(node_id)
+            reading = asyncio.create_task(self._read_messages(session, request_iterator))
+            try:
+                while (message := await session.outgoing.get()) is not None:
+                    yield message
+                raise Unavailable(session.close_reason or "the agent ended the session")
+            finally:
+                reading.cancel()
+                self._logs.session_closed(session)
+                self._attached.session_closed(session)
+                self._manager.close_session(session)
 
     async def FindImage(
         self, request: api.FindImageRequest, context: Context

@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
+import grpc.aio
 from google.protobuf.message import DecodeError, Message
 
 from swarm.manager.core.validate import InvalidRequest
@@ -20,6 +21,7 @@ _CUT = (
 # The size limits for agents' messages are enforced in `swarm.manager.core.state_machine`, so that
 # the simulator tests them too.
 _FROM_AGENTS = "/swarm.api.v1.Dispatcher/"
+_EOF: object = grpc.aio.EOF  # pyright: ignore[reportAttributeAccessIssue, reportUnknownVariableType]
 
 
 def safe_parser(parse: Callable[[bytes], Any], method: str) -> Callable[[bytes], Any]:
@@ -54,7 +56,8 @@ def _size_limit_of(method: str) -> int | None:
 def check_request(request: Any, method: str) -> Any:
     """Apply the size limits to a request, by truncating it or raising InvalidRequest."""
     if isinstance(request, InvalidRequest):
-        raise request
+        # Raising `request` itself would make a reference cycle that holds the callers' messages.
+        raise InvalidRequest(request.message)
     if isinstance(request, Message):
         if method.startswith(_CUT):
             clamp_message(request, FROM_NODE)
@@ -63,6 +66,20 @@ def check_request(request: Any, method: str) -> Any:
     return request
 
 
-async def check_stream(requests: AsyncIterator[Any], method: str) -> AsyncIterator[Any]:
-    async for request in requests:
+async def read_request(context: "grpc.aio.ServicerContext[Any, Any]", method: str) -> Any:
+    """Receive and check the only request of a call. Raise InvalidRequest if there is none."""
+    request = await context.read()
+    if request is _EOF:
+        raise InvalidRequest("The call has no request.")
+    return check_request(request, method)
+
+
+async def read_requests(
+    context: "grpc.aio.ServicerContext[Any, Any]", method: str
+) -> AsyncIterator[Any]:
+    """Receive and check each request of a stream.
+
+    gRPC's own iterator is a reference cycle, which keeps the last request after the call has ended.
+    """
+    while (request := await context.read()) is not _EOF:
         yield check_request(request, method)

@@ -6,16 +6,19 @@ exceptions are logged, and their tracebacks are never sent to the client.
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import nullcontext
 from itertools import accumulate
-from typing import Any, NoReturn
+from typing import Any
 
 import grpc
 import grpc.aio
 
-from swarm.manager.api.incoming import check_request, check_stream, safe_parser
+from swarm.manager.api.call_limit import CallLimit
+from swarm.manager.api.incoming import read_request, read_requests, safe_parser
 from swarm.manager.core.validate import ErrorCode, InvalidRequest
 from swarm.manager.core.validate.errors import ChangedSincePlan
 from swarm.manager.manager import Unavailable
+from swarm.model.limits import REQUESTS_PER_NODE_MAX, WAITING_REQUESTS_PER_NODE_MAX
 from swarm.security.errors import AccessDenied, SecurityError
 
 log = logging.getLogger(__name__)
@@ -32,7 +35,7 @@ Context = grpc.aio.ServicerContext[Any, Any]
 _Handler = Callable[[Any, Context], Any]
 
 
-Check = Callable[[Context, str], Awaitable[None]]
+Check = Callable[[Context, str], Awaitable[str | None]]
 
 
 # Error messages are percent-encoded and sent in gRPC headers, which clients limit to 8 KiB.
@@ -41,10 +44,14 @@ _UNESCAPED = frozenset(range(0x20, 0x7F)) - {ord("%")}
 
 
 class Interceptor(grpc.aio.ServerInterceptor):
-    """Runs `check(context, method)` before each call. A SecurityError denies the call."""
+    """Runs `check(context, method)` before each call. A SecurityError denies the call.
+
+    If `check` returns a node's id, a unary call counts towards the limit of that node.
+    """
 
     def __init__(self, check: Check) -> None:
         self.check = check
+        self._node_requests = CallLimit(REQUESTS_PER_NODE_MAX, WAITING_REQUESTS_PER_NODE_MAX)
         self._handlers: dict[str, Any] = {}
 
     async def intercept_service(
@@ -62,54 +69,54 @@ class Interceptor(grpc.aio.ServerInterceptor):
         return guarded
 
     def _wrap_handler(self, handler: Any, method: str) -> Any:
-        kinds = {
-            (False, False): ("unary_unary", grpc.unary_unary_rpc_method_handler),
-            (False, True): ("unary_stream", grpc.unary_stream_rpc_method_handler),
-            (True, False): ("stream_unary", grpc.stream_unary_rpc_method_handler),
-            (True, True): ("stream_stream", grpc.stream_stream_rpc_method_handler),
-        }
-        name, make = kinds[handler.request_streaming, handler.response_streaming]
-        behaviour: _Handler = getattr(handler, name)
-        guard = self._wrap_stream if handler.response_streaming else self._wrap_unary
-        accept = check_stream if handler.request_streaming else check_request
-        return make(
-            guard(lambda request, context: behaviour(accept(request, method), context), method),
-            request_deserializer=safe_parser(handler.request_deserializer, method),
-            response_serializer=_pass_bytes_through(handler.response_serializer),
+        """Return a handler that reads nothing from a caller until the call is authorized.
+
+        gRPC receives and parses a single request before it starts the handler. All handlers are
+        therefore declared to take a stream of requests, which is the same on the wire.
+        """
+        behaviour: _Handler = (
+            handler.unary_unary
+            or handler.unary_stream
+            or handler.stream_unary
+            or handler.stream_stream
         )
 
-    def _wrap_unary(self, behaviour: _Handler, method: str) -> _Handler:
-        async def guarded(request: Any, context: Context) -> Any:
+        async def start(context: Context) -> Any:
+            if handler.request_streaming:
+                return behaviour(read_requests(context, method), context)
+            return behaviour(await read_request(context, method), context)
+
+        # gRPC keeps the exception of `abort` in a reference cycle. These two functions abort after
+        # the `except` block and hold no request, so that requests don't wait for the collector.
+        async def answer_once(_: object, context: Context) -> Any:
             try:
-                await self.check(context, method)
-                return await behaviour(request, context)
+                node_id = await self.check(context, method)
+                async with self._node_requests.admit_call(node_id) if node_id else nullcontext():
+                    return await (await start(context))
             except Exception as error:
-                await _abort_call(context, method, error)
+                code, said = status_of(error, method)
+            return await context.abort(code, _truncate_status(said))
 
-        return guarded
-
-    def _wrap_stream(self, behaviour: _Handler, method: str) -> _Handler:
-        async def guarded(request: Any, context: Context) -> AsyncIterator[Any]:
+        async def answer_stream(_: object, context: Context) -> AsyncIterator[Any]:
             try:
                 await self.check(context, method)
-                async for answer in behaviour(request, context):
+                async for answer in await start(context):
                     yield answer
+                return
             except Exception as error:
-                await _abort_call(context, method, error)
+                code, said = status_of(error, method)
+            await context.abort(code, _truncate_status(said))
 
-        return guarded
+        parse = safe_parser(handler.request_deserializer, method)
+        serialize = _pass_bytes_through(handler.response_serializer)
+        if handler.response_streaming:
+            return grpc.stream_stream_rpc_method_handler(answer_stream, parse, serialize)
+        return grpc.stream_unary_rpc_method_handler(answer_once, parse, serialize)
 
 
 def _pass_bytes_through(serializer: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
     """Wrap a serializer so that responses which are already bytes are sent unchanged."""
     return lambda answer: answer if isinstance(answer, bytes) else serializer(answer)
-
-
-async def _abort_call(context: Context, method: str, error: Exception) -> NoReturn:
-    if isinstance(error, grpc.aio.AbortError):
-        raise error
-    code, said = status_of(error, method)
-    await context.abort(code, _truncate_status(said))
 
 
 def _truncate_status(said: str) -> str:

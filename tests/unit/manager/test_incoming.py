@@ -1,8 +1,21 @@
-"""Tests that a manager checks a request's size before it parses the request."""
+"""Tests that a manager limits the memory that incoming requests take."""
 
+import asyncio
+import gc
+import weakref
+from collections.abc import AsyncIterator
+from types import SimpleNamespace
+from typing import Any
+
+import grpc
+import grpc.aio
 import pytest
 
+from swarm import api
+from swarm.manager.api.authorization import check_nothing
 from swarm.manager.api.incoming import check_request, safe_parser
+from swarm.manager.api.interceptor import Interceptor
+from swarm.manager.attach import AttachBroker
 from swarm.manager.core.validate import InvalidRequest
 from swarm.model.limits import REQUEST_BYTES_MAX
 
@@ -19,3 +32,57 @@ def test_large_request_is_rejected_without_parsing(name: str) -> None:
 
 def test_raft_message_can_be_larger_than_a_request() -> None:
     assert safe_parser(len, "/swarm.api.v1.Raft/Stream")(TOO_LARGE) == len(TOO_LARGE)
+
+
+class Request:
+    """Stands in for a message, which can't have weak references."""
+
+
+async def test_refused_request_is_freed_without_the_collector() -> None:
+    parsed: list[weakref.ref[Request]] = []
+
+    def parse(_: bytes) -> Request:
+        parsed.append(weakref.ref(request := Request()))
+        return request
+
+    async def refuse(request: Request, context: object) -> None:
+        raise InvalidRequest("no")
+
+    handlers = {"Refuse": grpc.unary_unary_rpc_method_handler(refuse, parse)}
+    server = grpc.aio.server(
+        handlers=[grpc.method_handlers_generic_handler("Test", handlers)],
+        interceptors=[Interceptor(check_nothing)],
+    )
+    port = server.add_insecure_port("127.0.0.1:0")
+    await server.start()
+    gc.disable()
+    try:
+        async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
+            call = channel.unary_unary("/Test/Refuse")(b"")
+            assert await call.code() is grpc.StatusCode.INVALID_ARGUMENT
+        assert [reference() for reference in parsed] == [None]
+    finally:
+        gc.enable()
+        await server.stop(None)
+
+
+async def test_agent_gets_one_stream_for_each_attachment() -> None:
+    session = SimpleNamespace(node_id="n1", outgoing=asyncio.Queue())
+    store = SimpleNamespace(task=lambda _: api.Task(node_id="n1"))
+    manager: Any = SimpleNamespace(store=store, session_of=lambda _: session)
+    broker, typed = AttachBroker(manager, grpc.aio.insecure_channel), asyncio.Queue()
+    client = broker.attach_local(api.AttachStart(reference="t1"), typed)
+    await anext(client)
+    attach_id = session.outgoing.get_nowait().attach.id
+
+    async def outputs() -> AsyncIterator[api.AttachOutput]:
+        yield api.AttachOutput(attached=api.Attached(attach_id=attach_id))
+
+    typed.put_nowait(api.AttachInput(stdin=b"a"))
+    typed.put_nowait(api.AttachInput(stdin=b"b"))
+    first, second = broker.serve_agent("n1", outputs()), broker.serve_agent("n1", outputs())
+    assert (await anext(first)).stdin == b"a"
+    assert await anext(second, None) is None
+    assert (await anext(first)).stdin == b"b"
+    await client.aclose()
+    assert await anext(first, None) is None
