@@ -4,7 +4,15 @@ from __future__ import annotations
 
 
 class TemplateError(Exception):
-    """A template can't be parsed or rendered. The message matches Go's."""
+    """A template can't be parsed or rendered. The message matches Go's.
+
+    The message may quote the template and its data. `position` is the error's character offset in
+    the template, or 0 if it isn't known.
+    """
+
+    def __init__(self, message: str, position: int = 0) -> None:
+        super().__init__(message)
+        self.position = position
 
 
 class RenderAbortedError(TemplateError):

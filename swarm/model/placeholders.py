@@ -48,7 +48,7 @@ def placeholder_values(
 
 def expand_container(container: api.ContainerSpec, values: Values) -> None:
     """Expand the placeholders of a container spec in place, or raise PlaceholderError."""
-    _rewrite_container(container, lambda text: expand(text, values))
+    _rewrite_container(container, lambda text, setting: _expand(text, setting, values))
 
 
 def check_placeholders(spec: api.ServiceSpec) -> None:
@@ -61,28 +61,26 @@ def check_placeholders(spec: api.ServiceSpec) -> None:
         return
     task = api.Task(service_name=spec.annotations.name, slot=1)
     values = placeholder_values(task, spec, "", "", api.Platform())
-    for text in templates:
+    for text, setting in templates:
         limits = Limits(steps=len(text), characters=_CHECKED_LENGTH_MAX)
         try:
             Template.parse(text).render(values, strict=True, limits=limits)
         except RenderAbortedError:
             pass
         except TemplateError as error:
-            # The value of an environment variable may be a password.
-            name, equals, _ = text.partition("=")
-            raise _describe_error(f"{name}=…" if equals else text, error) from None
+            raise _describe_error(text, setting, error) from None
 
 
-def select_checked_templates(container: api.ContainerSpec) -> list[str]:
-    """Return the texts with placeholders that a manager checks. Their total length is limited."""
-    templates: list[str] = []
+def select_checked_templates(container: api.ContainerSpec) -> list[tuple[str, str]]:
+    """Return (text, setting) for each template that a manager checks, up to a total length."""
+    templates: list[tuple[str, str]] = []
     length_left = _CHECKED_LENGTH_MAX
 
-    def collect(text: str) -> str:
+    def collect(text: str, setting: str) -> str:
         nonlocal length_left
         if "{{" in text and len(text) <= length_left:
             length_left -= len(text)
-            templates.append(text)
+            templates.append((text, setting))
         return text
 
     if b"{{" in container.SerializeToString():
@@ -92,31 +90,44 @@ def select_checked_templates(container: api.ContainerSpec) -> list[str]:
 
 def escape_container(container: api.ContainerSpec) -> None:
     """Escape every "{{" in a container spec in place, so that it isn't treated as a placeholder."""
-    _rewrite_container(container, lambda text: text.replace("{{", '{{"{{"}}'))
+    _rewrite_container(container, lambda text, _: text.replace("{{", '{{"{{"}}'))
 
 
-def _rewrite_container(container: api.ContainerSpec, rewrite: Callable[[str], str]) -> None:
-    container.env[:] = [rewrite(entry) for entry in container.env]
-    container.hostname = rewrite(container.hostname)
+def _rewrite_container(container: api.ContainerSpec, rewrite: Callable[[str, str], str]) -> None:
+    """Replace each text that can have placeholders with `rewrite(text, setting)`.
+
+    If the text may be a password, `setting` names it for error messages. Otherwise it is empty.
+    """
+    for number, entry in enumerate(container.env):
+        name, equals, value = entry.partition("=")
+        setting = f"environment variable {name}"
+        container.env[number] = rewrite(name, "") + equals + rewrite(value, setting)
+    container.hostname = rewrite(container.hostname, "")
     for mount in container.mounts:
-        mount.source, mount.target = rewrite(mount.source), rewrite(mount.target)
-        for texts in (mount.volume_options, mount.volume_labels):
-            texts.update({key: rewrite(text) for key, text in texts.items()})
+        mount.source, mount.target = rewrite(mount.source, ""), rewrite(mount.target, "")
+        options, labels = mount.volume_options, mount.volume_labels
+        options.update({key: rewrite(options[key], f"volume option {key}") for key in options})
+        labels.update({key: rewrite(labels[key], "") for key in labels})
 
 
-def expand(text: str, values: Values) -> str:
-    """Expand every placeholder in `text`. Raise PlaceholderError if one is invalid."""
+def _expand(text: str, setting: str, values: Values) -> str:
     if "{{" not in text:
         return text
     try:
         return Template.parse(text).render(values, strict=True, limits=UNTRUSTED_LIMITS)
     except TemplateError as error:
-        raise _describe_error(text, error) from None
+        raise _describe_error(text, setting, error) from None
 
 
-def _describe_error(text: str, error: TemplateError) -> PlaceholderError:
+def _describe_error(text: str, setting: str, error: TemplateError) -> PlaceholderError:
+    if setting:
+        problem = (
+            f"The value of the {ellipsis(setting, _SHOWN_WIDTH)} has an invalid placeholder near "
+            f"character {error.position + 1}"
+        )
+    else:
+        problem = f"The placeholder in '{ellipsis(text, _SHOWN_WIDTH)}' is not valid ({error})"
     return PlaceholderError(
-        f"The placeholder in '{ellipsis(text, _SHOWN_WIDTH)}' is not valid ({error}). "
-        f"Use a field of .Service, .Node or .Task, such as {{{{.Node.Hostname}}}}. To "
+        f"{problem}. Use a field of .Service, .Node or .Task, such as {{{{.Node.Hostname}}}}. To "
         f'write a literal {{{{, use {{{{"{{{{"}}}}.'
     )

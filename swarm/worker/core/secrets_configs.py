@@ -5,7 +5,7 @@ environment:
 
     {{ secret "key" }} {{ config "motd" }} {{ env "MODE" }} {{ .Service.Name }}
 
-Error messages never quote the content of a secret.
+Error messages never quote the content of a secret or the value of an environment variable.
 Source: swarmkit template/context.go (PayloadContext).
 """
 
@@ -155,14 +155,16 @@ class _Expansion:
         return self._render_template(file).encode()
 
     def _render_template(self, file: _File) -> str:
-        text = ""
         try:
             text = file.row.spec.data.decode()
+        except UnicodeDecodeError:
+            raise _bad_template(file, "it is not UTF-8 text") from None
+        try:
             template = Template.parse(text)
-        except (UnicodeDecodeError, TemplateError) as error:
+        except TemplateError as error:
             # A parse error may quote the template, which is safe for configs but not for secrets.
-            why = f" ({error})" if file.noun == "config" else ""
-            raise _bad_template(file, f"it is not a valid Go template{why}") from None
+            why = error if file.noun == "config" else f"line {_line_of(error, text)}"
+            raise _bad_template(file, f"it is not a valid Go template ({why})") from None
         try:
             return template.render(
                 self._values, strict=True, functions=self._functions, limits=_LIMITS
@@ -172,13 +174,18 @@ class _Expansion:
 
 
 def _why_not_rendered(noun: str, text: str, error: TemplateError) -> str:
-    """Return the error's message, or a generic one if it might quote a secret."""
+    """Return the error's message, or a generic one if it might quote a password."""
     missing = error.__cause__
     if isinstance(missing, _NoSuchFileError) and missing.is_written_in(text):
         return str(missing)
-    if noun == "config" and "secret" not in text:
+    if noun == "config" and "secret" not in text and "env" not in text:
         return str(error)
-    return "it uses a value that this task doesn't have, or the result is too large"
+    line = _line_of(error, text)
+    return f"line {line} uses a value that this task doesn't have, or the result is too large"
+
+
+def _line_of(error: TemplateError, text: str) -> int:
+    return text.count("\n", 0, error.position) + 1
 
 
 def _bad_template(file: _File, why: str) -> RuntimeRefused:

@@ -84,7 +84,8 @@ def _check_unique(specs: Sequence[api.ServiceSpec]) -> None:
 
 
 def _check_template_length(specs: Sequence[api.ServiceSpec]) -> None:
-    length = sum(len(t) for spec in specs for t in select_checked_templates(spec.task.container))
+    containers = (spec.task.container for spec in specs)
+    length = sum(len(text) for one in containers for text, _ in select_checked_templates(one))
     if length > TEMPLATE_LENGTH_PER_STACK_MAX:
         raise InvalidRequest(
             f"The stack's templates, such as {{{{.Node.ID}}}}, have {length} characters in total. "

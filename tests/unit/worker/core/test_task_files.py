@@ -89,6 +89,20 @@ def test_template_error_does_not_reveal_the_secret(template: str, noun: str) -> 
         assert "hunter2" not in message
 
 
+@pytest.mark.parametrize(
+    ("template", "noun"),
+    [
+        ('{{ config (env "MODE") }}', "config"),
+        ('{{ eq (split (env "MODE") ",") 1 }}', "config"),
+        ("{{ $test }}", "secret"),
+    ],
+)
+def test_template_error_names_line_instead_of_value(template: str, noun: str) -> None:
+    with pytest.raises(RuntimeRefused, match="line 2") as refused:
+        filled(f"first\n{template}", noun)
+    assert "test" not in str(refused.value)
+
+
 def test_template_reads_config_of_stack_by_its_name() -> None:
     """A Compose file's `configs: [motd]` is mounted at /motd."""
     container = api.ContainerSpec()

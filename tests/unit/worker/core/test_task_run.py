@@ -151,6 +151,23 @@ def test_unknown_placeholders_are_refused_by_name(text):
     assert 'To write a literal {{, use {{"{{"}}.' in str(refused.value)
 
 
+@pytest.mark.parametrize(
+    ("text", "character"),
+    [("hunter2{{", 10), ("ab{{hunter2}}", 5), ("{{$hunter2}}", 3), ('{{index 1 "hunter2"}}', 3)],
+)
+@pytest.mark.parametrize("setting", ["environment variable KEY", "volume option o"])
+def test_wrong_placeholder_in_password_is_not_quoted(setting, text, character):
+    spec = api.ServiceSpec()
+    if setting == "volume option o":
+        spec.task.container.mounts.add(target="/share", volume_options={"o": text})
+    else:
+        spec.task.container.env.append(f"KEY={text}")
+    with pytest.raises(RuntimeRefused) as refused:
+        task_run(a_task(), spec, NODE)
+    assert f"{setting} has an invalid placeholder near character {character}." in str(refused.value)
+    assert "hunter2" not in str(refused.value)
+
+
 def test_demo_image_gets_service_slot_node_and_task():
     spec = api.ServiceSpec()
     spec.task.container.image = "swarm/demo:latest"

@@ -96,7 +96,8 @@ def test_unknown_placeholder_is_rejected(world):
     world.assign("t1", spec)
     world.pass_time(1)
     assert world.status("t1").state == api.TASK_STATE_REJECTED
-    assert "{{.Node.Colour}}" in world.status("t1").err
+    assert "variable A has an invalid placeholder" in world.status("t1").err
+    assert "Colour" not in world.status("t1").err
     assert not world.of(effects.Prepare)
 
 

@@ -64,7 +64,11 @@ def test_good(text: str) -> None:
         ('annotations { labels { key: "" value: "x" } }', "a label has no key"),
         ("global_job {} update { parallelism: 1 }", "update and rollback options can't be used"),
         (container('hostname: "{{.Nope}}"'), "placeholder in '{{.Nope}}' is not valid"),
-        (container('env: "A={{.Service.Labels.a}}"'), 'no entry for key "a"'),
+        (container('hostname: "{{.Service.Labels.a}}"'), 'no entry for key "a"'),
+        (
+            container('env: "A=b{{.Nope}}"'),
+            "variable A has an invalid placeholder near character 4",
+        ),
         (container('mounts { source: "/{{nope}}" target: "/a" }'), 'function "nope" not defined'),
         (container('mounts { source: "/a" target: "/{{.Task.ID"}'), "unclosed action"),
         ("replicated { replicas: 1000001 }", "are too many"),
@@ -229,7 +233,9 @@ def test_an_image_must_be_given() -> None:
         check(without)
 
 
-@pytest.mark.parametrize("entry", ["=hunter2", "PASSWORD=hunter2{{"])
+@pytest.mark.parametrize(
+    "entry", ["=hunter2", "PASSWORD=hunter2{{", "A={{hunter2}}", "A={{.hunter2}}", "A={{$hunter2}}"]
+)
 def test_error_does_not_leak_environment_value(entry: str) -> None:
     with pytest.raises(InvalidRequest) as refused:
         check(spec(container(f'env: "{entry}"')))

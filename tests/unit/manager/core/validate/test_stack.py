@@ -318,7 +318,7 @@ def test_two_services_with_one_name_are_rejected(cluster):
 def test_stack_with_too_many_placeholders_is_rejected(cluster):
     services = [spec(f"s_web{number}") for number in range(17)]
     for each in services:
-        each.task.container.env.append("A={{.Node.ID}}".ljust(4096, "x"))
+        each.task.container.env.append("A=" + "{{.Node.ID}}".ljust(4096, "x"))
     with pytest.raises(InvalidRequest, match="69632 characters in total"):
         cluster.deploy(*services)
     assert len(cluster.deploy(*services[:16])) == 16
