@@ -55,7 +55,9 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
             answer.waits_for.extend(waited_for(view, service))
             return answer
         case "task":
-            task = resolve.task(view, request.task)
+            # A slot can have several tasks, as during a rolling drain. The answer covers them all.
+            named = resolve.tasks_named(view, request.task)
+            task = next(iter(named), None) or resolve.task(view, request.task)
             service = view.service(task.service_id)
             if service is not None and service.HasField("quarantine"):
                 return _explain_quarantine(view, task_name(task), [task], service.quarantine)

@@ -257,6 +257,16 @@ def test_replacement_does_not_bring_back_a_repaired_crash(cluster, cause: str) -
     assert not ask(cluster, task=repaired.id).failing
 
 
+def test_slot_name_explains_both_tasks_of_rolling_drain(cluster) -> None:
+    cluster.create_service("web", cluster.spec(1))
+    cluster.obey()
+    start_rolling_drain(cluster, cluster.running("web")[0])
+    old, new = cluster.live("web")
+    answer = ask(cluster, task="web.1")
+    assert answer.name == "web.1"
+    assert {placed.task.id for placed in answer.placed} == {old.id, new.id}
+
+
 def test_failed_replacement_is_not_said_to_run_again(cluster) -> None:
     cluster.create_service("web", cluster.spec(1))
     cluster.obey()
