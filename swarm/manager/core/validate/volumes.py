@@ -99,23 +99,35 @@ class VolumeNames:
     """The volume names that services mount. A template placeholder in a name matches any text."""
 
     def __init__(self, specs: Iterable[api.ServiceSpec | None]) -> None:
-        sources = {
-            mount.source
-            for spec in specs
-            if spec is not None
-            for mount in spec.task.container.mounts
-            if is_named_volume(mount)
+        self._positions_by_source: defaultdict[str, set[int]] = defaultdict(set)
+        for position, spec in enumerate(specs):
+            for mount in spec.task.container.mounts if spec is not None else ():
+                if is_named_volume(mount):
+                    self._positions_by_source[mount.source].add(position)
+        self._parts = {
+            source: _literal_parts(source) for source in self._positions_by_source if "{{" in source
         }
-        self._templates = [_literal_parts(source) for source in sources if "{{" in source]
-        self._plain = sources
+        # A name is compared only with the templates that begin and end as it does.
+        self._templates_by_ends: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
+        for source, parts in self._parts.items():
+            self._templates_by_ends[parts[0], parts[-1]].append(source)
+        self._end_lengths = {(len(first), len(last)) for first, last in self._templates_by_ends}
 
     def __contains__(self, name: str) -> bool:
-        return name in self._plain or any(_has_parts(name, parts) for parts in self._templates)
+        return any(self._matching_sources(name))
 
-    def select(self, names: Collection[str]) -> list[str]:
-        """Return the given names that are mounted."""
-        candidates = names if self._templates else self._plain
-        return [name for name in candidates if name in names and name in self]
+    def find_specs(self, name: str) -> list[int]:
+        """Return the positions of the specs that mount the volume, in ascending order."""
+        sources = self._matching_sources(name)
+        return sorted({at for source in sources for at in self._positions_by_source[source]})
+
+    def _matching_sources(self, name: str) -> Iterator[str]:
+        if name in self._positions_by_source:
+            yield name
+        for first, last in self._end_lengths:
+            for source in self._templates_by_ends.get((name[:first], name[len(name) - last :]), ()):
+                if _has_parts(name, self._parts[source]):
+                    yield source
 
 
 def _literal_parts(template: str) -> list[str]:
@@ -193,7 +205,7 @@ def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:
         if anonymous is not None:
             users = [*_users_of_slot(view, anonymous, node_ids)]
         else:
-            users = [*_users_on_nodes(users_by_name.get(name, ()), node_ids)]
+            users = [*_users_on_nodes(users_by_name[name], node_ids)]
         if users:
             raise InvalidRequest(volume_in_use_message(name, users), ErrorCode.FAILED_PRECONDITION)
 
@@ -231,11 +243,9 @@ def _users_by_name(
     for service in view.services():
         if _is_stopped(view, service):
             by_revision[service.id, service.revision][""] = [f"service {service.name}"]
-    by_name: dict[str, list[_UsersByNode]] = {}
-    for revision, users in by_revision.items():
-        for name in VolumeNames([view.spec(*revision)]).select(names):
-            by_name.setdefault(name, []).append(users)
-    return by_name
+    users = list(by_revision.values())
+    mounted = VolumeNames(view.spec(*revision) for revision in by_revision)
+    return {name: [users[at] for at in mounted.find_specs(name)] for name in names}
 
 
 def _users_on_nodes(users: Iterable[_UsersByNode], node_ids: Collection[str]) -> Iterator[str]:

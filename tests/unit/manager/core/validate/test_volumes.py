@@ -65,6 +65,13 @@ def test_placeholder_in_a_name_matches_any_text() -> None:
     ]
 
 
+def test_name_is_compared_only_with_similar_templates(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(volumes, "_has_parts", has_parts := Mock(wraps=volumes._has_parts))
+    named = volumes.VolumeNames(spec(f"db{n}-{{{{.Task.Slot}}}}") for n in range(100))
+    assert [f"db{n}-1" in named for n in range(200)] == [True] * 100 + [False] * 100
+    assert has_parts.call_count == 100
+
+
 def test_bind_mounts_and_anonymous_volumes_have_no_name() -> None:
     bind = spec("data")
     bind.task.container.mounts[0].type = api.MOUNT_TYPE_BIND
