@@ -39,7 +39,7 @@ def port_on_every_address(real: Real, self: Topology, port: api.PortConfig, targ
 stub("agent-trusts-manager", why_forbidden, returns="")
 
 # This planted bug lets two services publish the same port on the same address.
-stub("port-address-given-twice", ports._holds_address, returns=False)
+stub("port-address-given-twice", ports._rivals_of, returns=())
 
 # This planted bug sends traffic to the wrong service's tasks if two services publish the same port
 # number on different IP addresses.

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Sequence
 from swarm import api
 from swarm.manager.core.data_paths import data_path_port
 from swarm.manager.core.store import View
-from swarm.manager.core.store.ports import PortKey, conflicting_service, port_key, port_taken
+from swarm.manager.core.store.ports import PortKey, find_port_conflict, port_key
 from swarm.model.messages import copy_with
 from swarm.model.networks import registry_port
 
@@ -51,8 +51,9 @@ def allocate_ports(
                 f"Port {port.published_port} carries the traffic between the cluster's nodes. "
                 "Publish another port."
             )
-        _check_free(view, port, own_id)
         taken[port_key(port)] = None
+    if conflict := find_port_conflict(view, wanted, own_id):
+        raise PortUnavailable(conflict)
     picked_before = _picked_before(current, taken)
     free = {
         protocol: _free_ports(view, protocol, start, taken) for protocol in api.Protocol.values()
@@ -83,15 +84,6 @@ def _find_cluster_ports(view: View) -> set[PortKey]:
                 if address == member.join_address:
                     ports.add((api.PROTOCOL_TCP, registry_port(int(number[1]))))
     return ports
-
-
-def _check_free(view: View, port: api.PortConfig, own_id: str) -> None:
-    rival = conflicting_service(view, port, own_id)
-    if rival is None:
-        return
-    holder = view.service(rival)
-    assert holder is not None, "a port is held by a service that is there"
-    raise PortUnavailable(port_taken(port_key(port), holder))
 
 
 def _picked_before(current: api.Service | None, taken: Collection[PortKey]) -> dict[PortKey, int]:

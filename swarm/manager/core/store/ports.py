@@ -5,19 +5,24 @@ publish the same host-mode port on different nodes, unless it is also an ingress
 are bound to two different host IPs never conflict.
 """
 
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+
 from swarm import api
 from swarm.manager.core.store.kinds import by_port
 from swarm.manager.core.store.view import View
 from swarm.model.networks import addresses_overlap
 
 PortKey = tuple[api.Protocol.ValueType, int]
+# Maps a publish mode and a port to the host IPs on which a service publishes the port.
+_AddressesByPort = defaultdict[tuple[int, PortKey], list[str]]
 
 
 def port_key(port: api.PortConfig) -> PortKey:
     return port.protocol, port.published_port
 
 
-def port_taken(key: PortKey, holder: api.Service) -> str:
+def _port_taken(key: PortKey, holder: api.Service) -> str:
     """Return the error message for a port conflict, in Docker's wording."""
     is_known = key[0] in api.Protocol.values()
     protocol = api.Protocol.Name(key[0]).removeprefix("PROTOCOL_").lower() if is_known else key[0]
@@ -29,23 +34,34 @@ def port_taken(key: PortKey, holder: api.Service) -> str:
     )
 
 
-def conflicting_service(view: View, port: api.PortConfig, own_id: str) -> str | None:
-    """Return the id of another service whose published ports conflict with `port`, or None."""
+def find_port_conflict(view: View, ports: Iterable[api.PortConfig], own_id: str) -> str | None:
+    """Return an error message for the first port that conflicts with another service, or None."""
+    addresses_by_service: dict[str, _AddressesByPort] = {}
+    for port in ports:
+        for mode, rival in _rivals_of(view, port, own_id):
+            if rival.id not in addresses_by_service:
+                addresses_by_service[rival.id] = _addresses_by_port(rival)
+            held = addresses_by_service[rival.id][mode, port_key(port)]
+            if any(addresses_overlap(host_ip, port.host_ip) for host_ip in held):
+                return _port_taken(port_key(port), rival)
+    return None
+
+
+def _rivals_of(view: View, port: api.PortConfig, own_id: str) -> Iterator[tuple[int, api.Service]]:
+    """Yield (publish mode, service) for the other services that may conflict with the port."""
     if not port.published_port:
-        return None
+        return
     modes = [api.PUBLISH_MODE_INGRESS]
     if port.publish_mode == api.PUBLISH_MODE_INGRESS:
         modes.append(api.PUBLISH_MODE_HOST)
     for mode in modes:
-        for rival in view.port_holders(mode, *port_key(port)):
-            if rival != own_id and _holds_address(view.service(rival), mode, port):
-                return rival
-    return None
+        for rival_id in view.port_holders(mode, *port_key(port)):
+            if rival_id != own_id and (rival := view.service(rival_id)) is not None:
+                yield mode, rival
 
 
-def _holds_address(service: api.Service | None, mode: int, port: api.PortConfig) -> bool:
-    return service is not None and any(
-        (held.publish_mode, port_key(held)) == (mode, port_key(port))
-        and addresses_overlap(held.host_ip, port.host_ip)
-        for held in service.ports
-    )
+def _addresses_by_port(service: api.Service) -> _AddressesByPort:
+    addresses: _AddressesByPort = defaultdict(list)
+    for port in service.ports:
+        addresses[port.publish_mode, port_key(port)].append(port.host_ip)
+    return addresses

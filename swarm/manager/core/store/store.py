@@ -13,7 +13,7 @@ from swarm.manager.core.store import objects
 from swarm.manager.core.store.address_index import network_conflict
 from swarm.manager.core.store.changes import Applied, RecentChanges, StoreChange
 from swarm.manager.core.store.kinds import KINDS, TABLES, StoreObject, by_number, noun_of
-from swarm.manager.core.store.ports import conflicting_service, port_key, port_taken
+from swarm.manager.core.store.ports import find_port_conflict
 from swarm.manager.core.store.results import Remembered, RequestMemory
 from swarm.manager.core.store.snapshot import FEATURE_LEVEL, FORMAT, StoreImage
 from swarm.manager.core.store.tables import Tables
@@ -186,10 +186,8 @@ class Store(Tables):
             if change.table != api.TABLE_SERVICE or change.new is None:
                 continue
             row = self._services.get(change.new.id)
-            for port in row.ports if row is not None else ():
-                if (rival := conflicting_service(self, port, change.new.id)) is not None:
-                    message = port_taken(port_key(port), self._services[rival])
-                    raise _Rejected(api.RESULT_PORT_TAKEN, message)
+            if row is not None and (conflict := find_port_conflict(self, row.ports, row.id)):
+                raise _Rejected(api.RESULT_PORT_TAKEN, conflict)
 
     def _commit_changes(self, done: list[StoreChange], changes: list[StoreChange]) -> None:
         if done:

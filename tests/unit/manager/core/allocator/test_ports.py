@@ -1,10 +1,13 @@
 """Tests for allocating published ports, keeping them across updates and reporting conflicts."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from swarm import api
 from swarm.manager.core.allocator.ports import FIRST, LAST, PortUnavailable, allocate_ports
 from swarm.manager.core.store import Draft, Store
+from swarm.manager.core.store import ports as store_ports
 
 
 def view_with(*services: api.Service) -> Draft:
@@ -60,6 +63,16 @@ def test_port_conflict_names_the_other_service() -> None:
     assert str(refused.value).startswith(
         "port '8080' is already in use by service 'name-a' (a) as an ingress port"
     )
+
+
+def test_ports_of_other_service_are_read_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    def ports_on(host_ip: str) -> list[api.PortConfig]:
+        return [api.PortConfig(published_port=8000 + n, host_ip=host_ip) for n in range(200)]
+
+    view = view_with(service("a", *ports_on("10.0.0.1")))
+    monkeypatch.setattr(store_ports, "port_key", port_key := Mock(wraps=store_ports.port_key))
+    assert allocate_ports(view, ports_on("10.0.0.2"), 0) == ports_on("10.0.0.2")
+    assert port_key.call_count <= 10 * 200
 
 
 def test_host_mode_is_left_to_the_node() -> None:
