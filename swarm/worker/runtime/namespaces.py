@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from asyncio.subprocess import DEVNULL, PIPE
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
-from swarm.worker.core.network.facts import link_device, router_mark
+from swarm.worker.core.network.facts import DOCKER_DNS_ADDRESS, link_device, router_mark
+from swarm.worker.network.kernel.namespace import Namespace
 from swarm.worker.runtime.port import Identity, RuntimeFailed, TaskLinks, TaskNetwork
 
 NETNS_DIRECTORY = Path("/run/netns")
@@ -42,7 +43,10 @@ class TaskNamespaces:
             commands.append(f"addr add {network.address} dev {interface}")
             commands.append(f"link set {interface} group {LINK_GROUP} up")
             if network.primary:
-                commands.append(f"route add default via {network.gateway} dev {interface}")
+                via_router = f"via {network.gateway} dev {interface}"
+                commands.append(f"route add default {via_router}")
+                commands.append(f"route add {DOCKER_DNS_ADDRESS} {via_router} table local")
+                _allow_loopback_routes(path, interface)
         await run_ip(commands, "-n", path.name)
 
     async def remove(self, task_id: str) -> None:
@@ -55,6 +59,15 @@ class TaskNamespaces:
         with suppress(RuntimeFailed):
             await run_ip([f"link del group {LINK_GROUP}"], "-n", path.name)
         await run_ip([f"netns del {path.name}"])
+
+
+def _allow_loopback_routes(path: Path, interface: str) -> None:
+    """Let an interface carry packets for a loopback address, or raise RuntimeFailed."""
+    try:
+        with closing(Namespace(path)) as namespace:
+            namespace.set_sysctls({f"ipv4/conf/{interface}/route_localnet": 1})
+    except OSError as error:
+        raise RuntimeFailed(f"cannot configure the task's network: {error}") from None
 
 
 async def create_link(

@@ -22,6 +22,8 @@ WIREGUARD = "wg"
 LINK_PREFIX = "t-"  # The router's end of each task's veth pair is named with this prefix.
 
 DNS_ADDRESS = "198.18.0.1"  # Every router's DNS server has the same address.
+# Docker's DNS server has this address, and many configurations of nginx and HAProxy contain it.
+DOCKER_DNS_ADDRESS = "127.0.0.11"
 MAIN_TABLE = 254  # The ID of the main routing table in Linux.
 NODE_MARK_MASK = 0xFFFF0000  # These bits of a packet's firewall mark store a node number.
 

@@ -74,6 +74,8 @@ table ip swarm {
     type nat hook prerouting priority dstnat;
     iifname "up" meta l4proto . th dport vmap @ports
     iifname "t-*" ip daddr vmap @vips
+    # Tasks also reach the DNS server at Docker's address for it.
+    iifname "t-*" ip daddr 127.0.0.11 dnat to 198.18.0.1
   }
   # A task can't use another task's address, not even to ask the router's DNS server.
   chain check_sender {
