@@ -70,6 +70,9 @@ LISTED_SPECS_BYTES_MAX = 256 << 20
 # The number of retained snapshots is capped because each is as large as the whole store.
 SNAPSHOTS_KEPT_MAX = 100
 
+# The name of a service or network must fit into one label of a DNS name.
+NAME_LENGTH_MAX = 63
+
 # The number of networks is capped because every agent receives the full list, and each new network
 # is checked against all existing ones.
 NETWORKS_MAX = 2_000

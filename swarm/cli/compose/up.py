@@ -35,6 +35,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.service.change_flags import wait_timeout_flag
 from swarm.client.registry_logins import registry_auth
 from swarm.compose.stack import Stack
+from swarm.model.limits import NAME_LENGTH_MAX
 from swarm.model.stacks import ONE_OFF_OF_LABEL
 
 _FOREGROUND_FLAGS = (
@@ -197,8 +198,9 @@ class Deployment:
     def prepare(cls, session: Session, stack: Stack, flags: dict[str, Any]) -> Deployment:
         """Build and pull the stack's images according to `flags`, and read the current state.
 
-        Raise SwarmError if a build or a pull fails.
+        Raise SwarmError if the project's name is too long, or if a build or a pull fails.
         """
+        _check_project_name(stack)
         provide_images(
             session,
             stack,
@@ -232,6 +234,19 @@ class Deployment:
         login = partial(registry_auth, environment) if self.with_registry_auth else None
         stack = replace(self.stack, services=specs)
         deploy(self.session.client, stack, prune=prune, quiet=quiet, login=login)
+
+
+def _check_project_name(stack: Stack) -> None:
+    """Raise CliError if a shorter project name is needed for a service's or network's name."""
+    names = [*stack.names, *(network.annotations.name for network in stack.networks)]
+    longest = max((n for n in names if n.startswith(f"{stack.name}_")), key=len, default="")
+    excess = len(longest) - NAME_LENGTH_MAX
+    if excess > 0 and (shorter := stack.name[:-excess].rstrip("-_.")):
+        raise CliError(
+            f"The project's name is too long, because {longest} may have at most "
+            f"{NAME_LENGTH_MAX} characters. Add `-p {shorter}` after `compose`, or put "
+            f"`name: {shorter}` into the Compose file."
+        )
 
 
 def _read_request(options: ComposeOptions, services: Sequence[str], flags: dict[str, Any]) -> Stack:

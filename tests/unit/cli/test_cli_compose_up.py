@@ -90,6 +90,13 @@ def test_up_recreates_only_requested_services(deployed, swarmctl, words, expecte
     assert bool(deployed[-1].services[-1].depends_on) == ("--no-deps" not in words)
 
 
+def test_up_suggests_a_project_name_that_fits(deployed, swarmctl):
+    done = swarmctl("compose", "-p", "a" * 54 + "-long", "up", "-d")
+    assert (done.code, deployed) == (1, [])
+    assert f"`-p {'a' * 54}`" in done.err
+    assert swarmctl("compose", "-p", "a" * 55, "up", "-d").code == 0
+
+
 def test_up_runs_a_finished_service_again(deployed, cluster, swarmctl):
     end_new_tasks(cluster, "shop_web", 0)
     assert [swarmctl("compose", "up", "-d").code for _ in range(2)] == [0, 0]

@@ -4,8 +4,8 @@ import re
 from collections.abc import Mapping
 
 from swarm.manager.core.validate.errors import InvalidRequest
+from swarm.model.limits import NAME_LENGTH_MAX
 
-NAME_LENGTH_MAX = 63
 _NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_.-]*[a-zA-Z0-9])?")
 
 
