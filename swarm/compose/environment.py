@@ -19,7 +19,7 @@ from swarm.model.security_options import seccomp_profile_of
 # Values of the environment variables used by included Compose files, keyed by (location, name).
 Values: TypeAlias = dict[tuple[Place, str], str]
 _FILES = ("secrets", "configs")
-_GIVEN = {"content", "environment", "external", "file"}
+_GIVEN = {"content", "external"}
 
 
 class Environment:

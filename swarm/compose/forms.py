@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.short_forms import port_mappings, volume_mapping
-from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping
+from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, at_path
 
 _Form = Callable[[Node], Node]
 
@@ -29,7 +29,7 @@ def to_canonical(tree: Mapping, folder: str, home: str) -> Mapping:
         ),
         "secrets": lambda node: _map_entries(node, lambda file: _named_file(file, paths)),
         "configs": lambda node: _map_entries(node, lambda file: _named_file(file, paths)),
-        "volumes": lambda node: _map_entries(node, lambda volume: _apply_forms(volume, _LABELLED)),
+        "volumes": lambda node: _map_entries(node, lambda volume: _named_volume(volume, paths)),
         "networks": lambda node: _map_entries(
             node, lambda network: _apply_forms(network, _LABELLED)
         ),
@@ -271,6 +271,18 @@ def _expand_service(service: Mapping, paths: _Paths) -> Mapping:
 
 def _named_file(node: Mapping, paths: _Paths) -> Mapping:
     return _apply_forms(node, {"file": paths.make_absolute, "labels": _as_pairs})
+
+
+def _named_volume(node: Mapping, paths: _Paths) -> Mapping:
+    def resolve_device(options: Node) -> Node:
+        flags, device = at_path(options, ("o",)), at_path(options, ("device",))
+        is_bind = isinstance(flags, Scalar) and "bind" in flags.text.split(",")
+        is_path = isinstance(device, Scalar) and not device.text.startswith("{{")
+        if isinstance(options, Mapping) and is_bind and is_path:
+            return _apply_forms(options, {"device": paths.make_absolute})
+        return options
+
+    return _apply_forms(node, {"driver_opts": resolve_device, "labels": _as_pairs})
 
 
 _LABELLED: dict[str, _Form] = {"labels": _as_pairs}

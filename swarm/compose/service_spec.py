@@ -24,7 +24,8 @@ from swarm.compose.secrets_configs import apply_files
 from swarm.compose.traefik import recommend_lbswarm
 from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, as_text, at_path
 from swarm.model.defaults import LOG_DRIVER
-from swarm.model.stacks import CONTAINER_NAME_LABEL, IMAGE_LABEL, STACK_LABEL
+from swarm.model.placeholders import escape_foreign_templates
+from swarm.model.stacks import COMPOSE_LABEL, CONTAINER_NAME_LABEL, IMAGE_LABEL, STACK_LABEL
 
 # Maps ignored Compose keys to the explanation shown in their warning.
 _IGNORED_REASONS = {
@@ -63,6 +64,9 @@ def service_spec(
         task=task,
     )
     spec.annotations.labels[IMAGE_LABEL] = container.image
+    if project.dialect is Dialect.COMPOSE:
+        spec.annotations.labels[COMPOSE_LABEL] = "true"
+        spec.task.container.env[:] = map(escape_foreign_templates, container.env)
     if container_name := fields.text("container_name"):
         spec.annotations.labels[CONTAINER_NAME_LABEL] = container_name
     apply_restart(spec.task, fields, _default_restart(node, container, project.dialect, completes))
@@ -156,7 +160,7 @@ def _apply_command(
 ) -> None:
     entrypoint = _parse_command(fields, "entrypoint", dialect, notes)
     command = _parse_command(fields, "command", dialect, notes)
-    if _is_empty(fields, "entrypoint") and command:
+    if (_is_empty(fields, "entrypoint") or entrypoint == [""]) and command:
         # A spec can't clear the image's entrypoint, but replacing it has the same effect.
         container.command.extend(command)
         return

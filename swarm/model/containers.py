@@ -14,7 +14,7 @@ from typing import NamedTuple
 from swarm import api
 from swarm.model.networks import fixed_addresses_of
 from swarm.model.restart import should_restart
-from swarm.model.stacks import RUN_LABEL
+from swarm.model.stacks import COMPOSE_LABEL, RUN_LABEL
 from swarm.model.tasks import container_name_of, health_remark, is_desired_running, is_terminal
 from swarm.model.units import NS_PER_SECOND, human_duration
 
@@ -64,6 +64,14 @@ def has_virtual_addresses(spec: api.ServiceSpec) -> bool:
     """
     is_fixed = is_container(spec) and fixed_addresses_of(spec.task.networks)
     return spec.endpoint.mode != api.ENDPOINT_MODE_DNSRR and not is_fixed
+
+
+def resolves_to_itself(spec: api.ServiceSpec) -> bool:
+    """Return True if a task that looks up its own service gets its own address, as on one engine.
+
+    Programs such as Kafka listen on the address of their name, and can't bind a virtual IP.
+    """
+    return is_container(spec) or COMPOSE_LABEL in spec.annotations.labels
 
 
 def container_id_of(object_id: str) -> str:

@@ -6,6 +6,7 @@ Source: docs.docker.com, docker service create, "Create services using templates
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 
 from swarm import api
@@ -19,6 +20,7 @@ from swarm.model.units import ellipsis
 _SHOWN_WIDTH = 100
 # A manager checks this many characters of one spec's templates, which takes up to 30 ms.
 _CHECKED_LENGTH_MAX = 4096
+_PLACEHOLDER = re.compile(r"\{\{[^{}]*\.(Service|Node|Task)\.")
 
 Values = Mapping[str, "str | Values"]
 
@@ -90,7 +92,16 @@ def select_checked_templates(container: api.ContainerSpec) -> list[tuple[str, st
 
 def escape_container(container: api.ContainerSpec) -> None:
     """Escape every "{{" in a container spec in place, so that it isn't treated as a placeholder."""
-    _rewrite_container(container, lambda text, _: text.replace("{{", '{{"{{"}}'))
+    _rewrite_container(container, lambda text, _: _escape(text))
+
+
+def escape_foreign_templates(text: str) -> str:
+    """Escape every "{{" in a text, unless the text uses a field of Service, Node or Task."""
+    return text if _PLACEHOLDER.search(text) else _escape(text)
+
+
+def _escape(text: str) -> str:
+    return text.replace("{{", '{{"{{"}}')
 
 
 def _rewrite_container(container: api.ContainerSpec, rewrite: Callable[[str, str], str]) -> None:

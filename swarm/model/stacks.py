@@ -13,6 +13,8 @@ VERSION_OF_LABEL = "swarm.version-of"
 ANONYMOUS_LABEL = "com.docker.volume.anonymous"
 # This label marks the services that `swarmctl run` created.
 RUN_LABEL = "swarm.run"
+# This label marks the services that `swarmctl compose` created.
+COMPOSE_LABEL = "swarm.compose"
 # This label holds the `container_name` of a service in a Compose file.
 CONTAINER_NAME_LABEL = "swarm.container-name"
 # On a one-off container from `compose run`, this label names the service that it is based on.

@@ -211,6 +211,22 @@ def test_run_has_the_settings_of_its_service(project: Project):
     assert name in project.do("down -t 0")
 
 
+def test_names_resolve_as_in_docker_compose(project: Project):
+    project.write("""
+        services:
+          web:
+            <<: *demo
+            command:
+              - sh
+              - -c
+              - until nslookup -type=a web 127.0.0.11 2>&1; do sleep 0.1; done; hostname -i
+        """)
+    *_, answer, own, _ = filter(
+        None, map(str.split, project.do("up -q --no-log-prefix").split("\n"))
+    )
+    assert answer == ["Address:", *own]
+
+
 def test_fixed_address_follows_its_service_to_a_node(project: Project):
     project.local.do("network", "create", "outside")
     for node in ("manager-1", "worker-1"):

@@ -188,12 +188,14 @@ class SetLocalTask:
     """Register a local task with the DNS server, or unregister it if `addresses` is empty.
 
     `nameservers` are the task's custom DNS servers for external names. `networks` hold its links.
+    If `own_name` is set, this name and the task's aliases resolve to the task's own addresses.
     """
 
     task_id: str
     addresses: Sequence[api.NetworkAddress]
     nameservers: Sequence[str]
     networks: Sequence[api.NetworkReference] = ()
+    own_name: str = ""
 
 
 @dataclass(frozen=True, slots=True)

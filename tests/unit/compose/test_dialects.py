@@ -8,6 +8,8 @@ import pytest
 from swarm import api
 from swarm.compose.command_words import split_command
 from swarm.compose.dialect import Dialect
+from swarm.model.containers import resolves_to_itself
+from swarm.model.placeholders import expand_container
 
 ANY, ON_FAILURE, NONE = (
     api.RESTART_CONDITION_ANY,
@@ -46,8 +48,9 @@ def test_command_that_ends_at_an_operator_gets_a_note(files):
     assert note.text == "services.web.command ends at >, because no shell runs it. Use sh -c."
 
 
-def test_empty_entrypoint_lets_the_command_run_by_itself(files):
-    stack = files.stack("services: {web: {image: x, entrypoint: [], command: a b}}")
+@pytest.mark.parametrize("empty", ["[]", "''", "['']"])
+def test_empty_entrypoint_lets_the_command_run_by_itself(files, empty):
+    stack = files.stack(f"services: {{web: {{image: x, entrypoint: {empty}, command: a b}}}}")
     container = stack.services[0].task.container
     assert (container.command, container.args, stack.notes) == (["a", "b"], [], [])
 
@@ -127,3 +130,43 @@ def test_container_name_and_hostname_are_aliases(files):
     aliases = [spec.task.networks[0].aliases for spec in specs]
     assert aliases == [["web", "www", "www.example"], ["web", "www"]]
     assert read_both(files, "hostname: '{{.Node.ID}}'")[0].task.networks[0].aliases == ["web"]
+
+
+@pytest.mark.parametrize(
+    ("written", "seen"),
+    [
+        ("{{ ti.dag_id }}/{{.Name}}", "{{ ti.dag_id }}/{{.Name}}"),
+        ("{{range .}}{{.Message}}{{end}}", "{{range .}}{{.Message}}{{end}}"),
+        ('{"a":{{"b":1}}}', '{"a":{{"b":1}}}'),
+        ("n{{ .Task.Slot }}", "n2"),
+    ],
+)
+def test_compose_expands_only_swarms_placeholders(files, written, seen):
+    compose, stack = read_both(files, f"environment: {{A: '{written}'}}")
+    expand_container(compose.task.container, {"Task": {"Slot": "2"}})
+    assert compose.task.container.env == [f"A={seen}"]
+    assert stack.task.container.env == [f"A={written}"]
+
+
+def test_only_compose_resolves_own_names_to_the_container(files):
+    assert list(map(resolves_to_itself, read_both(files, ""))) == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("options", "device"),
+    [
+        ("o: bind, type: none, device: ./data", "/app/data"),
+        ("o: 'bind,ro', type: none, device: ~/data", "/home/me/data"),
+        ("o: addr=nas, type: nfs, device: ':/data'", ":/data"),
+        ("o: bind, type: none, device: '{{.Node.ID}}'", "{{.Node.ID}}"),
+    ],
+)
+def test_folder_of_a_bound_volume_is_relative_to_the_file(files, options, device):
+    service = "services: {web: {image: x, volumes: ['v:/v']}}"
+    spec = files.spec(f"{service}\nvolumes: {{v: {{driver_opts: {{{options}}}}}}}")
+    assert spec.task.container.mounts[0].volume_options["device"] == device
+
+
+def test_unused_secret_of_an_unset_variable_is_left_out(files):
+    stack = files.stack("services: {web: {image: x}}\nsecrets: {key: {environment: UNSET}}")
+    assert not stack.secrets

@@ -49,7 +49,7 @@ from swarm.compose.errors import ComposeError
         ("services:\n  web:\n    image: x\n    restart: never\n", ("compose.yml:4: services.web.restart is never: use no, always, unless-stopped or on-failure[:COUNT]")),
         ("services:\n  web:\n    image: x\n    env_file: none.env\n", "compose.yml:4: env file none.env not found"),
         ("services:\n  web: {image: x, secrets: [s]}\nsecrets:\n  s: {file: ./s.txt}\n", "compose.yml:4: s.txt: no such file or directory"),
-        ("services:\n  web: {image: x}\nsecrets:\n  s: {environment: S}\n", "compose.yml:4: secrets.s.environment uses the variable S, which is not set"),
+        ("services:\n  web: {image: x, secrets: [s]}\nsecrets:\n  s: {environment: S}\n", "compose.yml:4: secrets.s.environment uses the variable S, which is not set"),
         ("web:\n  image: x\n", ("compose.yml:1: version 1 files are not supported. Put the services under a key `services`.")),
         ("services:\n  web: !include x\n", "compose.yml:2: unknown tag !include. Use !reset or !override."),
         ("a: &a [*a]\n", "compose.yml:1: an alias refers to itself"),

@@ -21,7 +21,12 @@ _NAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_.-]*[a-zA-Z0-9])?")
 
 
 def create(
-    view: View, spec: api.SecretSpec | api.ConfigSpec, ids: Ids, who: str
+    view: View,
+    spec: api.SecretSpec | api.ConfigSpec,
+    ids: Ids,
+    who: str,
+    *,
+    may_be_empty: bool = False,
 ) -> api.Transaction:
     """Build a transaction that creates a secret or config, taking its id from `ids`."""
     if isinstance(spec, api.SecretSpec):
@@ -31,7 +36,7 @@ def create(
     noun = noun_of(table_of(row))
     _check_name(noun, row.spec.annotations.name)
     check_labels(f"{noun} labels", row.spec.annotations.labels)
-    if not 0 < len(row.spec.data) < bytes_end:
+    if not (spec.data or may_be_empty) or len(spec.data) >= bytes_end:
         raise InvalidRequest(f"{noun} data must be larger than 0 and less than {bytes_end} bytes")
     if row.spec.template_driver not in TEMPLATE_DRIVERS:
         raise InvalidRequest(

@@ -217,7 +217,10 @@ class _Deployment:
         if old is None:
             assert self.ids is not None, "only a deployment creates"
             stack_versions.set_name(spec, stack_versions.next_name(versions, declared, by_name))
-            self._add_part(secrets_configs.create(self.draft, spec, self.ids, self.who))
+            # Compose projects use empty files for optional secrets.
+            self._add_part(
+                secrets_configs.create(self.draft, spec, self.ids, self.who, may_be_empty=True)
+            )
             self.outdated += versions
             return spec.annotations.name
         name = old.spec.annotations.name

@@ -26,6 +26,8 @@ class Asker:
     nameservers: tuple[str, ...]
     # Maps the alias of each of the task's links to the names that it stands for.
     names_by_alias: Mapping[_Key, Sequence[str]]
+    # The names that resolve to the task's own address, and only for this task.
+    own_address_by_name: Mapping[_Key, str]
 
 
 class NameTable:
@@ -62,18 +64,25 @@ class NameTable:
         task_id: str,
         addresses: Iterable[api.NetworkAddress],
         nameservers: Sequence[str] = (),
-        networks: Iterable[api.NetworkReference] = (),
+        networks: Sequence[api.NetworkReference] = (),
+        own_name: str = "",
     ) -> None:
-        """Register a local task as a DNS client, or unregister it if `addresses` is empty."""
+        """Register a local task as a DNS client, or unregister it. See `SetLocalTask`."""
         for address in self._addresses_by_task.pop(task_id, ()):
             # The IP address may already have been reassigned to another task.
             if (holder := self.find_asker(address)) and holder.task_id == task_id:
                 del self._asker_by_address[address]
         if network_id_by_address := {ip_of(each): each.network_id for each in addresses}:
             servers = tuple(server for server in nameservers if server != DNS_ADDRESS)
-            asker = Asker(
-                task_id, tuple(network_id_by_address.values()), servers, _index_links(networks)
-            )
+            own = {
+                (network.network_id, name.lower()): address
+                for address, network_id in network_id_by_address.items()
+                for network in networks
+                if own_name and network.network_id == network_id
+                for name in (own_name, *network.aliases)
+            }
+            network_ids = tuple(network_id_by_address.values())
+            asker = Asker(task_id, network_ids, servers, _index_links(networks), own)
             self._addresses_by_task[task_id] = list(network_id_by_address)
             self._asker_by_address |= dict.fromkeys(network_id_by_address, asker)
 
@@ -112,6 +121,8 @@ class NameTable:
             for name in asker.names_by_alias.get(key, ())
             for values in self._records.get((key[0], name), {}).values()
         ]
+        if not linked and key in asker.own_address_by_name:
+            return [[asker.own_address_by_name[key]]]
         return linked or list(self._records.get(key, {}).values())
 
     def _list_networks(self, asker: Asker) -> list[api.Network]:

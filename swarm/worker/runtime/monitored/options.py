@@ -13,6 +13,10 @@ from swarm.worker.runtime.port import RuntimeRefused, TaskRun
 
 LOG_BYTES_MAX = 10 * 1024 * 1024
 LOG_FILES_MAX = 3
+# These options of Docker's drivers only change how lines are labelled, buffered or stored.
+_IGNORED_LOG_OPTIONS = {
+    "compress", "env", "env-regex", "labels", "labels-regex", "max-buffer-size", "mode", "tag",
+}  # fmt: skip
 
 # These task settings are passed on to the monitor process in `launch.json`.
 _STDIO_KEYS = ("tty", "open_stdin", "attach_first", "log_bytes_max", "log_files_max")
@@ -61,7 +65,7 @@ def log_limits(driver: str, options: dict[str, str]) -> tuple[int, int]:
             f'Log driver "{driver}" needs the docker runtime. Use json-file, local or none.',
             "log_driver",
         )
-    unknown = sorted(set(options) - {"max-size", "max-file"})
+    unknown = sorted(set(options) - {"max-size", "max-file"} - _IGNORED_LOG_OPTIONS)
     if unknown:
         raise RuntimeRefused(
             f'Log option "{unknown[0]}" is not supported. Use max-size or max-file.', "log_options"

@@ -238,3 +238,12 @@ async def test_link_is_a_name_only_for_its_own_task(table):
         assert await look_up(table, FRONT, name) == ["10.0.1.2"]
     assert await look_up(table, FRONT, "sql") == "NXDOMAIN"  # db is on another network
     assert await look_up(table, BOTH, "shop") == "NXDOMAIN"
+
+
+async def test_own_names_can_lead_to_the_tasks_own_address(table):
+    front = api.NetworkReference(network_id="front", aliases=["WWW"])
+    table.set_task("t251", build_addresses(["front"], 251), networks=[front], own_name="web")
+    for name in ("web", "www", "web.front"):
+        assert await look_up(table, FRONT, name) == [FRONT]
+    assert await look_up(table, FRONT, "tasks.web") == ["10.0.1.11", "10.0.1.12"]
+    assert await look_up(table, BOTH, "www") == ["10.0.1.2"]

@@ -18,6 +18,7 @@ def test_log_limits():
     assert log_limits("json-file", {"max-size": "5k", "max-file": "2"}) == (5120, 2)
     assert log_limits("local", {"max-size": "2MB"})[0] == 2 * 1024 * 1024
     assert log_limits("", {"max-size": "100"})[0] == 100
+    assert log_limits("", {"tag": "{{.Name}}", "compress": "true"}) == log_limits("", {})
 
 
 def test_log_driver_none_keeps_no_output(tmp_path):
@@ -31,7 +32,7 @@ def test_log_driver_none_keeps_no_output(tmp_path):
     ("driver", "options", "field"),
     [
         ("syslog", {}, "log_driver"),
-        ("", {"tag": "x"}, "log_options"),
+        ("", {"max-sise": "1m"}, "log_options"),
         ("", {"max-size": "ten"}, "log_options"),
         ("", {"max-size": "0"}, "log_options"),
         ("", {"max-file": "0"}, "log_options"),

@@ -75,6 +75,12 @@ def test_services_use_secrets_of_the_same_deployment(cluster):
     assert reference.secret_id == cluster.store.get_by_name(api.Secret, "s_key").id
 
 
+def test_secret_of_a_stack_may_be_empty(cluster):
+    parts = [secret("s_key", b""), spec("s_web", secrets=["s_key"])]
+    assert cluster.deploy(*parts) == [("s_key", CREATED), ("s_web", CREATED)]
+    assert cluster.deploy(*parts) == [("s_key", UNCHANGED), ("s_web", UNCHANGED)]
+
+
 def test_identical_redeploy_changes_nothing(cluster):
     parts = [secret("s_key"), spec("s_web", secrets=["s_key"])]
     cluster.deploy(*parts)
