@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from swarm import api
 from swarm.compose.fields import Fields
 from swarm.compose.names import Names
@@ -39,6 +41,31 @@ def apply_mounts(
         shared = api.Mount(type=api.MOUNT_TYPE_TMPFS, target=_SHM, tmpfs_size_bytes=size)
         shared.tmpfs_mode = defaults.TMPFS_MODE
         container.mounts.append(shared)
+
+
+def apply_volumes_from(
+    container: api.ContainerSpec,
+    fields: Fields,
+    container_by_service: Mapping[str, api.ContainerSpec],
+    notes: list[Note],
+) -> None:
+    """Add the folders and named volumes of the services in `volumes_from`."""
+    for entry in fields.text_list("volumes_from"):
+        service, _, mode = entry.partition(":")
+        if service not in container_by_service:
+            text = f"has {entry}, which is ignored: name a service"
+            notes.append(fields.note("volumes_from", text))
+            continue
+        taken = {mount.target for mount in container.mounts}
+        for mount in container_by_service[service].mounts:
+            if mount.type == api.MOUNT_TYPE_TMPFS or mount.target in taken:
+                continue
+            if mount.source:
+                container.mounts.append(mount)
+                container.mounts[-1].read_only |= mode == "ro"
+            else:
+                text = f"can't share {mount.target} of {service}. Use a named volume."
+                notes.append(fields.note("volumes_from", text))
 
 
 def _parse_mount(volume: Fields, project: Project, names: Names, notes: list[Note]) -> api.Mount:

@@ -11,6 +11,7 @@ from swarm.compose import workflow
 from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.fields import Fields
+from swarm.compose.mounts import apply_volumes_from
 from swarm.compose.names import Names
 from swarm.compose.networks import parse_networks
 from swarm.compose.project import Note, Project
@@ -96,17 +97,23 @@ def stack_of(project: Project, name: str) -> Stack:
     services: list[api.ServiceSpec] = []
     builds: list[Build] = []
     workflows: dict[str, Workflow] = {}
+    container_by_service: dict[str, api.ContainerSpec] = {}
     completing = _awaited_services(project.services)
     for key in dependency_order(project.services):
         node = project.services[key]
         if (build := _parse_build(key, node, project, name, notes)) is not None:
             builds.append(build)
+        fields = Fields(node, f"services.{key}")
         if project.dialect is Dialect.COMPOSE:
             workflows[names.scoped(key)] = workflow.parse_workflow(key, node, notes)
-            node = node.without(*workflow.KEYS)
+            node = node.without(*workflow.KEYS, "volumes_from")
         spec, found = service_spec(key, node, project, names, completes=key in completing)
         services.append(spec)
         notes += found
+        if project.dialect is Dialect.COMPOSE:
+            # `volumes_from` implies a dependency, so the other services are already converted.
+            apply_volumes_from(spec.task.container, fields, container_by_service, notes)
+            container_by_service[key] = spec.task.container
     secrets = owned_specs(api.SecretSpec, project, names, notes)
     configs = owned_specs(api.ConfigSpec, project, names, notes)
     networks = parse_networks(services, project, names, notes)

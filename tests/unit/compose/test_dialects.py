@@ -170,3 +170,22 @@ def test_folder_of_a_bound_volume_is_relative_to_the_file(files, options, device
 def test_unused_secret_of_an_unset_variable_is_left_out(files):
     stack = files.stack("services: {web: {image: x}}\nsecrets: {key: {environment: UNSET}}")
     assert not stack.secrets
+
+
+def test_volumes_from_shares_folders_and_named_volumes(files):
+    stack = files.stack("""
+        services:
+          web: {image: x, volumes_from: ["php:ro", "container:old"], volumes: [./own:/conf]}
+          php: {image: x, volumes: [./src:/src, ./conf:/conf, data:/data, /cache], tmpfs: /run}
+        volumes: {data: }
+        """)
+    mounts = stack.services[-1].task.container.mounts
+    assert [(mount.source, mount.target, mount.read_only) for mount in mounts] == [
+        ("/app/own", "/conf", False),
+        ("/app/src", "/src", True),
+        ("s_data", "/data", True),
+    ]
+    assert [note.text.removeprefix("services.web.volumes_from ") for note in stack.notes] == [
+        "can't share /cache of php. Use a named volume.",
+        "has container:old, which is ignored: name a service",
+    ]
