@@ -130,8 +130,8 @@ def global_arguments(
 
     `automatic` holds the arguments that need no ARG line, such as TARGETARCH.
 
-    An unset variable counts as empty, because a FROM line always needs an answer. `Variables`
-    treats it as unknown instead, because a wrong guess would change the files of the image.
+    An unset variable counts as empty here, as in Docker. `Variables` can't do the same, because
+    in later lines the base image may set the variable.
     """
     values = {name: build_args.get(name, value) for name, value in automatic.items()}
     for one in takewhile(lambda one: one.keyword == "ARG", instructions):

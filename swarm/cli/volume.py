@@ -181,7 +181,7 @@ def remove_volumes(
     """
     _, errors = _try_remove(client, volumes, dangling=False)
     if errors:
-        # A node can know of users that the managers don't. It reports them only as text.
+        # If only the node knows that a container uses the volume, its error arrives as text.
         message = "\n".join(errors)
         raise InUseError(message) if VOLUME_IN_USE in message else CliError(message)
     if not keep_definition:

@@ -100,7 +100,7 @@ def image_of(name: str, node: Mapping, stack: str) -> str:
 def _is_health_advisory(node: Mapping, dialect: Dialect) -> bool:
     """Return True if an unhealthy container keeps running and gets traffic, as in Docker Compose.
 
-    A service with `update_config` asks for Swarm's rolling updates, which rely on health checks.
+    The result is False with `update_config`, because rolling updates rely on health checks.
     """
     return dialect is Dialect.COMPOSE and at_path(node, ("deploy", "update_config")) is None
 

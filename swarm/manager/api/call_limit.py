@@ -29,7 +29,7 @@ class CallLimit:
             node_id, _Calls(asyncio.Semaphore(self._running_max))
         )
         if calls.count >= self._calls_max:
-            raise Unavailable("This node has too many calls in progress. Try again in a moment.")
+            raise Unavailable("The calling node has too many calls in progress. Try again shortly.")
         calls.count += 1
         try:
             async with calls.turns:

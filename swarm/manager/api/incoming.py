@@ -56,7 +56,8 @@ def _size_limit_of(method: str) -> int | None:
 def check_request(request: Any, method: str) -> Any:
     """Apply the size limits to a request, by truncating it or raising InvalidRequest."""
     if isinstance(request, InvalidRequest):
-        # Raising `request` itself would make a reference cycle that holds the callers' messages.
+        # `safe_parser` returned this error in place of the request. Raise a copy, because the
+        # original would be in a reference cycle with its traceback and keep messages in memory.
         raise InvalidRequest(request.message)
     if isinstance(request, Message):
         if method.startswith(_CUT):

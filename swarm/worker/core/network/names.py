@@ -26,7 +26,7 @@ class Asker:
     nameservers: tuple[str, ...]
     # Maps the alias of each of the task's links to the names that it stands for.
     names_by_alias: Mapping[_Key, Sequence[str]]
-    # The names that resolve to the task's own address, and only for this task.
+    # If this task looks up one of these names, it gets its own address instead of the virtual IP.
     own_address_by_name: Mapping[_Key, str]
 
 
