@@ -13,6 +13,7 @@ from swarm.model import defaults
 from swarm.model.docker import enum_names
 from swarm.model.stacks import STACK_LABEL
 from swarm.model.units import parse_bytes
+from swarm.model.volumes import is_named_volume
 
 _SHM = "/dev/shm"  # noqa: S108 - a path in the container
 # Docker has these mount types, but none of our runtimes supports them.
@@ -62,7 +63,7 @@ def apply_volumes_from(
                 continue
             if mount.source:
                 container.mounts.append(mount)
-                container.mounts[-1].read_only |= mode == "ro"
+                container.mounts[-1].read_only |= "ro" in mode.split(",")
             else:
                 text = f"can't share {mount.target} of {service}. Use a named volume."
                 notes.append(fields.note("volumes_from", text))
@@ -88,7 +89,7 @@ def _parse_mount(volume: Fields, project: Project, names: Names, notes: list[Not
     if (tmpfs := volume.section("tmpfs")) is not None:
         mount.tmpfs_size_bytes = tmpfs.size_bytes("size") or 0
         mount.tmpfs_mode = tmpfs.file_mode("mode") or 0
-    if mount.type == api.MOUNT_TYPE_VOLUME and mount.source:
+    if is_named_volume(mount):
         apply_volume(mount, project, names, notes)
     return mount
 

@@ -19,6 +19,7 @@ from swarm.model.networks import (
     PREDEFINED,
     PREFIX_LENGTH_MAX,
     is_host_address,
+    parse_subnet,
     split_link,
 )
 from swarm.model.stacks import DEFAULT_NETWORK, STACK_LABEL
@@ -190,8 +191,5 @@ def _apply_aux_addresses(
 
 def _parse_range(text: str) -> IPv4Network | None:
     """Parse a range such as "10.0.9.0/24". Return None if it is invalid or too small for a task."""
-    try:
-        parsed = IPv4Network(text, strict=False)
-    except ValueError:
-        return None
-    return parsed if parsed.prefixlen <= PREFIX_LENGTH_MAX else None
+    parsed = parse_subnet(text)
+    return parsed if parsed and parsed.prefixlen <= PREFIX_LENGTH_MAX else None

@@ -116,7 +116,7 @@ def _default_restart(
     if dialect is Dialect.STACK or (isinstance(mode, Scalar) and mode.text != "replicated"):
         return "on-failure" if completes else ""
     # A container that is stopped for being unhealthy needs a replacement.
-    return "no" if container.health_is_advisory else "on-failure"
+    return "no" if container.health_is_advisory or completes else "on-failure"
 
 
 def _parse_container(name: str, fields: Fields, names: Names) -> api.ContainerSpec:

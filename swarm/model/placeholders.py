@@ -20,7 +20,8 @@ from swarm.model.units import ellipsis
 _SHOWN_WIDTH = 100
 # A manager checks this many characters of one spec's templates, which takes up to 30 ms.
 _CHECKED_LENGTH_MAX = 4096
-_PLACEHOLDER = re.compile(r"\{\{[^{}]*\.(Service|Node|Task)\.")
+# This matches an action that uses one of our fields, or an escaped "{{".
+_OUR_ACTION = re.compile(r'\{\{([^{}]*\.(Service|Node|Task)\b|"\{\{"\}\})')
 
 Values = Mapping[str, "str | Values"]
 
@@ -96,8 +97,8 @@ def escape_container(container: api.ContainerSpec) -> None:
 
 
 def escape_foreign_templates(text: str) -> str:
-    """Escape every "{{" in a text, unless the text uses a field of Service, Node or Task."""
-    return text if _PLACEHOLDER.search(text) else _escape(text)
+    """Escape every "{{" in a text, unless it uses Service, Node or Task, or is escaped."""
+    return text if _OUR_ACTION.search(text) else _escape(text)
 
 
 def _escape(text: str) -> str:

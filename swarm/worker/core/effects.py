@@ -188,7 +188,7 @@ class SetLocalTask:
     """Register a local task with the DNS server, or unregister it if `addresses` is empty.
 
     `nameservers` are the task's custom DNS servers for external names. `networks` hold its links.
-    If `own_name` is set, this name and the task's aliases resolve to the task's own addresses.
+    If `own_name` is set, this name and the task's aliases resolve to tasks instead of a virtual IP.
     """
 
     task_id: str

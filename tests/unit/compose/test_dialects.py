@@ -113,9 +113,10 @@ def test_stack_waits_only_for_explicit_conditions(files, keys, waits_in_stack):
     assert [bool(spec.depends_on) for spec in specs] == [True, waits_in_stack]
 
 
-def test_awaited_service_of_a_stack_is_tried_again(files):
+@pytest.mark.parametrize("keys", ["", "deploy: {update_config: {order: start-first}}"])
+def test_awaited_service_of_a_stack_is_tried_again(files, keys):
     other = "db: {image: x, depends_on: {web: {condition: service_completed_successfully}}}"
-    specs = read_both(files, "", other)
+    specs = read_both(files, keys, other)
     assert [spec.task.restart.condition for spec in specs] == [NONE, ON_FAILURE]
 
 
@@ -137,6 +138,8 @@ def test_container_name_and_hostname_are_aliases(files):
     [
         ("{{ ti.dag_id }}/{{.Name}}", "{{ ti.dag_id }}/{{.Name}}"),
         ("{{range .}}{{.Message}}{{end}}", "{{range .}}{{.Message}}{{end}}"),
+        ('{{"{{"}} .Name }}', "{{ .Name }}"),
+        ("{{with .Task}}{{.Slot}}{{end}}", "2"),
         ('{"a":{{"b":1}}}', '{"a":{{"b":1}}}'),
         ("n{{ .Task.Slot }}", "n2"),
     ],
@@ -175,7 +178,7 @@ def test_unused_secret_of_an_unset_variable_is_left_out(files):
 def test_volumes_from_shares_folders_and_named_volumes(files):
     stack = files.stack("""
         services:
-          web: {image: x, volumes_from: ["php:ro", "container:old"], volumes: [./own:/conf]}
+          web: {image: x, volumes_from: ["php:ro,z", "container:old"], volumes: [./own:/conf]}
           php: {image: x, volumes: [./src:/src, ./conf:/conf, data:/data, /cache], tmpfs: /run}
         volumes: {data: }
         """)

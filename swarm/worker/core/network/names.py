@@ -10,9 +10,10 @@ from dataclasses import dataclass
 
 from swarm import api
 from swarm.model.networks import ip_of, split_link
-from swarm.worker.core.network.facts import DNS_ADDRESS, LOCAL_NETWORK
+from swarm.worker.core.network.facts import DNS_ADDRESS, DOCKER_DNS_ADDRESS, LOCAL_NETWORK
 
 REVERSE_DOMAIN = ".in-addr.arpa"
+_OWN_SERVER_ADDRESSES = (DNS_ADDRESS, DOCKER_DNS_ADDRESS)
 
 _Key = tuple[str, str]  # DNS records are keyed by network ID and lowercase name.
 
@@ -26,7 +27,7 @@ class Asker:
     nameservers: tuple[str, ...]
     # Maps the alias of each of the task's links to the names that it stands for.
     names_by_alias: Mapping[_Key, Sequence[str]]
-    # If this task looks up one of these names, it gets its own address instead of the virtual IP.
+    # If this task looks up one of these names, it gets its own address and those of its peers.
     own_address_by_name: Mapping[_Key, str]
 
 
@@ -73,7 +74,7 @@ class NameTable:
             if (holder := self.find_asker(address)) and holder.task_id == task_id:
                 del self._asker_by_address[address]
         if network_id_by_address := {ip_of(each): each.network_id for each in addresses}:
-            servers = tuple(server for server in nameservers if server != DNS_ADDRESS)
+            servers = tuple(each for each in nameservers if each not in _OWN_SERVER_ADDRESSES)
             own = {
                 (network.network_id, name.lower()): address
                 for address, network_id in network_id_by_address.items()
@@ -121,8 +122,10 @@ class NameTable:
             for name in asker.names_by_alias.get(key, ())
             for values in self._records.get((key[0], name), {}).values()
         ]
-        if not linked and key in asker.own_address_by_name:
-            return [[asker.own_address_by_name[key]]]
+        if not linked and (own := asker.own_address_by_name.get(key)):
+            # Programs such as Elasticsearch find their peers under a name that they all share.
+            peers = self._records.get((key[0], f"tasks.{key[1]}"), {}).values()
+            return [[own], *([address for address in each if address != own] for each in peers)]
         return linked or list(self._records.get(key, {}).values())
 
     def _list_networks(self, asker: Asker) -> list[api.Network]:

@@ -137,7 +137,7 @@ table ip swarm {
   # While the agent restarts, no DNS server listens. Without the refusal, resolvers try again.
   chain hide_restart {
     type filter hook output priority filter;
-    ip saddr 198.18.0.1 icmp type destination-unreachable ct original ip daddr 198.18.0.1 drop
+    ip saddr 198.18.0.1 icmp type destination-unreachable ct reply ip saddr 198.18.0.1 drop
   }
   chain outside {
     type nat hook postrouting priority srcnat;

@@ -240,10 +240,16 @@ async def test_link_is_a_name_only_for_its_own_task(table):
     assert await look_up(table, BOTH, "shop") == "NXDOMAIN"
 
 
-async def test_own_names_can_lead_to_the_tasks_own_address(table):
+async def test_own_names_lead_to_the_task_and_its_peers(table):
     front = api.NetworkReference(network_id="front", aliases=["WWW"])
     table.set_task("t251", build_addresses(["front"], 251), networks=[front], own_name="web")
+    peers = ["10.0.1.11", "10.0.1.12"]
     for name in ("web", "www", "web.front"):
-        assert await look_up(table, FRONT, name) == [FRONT]
-    assert await look_up(table, FRONT, "tasks.web") == ["10.0.1.11", "10.0.1.12"]
+        assert await look_up(table, FRONT, name) == sorted([FRONT, *peers])
+    assert await look_up(table, FRONT, "tasks.web") == peers
     assert await look_up(table, BOTH, "www") == ["10.0.1.2"]
+
+
+def test_dockers_dns_address_is_no_upstream_server(table):
+    table.set_task("t251", build_addresses(["front"], 251), ["127.0.0.11", "192.0.2.1"])
+    assert table.find_asker(FRONT).nameservers == ("192.0.2.1",)
