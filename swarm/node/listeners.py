@@ -48,7 +48,8 @@ _JOIN_IDLE_MS = 20_000
 # a connection much sooner.
 _HANDSHAKE_MS = 20_000
 # A caller can send this much on a stream that isn't being read. By default, gRPC widens the window
-# on a fast link until it holds whole messages. This size allows 80 MiB/s at a round trip of 50 ms.
+# on a fast link until it holds whole messages. With this size, a stream carries about 40 MiB/s
+# at a round trip of 50 ms.
 _STREAM_WINDOW_BYTES = 4 << 20
 
 _SERVER_OPTIONS = (

@@ -521,6 +521,19 @@ async def test_removed_node_is_told_of_its_removal(manager: OneManager) -> None:
     assert "removed" in said
 
 
+async def test_removed_node_cannot_finish_an_earlier_call(manager: OneManager) -> None:
+    bundle, answer = await manager.join(manager.token("worker"))
+    path = "/swarm.api.v1.Dispatcher/FindImage"
+    async with manager.channel(bundle) as channel, manager.admin() as admin:
+        early = channel.stream_stream(path)(timeout=60)
+        await channel.unary_stream(path)(b"").code()  # The first call has now been authorized.
+        await ControlStub(admin).RemoveNode(
+            api.RemoveNodeRequest(request_id="r1", reference=answer.node_id, force=True)
+        )
+        await early.write(b"")
+        assert await early.code() is grpc.StatusCode.PERMISSION_DENIED
+
+
 async def test_returning_manager_accepts_newly_joined_leader(
     manager: OneManager, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -84,7 +84,10 @@ class Interceptor(grpc.aio.ServerInterceptor):
         async def start(context: Context) -> Any:
             if handler.request_streaming:
                 return behaviour(read_requests(context, method), context)
-            return behaviour(await read_request(context, method), context)
+            request = await read_request(context, method)
+            # A caller can hold its request back until it has been removed from the cluster.
+            await self.check(context, method)
+            return behaviour(request, context)
 
         # gRPC keeps the exception of `abort` in a reference cycle. These two functions abort after
         # the `except` block and hold no request, so that requests don't wait for the collector.
