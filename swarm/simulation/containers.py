@@ -29,6 +29,9 @@ from swarm.worker.runtime.port import (
 )
 from swarm.worker.runtime.volumes import node_volume
 
+# Docker Swarm waits only a minute for a task to stop. This grace period is deliberately longer.
+LONG_GRACE_S = 64
+
 if TYPE_CHECKING:
     from swarm.simulation.routers import Router
 
@@ -196,7 +199,9 @@ class Containers:
     def stop_takes_s(self, grace_s: float) -> float:
         """Return how many seconds a container takes to exit after the stop signal."""
         usual_s = self.rng.uniform(0.01, 0.6)
-        return grace_s if self.behaviour.ignore_signals else min(grace_s, usual_s)
+        # A hostile spec can ask for a hundred years, and a run can't wait that long to converge.
+        is_stubborn = self.behaviour.ignore_signals and grace_s <= LONG_GRACE_S
+        return grace_s if is_stubborn else min(grace_s, usual_s)
 
     def remove(self, task_id: str) -> None:
         self.end_container(task_id, 137)

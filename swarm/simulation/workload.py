@@ -12,6 +12,7 @@ from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import abandoned_volumes, node, service
 from swarm.model.modes import is_job, is_per_node
 from swarm.simulation import control, host_access, overlays, specs
+from swarm.simulation.containers import LONG_GRACE_S
 from swarm.simulation.doomed import draw_doomed
 from swarm.simulation.files import ClientFiles
 from swarm.simulation.invariants.history import WRITER, IntendedWrite, writer_of
@@ -21,8 +22,6 @@ if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
 
 _SECOND_NS = 1_000_000_000
-# Docker Swarm waits only a minute for a task to stop. This grace period is deliberately longer.
-_LONG_GRACE_NS = 64 * _SECOND_NS
 # Some clients get a one-second timeout, so that they give up without knowing a request's outcome.
 _TIMEOUTS_S = (1.0, 20.0, 20.0)
 _SERVICES_MAX = 4
@@ -372,7 +371,7 @@ class Client:
         task = spec.task
         task.container.image = "image:0"
         is_slow = self._cluster.scenario.long_stops and self._stops_rng.random() < 0.5
-        task.container.stop_grace_period_ns = _LONG_GRACE_NS if is_slow else _SECOND_NS
+        task.container.stop_grace_period_ns = (LONG_GRACE_S if is_slow else 1) * _SECOND_NS
         task.restart.delay_ns = rng.choice((0, 200_000_000, 1_000_000_000))
         if rng.random() < 0.2:
             spec.global_service.SetInParent()
