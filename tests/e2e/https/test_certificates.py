@@ -113,6 +113,11 @@ def count_orders(site: Site) -> int:
     return site.cluster.outside.read_log("caddy").count('"uri":"/acme/local/new-order"')
 
 
+def count_in_task_logs(nodes: Sequence[Machine], text: str) -> int:
+    logs = (log for node in nodes for log in node.path(STATE).rglob("log") if log.is_file())
+    return sum(log.read_bytes().count(text.encode()) for log in logs)
+
+
 def read_label(client: Client, name: str, label: str) -> str:
     try:
         return client.configs.get(f"certificates.{name}").spec.annotations.labels[label]
@@ -250,7 +255,10 @@ def cut_power_during_order(site: Site, domain: str) -> list[Machine]:
     assert all(at < ordered_at for at in failed_at)
     assert not [outcome for outcome in outcomes if "SSL" in outcome.error]
     assert {outcome.task_id for outcome in outcomes if not outcome.error} == {serial}
-    assert count_orders(site) == orders + 1
+    assert count_in_task_logs(others, f"{domain}: continuing the order")
+    # The held validation can be sent to the dead node. A failed validation needs a new order.
+    failed_validations = count_in_task_logs(others, f"Check that {domain} leads to port 80")
+    assert count_orders(site) == orders + 1 + failed_validations
     return others
 
 
@@ -285,8 +293,7 @@ def test_certificates_outlive_node_quorum_and_cluster(shared: SharedSite, tmp_pa
         cluster.swarmctl(f"cluster backup --passphrase-file {passphrase} {backup}")
 
         def count_refusals() -> int:
-            logs = first.path(STATE).rglob("log")
-            return sum(log.read_bytes().count(b"code: 503") for log in logs if log.is_file())
+            return count_in_task_logs([first], "code: 503")
 
         refusals = count_refusals()
         with second.paused():
