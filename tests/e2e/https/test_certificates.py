@@ -29,8 +29,9 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 SERVICE = "traefik_certificates"
 PEBBLE_ROOT = "/run/pebble.crt"
+# Only new connections count. The authority sends keep-alive packets on those of earlier orders.
 HOLD_VALIDATIONS = """table ip hold {
-  chain out { type filter hook output priority raw; tcp dport 80 counter drop; }
+  chain out { type filter hook output priority raw; tcp dport 80 tcp flags syn counter drop; }
 }"""
 
 
@@ -220,7 +221,7 @@ def test_new_authority_is_down_and_then_renews_in_time(site: Site) -> None:
 
 @contextmanager
 def held_validations(site: Site) -> Generator[Callable[[], bool]]:
-    """Drop the authority's requests to port 80. Yield a function that says if it has sent one."""
+    """Block the authority's connections to port 80. Yield a function that says if it tried one."""
     outside = site.cluster.outside
     outside.run(f"nft '{HOLD_VALIDATIONS}'")
     yield lambda: "packets 0 " not in outside.run("nft list table ip hold")
@@ -256,7 +257,7 @@ def cut_power_during_order(site: Site, domain: str) -> list[Machine]:
     assert not [outcome for outcome in outcomes if "SSL" in outcome.error]
     assert {outcome.task_id for outcome in outcomes if not outcome.error} == {serial}
     assert count_in_task_logs(others, f"{domain}: continuing the order")
-    # The held validation can be sent to the dead node. A failed validation needs a new order.
+    # On a slow machine the held validation can time out. A failed validation needs a new order.
     failed_validations = count_in_task_logs(others, f"Check that {domain} leads to port 80")
     assert count_orders(site) == orders + 1 + failed_validations
     return others
