@@ -167,6 +167,7 @@ def test_exec_works_through_any_manager(locals_: Locals) -> None:
     assert local.do("exec", "web", "echo", "one") == "one\n"
 
 
+@pytest.mark.long
 def test_signals_reach_containers(locals_: Locals) -> None:
     local = locals_.up(1, 1)
     script = "trap 'echo hup' HUP; trap 'exit 3' TERM; trap '' INT; echo up; "

@@ -283,6 +283,7 @@ def test_logs_of_a_terminal_are_as_it_showed_them(docker: Docker) -> None:
     docker.do("service", "rm", "screen")
 
 
+@pytest.mark.long
 def test_logs_that_are_not_complete_are_said_to_be_so(docker: Docker) -> None:
     options = ("--detach", "--no-resolve-image", "--name=apart", "--mode=global")
     docker.do("service", "create", *options, "swarm/demo")

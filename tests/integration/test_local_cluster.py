@@ -103,6 +103,7 @@ def test_a_paused_leader_is_replaced_and_comes_back(locals_: Locals) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0 or shutil.which("nft") is None, reason="needs root and nft")
+@pytest.mark.long
 def test_silently_partitioned_leader_is_replaced(locals_: Locals) -> None:
     local = locals_.up(3, 0)
     leader = local.leader()

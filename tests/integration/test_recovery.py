@@ -169,6 +169,7 @@ def test_interrupted_force_new_cluster_resumes_on_start(daemons: Daemons) -> Non
     assert survivor.tokens().join_addresses == [f"{other.address}:2377"]
 
 
+@pytest.mark.long
 def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None:
     manager, follower, worker = daemons.cluster(2, 1)
     manager.create_service("web", 6)

@@ -23,6 +23,7 @@ def measured(local: Local, *references: str) -> dict[str, dict[str, Any]]:
     return {row["Name"]: row for row in map(json.loads, lines)}
 
 
+@pytest.mark.long
 def test_stats_show_task_usage_on_all_nodes(locals_: Locals) -> None:
     local = locals_.up(1, 1)
     local.do("service", "create", "--name", "web", "--replicas", "2", "any", "sleep", "1000")

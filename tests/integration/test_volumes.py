@@ -166,6 +166,7 @@ def loses_its_volume_when_it_is_removed(local: Local) -> None:
 
 
 @on_oci
+@pytest.mark.long
 def test_a_database_without_a_volume_option_keeps_its_rows(locals_: Locals, tmp_path: Path) -> None:
     local = locals_.up(1, 0, "oci")
     keeps_its_rows(local, tmp_path)

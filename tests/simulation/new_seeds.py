@@ -9,7 +9,7 @@ from pathlib import Path
 
 COUNT = 240
 # The default suite runs this many of the seeds, and the long suite runs the rest.
-DEFAULT_COUNT = 40
+DEFAULT_COUNT = 20
 CHUNK = 20
 
 

@@ -65,7 +65,7 @@ def test_every_fault_can_be_drawn_and_switched_off() -> None:
     assert draw_scenario(5, ["pause"]).faults <= {"pause"}
 
 
-@pytest.mark.parametrize("seed", [3, 45])
+@pytest.mark.parametrize("seed", mark_others_long([3, 45], default=[45]))
 def test_a_trace_is_the_same_in_every_process(seed: int) -> None:
     first = run("--replay", str(seed), hash_seed="1")
     second = run("--replay", str(seed), hash_seed="2")
@@ -102,6 +102,7 @@ def test_unknown_arguments_get_a_one_line_error(arguments: tuple[str, str], why:
     assert refused.stderr.count("\n") == 1
 
 
+@pytest.mark.long
 def test_failed_seeds_are_listed_with_a_replay_command() -> None:
     failed = run("--mutant", "stale-reads", "--seeds", "8", "--first", "0")
     assert failed.returncode == 1
