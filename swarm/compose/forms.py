@@ -12,7 +12,8 @@ from dataclasses import replace
 
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.short_forms import port_mappings, volume_mapping
-from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping, at_path
+from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping
+from swarm.model.volumes import binds_folder
 
 _Form = Callable[[Node], Node]
 
@@ -275,10 +276,10 @@ def _named_file(node: Mapping, paths: _Paths) -> Mapping:
 
 def _named_volume(node: Mapping, paths: _Paths) -> Mapping:
     def resolve_device(options: Node) -> Node:
-        flags, device = at_path(options, ("o",)), at_path(options, ("device",))
-        is_bind = isinstance(flags, Scalar) and "bind" in flags.text.split(",")
-        is_path = isinstance(device, Scalar) and not device.text.startswith("{{")
-        if isinstance(options, Mapping) and is_bind and is_path:
+        if not isinstance(options, Mapping):
+            return options
+        texts = {key: one.text for key, one in options.entries.items() if isinstance(one, Scalar)}
+        if binds_folder(texts) and not texts.get("device", "").startswith("{{"):
             return _apply_forms(options, {"device": paths.make_absolute})
         return options
 

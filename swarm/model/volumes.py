@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 
 from swarm import api
 
@@ -14,6 +15,11 @@ _NOT_ON_DISK = re.compile(
 
 def is_named_volume(mount: api.Mount) -> bool:
     return mount.type == api.MOUNT_TYPE_VOLUME and bool(mount.source)
+
+
+def binds_folder(options: Mapping[str, str]) -> bool:
+    """Return True if a volume with these driver options binds the node's folder `device`."""
+    return options.get("type") in ("none", "bind") or "bind" in options.get("o", "").split(",")
 
 
 def is_disk_file_system(kind: str) -> bool:

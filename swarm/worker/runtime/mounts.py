@@ -16,7 +16,7 @@ from typing import Any
 
 from swarm import api
 from swarm.model.stacks import ANONYMOUS_LABEL
-from swarm.model.volumes import is_disk_file_system, is_named_volume
+from swarm.model.volumes import binds_folder, is_disk_file_system, is_named_volume
 from swarm.worker.runtime.port import TaskRun
 from swarm.worker.runtime.volumes import SERVICE_LABEL, SLOT_LABEL
 
@@ -85,6 +85,6 @@ def file_system_type(path: Path) -> str:
 def is_on_local_disk(options: Mapping[str, str]) -> bool:
     """Return True if a volume with these options stores its data only on this machine's disk."""
     kind = options.get("type", "")
-    if kind in ("none", "bind") or "bind" in options.get("o", "").split(","):
+    if binds_folder(options):
         kind = file_system_type(Path(options.get("device", "")))
     return is_disk_file_system(kind)

@@ -160,6 +160,7 @@ def test_only_compose_resolves_own_names_to_the_container(files):
     [
         ("o: bind, type: none, device: ./data", "/app/data"),
         ("o: 'bind,ro', type: none, device: ~/data", "/home/me/data"),
+        ("o: rbind, type: none, device: ./data", "/app/data"),
         ("o: addr=nas, type: nfs, device: ':/data'", ":/data"),
         ("o: bind, type: none, device: '{{.Node.ID}}'", "{{.Node.ID}}"),
     ],
