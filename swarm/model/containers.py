@@ -14,7 +14,7 @@ from typing import NamedTuple
 from swarm import api
 from swarm.model.networks import fixed_addresses_of
 from swarm.model.restart import should_restart
-from swarm.model.stacks import COMPOSE_LABEL, RUN_LABEL
+from swarm.model.stacks import COMPOSE_LABEL, CONTAINER_NAME_LABEL, RUN_LABEL, short_name, stack_of
 from swarm.model.tasks import container_name_of, health_remark, is_desired_running, is_terminal
 from swarm.model.units import NS_PER_SECOND, human_duration
 
@@ -72,6 +72,22 @@ def resolves_to_itself(spec: api.ServiceSpec) -> bool:
     Programs such as Kafka listen on the address of their name, and can't bind a virtual IP.
     """
     return is_container(spec) or COMPOSE_LABEL in spec.annotations.labels
+
+
+def compose_container_name(spec: api.ServiceSpec, slot: int) -> str:
+    """Return the name that Docker Compose gives to a replica, such as "shop-web-1".
+
+    The result is "" unless `compose` created the service as a replicated one without
+    `container_name`.
+    """
+    labels = spec.annotations.labels
+    if COMPOSE_LABEL not in labels or CONTAINER_NAME_LABEL in labels or is_container(spec):
+        return ""
+    project = stack_of(labels)
+    service = short_name(project, spec.annotations.name)
+    # A label can be very long. It is used only if the service's name starts with it.
+    is_in_project = service != spec.annotations.name
+    return f"{project}-{service}-{slot}" if is_in_project and spec.HasField("replicated") else ""
 
 
 def container_id_of(object_id: str) -> str:

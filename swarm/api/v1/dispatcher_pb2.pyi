@@ -249,6 +249,7 @@ class IngressBackend(_message.Message):
     ADDRESSES_FIELD_NUMBER: _builtins.int
     READY_FIELD_NUMBER: _builtins.int
     SLOT_FIELD_NUMBER: _builtins.int
+    ALIAS_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     node_id: _builtins.str
     node_number: _builtins.int
@@ -256,6 +257,8 @@ class IngressBackend(_message.Message):
     """The task runs, is healthy and isn't stopping, so it may get new connections."""
     slot: _builtins.int
     """The task's slot, which is part of its DNS name. It is 0 in a global service."""
+    alias: _builtins.str
+    """One more DNS name of this task, such as Docker Compose's "shop-web-2". It may be empty."""
     @_builtins.property
     def endpoints(self) -> _containers.RepeatedCompositeFieldContainer[_task_pb2.PortEndpoint]:
         """Every endpoint the task reported. It is empty unless the task is ready."""
@@ -272,10 +275,11 @@ class IngressBackend(_message.Message):
         addresses: _abc.Iterable[_network_pb2.NetworkAddress] | None = ...,
         ready: _builtins.bool = ...,
         slot: _builtins.int = ...,
+        alias: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "endpoints", b"endpoints", "node_id", b"node_id", "node_number", b"node_number", "ready", b"ready", "slot", b"slot", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "alias", b"alias", "endpoints", b"endpoints", "node_id", b"node_id", "node_number", b"node_number", "ready", b"ready", "slot", b"slot", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -188,14 +188,14 @@ class SetLocalTask:
     """Register a local task with the DNS server, or unregister it if `addresses` is empty.
 
     `nameservers` are the task's custom DNS servers for external names. `networks` hold its links.
-    If `own_name` is set, this name and the task's aliases resolve to tasks instead of a virtual IP.
+    If `own_names` is set, these names and the task's aliases resolve to tasks, not to a virtual IP.
     """
 
     task_id: str
     addresses: Sequence[api.NetworkAddress]
     nameservers: Sequence[str]
     networks: Sequence[api.NetworkReference] = ()
-    own_name: str = ""
+    own_names: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)

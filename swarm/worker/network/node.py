@@ -81,8 +81,8 @@ class NodeNetwork:
             case effects.UpdateTopology(networks, nodes):
                 self._ports.update_nodes(nodes)
                 self._names.set_networks(networks)
-            case effects.SetLocalTask(task_id, addresses, nameservers, references, own_name):
-                self._names.set_task(task_id, addresses, nameservers, references, own_name)
+            case effects.SetLocalTask(task_id, addresses, nameservers, references, own_names):
+                self._names.set_task(task_id, addresses, nameservers, references, own_names)
             case _:
                 assert self._router is not None
                 self._perform_on_router(self._router, effect)

@@ -8,7 +8,7 @@ import pytest
 from swarm import api
 from swarm.compose.command_words import split_command
 from swarm.compose.dialect import Dialect
-from swarm.model.containers import resolves_to_itself
+from swarm.model.containers import compose_container_name, resolves_to_itself
 from swarm.model.placeholders import expand_container
 
 ANY, ON_FAILURE, NONE = (
@@ -153,6 +153,14 @@ def test_compose_expands_only_swarms_placeholders(files, written, seen):
 
 def test_only_compose_resolves_own_names_to_the_container(files):
     assert list(map(resolves_to_itself, read_both(files, ""))) == [True, False]
+
+
+@pytest.mark.parametrize(
+    ("keys", "name"),
+    [("", "s-web-2"), ("container_name: www", ""), ("deploy: {mode: global}", "")],
+)
+def test_only_compose_gives_replicas_numbered_names(files, keys, name):
+    assert [compose_container_name(spec, 2) for spec in read_both(files, keys)] == [name, ""]
 
 
 @pytest.mark.parametrize(

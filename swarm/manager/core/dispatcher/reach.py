@@ -14,7 +14,7 @@ from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.reverse_index import ReverseIndex
 from swarm.manager.core.store import RowKey, StoreChange, View, is_down
 from swarm.manager.core.store.address_index import addresses_held_by, subnets_overlap
-from swarm.model.containers import has_virtual_addresses
+from swarm.model.containers import compose_container_name, has_virtual_addresses
 from swarm.model.messages import copy_with
 from swarm.model.networks import ingress_ports, overlay_networks_of
 
@@ -191,8 +191,8 @@ def _build_service(service_id: str, view: View, network_ids: Container[str]) -> 
     """Build a service's routing entry, including only addresses on the given networks."""
     entry = api.IngressService(service_id=service_id)
     service = view.service(service_id)
+    spec = (service and view.spec(service.id, service.revision)) or api.ServiceSpec()
     if service is not None:
-        spec = view.spec(service.id, service.revision) or api.ServiceSpec()
         entry.service_name = service.name
         entry.ports.extend(ingress_ports(service.ports))
         entry.networks.extend(overlay_networks_of(spec.task))
@@ -200,6 +200,11 @@ def _build_service(service_id: str, view: View, network_ids: Container[str]) -> 
         joined = {reference.network_id for reference in entry.networks}
         entry.addresses.extend(a for a in service.addresses if a.network_id in joined)
         entry.each_task = not has_virtual_addresses(spec)
+        if spec.replicated.replicas == 1 and (alias := compose_container_name(spec, 1)):
+            # The name of a single replica leads to the virtual IP, which outlives the task. Proxies
+            # such as nginx look up a name only once.
+            for reference in entry.networks:
+                reference.aliases.append(alias)
     has_ports = bool(entry.ports)
     for task in view.tasks_of_service(service_id):
         node = view.node(task.node_id) if has_ports or task.addresses else None
@@ -213,6 +218,7 @@ def _build_service(service_id: str, view: View, network_ids: Container[str]) -> 
                 node_id=node.id,
                 node_number=node.number,
                 slot=task.slot,
+                alias=compose_container_name(spec, task.slot),
                 addresses=addresses,
                 ready=ready,
                 # Older agents ignore the `ready` field and would send traffic to unready tasks.

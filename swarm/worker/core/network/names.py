@@ -66,7 +66,7 @@ class NameTable:
         addresses: Iterable[api.NetworkAddress],
         nameservers: Sequence[str] = (),
         networks: Sequence[api.NetworkReference] = (),
-        own_name: str = "",
+        own_names: Sequence[str] = (),
     ) -> None:
         """Register a local task as a DNS client, or unregister it. See `SetLocalTask`."""
         for address in self._addresses_by_task.pop(task_id, ()):
@@ -79,8 +79,8 @@ class NameTable:
                 (network.network_id, name.lower()): address
                 for address, network_id in network_id_by_address.items()
                 for network in networks
-                if own_name and network.network_id == network_id
-                for name in (own_name, *network.aliases)
+                if own_names and network.network_id == network_id
+                for name in (*own_names, *network.aliases)
             }
             network_ids = tuple(network_id_by_address.values())
             asker = Asker(task_id, network_ids, servers, _index_links(networks), own)
@@ -179,8 +179,11 @@ def _list_names(
             name = f"{service.service_name}.{backend.slot or backend.node_id}.{backend.task_id}"
             task_addresses.append(address)
             yield name, [address]
+            if backend.alias:
+                yield backend.alias, [address]
             reverse_name = ".".join(reversed(address.split("."))) + REVERSE_DOMAIN
             yield reverse_name, [f"{name}.{network.network_name}"]
+    # These records come last, so that a service's alias replaces an equal alias of its task.
     for name in (service.service_name, *network.aliases):
         yield name, task_addresses if service.each_task else pick_addresses(service.addresses)
         yield f"tasks.{name}", task_addresses

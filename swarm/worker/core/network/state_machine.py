@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.model.containers import resolves_to_itself
+from swarm.model.containers import compose_container_name, resolves_to_itself
 from swarm.model.networks import has_networks, ip_of, predefined_network_of
 from swarm.worker.core import effects, events
 from swarm.worker.core.journal import Journal
@@ -180,10 +180,11 @@ class NetworkCore:
         if is_new and task.addresses and spec.task.networks and not self._stored.lists_task(task):
             self._early_task_ids.add(task.id)
         nameservers = tuple(spec.task.container.dns.nameservers)
-        own_name = task.service_name if resolves_to_itself(spec) else ""
+        names = (task.service_name, compose_container_name(spec, task.slot))
+        own_names = tuple(filter(None, names)) if resolves_to_itself(spec) else ()
         self._out.append(
             effects.SetLocalTask(
-                task.id, links.addresses, nameservers, spec.task.networks, own_name
+                task.id, links.addresses, nameservers, spec.task.networks, own_names
             )
         )
         return links

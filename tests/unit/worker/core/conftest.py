@@ -361,7 +361,7 @@ class World:
         addresses: Sequence[api.NetworkAddress] = (),
     ) -> api.Task:
         spec = spec or api.ServiceSpec()
-        spec.annotations.name = "web"
+        spec.annotations.name = spec.annotations.name or "web"
         key = f"svc-{task_id}.1"
         self.manager.revisions[key] = api.ServiceRevision(
             id=key, service_id=f"svc-{task_id}", revision=1, spec=spec

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from swarm import api
+from swarm.model.stacks import COMPOSE_LABEL, STACK_LABEL
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.facts import DNS_ADDRESS, Element, Forward
 from swarm.worker.core.network.router_sync import REPAIR_PERIOD_S, RETRY_MAX_S
@@ -123,6 +124,14 @@ def test_task_waits_for_the_services_on_its_network(node: World) -> None:
     node.send_complete()
     node.settle()
     assert node.of(effects.Start)
+
+
+def test_compose_task_knows_its_own_numbered_name(node: World) -> None:
+    labels = {COMPOSE_LABEL: "true", STACK_LABEL: "shop"}
+    spec = api.ServiceSpec(annotations={"name": "shop_web", "labels": labels}, replicated={})
+    node.assign("t2", spec)
+    node.pass_time(1)
+    assert "shop-web-1" in node.of(effects.SetLocalTask)[0].own_names
 
 
 def test_task_waits_while_the_kernel_rejects_its_facts(node: World) -> None:

@@ -44,6 +44,7 @@ def build_service(name, networks, virtual, ready=(), starting=(), aliases=()):
             api.IngressBackend(
                 task_id=f"t{host}",
                 slot=slot,
+                alias=f"shop-{name}-{slot}",
                 ready=host in ready,
                 addresses=build_addresses(networks, host),
             )
@@ -86,6 +87,9 @@ async def look_up(table, sender, name, kind="A", servers=list):
         (FRONT, "tasks.web", ["10.0.1.11", "10.0.1.12"]),
         (FRONT, "web.2.t12", ["10.0.1.12"]),
         (FRONT, "web.3.t13", "NXDOMAIN"),
+        (FRONT, "shop-web-2", ["10.0.1.12"]),
+        (FRONT, "shop-web-3", "NXDOMAIN"),
+        (FRONT, "shop-db-1", "NXDOMAIN"),
         (FRONT, "many", ["10.0.1.31", "10.0.1.32"]),
         (FRONT, "site", ["10.0.1.2", "10.0.1.31", "10.0.1.32"]),
         (FRONT, "db", "NXDOMAIN"),
@@ -242,12 +246,20 @@ async def test_link_is_a_name_only_for_its_own_task(table):
 
 async def test_own_names_lead_to_the_task_and_its_peers(table):
     front = api.NetworkReference(network_id="front", aliases=["WWW"])
-    table.set_task("t251", build_addresses(["front"], 251), networks=[front], own_name="web")
+    own_names = ["web", "shop-web-4"]
+    table.set_task("t251", build_addresses(["front"], 251), networks=[front], own_names=own_names)
+    assert await look_up(table, FRONT, "shop-web-4") == [FRONT]
     peers = ["10.0.1.11", "10.0.1.12"]
     for name in ("web", "www", "web.front"):
         assert await look_up(table, FRONT, name) == sorted([FRONT, *peers])
     assert await look_up(table, FRONT, "tasks.web") == peers
     assert await look_up(table, BOTH, "www") == ["10.0.1.2"]
+
+
+async def test_alias_of_a_service_wins_over_that_of_its_task(table):
+    web = build_service("web", ["front"], 2, [11], aliases=["shop-web-1"])
+    table.update_services([web], complete=False)
+    assert await look_up(table, FRONT, "shop-web-1") == ["10.0.1.2"]
 
 
 def test_dockers_dns_address_is_no_upstream_server(table):

@@ -14,7 +14,7 @@ from swarm.manager.core.store.snapshot import FEATURE_LEVEL
 from swarm.manager.core.validate import InvalidRequest, networks, service, stack
 from swarm.model.messages import copy_with
 from swarm.model.networks import ip_of
-from swarm.model.stacks import RUN_LABEL, STACK_LABEL
+from swarm.model.stacks import COMPOSE_LABEL, RUN_LABEL, STACK_LABEL
 
 FULL = "network back has no free address: 5 of 5 in use"
 DNSRR = api.EndpointSpec(mode=api.ENDPOINT_MODE_DNSRR)
@@ -492,6 +492,21 @@ def test_service_is_sent_only_to_nodes_on_its_network(routed):
         assert [backend.ready for backend in member.services[web].backends] == [ready] * 2
         assert stranger.receive() == 0
         routed.obey()
+
+
+@pytest.mark.parametrize(
+    ("replicas", "of_service", "of_tasks"),
+    [(1, ["shop-web-1"], ["shop-web-1"]), (2, [], ["shop-web-1", "shop-web-2"])],
+)
+def test_agents_get_docker_composes_container_names(routed, replicas, of_service, of_tasks):
+    create_network(routed, "back")
+    spec = service_spec(routed, "shop_web", "back", replicas)
+    spec.annotations.labels.update({COMPOSE_LABEL: "true", STACK_LABEL: "shop"})
+    commit(routed, service.create(routed.store, spec, routed.ids, 0, ""))
+    web = routed.store.service_by_name("shop_web").id
+    entry = Agent(routed, routed.tasks(web)[0].node_id).services[web]
+    assert entry.networks[0].aliases == of_service
+    assert sorted(backend.alias for backend in entry.backends) == of_tasks
 
 
 @pytest.mark.parametrize("seed", range(5))
