@@ -13,13 +13,11 @@ from swarm.model import defaults
 from swarm.model.docker import enum_names
 from swarm.model.stacks import STACK_LABEL
 from swarm.model.units import parse_bytes
-from swarm.model.volumes import is_named_volume
+from swarm.model.volumes import apply_tmpfs_option, is_named_volume
 
 _SHM = "/dev/shm"  # noqa: S108 - a path in the container
 # Docker has these mount types, but none of our runtimes supports them.
 _UNSUPPORTED_TYPES = ("cluster", "image", "npipe")
-# These tmpfs options are always enabled, so they are accepted without a warning.
-_TMPFS_DEFAULTS = ("rw", "noexec", "nosuid", "nodev")
 
 
 def apply_mounts(
@@ -119,9 +117,7 @@ def _parse_tmpfs(line: str, fields: Fields, notes: list[Note]) -> api.Mount:
                 mount.tmpfs_size_bytes = parse_bytes(value)
             elif key == "mode":
                 mount.tmpfs_mode = int(value, 8)
-            elif key == "ro":
-                mount.read_only = True
-            elif option not in _TMPFS_DEFAULTS:
+            elif not apply_tmpfs_option(mount, option):
                 notes.append(fields.note("tmpfs", f"has the option {option}, which is ignored"))
         except ValueError:
             raise fields.error("tmpfs", f"has {option}, which is not a valid {key}") from None

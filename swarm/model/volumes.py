@@ -1,4 +1,4 @@
-"""Rules about volumes that managers and agents share."""
+"""Rules about volumes and tmpfs mounts that managers and agents share."""
 
 from __future__ import annotations
 
@@ -6,11 +6,16 @@ import re
 from collections.abc import Mapping
 
 from swarm import api
+from swarm.model.defaults import TMPFS_MODE
 
 # Volumes on these network or in-memory file systems don't tie a task to a node.
 _NOT_ON_DISK = re.compile(
     r"nfs\d?|cifs|smb\w*|ceph|glusterfs|lustre|beegfs|afs|ocfs2|gfs2|9p|virtiofs|fuse\..*|tmpfs|ramfs"
 )
+# A mount's `tmpfs_options` go to the kernel, so only these are allowed.
+_TMPFS_OPTION = re.compile(r"(no)?exec|[ug]id=(0|[1-9][0-9]{0,9})")
+# Every tmpfs has these options, unless "ro" or "exec" overrides one.
+_TMPFS_DEFAULTS = ("rw", "noexec", "nosuid", "nodev")
 
 
 def is_named_volume(mount: api.Mount) -> bool:
@@ -25,3 +30,46 @@ def binds_folder(options: Mapping[str, str]) -> bool:
 def is_disk_file_system(kind: str) -> bool:
     """Return False for a network or in-memory file system, such as "nfs4" or "tmpfs"."""
     return not _NOT_ON_DISK.fullmatch(kind)
+
+
+def apply_tmpfs_option(mount: api.Mount, option: str) -> bool:
+    """Apply an option such as "ro", "exec" or "uid=1000". Return False if it is unsupported."""
+    if option == "ro":
+        mount.read_only = True
+    elif _TMPFS_OPTION.fullmatch(option):
+        others = [each for each in mount.tmpfs_options if _setting_of(each) != _setting_of(option)]
+        mount.tmpfs_options[:] = others if option in _TMPFS_DEFAULTS else [*others, option]
+    else:
+        return option in _TMPFS_DEFAULTS
+    return True
+
+
+def check_tmpfs_options(mount: api.Mount) -> None:
+    """Raise ValueError if one of the mount's `tmpfs_options` is unsupported or repeated."""
+    settings: set[str] = set()
+    for option in mount.tmpfs_options:
+        if not _TMPFS_OPTION.fullmatch(option):
+            raise ValueError(
+                f"mount {mount.target}: only the tmpfs options exec, noexec, uid=NUMBER and "
+                "gid=NUMBER are supported"
+            )
+        if (setting := _setting_of(option)) in settings:
+            raise ValueError(f"mount {mount.target}: {setting} is set more than once")
+        settings.add(setting)
+
+
+def format_tmpfs_options(mount: api.Mount) -> str:
+    """Return all options of a tmpfs, in the form that `mount -o` takes."""
+    execution = "exec" if "exec" in mount.tmpfs_options else "noexec"
+    options = ["nosuid", "nodev", execution, f"mode={mount.tmpfs_mode or TMPFS_MODE:o}"]
+    options += [option for option in mount.tmpfs_options if _setting_of(option) != "exec"]
+    if mount.tmpfs_size_bytes:
+        options.append(f"size={mount.tmpfs_size_bytes}")
+    if mount.read_only:
+        options.append("ro")
+    return ",".join(options)
+
+
+def _setting_of(option: str) -> str:
+    """Return the name of the setting that a tmpfs option changes: "exec", "uid" or "gid"."""
+    return option.partition("=")[0].removeprefix("no")

@@ -409,6 +409,7 @@ echo "read_only=$(touch /x 2>&1 | grep -c 'Read-only')"
 echo "bind=$(cat /in) $(touch /in 2>&1 | grep -c 'Read-only')"
 echo "volume=$(grep -c ' /v ' /proc/mounts)"
 echo "tmpfs=$(touch /t/x && df -k /t | tail -1 | awk '{print $2}') $(stat -c %a /t)"
+echo "tmpfs_options=$(stat -c %u:%g /u) $(grep -E ' /(t|u) ' /proc/mounts | grep -c noexec)"
 echo "secret=$(cat /run/secrets/key) $(stat -c %a:%u /run/secrets/key)"
 echo "hosts=$(grep -c '10.1.2.3.*extra' /etc/hosts)"
 echo "host-gateway=$(grep -c "^$(ip route | awk '/^default/ {print $3}').*node" /etc/hosts)"
@@ -451,6 +452,8 @@ def whole_spec(bound: Path) -> api.ServiceSpec:
     container.mounts.add(
         type=api.MOUNT_TYPE_TMPFS, target="/t", tmpfs_size_bytes=1 << 20, tmpfs_mode=0o1777
     )
+    options = ("exec", "uid=12", "gid=34")
+    container.mounts.add(type=api.MOUNT_TYPE_TMPFS, target="/u", tmpfs_options=options)
     container.hosts.extend(("10.1.2.3 extra", "host-gateway node"))
     container.dns.nameservers.append("10.9.9.9")
     container.dns.search.append("example.com")
@@ -493,6 +496,7 @@ async def test_every_field_of_a_container_spec_reaches_the_container(
         "bind": "bound 1",
         "volume": "1",
         "tmpfs": "1024 1777",
+        "tmpfs_options": "12:34 1",
         "secret": "hidden 440:65534",
         "hosts": "1",
         "host-gateway": "1",

@@ -15,6 +15,7 @@ from swarm.cli.service.values import comma_separated
 from swarm.model.docker.enum_names import MOUNT_TYPE
 from swarm.model.docker.json_values import ApiError
 from swarm.model.units import parse_bytes
+from swarm.model.volumes import apply_tmpfs_option
 
 _UNSUPPORTED_KEYS = (
     "bind-nonrecursive",
@@ -24,8 +25,6 @@ _UNSUPPORTED_KEYS = (
     "tmpfs-opt",
 )
 _BOOL_KEYS = ("readonly", "ro", "volume-nocopy", "bind-create-src")
-# These tmpfs options are always enabled, so they are accepted and ignored.
-_TMPFS_DEFAULTS = ("rw", "noexec", "nosuid", "nodev")
 # "cached", "consistent" and "delegated" only have an effect on Docker Desktop.
 _VOLUME_OPTIONS = {"ro", "rw", "cached", "consistent", "delegated"}
 _PROPAGATIONS = {"private", "rprivate", "shared", "rshared", "slave", "rslave"}
@@ -68,14 +67,12 @@ def parse_tmpfs(text: str) -> api.Mount:
     mount = api.Mount(type=api.MOUNT_TYPE_TMPFS, target=target)
     for option in filter(None, options.split(",")):
         key, _, value = option.partition("=")
-        if option == "ro":
-            mount.read_only = True
-        elif key in ("size", "mode"):
+        if key in ("size", "mode"):
             try:
                 _set_option(mount, f"tmpfs-{key}", value)
             except ValueError:
                 raise ValueError(f"invalid value for {key}: {value}") from None
-        elif option not in _TMPFS_DEFAULTS:
+        elif not apply_tmpfs_option(mount, option):
             raise ValueError(f"the option {option} is not supported yet")
     return mount
 

@@ -146,6 +146,8 @@ def _bind_field(field: FieldDescriptor, options: schema.Field) -> JsonField:
 def _repeated_converter(field: FieldDescriptor, options: schema.Field) -> _Converter:
     if is_map(field):
         return _Converter(values.map_to_json, values.get_map)
+    if options.split:
+        return _Converter(lambda texts: [text.split("=", 1) for text in texts], _get_joined)
     if field.type == field.TYPE_STRING:
         return _Converter(list[str], values.get_texts)
     if field.message_type is api.GenericResource.DESCRIPTOR:
@@ -156,6 +158,11 @@ def _repeated_converter(field: FieldDescriptor, options: schema.Field) -> _Conve
         lambda items: [single.encode(item) for item in items],
         lambda source, key: [single.decode({key: item}, key) for item in get_items(source, key)],
     )
+
+
+def _get_joined(source: Json, key: str) -> list[str]:
+    """Read a list such as [["exec"], ["uid", "1"]] as ["exec", "uid=1"]."""
+    return ["=".join(values.get_texts({key: item}, key)) for item in values.get_list(source, key)]
 
 
 def _single_converter(field: FieldDescriptor, options: schema.Field) -> _Converter:

@@ -40,6 +40,7 @@ def preserve_service_fields(spec: api.ServiceSpec, current: api.ServiceSpec) -> 
     container.attach_first = before.attach_first
     container.health_is_advisory, spec.unstarted = before.health_is_advisory, current.unstarted
     _preserve_host_access(container, before)
+    _preserve_tmpfs_options(container.mounts, before.mounts)
     _preserve_port_addresses(spec.endpoint.ports, current.endpoint.ports)
     # Docker's clients append ":latest" to untagged images. Undo that to avoid restarting tasks.
     if container.image == f"{before.image}:latest":
@@ -79,6 +80,14 @@ def _preserve_host_access(container: api.ContainerSpec, before: api.ContainerSpe
     created = {mount.source for mount in before.mounts if mount.bind_create_source}
     for mount in container.mounts:
         mount.bind_create_source |= mount.source in created
+
+
+def _preserve_tmpfs_options(mounts: Sequence[api.Mount], before: Sequence[api.Mount]) -> None:
+    """Restore the options that clients drop if they are older than API version 1.46."""
+    options_by_mount = {(mount.type, mount.target): mount.tmpfs_options for mount in before}
+    for mount in mounts:
+        if not mount.tmpfs_options:
+            mount.tmpfs_options.extend(options_by_mount.get((mount.type, mount.target), ()))
 
 
 def _preserve_port_addresses(

@@ -32,6 +32,7 @@ class Field(NamedTuple):
     default: int = 0  # The value to use if the JSON key or the protobuf field is missing.
     minimum: int = 0
     quoted: bool = False  # If True, the number is written as a string.
+    split: bool = False  # If True, each "name=value" of a list is written as ["name", "value"].
 
 
 class Constant(NamedTuple):
@@ -123,6 +124,7 @@ LAYOUTS: Mapping[type[Message], tuple[str | Field | Constant, ...]] = {
         Field("volume_options", "VolumeOptions.DriverConfig.Options"),
         Field("tmpfs_size_bytes", "TmpfsOptions.SizeBytes"),
         Field("tmpfs_mode", "TmpfsOptions.Mode"),
+        Field("tmpfs_options", "TmpfsOptions.Options", split=True),
     ),
     api.HealthCheck: ("test", "interval_ns", "timeout_ns", "start_period_ns", "start_interval_ns"),
     api.Ulimit: (
@@ -176,9 +178,8 @@ UNSUPPORTED_KEYS: Mapping[type[Message], tuple[str, ...]] = {
     api.TaskSpec: ("PluginSpec", "NetworkAttachmentSpec"),
     api.Privileges: ("CredentialSpec",),
     api.Mount: (
-        "ClusterOptions", "ImageOptions", "VolumeOptions.Subpath", "TmpfsOptions.Options",
-        "BindOptions.NonRecursive", "BindOptions.ReadOnlyNonRecursive",
-        "BindOptions.ReadOnlyForceRecursive",
+        "ClusterOptions", "ImageOptions", "VolumeOptions.Subpath", "BindOptions.NonRecursive",
+        "BindOptions.ReadOnlyNonRecursive", "BindOptions.ReadOnlyForceRecursive",
     ),
     api.ConfigReference: ("Runtime",),
     api.SecretSpec: ("Driver",),

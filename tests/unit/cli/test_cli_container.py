@@ -253,6 +253,11 @@ def test_h_is_the_hostname_in_run(manager, cluster, swarmctl) -> None:
     assert "-h, --hostname string" in swarmctl("run", "--help").out
 
 
+def test_last_value_of_a_tmpfs_option_wins() -> None:
+    assert parse_tmpfs("/t:uid=1,exec,gid=2,uid=3").tmpfs_options == ["exec", "gid=2", "uid=3"]
+    assert parse_tmpfs("/t:exec,noexec") == parse_tmpfs("/t")
+
+
 def test_invalid_tmpfs_gets_a_clear_error() -> None:
     for option in ("mode=9", "mode=-1", "size=50%"):
         key, _, value = option.partition("=")

@@ -180,7 +180,7 @@ def test_small_values() -> None:
         ),
         (parse_ulimit, "files=2", "invalid ulimit type: files"),
         (parse_mount, "type=tmpfs,\n dst=/t", "it must be a single line and not too long"),
-        (parse_tmpfs, "/t:exec", "the option exec is not supported yet"),
+        (parse_tmpfs, "/t:suid", "the option suid is not supported yet"),
         (parse_spread, "a=b", "unsupported placement preference a (only spread is supported)"),
     ],
 )

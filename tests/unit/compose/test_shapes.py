@@ -205,8 +205,7 @@ def test_conference_example_loads(files):
         (2283, 2283),
     ]
     assert web.task.container.mounts[0].source == "/home/me/.conf/web"
-    said = [str(note) for note in stack.notes]
-    assert any("tmpfs has the option exec, which is ignored" in line for line in said)
+    assert web.task.container.mounts[-1].tmpfs_options == ["exec"]
     assert "127.0.0.1" in [port.host_ip for port in web.endpoint.ports]
 
 

@@ -13,6 +13,7 @@ from swarm.model.devices import ALL_DEVICES, check_device
 from swarm.model.placeholders import check_placeholders
 from swarm.model.reference import InvalidReference, parse
 from swarm.model.signals import signal_number
+from swarm.model.volumes import check_tmpfs_options
 
 _Value = TypeVar("_Value")
 
@@ -92,6 +93,7 @@ def _check_mount(mount: api.Mount) -> None:
         )
     if mount.tmpfs_size_bytes < 0:
         raise InvalidRequest(f"mount {mount.target}: tmpfs-size cannot be negative")
+    _apply_rule(check_tmpfs_options, mount)
 
 
 def _check_identity(container: api.ContainerSpec) -> None:

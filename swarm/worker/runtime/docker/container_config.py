@@ -13,7 +13,7 @@ from swarm.model.docker.codec import to_json
 from swarm.model.docker.container import CONFIG_KEYS, HOST_CONFIG_KEYS, rename_keys
 from swarm.model.networks import HOST
 from swarm.model.security_options import format_security_options
-from swarm.model.volumes import is_named_volume
+from swarm.model.volumes import format_tmpfs_options, is_named_volume
 from swarm.worker.runtime.port import CLUSTER_LABEL, NODE_LABEL, TASK_LABEL, Identity, TaskRun
 from swarm.worker.runtime.task_files import MountedFile
 
@@ -30,7 +30,11 @@ def container_config(
     """Return Docker's container configuration for a task, including its ownership labels."""
     spec = deepcopy(run.container)
     del spec.mounts[:]
-    spec.mounts.extend(mount for mount in run.container.mounts if not _is_short_bind(mount))
+    spec.mounts.extend(
+        mount
+        for mount in run.container.mounts
+        if not (_is_short_bind(mount) or _is_short_tmpfs(mount))
+    )
     for mount in spec.mounts:
         _complete_mount(mount, identity)
     for path, target in files:
@@ -77,6 +81,10 @@ def _host_config(run: TaskRun) -> dict[str, Any]:
         "Devices": [_device_to_json(d) for d in run.container.devices if not is_cdi_name(d.source)],
         "DeviceRequests": _device_requests(run.container),
         "Binds": [_format_bind(mount) for mount in run.container.mounts if _is_short_bind(mount)],
+        "Tmpfs": {
+            mount.target: format_tmpfs_options(mount)
+            for mount in filter(_is_short_tmpfs, run.container.mounts)
+        },
         "Dns": list(dns.nameservers),
         "DnsSearch": list(dns.search),
         # For tasks on our networks, drop the `ndots` DNS option. It would stop Docker's resolver
@@ -116,6 +124,14 @@ def _is_short_bind(mount: api.Mount) -> bool:
     """
     is_created = mount.type == api.MOUNT_TYPE_BIND and mount.bind_create_source
     return is_created and ":" not in mount.source + mount.target
+
+
+def _is_short_tmpfs(mount: api.Mount) -> bool:
+    """Return True if a tmpfs should be passed to Docker in `Tmpfs` instead of `Mounts`.
+
+    `Mounts` takes no options before API version 1.46, and only "exec" and "noexec" in that version.
+    """
+    return mount.type == api.MOUNT_TYPE_TMPFS and bool(mount.tmpfs_options)
 
 
 def _format_bind(mount: api.Mount) -> str:

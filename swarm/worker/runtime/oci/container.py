@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarm import api
-from swarm.model import defaults
+from swarm.model.volumes import format_tmpfs_options
 from swarm.worker.runtime.oci import seccomp
 from swarm.worker.runtime.oci.devices import DeviceEdits
 from swarm.worker.runtime.oci.user import ContainerUser
@@ -259,12 +259,11 @@ def _mounts_config(run: TaskRun, host: HostSetup) -> list[dict[str, Any]]:
     for bind in host.binds:
         options = f"rbind,{bind.propagation},{'ro' if bind.read_only else 'rw'}"
         mounts.append((bind.source, bind.target, "bind", options))
-    for mount in run.container.mounts:
-        if mount.type == api.MOUNT_TYPE_TMPFS:
-            options = f"nosuid,nodev,noexec,mode={mount.tmpfs_mode or defaults.TMPFS_MODE:o}"
-            options += f",size={mount.tmpfs_size_bytes}" if mount.tmpfs_size_bytes else ""
-            options += ",ro" if mount.read_only else ""
-            mounts.append(("tmpfs", mount.target, "tmpfs", options))
+    mounts += [
+        ("tmpfs", mount.target, "tmpfs", format_tmpfs_options(mount))
+        for mount in run.container.mounts
+        if mount.type == api.MOUNT_TYPE_TMPFS
+    ]
     # Sort mounts by depth, so that parent directories are mounted before their children.
     mounts.sort(key=lambda mount: mount[1].rstrip("/").count("/"))
     return [

@@ -73,6 +73,7 @@ def test_host_access_outlives_a_client_that_drops_it() -> None:
         del container[key]
     del container["Privileges"]["AppArmor"]
     del container["Mounts"][0]["BindOptions"]["CreateMountpoint"]
+    del container["Mounts"][0]["TmpfsOptions"]["Options"]
     for port in body["EndpointSpec"]["Ports"]:
         del port["HostIP"]
     spec = service_spec_from_json(body)

@@ -167,6 +167,7 @@ MOUNT = st.builds(
     volume_no_copy=st.booleans(),
     tmpfs_size_bytes=COUNT,
     tmpfs_mode=PORT,
+    tmpfs_options=st.lists(st.sampled_from(["exec", "uid=1"]), max_size=2),
 )
 CONTAINER = st.builds(
     api.ContainerSpec,
@@ -324,3 +325,10 @@ def test_number_too_large_for_its_field_is_rejected() -> None:
 def test_log_options_without_a_driver_apply_to_the_default() -> None:
     spec = service_spec_from_json({"TaskTemplate": {"LogDriver": {"Options": {"max-size": "1m"}}}})
     assert spec.task.log_driver == api.LogDriver(name="json-file", options={"max-size": "1m"})
+
+
+def test_tmpfs_options_are_lists_of_name_and_value() -> None:
+    mount = {"Type": "tmpfs", "TmpfsOptions": {"Options": [["exec"], ["uid", "1"]]}}
+    spec = service_spec_from_json({"TaskTemplate": {"ContainerSpec": {"Mounts": [mount]}}})
+    assert spec.task.container.mounts[0].tmpfs_options == ["exec", "uid=1"]
+    assert service_spec_to_json(spec)["TaskTemplate"]["ContainerSpec"]["Mounts"] == [mount]

@@ -86,6 +86,13 @@ def test_good(text: str) -> None:
             container('mounts { type: MOUNT_TYPE_TMPFS source: "a" target: "/a" }'),
             "can't have a source",
         ),
+        *(
+            (container(f'mounts {{ type: MOUNT_TYPE_TMPFS target: "/a" {options} }}'), message)
+            for options, message in (
+                ('tmpfs_options: "uid=1,suid"', "only the tmpfs options"),
+                ('tmpfs_options: ["exec", "noexec"]', "more than once"),
+            )
+        ),
         (
             container('mounts { source: "/a" target: "/a" bind_propagation: "x" }'),
             "bind propagation 'x' is invalid",
