@@ -20,12 +20,12 @@ from typing import Any
 
 import click
 
-from swarm.cli.cluster.redaction import redact
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING
 from swarm.cli.framework.session import Session
 from swarm.client import SwarmError
+from swarm.security.redaction import redact
 
 _TIMEOUT_S = 5.0
 _CHECK_TIMEOUT_S = 90

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from swarm.node.config import ConfigError, load_config
+from swarm.security.tokens import generate_token
 
 
 def test_flags_win_over_environment_over_file(tmp_path: Path) -> None:
@@ -92,3 +93,26 @@ def test_allow_takes_lists_commas_and_groups() -> None:
     assert config.allow == ("privileged", "devices", "host-pid", "host-ipc")
     with pytest.raises(ConfigError, match="allow: unknown host access 'root'"):
         load_config({}, {"SWARMD_ALLOW": "devices,root"})
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "[TOKEN]\n[TOKEN]",
+        "join = {TOKEN = 1, TOKEN = 2}",
+        "TOKEN = true",
+        'advertise-addr = "--token TOKEN 10.0.0.1:port"',
+        'hostname = "TOKEN"',
+        'runtime = "TOKEN"',
+        'cpus = "TOKEN"',
+        'allow = ["TOKEN"]',
+        'node-generic-resource = ["TOKEN"]',
+    ],
+)
+def test_error_hides_a_join_token_in_the_file(tmp_path: Path, text: str) -> None:
+    token = generate_token(b"root")
+    file = tmp_path / "swarmd.toml"
+    file.write_text(text.replace("TOKEN", token))
+    with pytest.raises(ConfigError, match="<redacted>") as caught:
+        load_config({"config": str(file)}, {})
+    assert token.rpartition("-")[2] not in str(caught.value)

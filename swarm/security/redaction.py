@@ -1,4 +1,4 @@
-"""Removes secrets from the text in bug reports."""
+"""Removes secrets from the text of bug reports and errors."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ REDACTED = "<redacted>"
 
 _PATTERNS = (
     (re.compile(r"SWMTKN-[\w-]+"), REDACTED),
-    (re.compile(r"SWMKEY-[\w-]+"), REDACTED),
+    (re.compile(r"SWMKEY-[\w+/-]+"), REDACTED),
     # Match PEM keys and certificates, including one that is cut off at the end of the text.
     (re.compile(r"-----BEGIN [^-]+-----.*?(-----END [^-]+-----|\Z)", re.DOTALL), REDACTED),
     # Match credentials in URLs. A lone username counts too, because it is often a token.

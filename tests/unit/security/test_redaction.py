@@ -1,8 +1,8 @@
-"""Tests for redacting sensitive data from bug reports."""
+"""Tests for redacting sensitive data from bug reports and errors."""
 
 import pytest
 
-from swarm.cli.cluster.redaction import redact
+from swarm.security.redaction import redact
 
 TOKEN = "SWMTKN-1-27uibc03mv3833tzc0em350qq461pf70efgwqh5avnsl611570-7kcm55hyhoscc3d6ca792hyi4"
 KEY = "-----BEGIN EC PRIVATE KEY-----\nMHcCAQEEIBx\nAwEHoUQDQgAE\n-----END EC PRIVATE KEY-----"
@@ -12,6 +12,7 @@ KEY = "-----BEGIN EC PRIVATE KEY-----\nMHcCAQEEIBx\nAwEHoUQDQgAE\n-----END EC PR
     ("text", "left"),
     [
         (f"joined with {TOKEN}, well", "joined with <redacted>, well"),
+        ("unlock with SWMKEY-1-ab+cd/ef, then", "unlock with <redacted>, then"),
         (f"key {KEY} end", "key <redacted> end"),
         (KEY[:60], "<redacted>"),
         ("DB_PASSWORD=hunter2 DEBUG=1", "DB_PASSWORD=<redacted> DEBUG=1"),
