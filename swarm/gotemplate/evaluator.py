@@ -63,7 +63,8 @@ class Execution:
         for name, position in self._tree.functions.items():
             if name not in self._functions and name not in ("and", "or"):
                 line = self._tree.source.count("\n", 0, position) + 1
-                raise TemplateError(f'template: :{line}: function "{name}" not defined', position)
+                message = f'template: :{line}: function "{name}" not defined'
+                raise TemplateError(message, position, line)
         self._run_block(self._tree.body, self._data)
         return "".join(self._output)
 
@@ -79,7 +80,7 @@ class Execution:
         if len(quoted) > _LONGEST_QUOTE:
             quoted = quoted[:_LONGEST_QUOTE] + "..."
         place = f":{line}:{column}: executing {quote(self._name)} at <{quoted}>"
-        return kind(f"template: {place}: {reason}", node.position)
+        return kind(f"template: {place}: {reason}", node.position, line)
 
     def _count_step(self, node: nodes.Node) -> None:
         self._current = node

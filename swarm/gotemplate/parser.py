@@ -87,7 +87,7 @@ class _Parser:
 
     def _fail(self, reason: str) -> NoReturn:
         line = self._source.count("\n", 0, self._last_position) + 1
-        raise TemplateError(f"template: :{line}: {reason}", self._last_position)
+        raise TemplateError(f"template: :{line}: {reason}", self._last_position, line)
 
     def _reject_token(self, token: Token, context: str) -> NoReturn:
         if token.kind is Kind.ERROR:

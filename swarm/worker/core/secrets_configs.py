@@ -163,7 +163,7 @@ class _Expansion:
             template = Template.parse(text)
         except TemplateError as error:
             # A parse error may quote the template, which is safe for configs but not for secrets.
-            why = error if file.noun == "config" else f"line {_line_of(error, text)}"
+            why = error if file.noun == "config" else f"line {error.line}"
             raise _bad_template(file, f"it is not a valid Go template ({why})") from None
         try:
             return template.render(
@@ -180,12 +180,7 @@ def _why_not_rendered(noun: str, text: str, error: TemplateError) -> str:
         return str(missing)
     if noun == "config" and "secret" not in text and "env" not in text:
         return str(error)
-    line = _line_of(error, text)
-    return f"line {line} uses a value that this task doesn't have, or the result is too large"
-
-
-def _line_of(error: TemplateError, text: str) -> int:
-    return text.count("\n", 0, error.position) + 1
+    return f"line {error.line} uses a value that this task doesn't have, or the result is too large"
 
 
 def _bad_template(file: _File, why: str) -> RuntimeRefused:

@@ -95,6 +95,7 @@ def test_template_error_does_not_reveal_the_secret(template: str, noun: str) -> 
         ('{{ config (env "MODE") }}', "config"),
         ('{{ eq (split (env "MODE") ",") 1 }}', "config"),
         ("{{ $test }}", "secret"),
+        ("{{ test }}", "secret"),
     ],
 )
 def test_template_error_names_line_instead_of_value(template: str, noun: str) -> None:
