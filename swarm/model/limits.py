@@ -39,6 +39,8 @@ REQUESTS_PER_NODE_MAX = 4
 WAITING_REQUESTS_PER_NODE_MAX = 60
 # An agent has one session. The others may be on broken connections that haven't timed out yet.
 OPEN_SESSIONS_PER_NODE_MAX = 4
+# Many machines may join at the same time from behind one address.
+JOIN_CALLS_PER_ADDRESS_MAX = 32
 # An agent may still be opening a stream for `attach` or `exec` after the client has left.
 SPARE_ATTACH_STREAMS_PER_NODE_MAX = 4
 

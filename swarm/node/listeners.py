@@ -28,10 +28,10 @@ from swarm.manager.api.calls import ControlWithCalls
 from swarm.manager.api.control import ControlApi
 from swarm.manager.api.dispatcher import DispatcherApi
 from swarm.manager.api.interceptor import Interceptor
-from swarm.manager.api.join import CertificatesApi, JoinApi
+from swarm.manager.api.join import AddressLimit, CertificatesApi, JoinApi
 from swarm.manager.api.managers import ManagersApi
 from swarm.manager.api.raft import RaftApi
-from swarm.model.limits import MESSAGE_BYTES_MAX
+from swarm.model.limits import JOIN_CALLS_PER_ADDRESS_MAX, MESSAGE_BYTES_MAX
 from swarm.model.networks import join_host_port
 from swarm.node.addresses import Addresses, resolve_host
 from swarm.node.errors import AddressError, ListenError
@@ -41,9 +41,10 @@ log = logging.getLogger(__name__)
 
 _BIND_RETRY_S = 2.0
 _JOIN_MESSAGE_BYTES_MAX = 64 << 10
-_JOIN_CALLS_MAX = 32
-# Idle connections to the join port are closed so that they can't use up file descriptors.
-_JOIN_IDLE_MS = 20_000
+_JOIN_CALLS_MAX = 8 * JOIN_CALLS_PER_ADDRESS_MAX
+# A connection to the join port takes new calls for this long, and is closed after twice as long.
+# This frees the file descriptors and calls of strangers who stop sending or reading.
+_JOIN_CONNECTION_MS = 20_000
 # Disconnect clients that don't finish the TLS handshake within this time. Our own nodes give up on
 # a connection much sooner.
 _HANDSHAKE_MS = 20_000
@@ -131,19 +132,20 @@ async def serve_node_port(
 
 
 async def serve_join_port(
-    addresses: Addresses,
-    credentials: grpc.ServerCredentials,
-    errors: grpc.aio.ServerInterceptor,
-    join: JoinApi,
+    addresses: Addresses, credentials: grpc.ServerCredentials, join: JoinApi
 ) -> grpc.aio.Server:
     """Start the TLS server for joining nodes, which have no client certificate yet."""
     options = (
         *_SERVER_OPTIONS[1:],
         ("grpc.max_receive_message_length", _JOIN_MESSAGE_BYTES_MAX),
-        ("grpc.max_connection_idle_ms", _JOIN_IDLE_MS),
+        ("grpc.max_connection_age_ms", _JOIN_CONNECTION_MS),
+        ("grpc.max_connection_age_grace_ms", _JOIN_CONNECTION_MS),
+        # gRPC would otherwise widen the window, and buffer megabytes for each stalled call.
+        ("grpc.http2.bdp_probe", 0),
         ("grpc.server_handshake_timeout_ms", _HANDSHAKE_MS),
     )
-    server = _create_server((errors,), options, calls_max=_JOIN_CALLS_MAX)
+    interceptor = Interceptor(AddressLimit().admit_call)
+    server = _create_server((interceptor,), options, calls_max=_JOIN_CALLS_MAX)
     add_JoinServicer_to_server(join, server)
     address = join_host_port(addresses.listen_host, addresses.join_port)
     return await _start_server(server, address, credentials)

@@ -15,7 +15,7 @@ from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
 from swarm.daemon.background import Background
 from swarm.manager.agents import Agents, NodeVolumes, Usages
-from swarm.manager.api.authorization import RAFT_METHODS, check_certificates, check_nothing
+from swarm.manager.api.authorization import RAFT_METHODS, check_certificates
 from swarm.manager.api.control import ControlApi
 from swarm.manager.api.dispatcher import DispatcherApi
 from swarm.manager.api.forwarding import Forwarding
@@ -169,12 +169,7 @@ class ManagerServer:
             )
         )
         self._servers.append(
-            await serve_join_port(
-                self._addresses,
-                join_server_credentials(self._bundle),
-                Interceptor(check_nothing),
-                join_api,
-            )
+            await serve_join_port(self._addresses, join_server_credentials(self._bundle), join_api)
         )
 
     async def stop(self, *, resign: bool = True) -> None:

@@ -119,7 +119,3 @@ def check_certificates(
 async def refuse_nobody(caller: roles.Caller, method: str) -> str:  # noqa: ARG001
     """Accept every caller. The unix socket uses this, since its callers are local users."""
     return ""
-
-
-async def check_nothing(context: object, method: str) -> None:
-    """Allow every call. This is for the join listener, whose callers have no certificate yet."""

@@ -8,6 +8,7 @@ import logging
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
+from operator import countOf
 
 import grpc
 import grpc.aio
@@ -20,7 +21,7 @@ from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.store import View
 from swarm.manager.core.validate import ErrorCode, InvalidRequest, node
 from swarm.manager.manager import Manager, Unavailable
-from swarm.model.limits import JOIN_REQUESTS
+from swarm.model.limits import JOIN_CALLS_PER_ADDRESS_MAX, JOIN_REQUESTS
 from swarm.model.rate_limit import TokenBucket
 from swarm.security.certificates import KeyPair, Role, issue_node_certificate, node_id_of
 from swarm.security.errors import AccessDenied
@@ -34,6 +35,27 @@ TOO_MANY = "Too many nodes are joining at the same time. Try again in a moment."
 _LEADER_TIMEOUT_S = 5.0
 
 OpenChannel = Callable[[str], grpc.aio.Channel]
+
+
+class AddressLimit:
+    """Keeps the callers at one IP address from holding all calls of the join port.
+
+    A call counts until gRPC has sent its answer, because a caller can stall it by not reading.
+    `CallLimit` would stop counting as soon as the handler returns.
+    """
+
+    def __init__(self) -> None:
+        self._address_by_call: dict[Context, str] = {}
+
+    async def admit_call(self, context: Context, _method: str) -> None:
+        """Count the call once. Raise Unavailable if its address has too many calls in progress."""
+        if context in self._address_by_call:
+            return
+        address = context.peer().rpartition(":")[0]
+        if countOf(self._address_by_call.values(), address) >= JOIN_CALLS_PER_ADDRESS_MAX:
+            raise Unavailable(TOO_MANY)
+        self._address_by_call[context] = address
+        context.add_done_callback(lambda _: self._address_by_call.pop(context))
 
 
 class JoinApi(ControlRequests, JoinServicer):

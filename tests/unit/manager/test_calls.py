@@ -17,11 +17,14 @@ from swarm.api.v1.control_pb2_grpc import (
     ControlStub,
     add_ControlServicer_to_server,
 )
-from swarm.manager.api.authorization import check_nothing
 from swarm.manager.api.calls import CallStream, ControlWithCalls
 from swarm.manager.api.forwarding import Forwarding
 from swarm.manager.api.interceptor import Interceptor
 from swarm.manager.manager import Unavailable
+
+
+async def check_nothing(context: object, method: str) -> None:
+    """Allow every call."""
 
 
 class Leader(ControlServicer):

@@ -12,7 +12,6 @@ import grpc.aio
 import pytest
 
 from swarm import api
-from swarm.manager.api.authorization import check_nothing
 from swarm.manager.api.incoming import check_request, safe_parser
 from swarm.manager.api.interceptor import Interceptor
 from swarm.manager.attach import AttachBroker
@@ -51,7 +50,7 @@ async def test_refused_request_is_freed_without_the_collector() -> None:
     handlers = {"Refuse": grpc.unary_unary_rpc_method_handler(refuse, parse)}
     server = grpc.aio.server(
         handlers=[grpc.method_handlers_generic_handler("Test", handlers)],
-        interceptors=[Interceptor(check_nothing)],
+        interceptors=[Interceptor(lambda *_: asyncio.sleep(0))],
     )
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
