@@ -55,7 +55,8 @@ class AddressLimit:
         if countOf(self._address_by_call.values(), address) >= JOIN_CALLS_PER_ADDRESS_MAX:
             raise Unavailable(TOO_MANY)
         self._address_by_call[context] = address
-        context.add_done_callback(lambda _: self._address_by_call.pop(context))
+        # gRPC's type stubs declare the callback as a class, which no function matches.
+        context.add_done_callback(self._address_by_call.pop)  # type: ignore[arg-type]
 
 
 class JoinApi(ControlRequests, JoinServicer):
