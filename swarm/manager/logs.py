@@ -17,6 +17,7 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.manager.manager import AgentSession, Manager
+from swarm.model.log_positions import LogPositions
 
 # A slow client must not block the agent's connection. Once this many bytes of logs are buffered for
 # a client, pause its subscriptions until the buffer is half empty.
@@ -214,7 +215,7 @@ class LogBroker:
         New tasks are included as they appear. If an agent moves to another manager, each task
         resumes after its last line.
         """
-        positions: dict[str, int] = {}
+        positions = LogPositions()
         said: set[str] = set()
         resubscribe_until = 0.0
         first = True
@@ -222,9 +223,8 @@ class LogBroker:
             asked = {task.id for task in tasks_now() if _is_accepted(task)}
             this = _Round(asked, self._manager.store.store_version)
             queue: _BatchQueue = asyncio.Queue(_QUEUE_MAX)
-            sources = self._start_from(this.tasks, positions, options, first, queue)
+            sources = self._start_from(this.tasks, positions.start_request(), options, first, queue)
             errors = set[str]()
-            handed_out = dict(positions)
             if first and options.tail == 0:
                 # With --tail 0, remember the start time so that resubscribing doesn't return older
                 # lines.
@@ -247,9 +247,7 @@ class LogBroker:
                         if batch.error not in said:
                             yield api.LogBatch(error=batch.error)
                             resubscribe_until = time.monotonic() + _RESUBSCRIBE_WINDOW_S
-                    lines = [line for line in batch.lines if _is_new(line, handed_out)]
-                    positions.update((line.task_id, line.timestamp_ns) for line in lines)
-                    if lines:
+                    if lines := positions.ingest_lines(batch.lines):
                         yield api.LogBatch(lines=lines)
             finally:
                 await _stop_sources(sources)
@@ -382,8 +380,3 @@ async def _poll_queue(queue: _BatchQueue) -> api.LogBatch | None:
             return await queue.get()
     except TimeoutError:
         return None
-
-
-def _is_new(line: api.LogLine, handed_out: dict[str, int]) -> bool:
-    """Return True unless an earlier subscription has already delivered this line."""
-    return line.timestamp_ns > handed_out.get(line.task_id, 0)

@@ -55,10 +55,11 @@ async def send_logs(
     async with asyncio.TaskGroup() as group:
         group.create_task(_read_lines(runtime, task_id, options, lines))
         while batch := await _next_batch(lines, joiner):
+            held_ns = joiner.held_since_ns
             await send(
                 api.LogBatch(
                     subscription_id=subscription_id,
-                    lines=[_line_message(line, node_id, task_id) for line in batch],
+                    lines=[_line_message(line, node_id, task_id, held_ns) for line in batch],
                 )
             )
 
@@ -101,7 +102,7 @@ async def _next_batch(lines: _LineQueue, joiner: LineJoiner) -> list[port.LogLin
     return batch
 
 
-def _line_message(line: port.LogLine, node_id: str, task_id: str) -> api.LogLine:
+def _line_message(line: port.LogLine, node_id: str, task_id: str, held_ns: int) -> api.LogLine:
     return api.LogLine(
         task_id=task_id,
         node_id=node_id,
@@ -109,4 +110,5 @@ def _line_message(line: port.LogLine, node_id: str, task_id: str) -> api.LogLine
         stream=api.LOG_STREAM_STDERR if line.stream == "stderr" else api.LOG_STREAM_STDOUT,
         data=line.data.removesuffix(b"\n"),
         partial=not line.data.endswith(b"\n"),
+        held_since_ns=held_ns,
     )

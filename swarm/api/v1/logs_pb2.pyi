@@ -88,6 +88,7 @@ class LogLine(_message.Message):
     STREAM_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
     PARTIAL_FIELD_NUMBER: _builtins.int
+    HELD_SINCE_NS_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     node_id: _builtins.str
     timestamp_ns: _builtins.int
@@ -96,6 +97,10 @@ class LogLine(_message.Message):
     """The line's content, without the trailing newline."""
     partial: _builtins.bool
     """True if the line had no newline, because it continues or the output ended."""
+    held_since_ns: _builtins.int
+    """The agent holds back a line until its newline arrives, so other lines can overtake it. This is the
+    time at which the task's oldest such line began, or 0. A reader must resume no later than this.
+    """
     def __init__(
         self,
         *,
@@ -105,10 +110,11 @@ class LogLine(_message.Message):
         stream: Global___LogStream.ValueType = ...,
         data: _builtins.bytes = ...,
         partial: _builtins.bool = ...,
+        held_since_ns: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "node_id", b"node_id", "partial", b"partial", "stream", b"stream", "task_id", b"task_id", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "held_since_ns", b"held_since_ns", "node_id", b"node_id", "partial", b"partial", "stream", b"stream", "task_id", b"task_id", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

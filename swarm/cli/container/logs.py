@@ -49,6 +49,7 @@ class LogFollower:
         self._newest_ns_by_stream = {api.LOG_STREAM_STDOUT: -1, api.LOG_STREAM_STDERR: -1}
         # The lines up to these times were printed before the current request, so it skips them.
         self._shown_ns_by_stream = dict(self._newest_ns_by_stream)
+        self._held_since_ns = 0
         self._pipe_closed = False
         self._following = client.clone()
         self._thread = threading.Thread(target=self._follow_logs, daemon=True)
@@ -81,7 +82,7 @@ class LogFollower:
 
     def _next_request(self, *, follow: bool) -> api.ServiceLogsRequest:
         self._shown_ns_by_stream = dict(self._newest_ns_by_stream)
-        since_ns = max(0, *self._shown_ns_by_stream.values())
+        since_ns = self._held_since_ns or max(0, *self._shown_ns_by_stream.values())
         options = api.LogOptions(
             follow=follow, tail=-1, since_ns=since_ns, stdout=True, stderr=True
         )
@@ -108,6 +109,7 @@ class LogFollower:
         fresh = [line for line in lines if line.timestamp_ns > shown.get(line.stream, -1)]
         for line in fresh:
             newest[line.stream] = max(newest.get(line.stream, -1), line.timestamp_ns)
+            self._held_since_ns = line.held_since_ns
         self._writer.write(fresh)
 
     def _print_rest(self) -> None:

@@ -18,6 +18,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.moment import fixed_nano, parse_time
 from swarm.cli.output.names import hostnames
 from swarm.client import Client, NotFoundError
+from swarm.model.log_positions import LogPositions
 from swarm.model.units import truncate_id
 
 _LINES_MAX = 2**31 - 1
@@ -171,22 +172,19 @@ def follow_logs(
 
     If the connection is lost, resume on another manager without repeating lines.
     """
-    newest: dict[str, int] = {}
-    seen: dict[str, int] = {}
+    positions = LogPositions()
     warned: dict[str, None] = {}
     warned_before: dict[str, None] = {}
 
     def next_request() -> api.ServiceLogsRequest:
-        seen.update(newest)
         warned_before.update(warned)
-        if seen:
-            options.since_ns = min(seen.values())
+        if start_ns_by_task := positions.start_request():
+            options.since_ns = min(start_ns_by_task.values())
             options.tail = -1
         return api.ServiceLogsRequest(references=references, options=options)
 
     for answer in client.services.logs(next_request):
-        fresh = [line for line in answer.lines if line.timestamp_ns > seen.get(line.task_id, -1)]
-        newest.update((line.task_id, line.timestamp_ns) for line in fresh)
+        fresh = positions.ingest_lines(answer.lines)
         warnings = [text for text in answer.warnings if text not in warned_before]
         warned.update(dict.fromkeys(warnings))
         yield api.ServiceLogsResponse(lines=fresh, warnings=warnings)

@@ -16,11 +16,17 @@ class LineJoiner:
 
     def __init__(self) -> None:
         self._unfinished_by_stream: dict[str, LogLine] = {}
+        self._began_ns_by_stream: dict[str, int] = {}
 
     @property
     def has_partial(self) -> bool:
         """Whether an unfinished line is buffered."""
         return bool(self._unfinished_by_stream)
+
+    @property
+    def held_since_ns(self) -> int:
+        """The timestamp of the oldest buffered chunk, or 0 if there is none."""
+        return min((self._began_ns_by_stream[s] for s in self._unfinished_by_stream), default=0)
 
     def add(self, piece: LogLine) -> list[LogLine]:
         """Add a chunk, and return the lines that are now complete or too long to buffer."""
@@ -29,7 +35,9 @@ class LineJoiner:
         if begun is not None and len(begun.data) + len(piece.data) > LINE_BYTES_MAX:
             lines.append(self._pop_partial(begun))
             begun = self._unfinished_by_stream.get(piece.stream)
-        if begun is not None:
+        if begun is None:
+            self._began_ns_by_stream[piece.stream] = piece.timestamp_ns
+        else:
             piece = replace(piece, data=begun.data + piece.data)
         if piece.data.endswith(b"\n"):
             self._unfinished_by_stream.pop(piece.stream, None)
@@ -58,4 +66,5 @@ class LineJoiner:
         del self._unfinished_by_stream[line.stream]
         if end < len(line.data):
             self._unfinished_by_stream[line.stream] = replace(line, data=line.data[end:])
+            self._began_ns_by_stream[line.stream] = line.timestamp_ns
         return replace(line, data=line.data[:end])

@@ -10,6 +10,7 @@ import grpc
 import pytest
 
 from swarm import api
+from swarm.cli.service.logs import LogWriter
 from swarm.client import Client, SwarmError
 from swarm.client.endpoints import (
     Certificates,
@@ -403,3 +404,38 @@ def test_logs_resume_at_the_next_manager(start, cluster, swarmctl) -> None:
     # The second manager repeats the warning about w1, but it is printed only once.
     assert result.err == "warning: node w1 can't be reached\nwarning: node w2 is gone\n"
     assert cluster.log_requests[1].options.since_ns == 5
+
+
+@pytest.mark.parametrize("words", [("service", "logs", "--raw", "-f", "web"), ("run", "demo:1")])
+def test_held_back_line_survives_a_reconnect(
+    manager_class, start, cluster, swarmctl, monkeypatch, words
+) -> None:
+    held = api.LogLine(timestamp_ns=5, data=b"no newline", partial=True)
+    error = api.LogLine(timestamp_ns=6, data=b"err", stream=api.LOG_STREAM_STDERR, held_since_ns=5)
+    newer = api.LogLine(timestamp_ns=7, data=b"!", partial=True)
+    has_resumed = threading.Event()
+
+    def service_logs(_self, request, context):
+        if not request.options.since_ns:
+            yield api.ServiceLogsResponse(lines=[error])
+            context.abort(grpc.StatusCode.UNAVAILABLE, "shutting down")
+        lines = [x for x in (error, held, newer) if x.timestamp_ns >= request.options.since_ns]
+        yield api.ServiceLogsResponse(lines=lines)
+
+    def write_and_notify(writer, lines, write=LogWriter.write):
+        write(writer, lines)
+        if newer in lines:
+            has_resumed.set()
+
+    def watch_tasks(_client, _service_id):
+        assert has_resumed.wait(60)
+        task = api.Task(status=api.TaskStatus(state=api.TASK_STATE_COMPLETE))
+        task.status.container.exit_code = 0
+        yield task
+
+    monkeypatch.setattr(manager_class, "ServiceLogs", service_logs)
+    monkeypatch.setattr(LogWriter, "write", write_and_notify)
+    monkeypatch.setattr("swarm.cli.container.logs.watch_tasks", watch_tasks)
+    cluster.create(spec())
+    result = swarmctl("-H", f"{start().host},{start().host}", *words)
+    assert (result.out, result.err) == ("no newline!", "err\n"), result

@@ -339,6 +339,31 @@ async def test_silent_task_does_not_make_busy_task_resend(
     assert {ids[0]: since_ns for ids, since_ns in again} == wrote
 
 
+async def test_held_back_line_survives_a_lost_agent(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(logs, "_ROUND_S", 0.01)
+    monkeypatch.setattr(logs, "_RESUBSCRIBE_WINDOW_S", 600)
+    store = SimpleNamespace(store_version=7, members=lambda: [api.Member(raft_id=1, address="m1")])
+    manager = SimpleNamespace(core=SimpleNamespace(raft_id=0), store=store)
+    broker = LogBroker(cast("Manager", manager), grpc.aio.insecure_channel)
+    error = api.LogLine(task_id="t1", timestamp_ns=6, stream=api.LOG_STREAM_STDERR, held_since_ns=5)
+    held, newer = (api.LogLine(task_id="t1", timestamp_ns=at) for at in (5, 7))
+
+    async def agent(_: str, __: object, options: api.LogOptions) -> AsyncIterator[api.LogBatch]:
+        lines = [error, held, newer] if options.since_ns else [error]
+        yield api.LogBatch(lines=[line for line in lines if line.timestamp_ns >= options.since_ns])
+        yield api.LogBatch(error="the connection to node n1 was lost")
+
+    monkeypatch.setattr(broker, "_read_remote", agent)
+    task = api.Task(id="t1", status=api.TaskStatus(state=api.TASK_STATE_RUNNING))
+    batches = broker.follow_logs(lambda: [task], api.LogOptions(follow=True), lambda: False)
+    received: list[api.LogLine] = []
+    async with asyncio.timeout(60):
+        while newer not in received:
+            received += (await anext(batches)).lines
+    await batches.aclose()
+    assert received == [error, held, newer]
+
+
 async def test_node_cannot_send_logs_for_tasks_of_another() -> None:
     session = AgentSession("s1", "n1", asyncio.Queue())
     broker = broker_with(session)

@@ -64,6 +64,19 @@ async def test_line_is_joined_across_interleaved_streams(runtime):
     ]  # fmt: skip
 
 
+async def test_overtaking_line_says_when_the_held_line_began(runtime, monkeypatch):
+    monkeypatch.setattr(logs, "BATCH_LINES", 1)
+    monkeypatch.setattr(logs, "UNFINISHED_S", 600)
+    runtime.tasks["t1"].output += [
+        LogLine("stdout", 1, b"a"),
+        LogLine("stdout", 2, b"b"),
+        LogLine("stderr", 3, b"other\n"),
+        LogLine("stdout", 4, b"c\n"),
+    ]
+    lines = [line for batch in await read(runtime) for line in batch.lines]
+    assert [(line.data, line.held_since_ns) for line in lines] == [(b"other", 1), (b"abc", 0)]
+
+
 async def test_line_without_end_is_sent_in_parts_between_letters(runtime):
     text = "aü€😀".encode() * 300_000
     pieces = [text[start : start + 16384] for start in range(0, len(text), 16384)]
