@@ -80,7 +80,10 @@ class Caller:
             return send_request(connection)
 
     def try_asking(self, host: str, port: int = 80, *, udp: bool = False) -> Answer | None:
-        """Return the answer to one request, or None if there is none within half a second."""
+        """Return the answer to one request, or None if there is none within half a second.
+
+        A busy machine can take longer, so use this only if you expect no answer.
+        """
         try:
             return self.ask(host, port, udp=udp, timeout_s=0.5)
         except OSError:

@@ -15,7 +15,7 @@ from swarm.worker.core.network.facts import DNS_ADDRESS, node_mac
 from tests.e2e.networks.callers import REQUEST, TIMEOUT_S, Caller, LookupFailedError
 from tests.e2e.networks.cluster import OUTSIDE_NAME, WAIT_S, Cluster, Machine, Task
 from tests.e2e.networks.settings import runs_on
-from tests.e2e.networks.traffic import Target, wait_until_balanced
+from tests.e2e.networks.traffic import Target, wait_for_answer, wait_until_balanced
 from tests.local_clusters import until
 
 pytestmark = pytest.mark.long
@@ -122,7 +122,7 @@ def test_encrypted_network_never_sends_clear_text(cluster: Cluster) -> None:
         assert caller.echo(address, 7, 10_000 * REQUEST) == 10_000 * REQUEST
         for node in (caller.node, task.node):
             node.break_wireguard()
-            until(lambda: caller.try_asking(address, udp=True), WAIT_S, "WireGuard works again")
+            wait_for_answer(Target(caller, address), udp=True)
 
     def show_addresses(network: str) -> bytes:
         return b"".join(socket.inet_aton(end.address_by_network[network]) for end in (caller, task))

@@ -8,6 +8,7 @@ import pytest
 
 from tests.daemons import check_log
 from tests.e2e.networks.cluster import WAIT_S, Cluster, Machine, start_cluster
+from tests.e2e.networks.traffic import list_published, wait_until_balanced
 from tests.local_clusters import until
 
 pytestmark = [
@@ -38,17 +39,6 @@ def start_limited_node(node: Machine, runtime: str) -> None:
     node.start_swarmd(runtime, prefix)
 
 
-def wait_for_all_answers(cluster: Cluster, node: Machine, task_ids: set[str], *, udp: bool) -> None:
-    silent = set(task_ids)
-
-    def have_all_answered() -> bool:
-        answers = (cluster.outside.try_asking(node.address, 8080, udp=udp) for _ in task_ids)
-        silent.difference_update(answer.task_id for answer in answers if answer)
-        return not silent
-
-    until(have_all_answered, 30, f"all tasks answer through {node.name}, {udp=}")
-
-
 def wait_for_pending_reason(cluster: Cluster, service: str) -> str:
     def read_errors() -> str:
         return "".join(row.status.err for row in cluster.list_rows(service))
@@ -61,10 +51,9 @@ def test_limited_nodes_say_why_and_serve_ports(runtime: str) -> None:
     with start_cluster(runtime, managers=1, workers=3, start_node=start_limited_node) as cluster:
         cluster.swarmctl("network create --driver overlay front")
         cluster.create_service("web", "--mode global -p 8080:80 -p 8080:80/udp")
-        task_ids = {task.id for task in cluster.wait_for_tasks("web", 4)}
-        for node in cluster.nodes:
-            wait_for_all_answers(cluster, node, task_ids, udp=False)
-            wait_for_all_answers(cluster, node, task_ids, udp=True)
+        tasks = cluster.wait_for_tasks("web", 4)
+        for udp in (False, True):
+            wait_until_balanced(list_published(cluster), tasks, udp=udp)
         for node in cluster.nodes[1:]:
             name, reason = node.name, REASON_BY_NODE[node.name]
             assert reason in node.read_log()

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Iterator
+from contextlib import suppress
 
 import pytest
 
-from tests.e2e.networks.callers import Answer, Caller
+from tests.e2e.networks.callers import Answer
 from tests.e2e.networks.cluster import IMAGE, IMAGE_MOUNT, WAIT_S, Cluster, Machine
 from tests.e2e.networks.settings import runs_on
+from tests.e2e.networks.traffic import Target, wait_for_answer, wait_until_balanced
 from tests.local_clusters import until
 
 pytestmark = pytest.mark.long
@@ -33,16 +35,21 @@ def publish(address: str, published: int, mode: str = "ingress") -> str:
     return f"-p {port} -p {port},protocol=udp"
 
 
-def wait_for_answer(
-    caller: Caller, address: str, port: int, expected: Answer | str, *, udp: bool = False
-) -> None:
-    """Wait for an answer. If `expected` is only a task's id, the client's address may be any."""
+def wait_for_router(target: Target, expected: Answer, *, udp: bool = False) -> None:
+    """Wait for an answer with the client's own address. The proxy's answers don't have it."""
+    until(lambda: wait_for_answer(target, udp=udp) == expected, WAIT_S, f"{expected} at {target}")
 
-    def is_answered() -> bool:
-        answer = caller.try_asking(address, port, udp=udp)
-        return answer is not None and expected in (answer, answer.task_id)
 
-    until(is_answered, WAIT_S, f"{address}:{port} answers with {expected}")
+def occupy_port(machine: Machine, address: str, port: int) -> socket.socket:
+    """Listen on a port as soon as the proxy has closed it after the previous test."""
+
+    def listen() -> socket.socket | None:
+        with machine.entered(), suppress(OSError):
+            return socket.create_server((address, port))
+
+    listener = until(listen, WAIT_S, f"{address}:{port} is free")
+    assert listener is not None
+    return listener
 
 
 @runs_on("oci")
@@ -55,10 +62,11 @@ def test_port_is_open_only_on_its_address(cluster: Cluster, node: Machine, mode:
     outside = cluster.outside
 
     for udp in (False, True):
-        # Only the kernel's path keeps the client's address. The proxy serves the node itself.
-        wait_for_answer(outside, SECOND_ADDRESS, 8080, Answer(task.id, outside.address), udp=udp)
-        wait_for_answer(node, SECOND_ADDRESS, 8080, task.id, udp=udp)
-        wait_for_answer(node, "127.0.0.1", 8081, task.id, udp=udp)
+        expected = Answer(task.id, outside.address)
+        wait_for_router(Target(outside, SECOND_ADDRESS, 8080), expected, udp=udp)
+        # The proxy serves the node itself.
+        own = [Target(node, SECOND_ADDRESS, 8080), Target(node, "127.0.0.1", 8081)]
+        wait_until_balanced(own, [task], udp=udp)
 
         assert node.try_asking("127.0.0.1", 8080, udp=udp) is None
         assert outside.try_asking(SECOND_ADDRESS, 8081, udp=udp) is None
@@ -75,11 +83,11 @@ def test_two_services_share_a_port_on_two_addresses(cluster: Cluster, node: Mach
     outside = cluster.outside
 
     for udp in (False, True):
-        wait_for_answer(outside, SECOND_ADDRESS, 8080, second.id, udp=udp)
-        wait_for_answer(outside, node.address, 8080, first.id, udp=udp)
+        wait_until_balanced([Target(outside, SECOND_ADDRESS, 8080)], [second], udp=udp)
+        wait_until_balanced([Target(outside, node.address, 8080)], [first], udp=udp)
 
     cluster.swarmctl("service rm second")
-    wait_for_answer(outside, node.address, 8080, Answer(first.id, outside.address))
+    wait_for_router(Target(outside, node.address, 8080), Answer(first.id, outside.address))
     # The proxy is a process of its own, and may close the port later than the router changes.
     until(lambda: outside.try_asking(SECOND_ADDRESS, 8080) is None, WAIT_S, "the port is closed")
 
@@ -87,32 +95,29 @@ def test_two_services_share_a_port_on_two_addresses(cluster: Cluster, node: Mach
 @runs_on("local")
 def test_local_cluster_answers_on_localhost_once_it_is_free(cluster: Cluster) -> None:
     laptop = cluster.outside
-    with laptop.entered():
-        other_program = socket.create_server(("127.0.0.1", 8080))
-    with other_program:
+    with occupy_port(laptop, "127.0.0.1", 8080):
         ports = (
             "-p 8080:80 -p 8080:80/udp -p 127.0.0.1:8081:80 -p published=8082,target=80,mode=host"
         )
         # The health check shows that commands in the container get the ulimit too.
-        cluster.create_service("web", f"--ulimit nofile=500:600 {ports}")
+        # The limit isn't nofile, because `runc exec` sometimes sets that wrongly (runc issue 4195).
+        cluster.create_service("web", f"--ulimit locks=500:600 {ports}")
         (task,) = cluster.wait_for_tasks("web", 1)
-        wait_for_answer(laptop, cluster.nodes[0].address, 8080, task.id)
-        wait_for_answer(laptop, "127.0.0.1", 8080, task.id, udp=True)
-        wait_for_answer(laptop, "127.0.0.1", 8081, task.id)
-        wait_for_answer(laptop, "127.0.0.1", 8082, task.id)
+        wait_until_balanced([Target(laptop, cluster.nodes[0].address, 8080)], [task])
+        wait_until_balanced([Target(laptop, "127.0.0.1", 8080)], [task], udp=True)
+        wait_until_balanced([Target(laptop, "127.0.0.1", port) for port in (8081, 8082)], [task])
         assert not cluster.client.services.get("web").port_faults
 
-    wait_for_answer(laptop, "127.0.0.1", 8080, task.id)
+    wait_until_balanced([Target(laptop, "127.0.0.1", 8080)], [task])
     assert not any(laptop.try_asking(node.address, 8081) for node in cluster.nodes)
-    assert cluster.swarmctl(f"exec {task.id} sh -c 'ulimit -n'") == "500\n"
+    limit = cluster.swarmctl(f"exec {task.id} busybox grep locks /proc/self/limits")
+    assert limit.split() == ["Max", "file", "locks", "500", "600", "locks"]
 
 
 @runs_on("local")
 def test_waiting_command_names_the_program_that_has_a_port(cluster: Cluster) -> None:
     node = cluster.nodes[1]
-    with node.entered():
-        other_program = socket.create_server((node.address, 8080))
-    with other_program:
+    with occupy_port(node, node.address, 8080):
         cluster.swarmctl(f"service create --detach --name web -p 8080:80 {IMAGE_MOUNT} {IMAGE}")
         until(lambda: cluster.client.services.get("web").port_faults, WAIT_S, "a fault is known")
         said = cluster.swarmctl("service scale web=1 2>&1")

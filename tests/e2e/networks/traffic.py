@@ -56,13 +56,15 @@ def wait_for_answer(target: Target, *, udp: bool = False) -> Answer:
             time.sleep(0.02)
 
 
-def wait_until_balanced(targets: Iterable[Target], tasks: Sequence[Task]) -> None:
+def wait_until_balanced(
+    targets: Iterable[Target], tasks: Sequence[Task], *, udp: bool = False
+) -> None:
     """Wait until each of the tasks has answered through each target."""
     for target in targets:
         deadline, missing = time.monotonic() + WAIT_S, {task.id for task in tasks}
         while missing:
             assert time.monotonic() < deadline, f"{missing} never answered at {target}"
-            missing.discard(wait_for_answer(target).task_id)
+            missing.discard(wait_for_answer(target, udp=udp).task_id)
 
 
 def wait_for_more(outcomes: Sequence[Outcome], count: int) -> None:
