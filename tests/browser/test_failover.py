@@ -3,7 +3,8 @@
 import time
 
 import pytest
-from dashboards import open_page, run_dashboard
+from dashboards import TIMEOUT_MS, open_page, run_dashboard
+from local_clusters import until
 from playwright.sync_api import expect
 
 pytestmark = pytest.mark.long
@@ -32,6 +33,15 @@ def environment_with_first(local, node):
     return {**local.environment(), "SWARM_HOST": ",".join(hosts)}
 
 
+def wait_until_leader_is_shown(page, local):
+    """Ask the cluster for its leader each time, because a busy machine can cause an election."""
+
+    def is_shown():
+        return page.locator(".managers .leader", has_text=local.leader()).count()
+
+    until(is_shown, TIMEOUT_MS / 1000, "the page shows the leader")
+
+
 @pytest.mark.parametrize(
     ("own_manager_dies", "motion"), [(True, "no-preference"), (False, "reduce")]
 )
@@ -46,7 +56,7 @@ def test_page_shows_new_leader_and_moved_tasks(browser, local, own_manager_dies,
     ):
         page.get_by_text("The map as a table").click()
         expect(page.get_by_role("row", name=leader)).to_contain_text("web.")
-        expect(page.locator(".managers .leader")).to_contain_text(leader)
+        wait_until_leader_is_shown(page, local)
         page.evaluate(COUNT_TRAVELLING)
 
         local.do("local", "kill", leader)
@@ -58,11 +68,14 @@ def test_page_shows_new_leader_and_moved_tasks(browser, local, own_manager_dies,
             f"new leader after {elected_s:.1f} s, tasks after {time.monotonic() - killed_at:.1f} s"
         )
 
-        expect(page.locator(".managers .leader")).to_contain_text(local.leader())
+        wait_until_leader_is_shown(page, local)
         expect(page.get_by_text("2 of 3 managers are up. If you lose another one")).to_be_visible()
         expect(page.get_by_role("row", name=leader)).not_to_contain_text("web.")
         expect(page.get_by_role("table")).to_contain_text("web.6")
-        assert (page.evaluate("framesWithTravellers") > 0) == (motion != "reduce")
+        if motion == "reduce":
+            assert page.evaluate("framesWithTravellers") == 0
+        else:
+            until(lambda: page.evaluate("framesWithTravellers"), saying="a travelling task")
 
         local.do("local", "start", leader)
         expect(page.get_by_text("Your only service is running.")).to_be_visible()
