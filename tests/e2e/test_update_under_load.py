@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import os
+import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -21,7 +22,13 @@ UPDATE = (
     "--rollback-order=start-first",
     "--rollback-monitor=1s",
 )
-HEALTH = ("--health-cmd=true", "--health-interval=1s")
+CONNECT = "import socket; socket.create_connection(('127.0.0.1', $PORT))"
+# A task gets requests once it is healthy, so the check must fail until its server listens.
+HEALTH_CHECK_BY_RUNTIME = {
+    "oci": "wget -qO- 127.0.0.1:8000/healthz",
+    "process": f'{sys.executable} -c "{CONNECT}"',
+}
+HEALTH = ("--health-interval=1s", "--health-retries=1000")
 
 
 @pytest.fixture
@@ -75,9 +82,12 @@ def state(local: Local) -> str:
 
 
 def test_no_request_fails_in_update_rollback_or_drain(locals_: Locals) -> None:
-    local = locals_.up(1, 1, "oci" if os.geteuid() == 0 else "process")
+    runtime = "oci" if os.geteuid() == 0 else "process"
+    local = locals_.up(1, 1, runtime)
     words = ("--name=web", "--replicas=2", f"-p={PORT}:8000", *UPDATE, *HEALTH, "swarm/demo")
-    local.do("service", "create", *words)
+    local.do("service", "create", f"--health-cmd={HEALTH_CHECK_BY_RUNTIME[runtime]}", *words)
+    for name in local.nodes():
+        local.answer(name, PORT)  # A node may open the port after the tasks run.
     addresses = [local.address(name) for name in local.nodes()]
     with load(addresses) as seen:
         first = set(local.running("web"))
