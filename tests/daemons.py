@@ -26,7 +26,8 @@ from swarm.daemon.sockets.unix_path import docker_socket_of
 from swarm.local.tasks import identity_of, remove_all
 from swarm.worker.runtime.monitored.power_failure import kill_node
 
-READY_TIMEOUT_S = 20.0
+# This limit only catches hangs. A busy machine is slow to start or stop several daemons at once.
+PROCESS_TIMEOUT_S = 60.0
 # A test that restarts nodes sets this period, so that a slow restart doesn't replace their tasks.
 SLOW_HEARTBEAT_NS = 30 * 10**9
 CALL_TIMEOUT_S = 20.0
@@ -97,14 +98,14 @@ class Daemon:
             assert process.poll() is None, f"{self.name} ended: {self.log()[-2000:]}"
             return self.info()
 
-        until(answers, READY_TIMEOUT_S, f"{self.name} answers")
+        until(answers, PROCESS_TIMEOUT_S, f"{self.name} answers")
         return self
 
     def refuses_to_start(self, *flags: str) -> str:
         """Start swarmd, assert that it exits with an error, and return the error message."""
         before = len(self.log())
         process = self.launch(*flags)
-        code = process.wait(READY_TIMEOUT_S)
+        code = process.wait(PROCESS_TIMEOUT_S)
         self.process = None
         said = self.log()[before:]
         assert code not in (0, None), f"exit code {code}: {said}"
@@ -115,12 +116,12 @@ class Daemon:
         self._signal(signal.SIGKILL)
         self._reap()
 
-    def terminate(self, timeout_s: float = 10.0) -> tuple[int, float]:
+    def terminate(self) -> tuple[int, float]:
         """Send SIGTERM, and return the exit code and the seconds that the shutdown took."""
         began = time.monotonic()
         self._signal(signal.SIGTERM)
         assert self.process is not None
-        code = self.process.wait(timeout_s)
+        code = self.process.wait(PROCESS_TIMEOUT_S)
         self._reap()
         return code, time.monotonic() - began
 
@@ -148,7 +149,7 @@ class Daemon:
     def _reap(self) -> None:
         self.disconnect()
         if self.process is not None:
-            self.process.wait(10)
+            self.process.wait(PROCESS_TIMEOUT_S)
             self.process = None
 
     def stop_hard(self) -> None:
@@ -196,7 +197,7 @@ class Daemon:
         return DaemonStub(self.channel())
 
     def info(self) -> api.InfoResponse:
-        return self.daemon.Info(api.InfoRequest(), timeout=3)
+        return self.daemon.Info(api.InfoRequest(), timeout=CALL_TIMEOUT_S)
 
     def init(self, **fields: Any) -> api.InitResponse:
         return self.daemon.Init(api.InitRequest(**fields), timeout=CALL_TIMEOUT_S)

@@ -15,7 +15,7 @@ from typing import Any
 from urllib.parse import quote
 
 import pytest
-from daemons import Daemons
+from daemons import SLOW_HEARTBEAT_NS, Daemons, settled
 from docker_cli import DockerCli
 from local_clusters import Local, Locals, until
 
@@ -105,7 +105,7 @@ def test_init_and_recovery_store_the_spec_that_was_sent(daemons: Daemons) -> Non
 
 @pytest.mark.long
 def test_worker_answers_for_its_own_containers(daemons: Daemons) -> None:
-    first, second = daemons.cluster(1, 1)
+    first, second = daemons.cluster(1, 1, heartbeat_period_ns=SLOW_HEARTBEAT_NS)
     manager, worker = DockerCli(first.docker_socket), DockerCli(second.docker_socket)
     limited = DockerCli(docker_socket_of(second.socket, Access.READ))
     program = ("swarm/demo", "sh", "-c", "echo out; echo err >&2; exec sleep 600")
@@ -190,8 +190,12 @@ def test_worker_answers_for_its_own_containers(daemons: Daemons) -> None:
 )
 def test_worker_on_oci_refuses_hostile_requests(daemons: Daemons) -> None:
     first, second = daemons.new().start(), daemons.new(runtime="oci").start()
-    created = first.init(availability=api.NODE_AVAILABILITY_PAUSE)
+    created = first.init(
+        availability=api.NODE_AVAILABILITY_PAUSE, heartbeat_period_ns=SLOW_HEARTBEAT_NS
+    )
     second.join(created.worker_token, created.join_address)
+    # `docker run` fails if no node can take the container within 10 s.
+    until(lambda: settled(first, 1, 2), 90, "both nodes are ready")
     manager, worker = DockerCli(first.docker_socket), DockerCli(second.docker_socket)
     limited = DockerCli(docker_socket_of(second.socket, Access.READ))
     manager.do("run", "--detach", "--name=web", "swarm/demo", "sh", "-c", "echo out; sleep 600")

@@ -8,7 +8,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -233,16 +232,21 @@ def test_a_command_need_not_read_all_that_is_typed(docker: Docker) -> None:
     docker.do("service", "rm", "deaf")
 
 
-def test_a_container_is_given_its_own_time_to_stop(docker: Docker) -> None:
-    """`docker stop` uses the service's grace period instead of the default of 10 s."""
+def test_a_container_is_given_its_own_time_to_stop(docker: Docker, tmp_path: Path) -> None:
+    """`docker stop` uses the service's grace period instead of the default of 10 s.
+
+    The task measures the time itself, so a slow start of the client doesn't count.
+    """
     options = ("--detach", "--no-resolve-image", "--name=slow", "--stop-grace-period=1s")
-    trap = "trap '' TERM; while true; do sleep 0.1; done"
+    ready, survived = tmp_path / "ready", tmp_path / "survived"
+    trap = f"trap 'sleep 8; touch {survived}' TERM; touch {ready}; while true; do sleep 0.1; done"
     docker.do("service", "create", *options, "swarm/demo", "sh", "-c", trap)
     find = ("ps", "--filter=name=^slow", "--format={{.Names}}")
     [name] = until(lambda: docker.lines(*find), saying="its container")
-    begin = time.monotonic()
+    until(ready.exists, saying="the trap is set")
     docker.do("stop", name)
-    assert time.monotonic() - begin < 8
+    until(lambda: name not in docker.lines(*find), saying="its end")
+    assert not survived.exists()
     docker.do("service", "rm", "slow")
 
 
@@ -291,6 +295,8 @@ def test_logs_that_are_not_complete_are_said_to_be_so(docker: Docker) -> None:
     docker.swarm.do("local", "pause", "worker-1")
     logs = docker.run("service", "logs", "apart")
     docker.swarm.do("local", "unpause", "worker-1")
+    # The pause may have marked the node as down, and the next test needs it.
+    until(lambda: docker.lines("node", "ls", "--format={{.Status}}") == ["Ready", "Ready"])
     assert logs.returncode == 1
     assert len(logs.stdout.splitlines()) == 1
     assert "worker-1" in logs.stderr

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 import grpc
 import pytest
-from daemons import Daemons, until
+from daemons import CALL_TIMEOUT_S, Daemons
 
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
@@ -53,7 +53,7 @@ async def test_huge_node_description_stops_no_manager() -> None:
         for one in daemons.all:
             request_ = api.CreateConfigRequest()
             request_.spec.annotations.name, request_.spec.data = one.name, b"x"
-            await asyncio.to_thread(one.control.CreateConfig, request_, timeout=5)
+            await asyncio.to_thread(one.control.CreateConfig, request_, timeout=CALL_TIMEOUT_S)
         node = (await asyncio.to_thread(first.node, joined.node_id)).node
         assert node.description.hostname.startswith("h")
         assert node.ByteSize() < 300 << 10
@@ -72,10 +72,10 @@ def test_restart_delay_that_overflows_is_refused_in_a_line() -> None:
         request.spec.task.container.args.append("false")
         request.spec.task.restart.delay_ns = 2_200_000 * 3600 * 10**9
         with pytest.raises(grpc.RpcError) as refused:
-            one.control.CreateService(request, timeout=5)
+            one.control.CreateService(request, timeout=CALL_TIMEOUT_S)
         said = refused.value.details()  # pyright: ignore
         assert said == "spec.task.restart.delay_ns: 2200000h0m0s is too large (at most 876000h0m0s)"
-        until(lambda: one.info().node_id, 5)
+        assert one.info().node_id
     finally:
         daemons.close()
 

@@ -44,6 +44,9 @@ from swarm.worker.runtime.port import (
 from tests.local_clusters import until
 from tests.task_runs import make_run
 
+# This is longer than a test may run, so a stop returns only if the task exits by itself.
+ENDLESS_GRACE_S = 3600
+
 numbers = itertools.count()
 
 
@@ -325,7 +328,7 @@ async def test_restarted_agent_adopts_its_containers(runtime: Runtime, node: Nod
     assert await again.start("t1") == first
     assert await first_line(again, "t1") == b"up\n"
     waiting = asyncio.create_task(again.wait("t1"))
-    await again.stop("t1", grace_s=10)
+    await again.stop("t1", grace_s=ENDLESS_GRACE_S)
     assert (await waiting).exit_code == 5
     await again.close()
 
@@ -336,7 +339,7 @@ async def test_stop_with_a_signal_and_kill(runtime: Runtime):
     for task_id in ("soft", "hard"):
         await runtime.start(task_id)
         assert await first_line(runtime, task_id) == b"up\n"
-    await runtime.stop("soft", "SIGINT", 10)
+    await runtime.stop("soft", "SIGINT", ENDLESS_GRACE_S)
     assert (await runtime.wait("soft")).exit_code == 7
     await runtime.stop("hard", "SIGINT", 0.2)
     assert (await runtime.wait("hard")).exit_code == 137
@@ -371,9 +374,7 @@ async def test_demo_answers_concurrently_at_its_endpoint(runtime: Runtime):
     assert host == started.address
     pages = await asyncio.gather(*(fetch(host, port) for _ in range(10)))
     assert all(b"slot: 4\n" in page for page in pages)
-    begun = time.monotonic()
-    await runtime.stop("t1")
-    assert time.monotonic() - begun < 5
+    await runtime.stop("t1", grace_s=ENDLESS_GRACE_S)
     assert (await runtime.wait("t1")).exit_code == 0
 
 
