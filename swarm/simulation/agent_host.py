@@ -270,6 +270,9 @@ class AgentHost(Restartable):
     def _submit_after(self, delay: float, event: events.Event) -> None:
         self.call_later(delay, self.submit, event)
 
+    def _submit_soon(self, event: events.Event) -> None:
+        self._submit_after(0.001, event)
+
     def _perform_effect(self, effect: effects.Effect) -> None:
         containers = self.containers
         match effect:
@@ -299,11 +302,9 @@ class AgentHost(Restartable):
                 now_ns = self.machine.clock.unix_ns(self.cluster.loop.now)
                 self._submit_after(*containers.start(task_id, now_ns))
             case effects.Wait(task_id):
-                containers.wait(task_id, lambda event: self._submit_after(0.001, event))
+                containers.wait(task_id, self._submit_soon)
             case effects.WatchHealth(task_id):
-                report = containers.health_report(task_id)
-                if report is not None:
-                    self._submit_after(*report)
+                self._submit_after(*containers.watch_health(task_id, self._submit_soon))
             case effects.Stop(task_id, grace_s):
                 self._check_grace(task_id, grace_s)
                 delay = containers.stop_takes_s(grace_s)

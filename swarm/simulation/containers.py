@@ -66,8 +66,12 @@ class Container:
     state: ContainerState = ContainerState.CREATED
     exit: Exit | None = None
     started: Started | None = None
-    healthy_at: float = 0.0
-    ever_healthy: bool = True
+    first_check_at: float = 0.0
+    is_healthy: bool = True
+
+    @property
+    def health(self) -> Health:
+        return Health(HealthStatus.HEALTHY if self.is_healthy else HealthStatus.UNHEALTHY)
 
 
 @dataclass(slots=True)
@@ -89,6 +93,8 @@ class Containers:
     volumes: dict[str, api.NodeVolume] = field(default_factory=dict[str, api.NodeVolume])
     # Callbacks that notify the agent when a container exits, keyed by task ID.
     _waiting: dict[str, Notify] = field(default_factory=dict[str, Notify])
+    # Callbacks that notify the agent when a container's health changes, keyed by task ID.
+    _watching: dict[str, Notify] = field(default_factory=dict[str, Notify])
     # The IDs of the tasks whose exit has been reported to the current agent process.
     _known_ended: set[str] = field(default_factory=set[str])
     _number: int = 0
@@ -96,6 +102,7 @@ class Containers:
 
     def agent_gone(self) -> None:
         self._waiting.clear()
+        self._watching.clear()
         self._known_ended.clear()
 
     def power_cut(self) -> None:
@@ -166,8 +173,8 @@ class Containers:
         self.router.create_links(container.run)
         container.state = ContainerState.RUNNING
         container.started = Started(f"c{self._number}", self._number, now_ns, "", endpoints)
-        container.healthy_at = self.loop.now + self.rng.uniform(0.0, 1.0)
-        container.ever_healthy = self.rng.random() >= self.behaviour.never_healthy
+        container.first_check_at = self.loop.now + self.rng.uniform(0.0, 1.0)
+        container.is_healthy = self.rng.random() >= self.behaviour.never_healthy
         if container.run.container.image == JOB_IMAGE:
             fails = self.rng.random() < self.behaviour.exits
             self.loop.after(self.rng.uniform(0.0, 2.0), self.end_container, task_id, int(fails))
@@ -186,15 +193,22 @@ class Containers:
         else:
             self._waiting[task_id] = tell
 
-    def health_report(self, task_id: str) -> tuple[float, events.Event] | None:
+    def watch_health(self, task_id: str, tell: Notify) -> tuple[float, events.Event]:
+        """Return the first report. Call `tell` with each later change."""
         container = self.by_task.get(task_id)
         if container is None:
             return 0.01, events.HealthFailed(task_id, "no such container")
         if not container.run.container.HasField("health_check"):
             return 0.001, events.HealthReported(task_id, Health(HealthStatus.NONE))
-        delay = max(0.001, container.healthy_at - self.loop.now)
-        status = HealthStatus.HEALTHY if container.ever_healthy else HealthStatus.UNHEALTHY
-        return delay, events.HealthReported(task_id, Health(status))
+        self._watching[task_id] = tell
+        delay = max(0.001, container.first_check_at - self.loop.now)
+        return delay, events.HealthReported(task_id, container.health)
+
+    def toggle_health(self, task_id: str) -> None:
+        container = self.by_task[task_id]
+        container.is_healthy = not container.is_healthy
+        if tell := self._watching.get(task_id):
+            tell(events.HealthReported(task_id, container.health))
 
     def stop_takes_s(self, grace_s: float) -> float:
         """Return how many seconds a container takes to exit after the stop signal."""

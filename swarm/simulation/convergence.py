@@ -15,6 +15,7 @@ from swarm.manager.core.store import Store, View
 from swarm.model.modes import is_job
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 from swarm.simulation.containers import JOB_IMAGE
+from swarm.simulation.health import health_problem
 from swarm.simulation.invariants import files, ingress
 from swarm.simulation.invariants.routers import find_routing_problems
 from swarm.simulation.invariants.tasks import status_problem
@@ -193,6 +194,7 @@ def _machines_problem(cluster: Cluster, store: Store) -> str | None:
             files.holdings_problem(name, machine.agent.core, store)
             # A compromised worker forges task statuses, so the store may disagree with its agent.
             or (not is_hostile and status_problem(name, machine.agent.core, store))
+            or (not is_hostile and health_problem(machine.containers, store))
             or ingress.table_problem(cluster, name, store)
         )
         if problem:

@@ -12,6 +12,7 @@ from swarm.manager.core.validate import node
 from swarm.model.host_access import KINDS
 from swarm.simulation import control
 from swarm.simulation.disk_faults import DiskFaults
+from swarm.simulation.health import change_health
 from swarm.simulation.host_access import change_allowed
 from swarm.simulation.hostile import Hostile
 from swarm.simulation.loop import Wait, spawn
@@ -20,7 +21,7 @@ from swarm.simulation.manager_host import ManagerHost
 from swarm.simulation.network import NetworkFaults
 from swarm.simulation.new_cluster import force_new_cluster
 from swarm.simulation.router_faults import RouterFaults
-from swarm.simulation.scenario import HOST_ACCESS
+from swarm.simulation.scenario import FLAPPING_HEALTH, HOST_ACCESS
 from swarm.simulation.specs import leave_zone, quarter_of
 from swarm.simulation.violation import Violation
 from swarm.simulation.workload import Client
@@ -72,6 +73,7 @@ class Nemesis:
             "hostile_worker": (3.0, hostile.act_as_worker),
             "hostile_client": (1.0, hostile.act_as_client),
             HOST_ACCESS: (1.0, lambda: change_allowed(cluster, access_rng)),
+            FLAPPING_HEALTH: (0.3, lambda: change_health(cluster, self._rng)),
         }
 
     def start_faults(self) -> None:

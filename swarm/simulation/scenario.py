@@ -63,7 +63,9 @@ NETWORK_FAULTS = ("networks", "failed_steps", "interrupted_steps", "deleted_fact
 # With this fault, services request host access (such as privileged mode) and publish ports on
 # specific IP addresses, while nodes keep changing their `--allow` setting.
 HOST_ACCESS = "host_access"
-EVERY_FAULT = (*WITHOUT_NETWORKS, *NETWORK_FAULTS, HOST_ACCESS)
+# With this fault, health is advisory, as after `compose up`, and it keeps changing.
+FLAPPING_HEALTH = "flapping_health"
+EVERY_FAULT = (*WITHOUT_NETWORKS, *NETWORK_FAULTS, HOST_ACCESS, FLAPPING_HEALTH)
 
 
 @dataclass(slots=True)
@@ -121,9 +123,10 @@ def draw_scenario(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
     poisoned = Streams(seed).of("poison").random() < 0.25
     if POISON in allowed and (poisoned or allowed == {POISON}):
         faults |= {POISON}
-    has_access = Streams(seed).of("host access").random() < 0.2
-    if HOST_ACCESS in allowed and (has_access or not allowed.issuperset(EVERY_FAULT)):
-        faults |= {HOST_ACCESS}
+    for name, share in (HOST_ACCESS, 0.2), (FLAPPING_HEALTH, 0.1):
+        is_drawn = Streams(seed).of(name.replace("_", " ")).random() < share
+        if name in allowed and (is_drawn or not allowed.issuperset(EVERY_FAULT)):
+            faults |= {name}
     hostile = _draw_hostile(Streams(seed).of("hostile"), allowed)
     skewed = "clock_skew" in faults
     fault_period_s, clients = rng.uniform(8.0, 20.0), rng.randint(1, 3)

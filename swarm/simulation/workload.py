@@ -15,8 +15,9 @@ from swarm.simulation import control, host_access, overlays, specs
 from swarm.simulation.containers import LONG_GRACE_S
 from swarm.simulation.doomed import draw_doomed
 from swarm.simulation.files import ClientFiles
+from swarm.simulation.health import add_advisory_check
 from swarm.simulation.invariants.history import WRITER, IntendedWrite, writer_of
-from swarm.simulation.scenario import CPU, GIB
+from swarm.simulation.scenario import CPU, FLAPPING_HEALTH, GIB
 
 if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
@@ -384,6 +385,8 @@ class Client:
             spec.endpoint.ports.append(api.PortConfig(target_port=80))
         if rng.random() < 0.3:
             task.container.health_check.test.extend(("CMD", "true"))
+        if FLAPPING_HEALTH in self._cluster.scenario.faults:
+            add_advisory_check(spec)
         self._files.draw_references(spec)
         if rng.random() < 0.2:
             specs.draw_job(rng, spec)

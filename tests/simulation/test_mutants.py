@@ -175,6 +175,7 @@ SEARCHES = {
     "one-stops-all": Search(POISONED, 10, STUCK, at=3),
     "quarantine-for-good": Search(POISONED, 10, STUCK, at=1),
     "secret-kept": Search(FAULTS, 20, ("a node holds what its tasks need",), at=1),
+    "health-reported-once": Search(("flapping_health",), 10, ("the cluster converges",)),
     "secret-in-use-goes": Search(FAULTS, 40, IN_USE),
     **CLUSTER_SEARCHES,
     **HOST_SEARCHES,

@@ -15,7 +15,7 @@ from swarm.simulation.patching import Real, mutant
 from swarm.worker.core.outbox import Outbox
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.core.task import Phase, TaskStateMachine
-from swarm.worker.runtime.port import ContainerState, Found
+from swarm.worker.runtime.port import ContainerState, Found, HealthStatus
 
 
 @mutant(TaskStateMachine._missing)
@@ -107,3 +107,10 @@ def any_acknowledgement_counts(
     """Plant a bug in which the agent drops a new task status when an older one is acknowledged."""
     for update in updates:
         self.discard(update.task_id)
+
+
+@mutant(TaskStateMachine._health_reported)
+def health_reported_once(real: Real, self: TaskStateMachine, status: HealthStatus) -> None:
+    """Plant a bug in which managers never learn that a running task's health has changed."""
+    if self.status.state != api.TASK_STATE_RUNNING:
+        real(self, status)
