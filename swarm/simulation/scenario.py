@@ -66,6 +66,8 @@ HOST_ACCESS = "host_access"
 # With this fault, health is advisory, as after `compose up`, and it keeps changing.
 FLAPPING_HEALTH = "flapping_health"
 EVERY_FAULT = (*WITHOUT_NETWORKS, *NETWORK_FAULTS, HOST_ACCESS, FLAPPING_HEALTH)
+# Each row has a fault, the name of its random stream, and the share of all seeds that get it.
+_OCCASIONAL_FAULTS = ((HOST_ACCESS, "host access", 0.2), (FLAPPING_HEALTH, "flapping", 0.1))
 
 
 @dataclass(slots=True)
@@ -123,8 +125,8 @@ def draw_scenario(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
     poisoned = Streams(seed).of("poison").random() < 0.25
     if POISON in allowed and (poisoned or allowed == {POISON}):
         faults |= {POISON}
-    for name, share in (HOST_ACCESS, 0.2), (FLAPPING_HEALTH, 0.1):
-        is_drawn = Streams(seed).of(name.replace("_", " ")).random() < share
+    for name, concern, share in _OCCASIONAL_FAULTS:
+        is_drawn = Streams(seed).of(concern).random() < share
         if name in allowed and (is_drawn or not allowed.issuperset(EVERY_FAULT)):
             faults |= {name}
     hostile = _draw_hostile(Streams(seed).of("hostile"), allowed)
