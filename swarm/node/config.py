@@ -21,7 +21,7 @@ from swarm.model.host_access import parse_allowed
 from swarm.model.runtimes import RUNTIMES
 from swarm.node.addresses import JOIN_PORT, split_host_port
 from swarm.node.errors import AddressError
-from swarm.security.redaction import redact
+from swarm.security.redaction import redact_tokens
 
 _HOSTNAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 # These settings take several values, which are separated by commas in environment variables.
@@ -36,7 +36,7 @@ class ConfigError(Exception):
 
     def __init__(self, message: str) -> None:
         # Messages quote keys and values, and a user may have pasted a join token into either.
-        super().__init__(redact(message))
+        super().__init__(redact_tokens(message))
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,9 +6,9 @@ import re
 
 REDACTED = "<redacted>"
 
+_TOKEN = re.compile(r"SWMTKN-[\w-]+|SWMKEY-[\w+/-]+")
 _PATTERNS = (
-    (re.compile(r"SWMTKN-[\w-]+"), REDACTED),
-    (re.compile(r"SWMKEY-[\w+/-]+"), REDACTED),
+    (_TOKEN, REDACTED),
     # Match PEM keys and certificates, including one that is cut off at the end of the text.
     (re.compile(r"-----BEGIN [^-]+-----.*?(-----END [^-]+-----|\Z)", re.DOTALL), REDACTED),
     # Match credentials in URLs. A lone username counts too, because it is often a token.
@@ -24,6 +24,11 @@ _PATTERNS = (
         rf"\1{REDACTED}",
     ),
 )
+
+
+def redact_tokens(text: str) -> str:
+    """Replace only join tokens and unlock keys, so that the rest of a message stays readable."""
+    return _TOKEN.sub(REDACTED, text)
 
 
 def redact(text: str) -> str:

@@ -116,3 +116,10 @@ def test_error_hides_a_join_token_in_the_file(tmp_path: Path, text: str) -> None
     with pytest.raises(ConfigError, match="<redacted>") as caught:
         load_config({"config": str(file)}, {})
     assert token.rpartition("-")[2] not in str(caught.value)
+
+
+def test_error_keeps_words_that_follow_a_name_like_secret(tmp_path: Path) -> None:
+    file = tmp_path / "swarmd-secret"
+    file.write_text("colour = 1")
+    with pytest.raises(ConfigError, match="swarmd-secret: unknown setting"):
+        load_config({"config": str(file)}, {})
