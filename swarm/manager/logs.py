@@ -144,6 +144,7 @@ class LogBroker:
             batch.lines.extend(own)
         for line in batch.lines:
             line.node_id = session.node_id
+            line.held_since_ns = max(0, line.held_since_ns)
             part.positions[line.task_id] = line.timestamp_ns
         if batch.done:
             del reader.asked[batch.subscription_id]
