@@ -37,7 +37,8 @@ def wait_until_leader_is_shown(page, local):
     """Ask the cluster for its leader each time, because a busy machine can cause an election."""
 
     def is_shown():
-        return page.locator(".managers .leader", has_text=local.leader()).count()
+        leaders = page.locator(".managers .leader").all_text_contents()
+        return len(leaders) == 1 and local.leader() in leaders[0]
 
     until(is_shown, TIMEOUT_MS / 1000, "the page shows the leader")
 
