@@ -14,6 +14,8 @@ _NOT_ON_DISK = re.compile(
 )
 # A mount's `tmpfs_options` go to the kernel, so only these are allowed.
 _TMPFS_OPTION = re.compile(r"(no)?exec|[ug]id=(0|[1-9][0-9]{0,9})")
+# The kernel's user and group ids have 32 bits, and the largest value means "none".
+_ID_MAX = 2**32 - 2
 # Every tmpfs has these options, unless "ro" or "exec" overrides one.
 _TMPFS_DEFAULTS = ("rw", "noexec", "nosuid", "nodev")
 
@@ -53,6 +55,8 @@ def check_tmpfs_options(mount: api.Mount) -> None:
                 f"mount {mount.target}: only the tmpfs options exec, noexec, uid=NUMBER and "
                 "gid=NUMBER are supported"
             )
+        if int(option.partition("=")[2] or 0) > _ID_MAX:
+            raise ValueError(f"mount {mount.target}: the number in {option} is over {_ID_MAX}")
         if (setting := _setting_of(option)) in settings:
             raise ValueError(f"mount {mount.target}: {setting} is set more than once")
         settings.add(setting)

@@ -83,11 +83,14 @@ def _preserve_host_access(container: api.ContainerSpec, before: api.ContainerSpe
 
 
 def _preserve_tmpfs_options(mounts: Sequence[api.Mount], before: Sequence[api.Mount]) -> None:
-    """Restore the options that clients drop if they are older than API version 1.46."""
-    options_by_mount = {(mount.type, mount.target): mount.tmpfs_options for mount in before}
+    """Restore the options of unchanged mounts. Clients older than API version 1.46 drop them."""
+    old_by_target = {old.target: old for old in before if old.tmpfs_options}
     for mount in mounts:
-        if not mount.tmpfs_options:
-            mount.tmpfs_options.extend(options_by_mount.get((mount.type, mount.target), ()))
+        old = old_by_target.get(mount.target)
+        if old and not mount.tmpfs_options:
+            mount.tmpfs_options.extend(old.tmpfs_options)
+            if mount != old:
+                mount.ClearField("tmpfs_options")
 
 
 def _preserve_port_addresses(

@@ -126,3 +126,12 @@ def test_omitted_cluster_fields_are_preserved() -> None:
     current.task_history_limit = 7
     current.annotations.labels.clear()
     assert spec == current
+
+
+@pytest.mark.parametrize(("size_bytes", "options"), [(1, ["exec"]), (2, [])])
+def test_only_an_unchanged_tmpfs_keeps_its_options(size_bytes: int, options: list[str]) -> None:
+    current, spec = api.ServiceSpec(), api.ServiceSpec()
+    current.task.container.mounts.add(target="/t", tmpfs_size_bytes=1, tmpfs_options=["exec"])
+    mount = spec.task.container.mounts.add(target="/t", tmpfs_size_bytes=size_bytes)
+    preserve_service_fields(spec, current)
+    assert mount.tmpfs_options == options

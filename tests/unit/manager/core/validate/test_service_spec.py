@@ -90,6 +90,7 @@ def test_good(text: str) -> None:
             (container(f'mounts {{ type: MOUNT_TYPE_TMPFS target: "/a" {options} }}'), message)
             for options, message in (
                 ('tmpfs_options: "uid=1,suid"', "only the tmpfs options"),
+                ('tmpfs_options: "uid=4294967295"', "is over 4294967294"),
                 ('tmpfs_options: ["exec", "noexec"]', "more than once"),
             )
         ),
