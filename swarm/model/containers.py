@@ -85,7 +85,8 @@ def compose_container_name(spec: api.ServiceSpec, slot: int) -> str:
         return ""
     project = stack_of(labels)
     service = short_name(project, spec.annotations.name)
-    # A label can be very long. It is used only if the service's name starts with it.
+    # The project's name comes from a label, which can be very long. It is short enough for DNS if
+    # the service's name starts with it.
     is_in_project = service != spec.annotations.name
     return f"{project}-{service}-{slot}" if is_in_project and spec.HasField("replicated") else ""
 

@@ -13,7 +13,8 @@ class LogPositions:
     def __init__(self) -> None:
         self._resume_ns_by_task: dict[str, int] = {}
         self._newest_ns_by_stream: dict[tuple[str, bool], int] = {}
-        # These are copies from the last reconnect, because new lines can share a timestamp.
+        # The next two maps change only at a reconnect. If they followed each line, a second line
+        # with the same timestamp would be dropped as a repeat.
         self._start_ns_by_task: dict[str, int] = {}
         self._shown_ns_by_stream: dict[tuple[str, bool], int] = {}
 

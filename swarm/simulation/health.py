@@ -27,7 +27,7 @@ def change_health(cluster: Cluster, rng: random.Random) -> control.Steps:
         (machine.containers, task_id)
         for machine in cluster.machines.values()
         for task_id, container in _find_advisory(machine.containers).items()
-        # The first result may still be on its way to the agent, and a change must not overtake it.
+        # Wait for the first health report, so that the agent gets all reports in their order.
         if container.first_check_at < cluster.loop.now
     ]
     if not candidates:

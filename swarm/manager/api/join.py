@@ -38,7 +38,7 @@ OpenChannel = Callable[[str], grpc.aio.Channel]
 
 
 class AddressLimit:
-    """Keeps the callers at one IP address from holding all calls of the join port.
+    """Limits the concurrent calls from each IP address, so that one can't block the join port.
 
     A call counts until gRPC has sent its answer, because a caller can stall it by not reading.
     `CallLimit` would stop counting as soon as the handler returns.

@@ -29,7 +29,8 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
 SERVICE = "traefik_certificates"
 PEBBLE_ROOT = "/run/pebble.crt"
-# Only new connections count. The authority sends keep-alive packets on those of earlier orders.
+# The rule matches only new connections. The authority keeps the connections of earlier orders open,
+# and their keep-alive packets would look like a validation.
 HOLD_VALIDATIONS = """table ip hold {
   chain out { type filter hook output priority raw; tcp dport 80 tcp flags syn counter drop; }
 }"""
