@@ -108,12 +108,26 @@ def entries_of(storage: MemoryStorage) -> list[api.Entry]:
 
 
 def _comes_back(host: ManagerHost) -> control.Steps:
-    """Restart a manager with its old log and wait until the new cluster makes it rejoin."""
+    """Restart a manager with its old log and wait until the new cluster makes it rejoin.
+
+    If its log names no manager of the new cluster, nobody can tell it. The operator then resets it.
+    """
     machine = host.machine
     machine.manager = host
     machine.start_manager()
+    yield _CONNECT_S
     while machine.manager is host:
+        if host.running and not _knows_a_manager(host):
+            host.stop("it knows no manager of the new cluster")
+            machine.manager = None
+            machine.join_group()
+            return
         yield _CONNECT_S
+
+
+def _knows_a_manager(host: ManagerHost) -> bool:
+    machines = host.cluster.machines
+    return any(machines[name].manager not in (None, host) for name in host.peers.values())
 
 
 def _keep_connecting(cluster: Cluster) -> control.Steps:
