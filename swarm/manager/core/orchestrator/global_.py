@@ -104,4 +104,4 @@ def reconcile_current(
     ):
         slots.stop_task(ctx, current)
     else:
-        slots.start_if_due(ctx, key, current)
+        slots.start_if_due(ctx, service, key, current)

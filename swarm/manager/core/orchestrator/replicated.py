@@ -146,7 +146,7 @@ def reconcile_current(
         # An evicted task is always replaced, regardless of the restart policy.
         slots.replace_task(ctx, service, key, current)
     else:
-        slots.start_if_due(ctx, key, current)
+        slots.start_if_due(ctx, service, key, current)
 
 
 def _can_keep_running(ctx: PassContext, task: api.Task) -> bool:

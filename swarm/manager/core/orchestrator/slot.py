@@ -7,6 +7,7 @@ orchestrators choose an action for each task from its state:
     -------  ---------------------------------  ---------------------------  ----------------
     none     the slot should be filled          create a task                replace_task
     current  READY, delay over, others stopped  set desired state RUNNING    start_if_due
+    current  READY, older task is up to date    stop                         start_if_due
     current  exited, policy allows a restart    replace after the delay      restart_task
     current  exited, policy allows no restart   stop, leave the slot idle    restart_task
     current  evicted (see may_stay)             replace immediately          replace_task
@@ -290,15 +291,21 @@ def restart_task(ctx: PassContext, service: api.Service, key: SlotKey, old: api.
         ctx.create_task(service, key, api.TASK_STATE_RUNNING, 0, restarts, replaces=old.replaces)
 
 
-def start_if_due(ctx: PassContext, key: SlotKey, current: api.Task) -> None:
-    """Start a READY task once its restart delay has elapsed and its predecessors have stopped."""
+def start_if_due(ctx: PassContext, service: api.Service, key: SlotKey, current: api.Task) -> None:
+    """Start a READY task once its restart delay has elapsed and its predecessors have stopped.
+
+    If a rollback has made an older task up to date again, stop the READY task instead.
+    """
     if current.desired_state != api.TASK_STATE_READY or ctx.is_unstarted(key.service_id):
         return
     if _is_delayed(ctx, current):
         ctx.work_queue.wake_at(key, current.start_after_ns)
         return
-    free_at_ns = _free_at_ns(ctx, tasks_of(ctx, key))
-    if free_at_ns <= ctx.now_ns:
+    tasks = tasks_of(ctx, key)
+    free_at_ns = _free_at_ns(ctx, tasks)
+    if current.revision != service.task_revision and is_filled(service, tasks):
+        stop_task(ctx, current)
+    elif free_at_ns <= ctx.now_ns:
         ctx.set_desired(current, api.TASK_STATE_RUNNING)
     elif free_at_ns != math.inf:
         ctx.work_queue.wake_at(key, int(free_at_ns))

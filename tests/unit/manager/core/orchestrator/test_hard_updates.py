@@ -160,3 +160,21 @@ def test_start_first_task_fails_while_stop_is_in_flight(cluster):
     cluster.report(new, api.TASK_STATE_FAILED)
     cluster.deliver()
     assert [task.id for task in cluster.running("web")] == [old.id]
+
+
+def test_reverted_update_never_starts_its_waiting_task(cluster):
+    start(cluster)
+    (old,) = cluster.running("web")
+    update(cluster, "nginx:2")
+    cluster.report(cluster.live("web")[-1], api.TASK_STATE_FAILED)
+    waiting = cluster.live("web")[-1]
+    assert waiting.desired_state == api.TASK_STATE_READY
+    service = api.Service()
+    service.CopyFrom(cluster.store.service("web"))
+    service.revision = service.task_revision = 1
+    service.update.state = api.UPDATE_STATE_PAUSED
+
+    cluster.propose(lambda draft: draft.replace(service))
+    cluster.pass_time(10)
+
+    assert [task.id for task in cluster.live("web")] == [old.id]
