@@ -47,13 +47,11 @@ _BatchQueue = asyncio.Queue[api.LogBatch | None]
 
 @dataclass(frozen=True, slots=True)
 class _Subscription:
-    """A log subscription at one agent.
-
-    `positions` maps each task id to the timestamp of its last received line, or 0.
-    """
+    """A log subscription at one agent. `positions` is keyed by task id."""
 
     session: AgentSession
-    positions: dict[str, int]
+    # Tasks don't share a LogPositions, because each is paused and resumed on its own.
+    positions: dict[str, LogPositions]
 
 
 @dataclass(slots=True)
@@ -100,17 +98,15 @@ class _Reader:
     def _resume_paused(self) -> None:
         """Resume the oldest paused log subscriptions from where they left off."""
         enough = self._subscriptions + _ASKED_PER_TURN
+        start_ns = self.began_ns if self.options.tail == 0 else 0
         while self.held and self._subscriptions < enough:
             part = self.held.popleft()
-            for task_id, position_ns in part.positions.items():
-                rest = (
-                    _without_tail(self.options, position_ns + 1)
-                    if position_ns
-                    else copy(self.options)
-                )
+            for task_id, positions in part.positions.items():
+                since_ns = positions.start_request().get(task_id, start_ns)
+                rest = _without_tail(self.options, since_ns) if since_ns else copy(self.options)
                 if not rest.follow and not rest.until_ns:
                     rest.until_ns = self.began_ns + _CLOCK_SKEW_NS
-                self.subscribe(_Subscription(part.session, {task_id: position_ns}), rest)
+                self.subscribe(_Subscription(part.session, {task_id: positions}), rest)
 
 
 @dataclass(slots=True)
@@ -137,15 +133,16 @@ class LogBroker:
             reader.held.append(reader.unsubscribe(batch.subscription_id))
             return
         batch.node_id = session.node_id
-        if any(line.task_id not in part.positions for line in batch.lines):
-            # Drop lines for other nodes' tasks, so that a compromised node can't forge their logs.
-            own = [line for line in batch.lines if line.task_id in part.positions]
-            del batch.lines[:]
-            batch.lines.extend(own)
+        fresh: list[api.LogLine] = []
         for line in batch.lines:
             line.node_id = session.node_id
             line.held_since_ns = max(0, line.held_since_ns)
-            part.positions[line.task_id] = line.timestamp_ns
+            # Drop lines for other nodes' tasks, so that a compromised node can't forge their logs.
+            if positions := part.positions.get(line.task_id):
+                fresh += positions.ingest_lines([line])
+        if len(fresh) < len(batch.lines):
+            del batch.lines[:]
+            batch.lines.extend(fresh)
         if batch.done:
             del reader.asked[batch.subscription_id]
         reader.add_batch(batch)
@@ -178,8 +175,7 @@ class LogBroker:
         self._readers[reader.id] = reader
         try:
             for session, ids in by_session.values():
-                position_ns = reader.began_ns if options.tail == 0 else 0
-                reader.subscribe(_Subscription(session, dict.fromkeys(ids, position_ns)), options)
+                reader.subscribe(_Subscription(session, {i: LogPositions() for i in ids}), options)
             while not reader.has_ended:
                 yield await reader.next_batch()
         finally:

@@ -6,6 +6,8 @@ from collections.abc import Iterable
 
 from swarm import api
 
+_TIME_NS_MAX = 2**63 - 1  # limits.py has this too, but importing it would slow down swarmctl.
+
 
 class LogPositions:
     """Remembers a time for each task's stdout and stderr, because they can overtake each other."""
@@ -35,6 +37,8 @@ class LogPositions:
                 continue
             if at_ns > self._shown_ns_by_stream.get(stream, -1):
                 self._newest_ns_by_stream[stream] = at_ns
-                self._resume_ns_by_task[task_id] = min(at_ns, line.held_since_ns or at_ns)
+                # If the agent read a partial line again, it would send it joined to its rest.
+                next_ns = at_ns + 1 if line.partial else at_ns
+                self._resume_ns_by_task[task_id] = min(next_ns, line.held_since_ns or _TIME_NS_MAX)
                 fresh.append(line)
         return fresh

@@ -16,6 +16,8 @@ from swarm.manager.api.managers import ManagersApi
 from swarm.manager.logs import LogBroker
 from swarm.manager.manager import AgentSession, Manager
 from swarm.model.tasks import is_terminal
+from swarm.worker.logs import send_logs
+from swarm.worker.runtime import port
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -140,6 +142,61 @@ async def test_quiet_task_loses_no_lines_while_reader_lags(
     assert again["quiet"].tail == -1
     assert began_ns <= again["quiet"].since_ns <= line.timestamp_ns
     await batches.aclose()
+
+
+async def read_across_a_pause(
+    monkeypatch: pytest.MonkeyPatch, sent: list[api.LogLine], log: list[port.LogLine]
+) -> list[bytes]:
+    """Return what a reader gets if it is paused after `sent`, and then resumes from `log`."""
+    monkeypatch.setattr(logs, "_WAITING_BYTES_MAX", 1)
+    session = AgentSession("s1", "n1", asyncio.Queue())
+    broker = broker_with(session)
+
+    async def next_subscription() -> api.LogSubscription:
+        while (message := await session.outgoing.get()) is not None:
+            if message.HasField("log_subscription"):
+                return message.log_subscription
+        raise AssertionError("the session has ended")
+
+    async def read_log(_: str, query: port.LogQuery) -> AsyncIterator[port.LogLine]:
+        for line in log:
+            if line.timestamp_ns >= query.since_ns:
+                yield line
+
+    async def send(batch: api.LogBatch) -> None:
+        broker.ingest_batch(session, batch)
+
+    async def read() -> list[bytes]:
+        batches = broker.read_local(["t1"], api.LogOptions(tail=-1))
+        return [line.data async for batch in batches for line in batch.lines]
+
+    async with asyncio.timeout(60):
+        reading = asyncio.create_task(read())
+        asked = await next_subscription()
+        await send(api.LogBatch(subscription_id=asked.id, lines=sent))
+        await send(api.LogBatch(subscription_id=asked.id, lines=[api.LogLine(task_id="t1")]))
+        asked = await next_subscription()
+        monkeypatch.setattr(logs, "_WAITING_BYTES_MAX", 1 << 20)
+        runtime = cast("port.Runtime", SimpleNamespace(logs=read_log))
+        await send_logs(runtime, "n1", "t1", asked.id, asked.options, send)
+        await send(api.LogBatch(subscription_id=asked.id, done=True))
+        return await reading
+
+
+async def test_held_back_line_survives_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    log = [port.LogLine("stdout", 5, b"held"), port.LogLine("stderr", 6, b"err\n")]
+    error = api.LogLine(
+        task_id="t1", timestamp_ns=6, stream=api.LOG_STREAM_STDERR, data=b"err", held_since_ns=5
+    )
+    assert await read_across_a_pause(monkeypatch, [error], log) == [b"err", b"held"]
+
+
+async def test_start_of_a_line_is_not_repeated_after_a_pause(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    log = [port.LogLine("stdout", 5, b"start"), port.LogLine("stdout", 6, b"end\n")]
+    start = api.LogLine(task_id="t1", timestamp_ns=5, data=b"start", partial=True)
+    assert await read_across_a_pause(monkeypatch, [start], log) == [b"start", b"end"]
 
 
 async def test_node_lost_while_reader_lags_is_reported(
@@ -376,4 +433,19 @@ async def test_node_cannot_send_logs_for_tasks_of_another() -> None:
         session, api.LogBatch(subscription_id=asked.log_subscription.id, lines=lines)
     )
     assert [line.task_id for line in (await reading).lines] == ["t1"]
+    await batches.aclose()
+
+
+async def test_negative_held_since_from_a_node_becomes_zero() -> None:
+    session = AgentSession("s1", "n1", asyncio.Queue())
+    broker = broker_with(session)
+    batches = cast("Any", broker.read_local(["t1"], api.LogOptions(follow=True)))
+    reading = asyncio.ensure_future(anext(batches))
+    asked = await session.outgoing.get()
+    assert asked is not None
+    lines = [api.LogLine(task_id="t1", timestamp_ns=6, held_since_ns=at) for at in (-1, 5)]
+    broker.ingest_batch(
+        session, api.LogBatch(subscription_id=asked.log_subscription.id, lines=lines)
+    )
+    assert [line.held_since_ns for line in (await reading).lines] == [0, 5]
     await batches.aclose()
