@@ -166,13 +166,17 @@ def _parse_tail(text: str) -> int:
 
 
 def follow_logs(
-    client: Client, references: Sequence[str], options: api.LogOptions
+    client: Client,
+    references: Sequence[str],
+    options: api.LogOptions,
+    positions: LogPositions | None = None,
 ) -> Iterator[api.ServiceLogsResponse]:
     """Yield log lines as they arrive.
 
-    If the connection is lost, resume on another manager without repeating lines.
+    If the connection is lost, resume on another manager without repeating lines. To continue
+    after an earlier call, pass the same `positions` to both calls.
     """
-    positions = LogPositions()
+    positions = positions or LogPositions()
     warned: dict[str, None] = {}
     warned_before: dict[str, None] = {}
 
