@@ -12,13 +12,16 @@ _PATTERNS = (
     # Match PEM keys and certificates, including one that is cut off at the end of the text.
     (re.compile(r"-----BEGIN [^-]+-----.*?(-----END [^-]+-----|\Z)", re.DOTALL), REDACTED),
     # Match credentials in URLs. A lone username counts too, because it is often a token.
-    (re.compile(r"(\w+://)[^/\s]*@"), rf"\1{REDACTED}@"),
+    (re.compile(r"(\w://)[^/\s]*@"), rf"\1{REDACTED}@"),
     (re.compile(r"(?i)(authorization:\s*)\S.*"), rf"\1{REDACTED}"),
     # Match NAME=value and "name: value" if the name suggests a secret.
+    # A match starts only at the start of a word, so that a long word takes linear time.
     (
         re.compile(
             r"""(?ix)
-            ([\w-]*(?:password|passwd|passphrase|secret|token|api[_-]?key|private[_-]?key)[\w-]*["']?\s*[=:]\s*)
+            (?<![\w-])
+            (?=[\w-]*(?:password|passwd|passphrase|secret|token|api[_-]?key|private[_-]?key))
+            ([\w-]+["']?\s*[=:]\s*)
             ("(?:[^"\\]|\\.)*"|'[^']*'|\S+)"""
         ),
         rf"\1{REDACTED}",

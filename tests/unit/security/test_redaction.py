@@ -30,3 +30,12 @@ KEY = "-----BEGIN EC PRIVATE KEY-----\nMHcCAQEEIBx\nAwEHoUQDQgAE\n-----END EC PR
 )
 def test_redacted(text: str, left: str) -> None:
     assert redact(text) == left
+
+
+@pytest.mark.parametrize("part", ["a", "a-", "token"])
+def test_secrets_after_a_very_long_word_are_redacted(part: str) -> None:
+    # A pattern that rescans the word from each character would need many minutes.
+    word = part * (200_000 // len(part))
+    text = f"{word} https://me@host {word}_secret=abc"
+    left = redact(text).replace(word, "WORD")
+    assert left == "WORD https://<redacted>@host WORD_secret=<redacted>"
