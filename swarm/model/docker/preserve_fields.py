@@ -7,6 +7,7 @@ Without this module, a command like `docker service scale` would erase those fie
 from __future__ import annotations
 
 from collections.abc import Sequence
+from copy import deepcopy
 from itertools import product
 from typing import cast
 
@@ -88,9 +89,10 @@ def _preserve_tmpfs_options(mounts: Sequence[api.Mount], before: Sequence[api.Mo
     for mount in mounts:
         old = old_by_target.get(mount.target)
         if old and not mount.tmpfs_options:
-            mount.tmpfs_options.extend(old.tmpfs_options)
-            if mount != old:
-                mount.ClearField("tmpfs_options")
+            old_without_options = deepcopy(old)
+            old_without_options.ClearField("tmpfs_options")
+            if mount == old_without_options:
+                mount.tmpfs_options.extend(old.tmpfs_options)
 
 
 def _preserve_port_addresses(
