@@ -57,8 +57,7 @@ def force_new_cluster(cluster: Cluster, rng: random.Random) -> control.Steps:
     for host in lost:
         yield rng.uniform(0.0, 1.0)
         if rng.random() < 0.5 or reaches[host.name] == _NOTHING:
-            host.stop("its disk is lost")
-            host.machine.join_group()
+            _reset_manager(host, "its disk is lost")
         else:
             yield from _comes_back(host)
     return True
@@ -118,11 +117,17 @@ def _comes_back(host: ManagerHost) -> control.Steps:
     yield _CONNECT_S
     while machine.manager is host:
         if host.running and not _knows_a_manager(host):
-            host.stop("it knows no manager of the new cluster")
-            machine.manager = None
-            machine.join_group()
+            _reset_manager(host, "it knows no manager of the new cluster")
             return
         yield _CONNECT_S
+
+
+def _reset_manager(host: ManagerHost, reason: str) -> None:
+    """Erase the manager's disk and make its machine join the new cluster."""
+    host.stop(reason)
+    if host.machine.manager is host:  # A role change may have started a new manager already.
+        host.machine.manager = None
+    host.machine.join_group()
 
 
 def _knows_a_manager(host: ManagerHost) -> bool:
