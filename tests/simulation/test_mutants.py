@@ -18,7 +18,7 @@ from simulation.search import Search
 from swarm.simulation import runner
 from swarm.simulation.mutants import MUTANTS
 from swarm.simulation.patching import patched
-from swarm.simulation.scenario import FAULTS
+from swarm.simulation.scenario import EVERY_FAULT, FAULTS
 
 CRASHES = ("manager_crash", "leader_kill", "all_managers_crash")
 POISONED = ("poisoned_services",)
@@ -132,6 +132,8 @@ SEARCHES = {
     "rollback-of-a-rollback": Search(
         ("task_failures",), 60, ("a rollback is never rolled back",), at=23
     ),
+    # This bug rarely shows, so the search tries only the seed that found the real one.
+    "start-after-rollback": Search(EVERY_FAULT, 1, (OVERLAP,), first=1263692634),
     "rest-forgotten": Search((), 20, STUCK, at=6),
     "run-goes-early": Search(
         ("leader_kill", "partition"), 5, ("a service expires only after it has run",)

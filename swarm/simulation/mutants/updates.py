@@ -3,6 +3,7 @@
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
 
+from copy import deepcopy
 from typing import Any
 
 from swarm import api
@@ -43,6 +44,16 @@ def stop_awaited_a_minute(real: Real, work: PassContext, task: api.Task) -> floa
     at_ns = real(work, task)
     told_at_ns = work.now_ns if work.draft.has_changed(task) else task.meta.updated_at_ns
     return min(at_ns, told_at_ns + slots.STOP_WAIT_NS)
+
+
+@mutant(slots.start_if_due)
+def start_after_rollback(
+    real: Real, work: PassContext, service: api.Service, key: SlotKey, current: api.Task
+) -> None:
+    """Plant a bug that starts a waiting task of a reverted update next to the old task."""
+    unreverted = deepcopy(service)
+    unreverted.task_revision = current.revision
+    real(work, unreverted, key, current)
 
 
 @mutant(expiry._finished_at_ns)
