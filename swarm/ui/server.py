@@ -153,12 +153,12 @@ def redirect_page(url: str) -> str:
 
 
 def _security_headers(index: str) -> dict[str, str]:
-    """Return headers that let the page load only its own files, and run only its import map."""
-    [import_map] = re.findall(r'<script type="importmap">(.*?)</script>', index, re.DOTALL)
-    digest = base64.b64encode(hashlib.sha256(import_map.encode()).digest()).decode()
+    """Return headers that let the page load only its own files, and run only its own scripts."""
+    inline_scripts = re.findall(r"<script[^>]*>([^<]+)</script>", index)
+    digests = (base64.b64encode(hashlib.sha256(one.encode()).digest()) for one in inline_scripts)
     rules = (
         "default-src 'self'",
-        f"script-src 'self' 'sha256-{digest}'",
+        "script-src 'self' " + " ".join(f"'sha256-{digest.decode()}'" for digest in digests),
         # The terminal library writes inline styles (xterm.js#4445).
         "style-src 'self' 'unsafe-inline'",
         "base-uri 'none'",

@@ -8,7 +8,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from dashboards import open_page, run_dashboard
 from local_clusters import until
 from playwright.sync_api import expect
 
@@ -28,12 +27,9 @@ def local(clusters):
 
 
 @pytest.fixture
-def page(browser, local):
+def page(open_dashboard, local):
     """The dashboard's first page. Afterwards, all services are removed."""
-    with (
-        run_dashboard(local.environment()) as dashboard,
-        open_page(browser, dashboard.link) as page,
-    ):
+    with open_dashboard(local.environment()) as page:
         yield page
     if left := local.do("service", "ls", "--quiet").split():
         local.do("service", "rm", *left)
@@ -42,10 +38,6 @@ def page(browser, local):
 def create(local, name, *flags, replicas=2, command=()):
     words = ("--name", name, "--replicas", str(replicas), *QUICK, *flags, "swarm/demo", *command)
     local.do("service", "create", *words)
-
-
-def visit(page, path):
-    page.goto(re.sub(r"(?<!/)/(?!/).*", path, page.url))
 
 
 def press(page, name):
@@ -70,7 +62,7 @@ def load_failing_image(local, folder):
 def test_scale_bad_image_and_go_back_show_plans_first(page, local, tmp_path):
     load_failing_image(local, tmp_path)
     create(local, "web")
-    visit(page, "/services/web")
+    page.goto("/services/web")
     dialog = page.get_by_role("dialog")
 
     press(page, "Scale")
@@ -104,7 +96,7 @@ def test_scale_bad_image_and_go_back_show_plans_first(page, local, tmp_path):
 @pytest.mark.parametrize("button", ["Restart", "Remove"])
 def test_concurrent_change_shows_a_new_plan(page, local, button):
     create(local, "web", replicas=1)
-    visit(page, "/services/web")
+    page.goto("/services/web")
     dialog = page.get_by_role("dialog")
     press(page, button)
     expect(dialog).to_contain_text(", 1 to stop.")
@@ -123,7 +115,7 @@ def test_concurrent_change_shows_a_new_plan(page, local, button):
 
 def test_terminal_on_another_node_works_and_ends_with_tab(page, local, tmp_path):
     create(local, "web", "--constraint", "node.role==worker", replicas=1)
-    visit(page, "/services/web")
+    page.goto("/services/web")
     press(page, "Terminal web.1")
     screen = page.locator(".xterm-rows")
     expect(screen).to_contain_text("#")
@@ -165,7 +157,7 @@ def test_terminal_on_another_node_works_and_ends_with_tab(page, local, tmp_path)
 
 def test_drain_and_activate_move_tasks_after_a_plan(page, local):
     create(local, "web")
-    visit(page, "/nodes/worker-1")
+    page.goto("/nodes/worker-1")
     expect(page.get_by_role("row", name="web.")).to_contain_text(re.compile(r"\d (Ki|Mi)B"))
     press(page, "Drain")
     expect(page.get_by_role("dialog")).to_contain_text("starts on manager-1")
@@ -184,13 +176,13 @@ def test_ended_containers_and_jobs_need_no_attention(page, local):
     assert local.run("run", "--name", "once", "swarm/demo", "sh", "-c", "exit 3").returncode == 3
     local.do("service", "create", "--name", "job", "--mode", "replicated-job", "swarm/demo", "true")
     expect(summary_of(page)).to_contain_text("2 services of 2 have finished or stopped.")
-    visit(page, "/services/once")
+    page.goto("/services/once")
     expect(summary_of(page)).to_contain_text(re.compile(r"This container isn't running: .*\(3\)"))
     local.do("rm", "once")
 
 
 def test_pasted_compose_file_is_planned_then_deployed(page, local):
-    visit(page, "/deploy")
+    page.goto("/deploy")
     page.get_by_label("Name of the stack").fill("shop")
     text = "services:\n  web:\n    image: swarm/demo\n"
     page.get_by_label("Paste the file").fill(f"{text}    env_file: prod.env\n")
@@ -265,7 +257,7 @@ def test_axe_finds_nothing_serious_on_any_page(page, local, tmp_path):
     }
     violations = []
     for name, (path, text, buttons) in views.items():
-        visit(page, path)
+        page.goto(path)
         for button in buttons:
             press(page, button)
         expect(page.get_by_role("main")).to_contain_text(text)

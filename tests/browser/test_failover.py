@@ -3,7 +3,7 @@
 import time
 
 import pytest
-from dashboards import TIMEOUT_MS, open_page, run_dashboard
+from dashboards import TIMEOUT_MS
 from local_clusters import until
 from playwright.sync_api import expect
 
@@ -46,15 +46,12 @@ def wait_until_leader_is_shown(page, local):
 @pytest.mark.parametrize(
     ("own_manager_dies", "motion"), [(True, "no-preference"), (False, "reduce")]
 )
-def test_page_shows_new_leader_and_moved_tasks(browser, local, own_manager_dies, motion):
+def test_page_shows_new_leader_and_moved_tasks(open_dashboard, local, own_manager_dies, motion):
     local.do("service", "update", "--force", "--update-parallelism", "0", "web")
     leader = local.leader()
     follower = next(f"manager-{n}" for n in (1, 2) if f"manager-{n}" != leader)
     environment = environment_with_first(local, leader if own_manager_dies else follower)
-    with (
-        run_dashboard(environment) as dashboard,
-        open_page(browser, dashboard.link, reduced_motion=motion) as page,
-    ):
+    with open_dashboard(environment, reduced_motion=motion) as page:
         page.get_by_text("The map as a table").click()
         expect(page.get_by_role("row", name=leader)).to_contain_text("web.")
         wait_until_leader_is_shown(page, local)
@@ -83,11 +80,8 @@ def test_page_shows_new_leader_and_moved_tasks(browser, local, own_manager_dies,
         expect(page.get_by_text("3 of 3 managers are up.")).to_be_visible()
 
 
-def test_page_leaves_frozen_manager_and_reports_lost_quorum(browser, local):
-    with (
-        run_dashboard(environment_with_first(local, "manager-1")) as dashboard,
-        open_page(browser, dashboard.link) as page,
-    ):
+def test_page_leaves_frozen_manager_and_reports_lost_quorum(open_dashboard, local):
+    with open_dashboard(environment_with_first(local, "manager-1")) as page:
         expect(page.get_by_text("3 of 3 managers are up.")).to_be_visible()
         local.do("local", "pause", "manager-1")
         expect(page.locator(".managers .lost")).to_contain_text(["manager-1"])

@@ -7,17 +7,16 @@ import os
 import socket
 import subprocess
 import time
-from collections.abc import Generator, Iterator
-from contextlib import closing, contextmanager
-from pathlib import Path
+from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
 from swarm.worker.core.network.facts import inner_address
-from swarm.worker.network.kernel.namespace import Namespace
 from swarm.worker.network.kernel.open_requests import has_open_requests
 from swarm.worker.network.peers import PeerWatcher
 from tests.local_clusters import until
+from tests.namespaces import enter_network, run_in_empty_network
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
 
@@ -27,17 +26,8 @@ KERNEL_TICK_MAX_S = 0.01
 @pytest.fixture
 def pid() -> Iterator[int]:
     """Yield a process that has a network namespace of its own."""
-    command = ["unshare", "--net", "sh", "-c", "ip link set lo up; echo; exec cat"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-        assert process.stdout is not None
-        process.stdout.readline()
-        yield process.pid
-
-
-@contextmanager
-def enter_network(pid: int) -> Generator[None]:
-    with closing(Namespace(Path(f"/proc/{pid}/ns/net"))) as namespace, namespace.entered():
-        yield
+    with run_in_empty_network() as started:
+        yield started
 
 
 def change_node_address(pid: int, verb: str, number: int) -> None:

@@ -16,6 +16,7 @@ export function Terminal({ task, onClose }) {
   const [ending, setEnding] = useState("");
   useEffect(() => {
     const started = startShell(task.id, screen.current, setEnding, () => closeButton.current?.focus());
+    started.catch(() => setEnding("The terminal didn't load. Reload the page."));
     return () => void started.then((stop) => stop());
   }, []);
   return html`
