@@ -7,9 +7,11 @@ import json
 import os
 import pwd
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -149,6 +151,15 @@ async def test_a_port_of_both_protocols_has_one_number(runtime: ProcessRuntime):
     dns, dns_udp, web = [(await runtime.start("t1")).endpoints[port].port for port in ports]
     assert dns == dns_udp
     assert await first_line(runtime, "t1") == f"{dns} {dns} {web}\n".encode()
+
+
+async def test_given_ports_are_free_on_every_address(runtime: ProcessRuntime):
+    with ExitStack() as held:
+        listeners = [held.enter_context(socket.create_server(("127.0.0.2", 0))) for _ in range(200)]
+        await runtime.prepare(sh("t1", "sleep 60", ports=tuple(Port(n) for n in range(1, 201))))
+        given = {endpoint.port for endpoint in (await runtime.start("t1")).endpoints.values()}
+        assert len(given) == 200
+        assert not given & {listener.getsockname()[1] for listener in listeners}
 
 
 async def test_a_command_that_cannot_be_started(runtime: ProcessRuntime, tmp_path: Path):

@@ -373,7 +373,7 @@ def _free_ports(targets: Iterable[str]) -> dict[str, int]:
     """Pick a different free host port for each target port.
 
     Each must be free for both TCP and UDP, because the two protocols share one `$PORT_<target>`
-    variable.
+    variable. It must also be free on every address, because many programs listen on 0.0.0.0.
     """
     with contextlib.ExitStack() as held:
 
@@ -381,7 +381,7 @@ def _free_ports(targets: Iterable[str]) -> dict[str, int]:
             while True:
                 tcp = held.enter_context(socket.socket(socket.AF_INET, socket.SOCK_STREAM))
                 udp = held.enter_context(socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
-                tcp.bind((HOST, 0))
+                tcp.bind(("", 0))
                 with contextlib.suppress(OSError):
                     udp.bind(tcp.getsockname())
                     return int(tcp.getsockname()[1])
