@@ -151,8 +151,7 @@ class ManagerServer:
 
     async def _start_listeners(self) -> None:
         interceptor = Interceptor(check_certificates(self._cluster_id, self._reject_removed))
-        join_api = JoinApi(self.manager, self.forwarding)
-        join_api.open_join_channel = self._open_join_channel
+        join_api = JoinApi(self.manager, self.forwarding, self._open_join_channel)
         self._servers.append(
             await serve_node_port(
                 self._addresses,

@@ -7,6 +7,7 @@ token it reveals only the root certificate.
 import logging
 import time
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from operator import countOf
 
@@ -59,11 +60,12 @@ class AddressLimit:
         context.add_done_callback(self._address_by_call.pop)  # type: ignore[arg-type]
 
 
+@dataclass
 class JoinApi(ControlRequests, JoinServicer):
     """The Join service. It forwards requests to the leader through `open_join_channel`."""
 
     open_join_channel: OpenChannel
-    limit: TokenBucket = TokenBucket(JOIN_REQUESTS)
+    limit: TokenBucket = field(init=False, default_factory=lambda: TokenBucket(JOIN_REQUESTS))
 
     async def GetRootCertificate(  # type: ignore[override]
         self, request: api.RootCertificateRequest, context: Context
