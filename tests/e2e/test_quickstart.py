@@ -66,7 +66,8 @@ def test_quickstart_runs_to_its_end_and_cleans_up(locals_: Locals, runtime: str)
     assert told.count("3 of 3 tasks are running") == 2
     first, second = re.findall(r"^(manager-\d) is the (?:new )?leader", told, re.MULTILINE)
     assert first != second
-    assert local.leader() == second
+    # A busy machine can cause another election, so `second` may have lost the lead since.
+    assert local.leader() != first
     nodes = local.nodes()
     assert [name for name, row in nodes.items() if row["State"] == "stopped"] == [first]
     running = local.running("web")

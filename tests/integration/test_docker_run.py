@@ -132,7 +132,8 @@ def test_update_restarts_a_container_only_for_new_limits(docker: DockerCli) -> N
     assert inspect("{{.State.Pid}} {{.HostConfig.RestartPolicy.Name}}") == f"{pid} unless-stopped"
 
     assert "was restarted" in docker.do("update", "--memory=64m", "tuned")
-    assert docker.do("stats", "--no-stream", "--format={{.MemUsage}}", "tuned").endswith("/ 64MiB")
+    stats = ("stats", "--no-stream", "--format={{.MemUsage}}", "tuned")
+    until(lambda: docker.do(*stats).endswith("/ 64MiB"), saying="the new limit in the stats")
     docker.do("kill", "tuned")
     docker.do("wait", "tuned")
     assert docker.do("update", "--cpus=1", "--restart=always", "tuned") == "tuned"

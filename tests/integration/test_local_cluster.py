@@ -39,8 +39,13 @@ def test_a_cluster_is_ready_when_up_returns(locals_: Locals) -> None:
         os.kill(int(row["PID"]), 0)
     listed = local.rows("node", "ls")
     assert {row["Hostname"]: row["Status"] for row in listed} == dict.fromkeys(nodes, "Ready")
-    managers = sorted(row["ManagerStatus"] for row in listed if row["ManagerStatus"])
-    assert managers == ["Leader", "Reachable", "Reachable"]
+    assert sum(1 for row in listed if row["ManagerStatus"]) == 3
+
+    def read_statuses() -> list[str]:
+        return sorted(row["ManagerStatus"] for row in local.rows("node", "ls"))
+
+    # On a busy machine, a manager can be unreachable for a moment.
+    until(lambda: read_statuses() == ["", "", "Leader", "Reachable", "Reachable"])
     assert local.do("local", "env").splitlines()[0] == (
         f"export SWARM_HOST={','.join(local.hosts())}"
     )

@@ -40,6 +40,9 @@ def test_published_ports_balance_and_keep_client_address(cluster: Cluster) -> No
     cluster.create_service("web", f"--replicas 3 --network front {PORTS}")
     tasks = cluster.wait_for_tasks("web", 3)
     wait_until_balanced(list_published(cluster), tasks)
+    if all(cluster.outside.host is not node.host for node in cluster.nodes):
+        wait_for_kernel_path(cluster)
+        wait_until_balanced(list_published(cluster), tasks)
 
     for node, udp in itertools.product(cluster.nodes, (False, True)):
         answers = [cluster.outside.ask(node.address, 8080, udp=udp) for _ in range(300)]

@@ -65,10 +65,10 @@ def test_a_port_taken_on_every_address_is_not_used(
     everywhere.bind(("0.0.0.0", 0))
     everywhere.listen()
     taken = everywhere.getsockname()[1]
-    monkeypatch.setattr(addresses, "_JOIN_PORTS", (taken, taken - 1, 52377))
+    monkeypatch.setattr(addresses, "_JOIN_PORTS", (taken, taken - 1, 22377))
     made = claim(tmp_path, 1)
     held.callback(made.release)
-    assert made.addresses[0].port == 52377
+    assert made.addresses[0].port == 22377
 
 
 def test_nodes_use_different_ports_on_a_single_address(
