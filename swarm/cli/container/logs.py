@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Sequence
 from typing import Any
 
 import click
@@ -11,10 +12,9 @@ from swarm import api
 from swarm.cli.container.list import IsServiceError, find_container, hint_on_worker, watch_tasks
 from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.session import Session
-from swarm.cli.service.logs import LogWriter, container_log_flags, follow_logs, print_logs
+from swarm.cli.service.logs import LogWriter, container_log_flags, print_logs
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.containers import get_by_container_name
-from swarm.model.log_positions import LogPositions
 from swarm.model.tasks import is_terminal
 
 
@@ -46,7 +46,10 @@ class LogFollower:
         self._client = client
         self._service_id = service_id
         self._writer = LogWriter(lambda _: b"", raw=True)
-        self._positions = LogPositions()
+        self._newest_ns_by_stream = {api.LOG_STREAM_STDOUT: -1, api.LOG_STREAM_STDERR: -1}
+        # The lines up to these times were printed before the current request, so it skips them.
+        self._shown_ns_by_stream = dict(self._newest_ns_by_stream)
+        self._held_since_ns = 0
         self._pipe_closed = False
         self._following = client.clone()
         self._thread = threading.Thread(target=self._follow_logs, daemon=True)
@@ -69,20 +72,52 @@ class LogFollower:
 
     def _follow_logs(self) -> None:
         try:
-            self._print_new_lines(self._following, follow=True)
+            for answer in self._following.services.logs(lambda: self._next_request(follow=True)):
+                self._print_lines(answer.lines)
         except BrokenPipeError:
             self._pipe_closed = True
             self._client.close()  # Closing the client interrupts `wait_for_exit`.
         except (SwarmError, ValueError):
             pass  # The stream was closed. `_print_rest` fetches the remaining lines.
 
-    def _print_new_lines(self, client: Client, *, follow: bool) -> None:
-        options = api.LogOptions(follow=follow, tail=-1, stdout=True, stderr=True)
-        for answer in follow_logs(client, [self._service_id], options, self._positions):
-            self._writer.write(answer.lines)
+    def _next_request(self, *, follow: bool) -> api.ServiceLogsRequest:
+        self._shown_ns_by_stream = dict(self._newest_ns_by_stream)
+        since_ns = self._held_since_ns or max(0, *self._shown_ns_by_stream.values())
+        options = api.LogOptions(
+            follow=follow, tail=-1, since_ns=since_ns, stdout=True, stderr=True
+        )
+        return api.ServiceLogsRequest(references=[self._service_id], options=options)
+
+    def _request_overtaken(self) -> api.ServiceLogsRequest:
+        """Return a request for output that newer lines of the other stream have overtaken.
+
+        The agent holds back a line without a newline, while it keeps sending the other stream.
+        """
+        shown = self._shown_ns_by_stream = dict(self._newest_ns_by_stream)
+        behind = min(shown, key=shown.__getitem__)
+        options = api.LogOptions(
+            tail=-1,
+            since_ns=shown[behind] + 1,
+            until_ns=max(shown.values()),
+            stdout=behind == api.LOG_STREAM_STDOUT,
+            stderr=behind == api.LOG_STREAM_STDERR,
+        )
+        return api.ServiceLogsRequest(references=[self._service_id], options=options)
+
+    def _print_lines(self, lines: Sequence[api.LogLine]) -> None:
+        shown, newest = self._shown_ns_by_stream, self._newest_ns_by_stream
+        fresh = [line for line in lines if line.timestamp_ns > shown.get(line.stream, -1)]
+        for line in fresh:
+            newest[line.stream] = max(newest.get(line.stream, -1), line.timestamp_ns)
+            self._held_since_ns = line.held_since_ns
+        self._writer.write(fresh)
 
     def _print_rest(self) -> None:
         """Stop following the log and print the last lines of the finished task."""
         self._following.close()
         self._thread.join()
-        self._print_new_lines(self._client, follow=False)
+        if max(self._newest_ns_by_stream.values()) > 0:
+            for answer in self._client.services.logs(self._request_overtaken):
+                self._print_lines(answer.lines)
+        for answer in self._client.services.logs(lambda: self._next_request(follow=False)):
+            self._print_lines(answer.lines)

@@ -166,17 +166,13 @@ def _parse_tail(text: str) -> int:
 
 
 def follow_logs(
-    client: Client,
-    references: Sequence[str],
-    options: api.LogOptions,
-    positions: LogPositions | None = None,
+    client: Client, references: Sequence[str], options: api.LogOptions
 ) -> Iterator[api.ServiceLogsResponse]:
     """Yield log lines as they arrive.
 
-    If the connection is lost, resume on another manager without repeating lines. To continue
-    after an earlier call, pass the same `positions` to both calls.
+    If the connection is lost, resume on another manager without repeating lines.
     """
-    positions = positions or LogPositions()
+    positions = LogPositions()
     warned: dict[str, None] = {}
     warned_before: dict[str, None] = {}
 

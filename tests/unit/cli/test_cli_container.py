@@ -373,7 +373,7 @@ def test_run_prints_the_last_output(writes_and_ends, manager, swarmctl) -> None:
 def holds_back_a_line(manager_class, monkeypatch) -> None:
     """Make every container exit after its stderr was printed, but before an older line was."""
     held = api.LogLine(timestamp_ns=1, data=b"no newline", partial=True)
-    error = api.LogLine(timestamp_ns=2, data=b"err", stream=api.LOG_STREAM_STDERR, held_since_ns=1)
+    error = api.LogLine(timestamp_ns=2, data=b"err", stream=api.LOG_STREAM_STDERR)
     is_printed, write = threading.Event(), LogWriter.write
 
     def service_logs(_self, request, _context):
