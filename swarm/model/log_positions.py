@@ -15,14 +15,14 @@ class LogPositions:
     def __init__(self) -> None:
         self._resume_ns_by_task: dict[str, int] = {}
         self._newest_ns_by_stream: dict[tuple[str, bool], int] = {}
-        # The next two maps change only at a reconnect. If they followed each line, a second line
-        # with the same timestamp would be dropped as a repeat.
         self._start_ns_by_task: dict[str, int] = {}
-        self._shown_ns_by_stream: dict[tuple[str, bool], int] = {}
+        # These streams have delivered a new line since the last reconnect. Their later lines are
+        # new too, even if they have the same timestamp or the node's clock has stepped back.
+        self._caught_up: set[tuple[str, bool]] = set()
 
     def start_request(self) -> dict[str, int]:
         """Note a reconnect. Return the time from which each known task's log must be read."""
-        self._shown_ns_by_stream = dict(self._newest_ns_by_stream)
+        self._caught_up.clear()
         self._start_ns_by_task = dict(self._resume_ns_by_task)
         return self._start_ns_by_task
 
@@ -33,12 +33,16 @@ class LogPositions:
             task_id, at_ns = line.task_id, line.timestamp_ns
             # A node can send any number as the stream, which must not grow these maps.
             stream = task_id, line.stream == api.LOG_STREAM_STDERR
-            if at_ns < self._start_ns_by_task.get(task_id, 0):
+            if stream not in self._caught_up and self._is_repeat(stream, at_ns):
                 continue
-            if at_ns > self._shown_ns_by_stream.get(stream, -1):
-                self._newest_ns_by_stream[stream] = at_ns
-                # If the agent read a partial line again, it would send it joined to its rest.
-                next_ns = at_ns + 1 if line.partial else at_ns
-                self._resume_ns_by_task[task_id] = min(next_ns, line.held_since_ns or _TIME_NS_MAX)
-                fresh.append(line)
+            self._caught_up.add(stream)
+            self._newest_ns_by_stream[stream] = at_ns
+            # If the agent read a partial line again, it would send it joined to its rest.
+            next_ns = at_ns + 1 if line.partial else at_ns
+            self._resume_ns_by_task[task_id] = min(next_ns, line.held_since_ns or _TIME_NS_MAX)
+            fresh.append(line)
         return fresh
+
+    def _is_repeat(self, stream: tuple[str, bool], at_ns: int) -> bool:
+        start_ns = self._start_ns_by_task.get(stream[0], 0)
+        return at_ns < start_ns or at_ns <= self._newest_ns_by_stream.get(stream, -1)

@@ -92,6 +92,7 @@ class LogFollower:
         """Return a request for output that newer lines of the other stream have overtaken.
 
         The agent holds back a line without a newline, while it keeps sending the other stream.
+        Docker can also log complete lines of the two streams out of order.
         """
         shown = self._shown_ns_by_stream = dict(self._newest_ns_by_stream)
         behind = min(shown, key=shown.__getitem__)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from itertools import pairwise
+from itertools import dropwhile
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
@@ -159,9 +160,9 @@ async def read_across_a_pause(
         raise AssertionError("the session has ended")
 
     async def read_log(_: str, query: port.LogQuery) -> AsyncIterator[port.LogLine]:
-        for line in log:
-            if line.timestamp_ns >= query.since_ns:
-                yield line
+        # Like Docker, apply the time only to find the first line.
+        for line in dropwhile(lambda line: line.timestamp_ns < query.since_ns, log):
+            yield line
 
     async def send(batch: api.LogBatch) -> None:
         broker.ingest_batch(session, batch)
@@ -197,6 +198,12 @@ async def test_start_of_a_line_is_not_repeated_after_a_pause(
     log = [port.LogLine("stdout", 5, b"start"), port.LogLine("stdout", 6, b"end\n")]
     start = api.LogLine(task_id="t1", timestamp_ns=5, data=b"start", partial=True)
     assert await read_across_a_pause(monkeypatch, [start], log) == [b"start", b"end"]
+
+
+async def test_lines_survive_a_clock_step_after_a_pause(monkeypatch: pytest.MonkeyPatch) -> None:
+    log = [port.LogLine("stdout", at_ns, b"%d\n" % at_ns) for at_ns in (5, 6, 2)]
+    first = api.LogLine(task_id="t1", timestamp_ns=5, stream=api.LOG_STREAM_STDOUT, data=b"5")
+    assert await read_across_a_pause(monkeypatch, [first], log) == [b"5", b"6", b"2"]
 
 
 async def test_node_lost_while_reader_lags_is_reported(
