@@ -50,7 +50,7 @@ class _Subscription:
     """A log subscription at one agent. `positions` is keyed by task id."""
 
     session: AgentSession
-    # Tasks don't share a LogPositions, because each is paused and resumed on its own.
+    # Tasks don't share a LogPositions, because each task's log is resumed separately.
     positions: dict[str, LogPositions]
 
 

@@ -37,7 +37,8 @@ class LogPositions:
                 continue
             self._caught_up.add(stream)
             self._newest_ns_by_stream[stream] = at_ns
-            # If the agent read a partial line again, it would send it joined to its rest.
+            # Resume after a partial line. Otherwise its text would arrive again, as the start of
+            # the completed line.
             next_ns = at_ns + 1 if line.partial else at_ns
             self._resume_ns_by_task[task_id] = min(next_ns, line.held_since_ns or _TIME_NS_MAX)
             fresh.append(line)

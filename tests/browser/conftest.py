@@ -19,7 +19,7 @@ def enter_quiet_network():
     """A context manager for starting processes in a network that never changes.
 
     Other tests add interfaces to the machine, and Chromium then fails with ERR_NETWORK_CHANGED.
-    Without root, no test can add an interface.
+    Without root, no test can add an interface, so the processes stay in the machine's network.
     """
     if os.geteuid() != 0:
         yield nullcontext

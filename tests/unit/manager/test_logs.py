@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from itertools import pairwise
-from itertools import dropwhile
+from itertools import dropwhile, pairwise
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
