@@ -180,6 +180,24 @@ def test_damaged_layers(tmp_path: Path, data: bytes):
     assert "Traceback" not in str(failed.value)
 
 
+def test_damaged_layer_cannot_run_its_own_modules(tmp_path: Path):
+    """Python imports `traceback` or a source file's codec to print an unexpected exception."""
+    library, code = Path(os.__file__).parent, b"open('/ran', 'w').close()"
+    data = layer(
+        (f"{library}/traceback.py", code),
+        (f"{library}/encodings/cp850.py", code),
+        (unpack.__file__, b"# coding: cp850\n"),
+    )
+    too_large_owner = tarfile.TarInfo("last")
+    too_large_owner.uid = 2**40
+    buffer = io.BytesIO(data)
+    with tarfile.open(fileobj=buffer, mode="a") as tar:
+        tar.addfile(too_large_owner)
+    with pytest.raises(ValueError, match="uid is greater than maximum"):
+        unpacked(buffer.getvalue(), tmp_path / "in")
+    assert not (tmp_path / "in" / "ran").exists()
+
+
 def test_zstd_layer_is_rejected_with_a_clear_error(tmp_path: Path):
     with pytest.raises(ValueError, match="zstd"):
         unpacked(b"\x28\xb5\x2f\xfd" + bytes(600), tmp_path / "in")

@@ -163,8 +163,10 @@ def _set_metadata(path: str, member: tarfile.TarInfo) -> None:
 
 
 def main() -> None:
-    # Load the codecs now, because Python can't import modules inside the chroot.
+    # Inside the chroot, an import would run the layer's own files as root. So load the codecs now,
+    # and forbid all later imports.
     "".encode("idna").decode("utf-8", "surrogateescape")
+    sys.meta_path.clear()
     os.chroot(sys.argv[1])
     os.chdir("/")
     os.umask(0)
