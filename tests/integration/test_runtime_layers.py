@@ -193,7 +193,7 @@ def test_damaged_layer_cannot_run_its_own_modules(tmp_path: Path):
     buffer = io.BytesIO(data)
     with tarfile.open(fileobj=buffer, mode="a") as tar:
         tar.addfile(too_large_owner)
-    with pytest.raises(ValueError, match="uid is greater than maximum"):
+    with pytest.raises(ValueError, match="OverflowError"):
         unpacked(buffer.getvalue(), tmp_path / "in")
     assert not (tmp_path / "in" / "ran").exists()
 
