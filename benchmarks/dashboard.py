@@ -19,8 +19,9 @@ from playwright.sync_api import CDPSession, Page
 
 from benchmarks import processes
 from benchmarks.report import OURS, Report, Row, run_benchmark
-from tests.dashboards import Dashboard, open_page, run_chromium, run_dashboard
-from tests.made_up_cluster import MadeUpCluster
+from tests.support.browser import open_page, run_chromium
+from tests.support.dashboards import Dashboard, run_dashboard
+from tests.support.made_up_cluster import MadeUpCluster
 
 _EMPTY_PAGE = "an empty page"
 _FRAMES_S = 10

@@ -19,21 +19,20 @@ from functools import partial
 from pathlib import Path
 
 from benchmarks.report import OURS, Report, Row, quantile, run_benchmark
-from tests.e2e.networks import traffic
-from tests.e2e.networks.cluster import (
+from tests.support.networks import traffic
+from tests.support.networks.lab import (
     AGENT,
     IMAGE,
     IMAGE_MOUNT,
     SERVER,
-    WAIT_S,
-    Cluster,
-    Machine,
+    Lab,
+    Node,
     Task,
-    start_cluster,
+    start_lab,
     write_image,
 )
-from tests.e2e.networks.traffic import Outcome, Target
-from tests.local_clusters import until
+from tests.support.networks.traffic import Outcome, Target
+from tests.support.waiting import WAIT_S, until
 
 BULK, REQUESTS, CONNECTIONS, CPU = (
     "throughput",
@@ -48,9 +47,9 @@ IPERF = "iperf3 --server --port 81"
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 
 
-def measure_speed(cluster: Cluster, arguments: argparse.Namespace, report: Report) -> None:
+def measure_speed(lab: Lab, arguments: argparse.Namespace, report: Report) -> None:
     """Measure all paths in each round, so that changes in the machine's load affect them alike."""
-    targets = _start_paths(cluster)
+    targets = _start_paths(lab)
     samples: dict[tuple[str, str], list[float]] = defaultdict(list)
     for _, (path, target) in itertools.product(range(arguments.rounds), targets.items()):
         samples[BULK, path].append(_run_iperf(target))
@@ -67,10 +66,10 @@ def measure_speed(cluster: Cluster, arguments: argparse.Namespace, report: Repor
         report.compare(CPU, ours, theirs)
 
 
-def _start_paths(cluster: Cluster) -> dict[str, Target]:
+def _start_paths(lab: Lab) -> dict[str, Target]:
     """Return an HTTP server for each path. An iperf3 server listens on the next higher port."""
-    outside, plain = cluster.outside, cluster.nodes[0]
-    caller, web = _start_pair(cluster, "-p 8080:80 -p 8081:81")
+    outside, plain = lab.outside, lab.nodes[0]
+    caller, web = _start_pair(lab, "-p 8080:80 -p 8081:81")
     web.node.spawn("iperf", f"nsenter --net --target {web.process.name} {IPERF}")
     plain.spawn("iperf", IPERF)
     plain.spawn("server", f"env TASK_ID=direct /usr/bin/python3 {SERVER}")
@@ -84,7 +83,7 @@ def _start_paths(cluster: Cluster) -> dict[str, Target]:
     targets = {
         DIRECT: Target(outside, plain.address),
         OVERLAY: Target(caller, web.address_by_network["front"]),
-        VIRTUAL: Target(caller, cluster.find_virtual_address("web", "front")),
+        VIRTUAL: Target(caller, lab.find_virtual_address("web", "front")),
         HERE: Target(plain, web.node.address, 8080),
         ELSEWHERE: Target(plain, caller.node.address, 8080),
         # The proxy serves a node's own processes. Its task is on another node.
@@ -96,11 +95,11 @@ def _start_paths(cluster: Cluster) -> dict[str, Target]:
     return targets
 
 
-def _start_pair(cluster: Cluster, web_flags: str = "") -> tuple[Task, Task]:
+def _start_pair(lab: Lab, web_flags: str = "") -> tuple[Task, Task]:
     """Start the services `caller` and `web` with one task each, on different workers."""
-    cluster.create_service("caller", "--network front --constraint node.hostname==n4")
-    cluster.create_service("web", f"--network front --constraint node.hostname==n5 {web_flags}")
-    (caller,), (web,) = cluster.wait_for_tasks("caller", 1), cluster.wait_for_tasks("web", 1)
+    lab.create_service("caller", "--network front --constraint node.hostname==n4")
+    lab.create_service("web", f"--network front --constraint node.hostname==n5 {web_flags}")
+    (caller,), (web,) = lab.wait_for_tasks("caller", 1), lab.wait_for_tasks("web", 1)
     traffic.wait_until_balanced([Target(caller, "web")], [web])
     return caller, web
 
@@ -130,34 +129,34 @@ def _read_machine_cpu_s() -> float:
     return (user + nice + system + irq + softirq) / TICKS_PER_S
 
 
-def measure_delays(cluster: Cluster, arguments: argparse.Namespace, report: Report) -> None:
-    cluster.create_service("web", "--network front -p 8080:80 -p 8080:80/udp")
-    _measure_scaling(cluster, arguments.changes, report)
+def measure_delays(lab: Lab, arguments: argparse.Namespace, report: Report) -> None:
+    lab.create_service("web", "--network front -p 8080:80 -p 8080:80/udp")
+    _measure_scaling(lab, arguments.changes, report)
     for what, measure in (
         ("first datagram after scaling from 0", _time_first_datagram),
         ("last failed request after a task's death", _time_task_death),
         ("published port back after a firewall flush", _time_flush),
         ("slowest request while a node is cut off", _time_cut_off),
     ):
-        _add_delays(report, what, [measure(cluster) for _ in range(arguments.rounds)])
-    _measure_encryption(cluster, arguments.rounds, report)
+        _add_delays(report, what, [measure(lab) for _ in range(arguments.rounds)])
+    _measure_encryption(lab, arguments.rounds, report)
 
 
-def _measure_scaling(cluster: Cluster, changes: int, report: Report) -> None:
+def _measure_scaling(lab: Lab, changes: int, report: Report) -> None:
     """Add and remove a second task, and time its first and last request from the store's change."""
     running_at: dict[str, float] = {}
     removed_at: dict[str, float] = {}
-    old = {task.id for task in _scale_web(cluster, 1)}
-    with traffic.send_traffic(traffic.list_published(cluster), 200) as outcomes:
+    old = {task.id for task in _scale_web(lab, 1)}
+    with traffic.send_traffic(traffic.list_published(lab), 200) as outcomes:
         for _ in range(changes // 2):
-            cluster.scale_service("web", 2)
-            both = {task.id for task in cluster.wait_for_tasks("web", 2)}
+            lab.scale_service("web", 2)
+            both = {task.id for task in lab.wait_for_tasks("web", 2)}
             (added,) = both - old
-            running_at[added] = _read_change_time(cluster, added)
+            running_at[added] = _read_change_time(lab, added)
             until(lambda task_id=added: _list_starts(outcomes[-100:], task_id), WAIT_S)
             requested_at = time.time()
-            cluster.scale_service("web", 1)
-            old = {task.id for task in cluster.wait_for_tasks("web", 1)}
+            lab.scale_service("web", 1)
+            old = {task.id for task in lab.wait_for_tasks("web", 1)}
             removed_at[(both - old).pop()] = requested_at
     first = [min(_list_starts(outcomes, task_id)) - at for task_id, at in running_at.items()]
     last = [max([at, *_list_starts(outcomes, task_id)]) - at for task_id, at in removed_at.items()]
@@ -171,54 +170,54 @@ def _list_starts(outcomes: Sequence[Outcome], task_id: str) -> list[float]:
     return [outcome.started_at for outcome in outcomes if outcome.task_id == task_id]
 
 
-def _read_change_time(cluster: Cluster, task_id: str) -> float:
+def _read_change_time(lab: Lab, task_id: str) -> float:
     """Return when the leader proposed the task's latest change, shortly before its commit."""
-    return cluster.client.tasks.get(task_id).task.meta.updated_at_ns / 1e9
+    return lab.client.tasks.get(task_id).task.meta.updated_at_ns / 1e9
 
 
-def _scale_web(cluster: Cluster, replicas: int) -> list[Task]:
-    cluster.scale_service("web", replicas)
-    tasks = cluster.wait_for_tasks("web", replicas)
-    traffic.wait_until_balanced(traffic.list_published(cluster), tasks)
+def _scale_web(lab: Lab, replicas: int) -> list[Task]:
+    lab.scale_service("web", replicas)
+    tasks = lab.wait_for_tasks("web", replicas)
+    traffic.wait_until_balanced(traffic.list_published(lab), tasks)
     return tasks
 
 
-def _time_first_datagram(cluster: Cluster) -> float:
-    _scale_web(cluster, 3)
-    with traffic.send_datagrams(traffic.list_published(cluster)) as first_answers:
-        _scale_web(cluster, 0)
-        (task,) = _scale_web(cluster, 1)
+def _time_first_datagram(lab: Lab) -> float:
+    _scale_web(lab, 3)
+    with traffic.send_datagrams(traffic.list_published(lab)) as first_answers:
+        _scale_web(lab, 0)
+        (task,) = _scale_web(lab, 1)
         until(lambda: all(task.id in seen for seen in first_answers), WAIT_S)
-    return max(seen[task.id] for seen in first_answers) - _read_change_time(cluster, task.id)
+    return max(seen[task.id] for seen in first_answers) - _read_change_time(lab, task.id)
 
 
-def _time_task_death(cluster: Cluster) -> float:
-    task = _scale_web(cluster, 2)[0]
-    with traffic.send_traffic(traffic.list_published(cluster), 200) as outcomes:
+def _time_task_death(lab: Lab) -> float:
+    task = _scale_web(lab, 2)[0]
+    with traffic.send_traffic(traffic.list_published(lab), 200) as outcomes:
         task.kill()
         killed_at = time.time()
-        until(lambda: task not in cluster.wait_for_tasks("web", 2), WAIT_S)
+        until(lambda: task not in lab.wait_for_tasks("web", 2), WAIT_S)
     return max([0, *(outcome.started_at - killed_at for outcome in outcomes if outcome.error)])
 
 
-def _time_flush(cluster: Cluster) -> float:
-    node = cluster.nodes[-1]
+def _time_flush(lab: Lab) -> float:
+    node = lab.nodes[-1]
     node.run("nft flush ruleset")
-    return _time_until(lambda: cluster.outside.try_asking(node.address, 8080))
+    return _time_until(lambda: lab.outside.try_asking(node.address, 8080))
 
 
-def _time_cut_off(cluster: Cluster) -> float:
-    lost = _scale_web(cluster, 5)[-1].node
-    targets = [each for each in traffic.list_published(cluster) if each.host != lost.address]
+def _time_cut_off(lab: Lab) -> float:
+    lost = _scale_web(lab, 5)[-1].node
+    targets = [each for each in traffic.list_published(lab) if each.host != lost.address]
     with lost.cut_off(), traffic.send_traffic(targets, 200) as outcomes:
         traffic.wait_for_more(outcomes, 300)
     return max(outcome.duration_s for outcome in outcomes)
 
 
-def _measure_encryption(cluster: Cluster, rounds: int, report: Report) -> None:
-    cluster.swarmctl("network create -d overlay --opt encrypted vault")
-    cluster.create_service("db", "--replicas 2 --replicas-max-per-node 1 --network vault")
-    caller, task = cluster.wait_for_tasks("db", 2)
+def _measure_encryption(lab: Lab, rounds: int, report: Report) -> None:
+    lab.swarmctl("network create -d overlay --opt encrypted vault")
+    lab.create_service("db", "--replicas 2 --replicas-max-per-node 1 --network vault")
+    caller, task = lab.wait_for_tasks("db", 2)
     ask = partial(caller.try_asking, task.address_by_network["vault"])
     task.node.spawn("iperf", f"nsenter --net --target {task.process.name} {IPERF}")
     _add_delays(report, "first request on an encrypted network", [_time_until(ask)])
@@ -242,38 +241,38 @@ def _add_delays(report: Report, what: str, delays_s: Sequence[float]) -> None:
     report.add(Row(what, OURS, "ms", values, {"p99": quantile(values, 0.99)}))
 
 
-def measure_scale(cluster: Cluster, arguments: argparse.Namespace, report: Report) -> None:
-    caller, _ = _start_pair(cluster)
-    target = Target(caller, cluster.find_virtual_address("web", "front"))
-    cluster.create_service("everywhere", "--mode global --network front")
-    callers = cluster.wait_for_tasks("everywhere", 5)
+def measure_scale(lab: Lab, arguments: argparse.Namespace, report: Report) -> None:
+    caller, _ = _start_pair(lab)
+    target = Target(caller, lab.find_virtual_address("web", "front"))
+    lab.create_service("everywhere", "--mode global --network front")
+    callers = lab.wait_for_tasks("everywhere", 5)
     for old, count in itertools.pairwise((0, 5, arguments.services)):
-        _add_sleeping_services(cluster, range(old, count))
+        _add_sleeping_services(lab, range(old, count))
         size, name = f"{count} services", f"new-{count}"
-        cluster.create_service(name, "--network front")
-        (task,) = cluster.wait_for_tasks(name, 1)
+        lab.create_service(name, "--network front")
+        (task,) = lab.wait_for_tasks(name, 1)
         traffic.wait_until_balanced([Target(each, name) for each in callers], [task])
-        delay_s = time.time() - _read_change_time(cluster, task.id)
+        delay_s = time.time() - _read_change_time(lab, task.id)
         report.add(Row("new service reached from all nodes", size, "ms", [1000 * delay_s]))
-        report.add(Row("CPU of an idle agent", size, "%", _measure_idle_agents(cluster.nodes)))
+        report.add(Row("CPU of an idle agent", size, "%", _measure_idle_agents(lab.nodes)))
         costs = [_open_connections(target)[1] for _ in range(arguments.rounds)]
         report.add(Row(CPU, size, UNITS[CPU], costs))
 
 
-def _add_sleeping_services(cluster: Cluster, numbers: range) -> None:
+def _add_sleeping_services(lab: Lab, numbers: range) -> None:
     """Start services of three containers that only sleep, so that thousands fit into memory."""
-    spec = cluster.client.services.get("everywhere").spec
+    spec = lab.client.services.get("everywhere").spec
     spec.replicated.replicas = 3
     spec.task.container.ClearField("health_check")
     spec.task.container.command[:] = ["busybox", "sleep", "1d"]
     spec.task.container.stop_signal = "SIGKILL"
     for number in numbers:
         spec.annotations.name = f"sleeper-{number}"
-        cluster.client.services.create(spec)
-        cluster.wait_for_tasks(spec.annotations.name, 3)
+        lab.client.services.create(spec)
+        lab.wait_for_tasks(spec.annotations.name, 3)
 
 
-def _measure_idle_agents(nodes: Sequence[Machine], duration_s: float = 10) -> list[float]:
+def _measure_idle_agents(nodes: Sequence[Node], duration_s: float = 10) -> list[float]:
     def read_cpu_s(process: Path) -> float:
         user, system = (process / "stat").read_text().rpartition(")")[2].split()[11:13]
         return (int(user) + int(system)) / TICKS_PER_S
@@ -287,9 +286,9 @@ PARTS = {"speed": measure_speed, "delays": measure_delays, "scale": measure_scal
 
 
 def measure(arguments: argparse.Namespace, report: Report) -> None:
-    with start_cluster() as cluster:
-        cluster.swarmctl("network create -d overlay --subnet 10.8.0.0/16 front")
-        PARTS[arguments.part](cluster, arguments, report)
+    with start_lab() as lab:
+        lab.swarmctl("network create -d overlay --subnet 10.8.0.0/16 front")
+        PARTS[arguments.part](lab, arguments, report)
 
 
 def main() -> None:

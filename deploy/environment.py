@@ -23,7 +23,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
+from tests.support.paths import ROOT
+
 PIP = ("-m", "pip", "--disable-pip-version-check", "--no-input", "--quiet")
 
 

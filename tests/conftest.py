@@ -1,6 +1,6 @@
 """Settings for all tests.
 
-In CI, a skipped test counts as a failure. Property tests have no deadlines, so a busy machine can't
+Property tests draw the same examples in every run. They have no deadlines, so a busy machine can't
 fail them.
 """
 
@@ -10,12 +10,18 @@ import gc
 import os
 import signal
 import sys
-from collections.abc import Generator
 
-import pytest
 from hypothesis import HealthCheck, settings
 
-settings.register_profile("swarm", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+pytest_plugins = ["tests.support.gate", "tests.support.fixtures", "tests.support.networks.fixtures"]
+
+settings.register_profile(
+    "swarm",
+    derandomize=True,
+    database=None,
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
+)
 settings.load_profile("swarm")
 
 # A shell's background jobs ignore SIGINT and their children inherit this, but tests need to
@@ -31,8 +37,6 @@ if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
-IN_CI = bool(os.environ.get("CI"))
-
 
 def pytest_collection_finish() -> None:
     """Exclude the imported modules and collected tests from garbage collections.
@@ -41,25 +45,3 @@ def pytest_collection_finish() -> None:
     """
     gc.collect()
     gc.freeze()
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    report = yield
-    if IN_CI and report.skipped and not hasattr(report, "wasxfail"):
-        fail(report)
-    return report
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
-    report = yield
-    if IN_CI and report.skipped:
-        fail(report)
-    return report
-
-
-def fail(report: pytest.TestReport | pytest.CollectReport) -> None:
-    reason = report.longrepr[2] if isinstance(report.longrepr, tuple) else report.longrepr
-    report.outcome = "failed"
-    report.longrepr = f"in CI nothing is skipped: {reason}"

@@ -15,10 +15,12 @@ from typing import Any
 from PIL import Image
 from playwright.sync_api import Page
 
-from tests.dashboards import open_page, run_chromium, run_dashboard
-from tests.local_clusters import Local, Locals
+from tests.support.browser import open_page, run_chromium
+from tests.support.cluster import Cluster, Clusters
+from tests.support.dashboards import run_dashboard
+from tests.support.paths import ROOT
 
-OUT = Path(__file__).resolve().parents[2] / "docs" / "pictures"
+OUT = ROOT / "docs" / "pictures"
 WINDOW = {"width": 1240, "height": 560}
 REPLICAS = {"web": 6, "api": 4, "queue": 3, "cache": 2}
 # Frames that follow each other more closely are dropped, to keep the file small.
@@ -28,18 +30,18 @@ REST_MS = 2500
 
 
 def main() -> None:
-    with closing(Locals()) as clusters, run_chromium() as browser, ExitStack() as stack:
-        local = clusters.up(runtime="auto")
+    with closing(Clusters()) as clusters, run_chromium() as browser, ExitStack() as stack:
+        cluster = clusters.up(runtime="auto")
         for name, replicas in REPLICAS.items():
             wanted = ("--replicas", str(replicas), "--reserve-cpu", "0.3", "--reserve-memory", "1G")
-            local.do("service", "create", "--name", name, *wanted, "swarm/demo")
+            cluster.do("service", "create", "--name", name, *wanted, "swarm/demo")
         page_by_theme: dict[str, Page] = {}
         for theme in ("light", "dark"):
-            link = stack.enter_context(run_dashboard(local.environment())).link
+            link = stack.enter_context(run_dashboard(cluster.environment())).link
             opened = open_page(browser, link, viewport=WINDOW, color_scheme=theme)
             page_by_theme[theme] = stack.enter_context(opened)
         frames_by_theme = {theme: start_recording(page) for theme, page in page_by_theme.items()}
-        play_failover(local, page_by_theme["light"])
+        play_failover(cluster, page_by_theme["light"])
         for theme, frames in frames_by_theme.items():
             write_gif(frames, OUT / f"dashboard-{theme}.gif")
 
@@ -61,10 +63,10 @@ def start_recording(page: Page) -> list[tuple[float, bytes]]:
     return frames
 
 
-def play_failover(local: Local, page: Page) -> None:
-    leader = local.leader()
+def play_failover(cluster: Cluster, page: Page) -> None:
+    leader = cluster.leader()
     page.wait_for_timeout(REST_MS)
-    local.do("local", "kill", leader)
+    cluster.do("local", "kill", leader)
     page.locator(".problems > li:only-child", has_text="went down").wait_for()
     page.wait_for_timeout(REST_MS)
 

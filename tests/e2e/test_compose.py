@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -12,17 +10,16 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from local_clusters import Local, Locals, until
 
 from swarm.cli.framework.help import example_of
+from tests.support.cluster import Cluster, Clusters
+from tests.support.needs import OCI, needs
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.long,
     pytest.mark.timeout(300),
-    pytest.mark.skipif(
-        os.geteuid() != 0 or not (shutil.which("buildah") and shutil.which("nft")),
-        reason="root, buildah and nftables",
-    ),
+    needs(*OCI, "buildah"),
 ]
 
 # Every file can use `<<: *demo`.
@@ -30,8 +27,8 @@ HEAD = "x-demo: &demo {image: swarm/demo, init: true}\n"
 
 
 class Project:
-    def __init__(self, local: Local, folder: Path) -> None:
-        self.local, self.folder = local, folder
+    def __init__(self, cluster: Cluster, folder: Path) -> None:
+        self.local, self.folder = cluster, folder
         self.words = ("compose", "-p", "shop", "-f", str(folder / "compose.yaml"))
         self.processes: list[subprocess.Popen[bytes]] = []
 
@@ -67,8 +64,8 @@ class Project:
 
 
 @pytest.fixture(scope="module")
-def local() -> Iterator[Local]:
-    made = Locals()
+def cluster() -> Iterator[Cluster]:
+    made = Clusters()
     try:
         yield made.up(1, 1, "oci")
     finally:
@@ -76,8 +73,8 @@ def local() -> Iterator[Local]:
 
 
 @pytest.fixture
-def project(local: Local, tmp_path: Path) -> Iterator[Project]:
-    made = Project(local, tmp_path)
+def project(cluster: Cluster, tmp_path: Path) -> Iterator[Project]:
+    made = Project(cluster, tmp_path)
     yield made
     for process in made.processes:
         process.kill()

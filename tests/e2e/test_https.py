@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.e2e.https.site import DOMAIN, STACK_FILE, Site
-from tests.e2e.networks.cluster import Cluster, Machine, start_name_server
-from tests.e2e.test_pages import HTTPS_PAGE, blocks_of, installed_hosts, run_blocks
-from tests.hosts import Hosts
+from tests.support.https.site import DOMAIN, STACK_FILE, Site
+from tests.support.machines import Machines
+from tests.support.networks.lab import Lab, Node, start_name_server
+from tests.support.pages import HTTPS_PAGE, blocks_of, installed_machines, run_blocks
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
@@ -21,17 +21,17 @@ TRUSTED_ROOTS = "/etc/ssl/certs/ca-certificates.crt"
 
 
 @pytest.fixture
-def machines() -> Iterator[Hosts]:
-    with closing(installed_hosts(["n1", "n2", "n3", "outside"])) as made:
+def machines() -> Iterator[Machines]:
+    with closing(installed_machines(["n1", "n2", "n3", "outside"])) as made:
         yield made
 
 
 def replace_internet(site: Site) -> None:
     """Point the domain to the nodes, and make n1 and its stack file use the test's authority."""
-    cluster, n1 = site.cluster, site.cluster.nodes[0]
-    start_name_server(cluster.outside, cluster.nodes)
+    lab, n1 = site.lab, site.lab.nodes[0]
+    start_name_server(lab.outside, lab.nodes)
     site.point_domain(DOMAIN)
-    n1.path("/etc/hosts").write_text(cluster.outside.path("/etc/hosts").read_text())
+    n1.path("/etc/hosts").write_text(lab.outside.path("/etc/hosts").read_text())
     site.authority.start()
     n1.path(TRUSTED_ROOTS).write_text(site.authority.root.read_text())
 
@@ -44,18 +44,18 @@ def replace_internet(site: Site) -> None:
                 service[key] | value if key == "environment" else service.get(key, []) + value
             )
     stack["configs"] = {"root.crt": {"file": TRUSTED_ROOTS}}
-    n1.host.run("tee", str(STACK_FILE), stdin=json.dumps(stack))
+    n1.machine.run("tee", str(STACK_FILE), stdin=json.dumps(stack))
 
 
-def test_page_leads_to_https_on_every_node(machines: Hosts) -> None:
-    *nodes, outside = map(Machine.on_host, machines.all.values())
-    cluster = Cluster("oci", nodes, outside, [nodes[0].path("/run/swarm/swarmd.sock")])
-    site, blocks = Site(cluster), blocks_of(HTTPS_PAGE)
+def test_page_leads_to_https_on_every_node(machines: Machines) -> None:
+    *nodes, outside = map(Node.on_machine, machines.all.values())
+    lab = Lab("oci", nodes, outside, [nodes[0].path("/run/swarm/swarmd.sock")])
+    site, blocks = Site(lab), blocks_of(HTTPS_PAGE)
     [build] = [number for number, block in enumerate(blocks) if not block.is_run]
-    with cluster.client:
+    with lab.client:
         replace_internet(site)
         run_blocks(blocks[:build], machines)
-        site.load_images(cluster.swarmctl)
+        site.load_images(lab.swarmctl)
         run_blocks(blocks[build:], machines)
 
     curl = "curl -fsS --retry 60 --retry-delay 1 --retry-all-errors"

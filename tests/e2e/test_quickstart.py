@@ -2,40 +2,33 @@
 
 from __future__ import annotations
 
-import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
 import urllib.request
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from local_clusters import Local, Locals, processes_of, until
 
-
-@pytest.fixture
-def locals_() -> Iterator[Locals]:
-    made = Locals()
-    yield made
-    made.close()
+from tests.support.cluster import Cluster, Clusters
+from tests.support.leftovers import processes_of
+from tests.support.needs import BY_RUNTIME, require
+from tests.support.waiting import until
 
 
 @pytest.fixture
 def runtime(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
     name: str = request.param
-    if name == "oci" and (os.geteuid() != 0 or shutil.which("runc") is None):
-        pytest.skip("the oci runtime needs root and runc")
+    require(*BY_RUNTIME[name])
     if name == "docker":
         monkeypatch.setenv("DOCKER_HOST", f"unix://{request.getfixturevalue('dockerd')}")
     return name
 
 
-def quickstart(local: Local, *words: str) -> subprocess.CompletedProcess[str]:
+def quickstart(cluster: Cluster, *words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [sys.executable, "-m", "swarm.local.quickstart", "--dir", str(local.folder), *words],
+        [sys.executable, "-m", "swarm.local.quickstart", "--dir", str(cluster.folder), *words],
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
@@ -43,34 +36,34 @@ def quickstart(local: Local, *words: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def ended(local: Local, number: signal.Signals) -> int:
+def ended(cluster: Cluster, number: signal.Signals) -> int:
     """Send a signal to the quickstart while its nodes start, and return its exit code."""
-    words = ["-m", "swarm.local.quickstart", "--dir", str(local.folder), "--runtime", "process"]
+    words = ["-m", "swarm.local.quickstart", "--dir", str(cluster.folder), "--runtime", "process"]
     with subprocess.Popen([sys.executable, *words], stdout=subprocess.DEVNULL) as process:
-        until(lambda: (local.folder / "worker-1" / "swarmd.pid").exists())
+        until(lambda: (cluster.folder / "worker-1" / "swarmd.pid").exists())
         process.send_signal(number)
         return process.wait(60)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("runtime", ["process", "oci", "docker"], indirect=True)
-def test_quickstart_runs_to_its_end_and_cleans_up(locals_: Locals, runtime: str) -> None:
-    local = locals_.folder()
+def test_quickstart_runs_to_its_end_and_cleans_up(clusters: Clusters, runtime: str) -> None:
+    cluster = clusters.folder()
     if runtime == "process":
         # The quickstart must work again after a killed run and after a complete run.
-        ended(local, signal.SIGKILL)
-        assert quickstart(local, "--runtime", runtime).returncode == 0
-    done = quickstart(local, "--runtime", runtime)
+        ended(cluster, signal.SIGKILL)
+        assert quickstart(cluster, "--runtime", runtime).returncode == 0
+    done = quickstart(cluster, "--runtime", runtime)
     assert done.returncode == 0, done.stdout + done.stderr
     told = done.stdout
     assert told.count("3 of 3 tasks are running") == 2
     first, second = re.findall(r"^(manager-\d) is the (?:new )?leader", told, re.MULTILINE)
     assert first != second
     # A busy machine can cause another election, so `second` may have lost the lead since.
-    assert local.leader() != first
-    nodes = local.nodes()
+    assert cluster.leader() != first
+    nodes = cluster.nodes()
     assert [name for name, row in nodes.items() if row["State"] == "stopped"] == [first]
-    running = local.running("web")
+    running = cluster.running("web")
     assert len(running) == 3
     assert first not in running.values()
     url = re.findall(r"with web at (\S+)", told)[0]
@@ -83,14 +76,14 @@ def test_quickstart_runs_to_its_end_and_cleans_up(locals_: Locals, runtime: str)
         if line.startswith("    "):
             tried = subprocess.run(["sh", "-c", line], capture_output=True, text=True, check=False)
             assert tried.returncode == 0, f"{line}: {tried.stderr}"
-    assert not local.folder.exists()
-    assert processes_of(local.folder) == []
+    assert not cluster.folder.exists()
+    assert processes_of(cluster.folder) == []
 
 
-def test_a_quickstart_that_is_interrupted_leaves_nothing(locals_: Locals) -> None:
-    local = locals_.folder()
-    assert ended(local, signal.SIGINT) == 130
-    assert not local.folder.exists()
+def test_a_quickstart_that_is_interrupted_leaves_nothing(clusters: Clusters) -> None:
+    cluster = clusters.folder()
+    assert ended(cluster, signal.SIGINT) == 130
+    assert not cluster.folder.exists()
 
 
 def shows_a_failover(told: str) -> None:
@@ -102,46 +95,50 @@ def shows_a_failover(told: str) -> None:
 @pytest.mark.parametrize(
     "runtime", ["oci", pytest.param("docker", marks=pytest.mark.long)], indirect=True
 )
-def test_the_failover_demonstration(locals_: Locals, runtime: str) -> None:
-    local = locals_.folder()
-    shows_a_failover(local.do("local", "demo", "failover", "--runtime", runtime, timeout_s=200))
-    assert not local.folder.exists()
+def test_the_failover_demonstration(clusters: Clusters, runtime: str) -> None:
+    cluster = clusters.folder()
+    shows_a_failover(cluster.do("local", "demo", "failover", "--runtime", runtime, timeout_s=200))
+    assert not cluster.folder.exists()
 
 
 @pytest.mark.long
-def test_demonstration_leaves_existing_cluster_unchanged(locals_: Locals) -> None:
-    local = locals_.up(3, 1)
-    local.do("service", "create", "--name", "web", "swarm/demo")
-    shows_a_failover(local.do("local", "demo", "failover", timeout_s=200))
-    assert [row["Name"] for row in local.rows("service", "ls")] == ["web"]
-    assert {row["State"] for row in local.nodes().values()} == {"running"}
+def test_demonstration_leaves_existing_cluster_unchanged(clusters: Clusters) -> None:
+    cluster = clusters.up(3, 1)
+    cluster.do("service", "create", "--name", "web", "swarm/demo")
+    shows_a_failover(cluster.do("local", "demo", "failover", timeout_s=200))
+    assert [row["Name"] for row in cluster.rows("service", "ls")] == ["web"]
+    assert {row["State"] for row in cluster.nodes().values()} == {"running"}
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("runtime", ["oci", "docker"], indirect=True)
-def test_containers_survive_daemons_but_not_power_loss(locals_: Locals, runtime: str) -> None:
-    local = locals_.up(3, 1, runtime)
+def test_containers_survive_daemons_but_not_power_loss(clusters: Clusters, runtime: str) -> None:
+    cluster = clusters.up(3, 1, runtime)
     # A long heartbeat keeps nodes from being marked down while their agents restart.
-    local.do("swarm", "update", "--dispatcher-heartbeat", "30s")
-    local.do(
+    cluster.do("swarm", "update", "--dispatcher-heartbeat", "30s")
+    cluster.do(
         "service", "create", "--name", "web", "--replicas", "4", "-p", "8088:8000", "swarm/demo"
     )
-    before = local.running("web")
+    before = cluster.running("web")
     # The demo's script runs short-lived processes until it prints this line.
-    until(lambda: local.do("service", "logs", "web").count("demo listens") == 4, saying="4 servers")
+    until(
+        lambda: cluster.do("service", "logs", "web").count("demo listens") == 4, saying="4 servers"
+    )
     started = {task: processes_with(task) for task in before}
     assert all(started.values())
-    local.do("local", "kill", "--daemon-only", "--all")
-    assert {row["State"] for row in local.nodes().values()} == {"stopped"}
+    cluster.do("local", "kill", "--daemon-only", "--all")
+    assert {row["State"] for row in cluster.nodes().values()} == {"stopped"}
     assert {task: processes_with(task) for task in before} == started
-    assert len(local.do("local", "start", "--all").split()) == 4
-    until(lambda: local.running("web") == before)
+    assert len(cluster.do("local", "start", "--all").split()) == 4
+    until(lambda: cluster.running("web") == before)
     assert {task: processes_with(task) for task in before} == started
-    local.do("local", "kill", "--all")
+    cluster.do("local", "kill", "--all")
     assert not any(processes_with(task) for task in before)
-    local.do("local", "start", "--all")
-    until(lambda: len(local.running("web")) == 4 and not set(local.running("web")) & set(before))
-    assert local.answer("worker-1", 8088)["service"] == "web"
+    cluster.do("local", "start", "--all")
+    until(
+        lambda: len(cluster.running("web")) == 4 and not set(cluster.running("web")) & set(before)
+    )
+    assert cluster.answer("worker-1", 8088)["service"] == "web"
 
 
 def processes_with(task: str) -> set[str]:

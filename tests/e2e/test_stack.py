@@ -6,25 +6,21 @@ No registry is reachable. The front end answers on its published port and calls 
 from __future__ import annotations
 
 import asyncio
-import os
-import shutil
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from local_clusters import Local, Locals, until
 
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
+from tests.support.cluster import Cluster, Clusters
+from tests.support.needs import OCI, needs
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.long,
     pytest.mark.timeout(300),
-    pytest.mark.skipif(
-        os.geteuid() != 0 or not (shutil.which("buildah") and shutil.which("nft")),
-        reason="root, buildah and nftables",
-    ),
+    needs(*OCI, "buildah"),
 ]
 
 FILES = {
@@ -70,13 +66,6 @@ CMD ["httpd", "-f", "-p", "80", "-h", "/app"]
 }
 
 
-@pytest.fixture
-def locals_() -> Iterator[Locals]:
-    made = Locals()
-    yield made
-    made.close()
-
-
 def page(address: str, port: int) -> str:
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     try:
@@ -86,35 +75,35 @@ def page(address: str, port: int) -> str:
         return ""
 
 
-def from_its_files(local: Local, folder: Path) -> None:
+def from_its_files(cluster: Cluster, folder: Path) -> None:
     for name, text in FILES.items():
         (folder / name).parent.mkdir(exist_ok=True)
         (folder / name).write_text(text)
     asyncio.run(write_demo_image(folder / "base.tar", "python:3.8-slim"))
-    local.do("image", "load", "-i", str(folder / "base.tar"))
+    cluster.do("image", "load", "-i", str(folder / "base.tar"))
     file = str(folder / "docker-compose.yml")
-    said = local.do("stack", "deploy", "--detach=false", "-c", file, "shop")
+    said = cluster.do("stack", "deploy", "--detach=false", "-c", file, "shop")
     assert "Creating service shop_api" in said
-    rows = {row["Name"]: row["Replicas"] for row in local.rows("stack", "services", "shop")}
+    rows = {row["Name"]: row["Replicas"] for row in cluster.rows("stack", "services", "shop")}
     assert rows == {"shop_api": "2/2", "shop_web": "1/1"}
     # The front end may answer before its node can reach the API.
-    first_address = local.address("manager-1")
+    first_address = cluster.address("manager-1")
     until(lambda: "api of" in page(first_address, 8080), saying="an answer of the API")
-    for node, row in local.nodes().items():
+    for node, row in cluster.nodes().items():
         answers = {until(lambda a=row["Address"]: page(a, 8080), saying=node) for _ in range(24)}
         assert all(answer.startswith("shop\napi of production on ") for answer in answers), answers
         # Each request goes to a random task, so 24 of them almost surely reach both.
         assert len(answers) == 2
-    assert page(local.address("worker-1"), 5000).startswith("api of production on ")
-    assert "Removing service shop_web" in local.do("stack", "rm", "shop")
+    assert page(cluster.address("worker-1"), 5000).startswith("api of production on ")
+    assert "Removing service shop_web" in cluster.do("stack", "rm", "shop")
 
 
-def test_the_textbook_example_on_oci(locals_: Locals, tmp_path: Path):
-    from_its_files(locals_.up(3, 2, "oci"), tmp_path)
+def test_the_textbook_example_on_oci(clusters: Clusters, tmp_path: Path):
+    from_its_files(clusters.up(3, 2, "oci"), tmp_path)
 
 
 def test_the_textbook_example_on_docker(
-    locals_: Locals, dockerd: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    clusters: Clusters, dockerd: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setenv("DOCKER_HOST", f"unix://{dockerd}")
-    from_its_files(locals_.up(3, 2, "docker"), tmp_path)
+    from_its_files(clusters.up(3, 2, "docker"), tmp_path)

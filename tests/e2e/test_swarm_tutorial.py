@@ -11,10 +11,10 @@ import re
 
 import pytest
 
-from tests.clients.docker_hub import start_dns_server
-from tests.clients.nodes import DOCKER_HOST, installed_nodes
-from tests.hosts import Host
-from tests.local_clusters import until
+from tests.support.clients.docker_hub import start_dns_server
+from tests.support.clients.nodes import DOCKER_HOST, installed_nodes
+from tests.support.machines import Machine
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
@@ -22,22 +22,22 @@ WAIT_S = 90.0
 NODES = {"manager1", "worker1", "worker2"}
 
 
-def type_on(host: Host, command: str) -> str:
-    return host.shell(f"export {DOCKER_HOST}; {command}")
+def type_on(machine: Machine, command: str) -> str:
+    return machine.shell(f"export {DOCKER_HOST}; {command}")
 
 
-def running_tasks(manager: Host, service: str) -> list[tuple[str, str]]:
+def running_tasks(manager: Machine, service: str) -> list[tuple[str, str]]:
     """Return the image and the node of each task that `docker service ps` shows as running."""
     table = type_on(manager, f"docker service ps {service}")
     return re.findall(r"(\S+) +(\S+) +Running +Running ", table)
 
 
-def active_nodes(manager: Host) -> set[str]:
+def active_nodes(manager: Machine) -> set[str]:
     """Return the hostnames that `docker node ls` shows as ready and active."""
     return set(re.findall(r"(\S+) +Ready +Active", type_on(manager, "docker node ls")))
 
 
-def create_a_swarm(manager: Host) -> str:
+def create_a_swarm(manager: Machine) -> str:
     """Create the swarm, and return the printed command with which workers join."""
     created = type_on(manager, f"docker swarm init --advertise-addr {manager.address}")
     assert "is now a manager" in created
@@ -48,19 +48,19 @@ def create_a_swarm(manager: Host) -> str:
     return join
 
 
-def add_nodes(manager: Host, workers: list[Host], join: str) -> None:
+def add_nodes(manager: Machine, workers: list[Machine], join: str) -> None:
     for worker in workers:
         assert type_on(worker, join) == "This node joined a swarm as a worker.\n"
     assert join in type_on(manager, "docker swarm join-token worker")
     until(lambda: active_nodes(manager) == NODES, WAIT_S, "three nodes")
 
 
-def deploy_a_service(manager: Host) -> None:
+def deploy_a_service(manager: Machine) -> None:
     type_on(manager, "docker service create --replicas 1 --name helloworld alpine ping docker.com")
     assert re.search("helloworld +replicated +1/1 +alpine", type_on(manager, "docker service ls"))
 
 
-def inspect_the_service(manager: Host, host_by_name: dict[str, Host]) -> None:
+def inspect_the_service(manager: Machine, host_by_name: dict[str, Machine]) -> None:
     pretty = type_on(manager, "docker service inspect --pretty helloworld")
     assert re.search(r"Args:\s+ping docker.com", pretty)
     assert '"Name": "helloworld"' in type_on(manager, "docker service inspect helloworld")
@@ -68,7 +68,7 @@ def inspect_the_service(manager: Host, host_by_name: dict[str, Host]) -> None:
     assert "helloworld.1." in type_on(host_by_name[node], "docker ps")
 
 
-def scale_the_service(manager: Host, host_by_name: dict[str, Host]) -> None:
+def scale_the_service(manager: Machine, host_by_name: dict[str, Machine]) -> None:
     assert "helloworld scaled to 5" in type_on(manager, "docker service scale helloworld=5")
     tasks = running_tasks(manager, "helloworld")
     assert len(tasks) == 5
@@ -79,7 +79,7 @@ def scale_the_service(manager: Host, host_by_name: dict[str, Host]) -> None:
         assert listed == [node for _, node in tasks].count(worker)
 
 
-def delete_the_service(manager: Host, nodes: list[Host]) -> None:
+def delete_the_service(manager: Machine, nodes: list[Machine]) -> None:
     assert type_on(manager, "docker service rm helloworld") == "helloworld\n"
     assert "no such service" in type_on(manager, "! docker service inspect helloworld 2>&1")
     until(
@@ -89,7 +89,7 @@ def delete_the_service(manager: Host, nodes: list[Host]) -> None:
     )
 
 
-def apply_a_rolling_update(manager: Host) -> None:
+def apply_a_rolling_update(manager: Machine) -> None:
     inspect = "docker service inspect --pretty redis"
     type_on(
         manager, "docker service create --replicas 3 --name redis --update-delay 10s redis:7.4.0"
@@ -101,7 +101,7 @@ def apply_a_rolling_update(manager: Host) -> None:
     assert [image for image, _ in running_tasks(manager, "redis")] == ["redis:7.4.1"] * 3
 
 
-def drain_a_node(manager: Host) -> None:
+def drain_a_node(manager: Machine) -> None:
     def has_moved() -> bool:
         nodes = [node for _, node in running_tasks(manager, "redis")]
         return len(nodes) == 3 and "worker1" not in nodes
@@ -116,7 +116,7 @@ def drain_a_node(manager: Host) -> None:
     assert re.search(r"Availability:\s+Active", type_on(manager, inspect))
 
 
-def use_the_routing_mesh(manager: Host, nodes: list[Host]) -> None:
+def use_the_routing_mesh(manager: Machine, nodes: list[Machine]) -> None:
     publish = "--publish published=8080,target=80"
     type_on(manager, f"docker service create --name my-web {publish} --replicas 2 nginx")
     for node in nodes:

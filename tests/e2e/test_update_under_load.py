@@ -11,7 +11,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 import pytest
-from local_clusters import Local, Locals, until
+
+from tests.support.cluster import Cluster, Clusters
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -29,13 +31,6 @@ HEALTH_CHECK_BY_RUNTIME = {
     "process": f'{sys.executable} -c "{CONNECT}"',
 }
 HEALTH = ("--health-interval=1s", "--health-retries=1000")
-
-
-@pytest.fixture
-def locals_() -> Iterator[Locals]:
-    made = Locals()
-    yield made
-    made.close()
 
 
 @dataclass
@@ -77,35 +72,35 @@ def load(addresses: list[str]) -> Iterator[Load]:
             thread.join()
 
 
-def state(local: Local) -> str:
-    return local.do("service", "inspect", "--format", "{{.UpdateStatus.State}}", "web").strip()
+def state(cluster: Cluster) -> str:
+    return cluster.do("service", "inspect", "--format", "{{.UpdateStatus.State}}", "web").strip()
 
 
-def test_no_request_fails_in_update_rollback_or_drain(locals_: Locals) -> None:
+def test_no_request_fails_in_update_rollback_or_drain(clusters: Clusters) -> None:
     runtime = "oci" if os.geteuid() == 0 else "process"
-    local = locals_.up(1, 1, runtime)
+    cluster = clusters.up(1, 1, runtime)
     words = ("--name=web", "--replicas=2", f"-p={PORT}:8000", *UPDATE, *HEALTH, "swarm/demo")
-    local.do("service", "create", f"--health-cmd={HEALTH_CHECK_BY_RUNTIME[runtime]}", *words)
-    for name in local.nodes():
-        local.answer(name, PORT)  # A node may open the port after the tasks run.
-    addresses = [local.address(name) for name in local.nodes()]
+    cluster.do("service", "create", f"--health-cmd={HEALTH_CHECK_BY_RUNTIME[runtime]}", *words)
+    for name in cluster.nodes():
+        cluster.answer(name, PORT)  # A node may open the port after the tasks run.
+    addresses = [cluster.address(name) for name in cluster.nodes()]
     with load(addresses) as seen:
-        first = set(local.running("web"))
+        first = set(cluster.running("web"))
         until(lambda: first <= set(seen.answered_by), saying="every task answers")
-        local.do("service", "update", "--env-add=VERSION=2", "web")
-        assert state(local) == "completed"
-        second = set(local.running("web"))
+        cluster.do("service", "update", "--env-add=VERSION=2", "web")
+        assert state(cluster) == "completed"
+        second = set(cluster.running("web"))
         assert not first & second
         until(lambda: second <= set(seen.answered_by), saying="every new task answers")
-        local.do("service", "rollback", "web")
-        assert state(local) == "rollback_completed"
-        third = set(local.running("web"))
+        cluster.do("service", "rollback", "web")
+        assert state(cluster) == "rollback_completed"
+        third = set(cluster.running("web"))
         assert not second & third
         until(lambda: third <= set(seen.answered_by), saying="every task rolled back to answers")
         drain = ("--availability=drain", "--max-unavailable=1", "worker-1")
-        local.do("node", "update", *drain)
-        assert not local.do("node", "ps", "-q", "--filter=desired-state=running", "worker-1")
-        fourth = set(local.running("web"))
+        cluster.do("node", "update", *drain)
+        assert not cluster.do("node", "ps", "-q", "--filter=desired-state=running", "worker-1")
+        fourth = set(cluster.running("web"))
         assert len(fourth) == 2
         assert third - fourth
         until(lambda: fourth <= set(seen.answered_by), saying="every task that moved answers")
@@ -113,18 +108,18 @@ def test_no_request_fails_in_update_rollback_or_drain(locals_: Locals) -> None:
 
 
 @pytest.mark.long
-def test_failed_update_rolls_back_without_failed_requests(locals_: Locals) -> None:
-    local = locals_.up(1, 1)
+def test_failed_update_rolls_back_without_failed_requests(clusters: Clusters) -> None:
+    cluster = clusters.up(1, 1)
     words = ("--name=web", "--replicas=2", f"-p={PORT}:8000", *UPDATE, "swarm/demo")
-    local.do("service", "create", "--update-failure-action=rollback", *words)
-    before = set(local.running("web"))
+    cluster.do("service", "create", "--update-failure-action=rollback", *words)
+    before = set(cluster.running("web"))
     # Without a health check, a task counts as running before its program listens.
-    with load([local.address("worker-1")]) as seen:
+    with load([cluster.address("worker-1")]) as seen:
         until(lambda: before <= set(seen.answered_by), saying="every task listens")
-    with load([local.address("worker-1")]) as seen:
-        update = local.run("service", "update", "--image=swarm/none", "web")
+    with load([cluster.address("worker-1")]) as seen:
+        update = cluster.run("service", "update", "--image=swarm/none", "web")
         until(lambda: before <= set(seen.answered_by), saying="every task answers")
     assert update.returncode == 1
     assert "service update rolled back: " in update.stderr
-    assert set(local.running("web")) == before
+    assert set(cluster.running("web")) == before
     assert seen.failures == []

@@ -7,18 +7,9 @@ import os
 import stat
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
-from daemons import Daemon, Daemons, leader_of
-
-
-@pytest.fixture
-def daemons() -> Iterator[Daemons]:
-    running = Daemons()
-    yield running
-    running.close()
+from tests.support.daemons import Daemon, Daemons, leader_of
 
 
 class User:

@@ -12,10 +12,11 @@ import subprocess
 import sys
 import termios
 import time
-from collections.abc import Iterator
 
 import pytest
-from local_clusters import Local, Locals, until
+
+from tests.support.cluster import Cluster, Clusters
+from tests.support.waiting import until
 
 PATIENCE_S = 20.0
 
@@ -23,7 +24,7 @@ PATIENCE_S = 20.0
 class Terminal:
     """Runs swarmctl in a pseudo-terminal with 33 rows and 99 columns."""
 
-    def __init__(self, local: Local, *words: str, host: str) -> None:
+    def __init__(self, cluster: Cluster, *words: str, host: str) -> None:
         self._ours, self._theirs = pty.openpty()
         self.resize(33, 99)
         self._before = termios.tcgetattr(self._theirs)
@@ -32,7 +33,7 @@ class Terminal:
             stdin=self._theirs,
             stdout=self._theirs,
             stderr=self._theirs,
-            env={**os.environ, "SWARM_LOCAL_DIR": str(local.folder), "SWARM_HOST": host},
+            env={**os.environ, "SWARM_LOCAL_DIR": str(cluster.folder), "SWARM_HOST": host},
             start_new_session=True,
         )
         self._seen = b""
@@ -66,19 +67,12 @@ class Terminal:
         return bool(ready)
 
 
-@pytest.fixture
-def locals_() -> Iterator[Locals]:
-    made = Locals()
-    yield made
-    made.close()
+def test_terminal_attaches_through_any_manager(clusters: Clusters) -> None:
+    cluster = clusters.up(3, 0)
+    hosts = cluster.hosts()
+    the_end_of_a_pipe_is_the_end_of_stdin(cluster, hosts[1])
 
-
-def test_terminal_attaches_through_any_manager(locals_: Locals) -> None:
-    local = locals_.up(3, 0)
-    hosts = local.hosts()
-    the_end_of_a_pipe_is_the_end_of_stdin(local, hosts[1])
-
-    at = Terminal(local, "run", "-it", "--rm", "--name", "sh", "any", "sh", host=hosts[0])
+    at = Terminal(cluster, "run", "-it", "--rm", "--name", "sh", "any", "sh", host=hosts[0])
     at.type(b"stty size; x=4''2\r")
     at.until(b"33 99")
     at.resize(40, 80)
@@ -97,27 +91,27 @@ def test_terminal_attaches_through_any_manager(locals_: Locals) -> None:
     assert (code, said.endswith(b"read escape sequence\r\n")) == (0, True)
 
     # Attach through a manager on another node, and then kill that manager.
-    (row,) = local.rows("ps")
+    (row,) = cluster.rows("ps")
     number = next(n for n in (1, 2, 3) if f"manager-{n}" != row["Node"])
-    at = Terminal(local, "attach", "sh", host=hosts[number - 1])
+    at = Terminal(cluster, "attach", "sh", host=hosts[number - 1])
     at.type(b"echo =$x=\r")
     at.until(b"=42=")
-    local.do("local", "kill", f"manager-{number}")
+    cluster.do("local", "kill", f"manager-{number}")
     code, said = at.end()
     assert (code, said.count(b"\n")) == (1, 2), said
     assert b"swarmctl: The connection to the container was lost" in said
 
     others = [host for n, host in enumerate(hosts, 1) if n != number]
-    at = Terminal(local, "attach", "sh", host=",".join(others))
+    at = Terminal(cluster, "attach", "sh", host=",".join(others))
     at.type(b"echo =$x=\r")
     at.until(b"=42=")
     at.type(b"exit 7\r")
     assert at.end()[0] == 7
-    refused = local.run("attach", "sh")
+    refused = cluster.run("attach", "sh")
     assert refused.stderr.startswith(("You cannot attach to a stopped container", "Error: no such"))
 
 
-def the_end_of_a_pipe_is_the_end_of_stdin(local: Local, host: str) -> None:
+def the_end_of_a_pipe_is_the_end_of_stdin(cluster: Cluster, host: str) -> None:
     command = [sys.executable, "-m", "swarm.cli", "run", "-i", "--rm", "any"]
     env = {**os.environ, "SWARM_HOST": host}
     done = subprocess.run(
@@ -125,20 +119,20 @@ def the_end_of_a_pipe_is_the_end_of_stdin(local: Local, host: str) -> None:
         input=b"hi\n", capture_output=True, env=env, timeout=PATIENCE_S, check=False,
     )  # fmt: skip
     assert (done.returncode, done.stdout, done.stderr) == (3, b"hi\n", b"end\n")
-    assert local.do("ps", "-aq") == ""
+    assert cluster.do("ps", "-aq") == ""
 
 
 @pytest.mark.long
-def test_exec_works_through_any_manager(locals_: Locals) -> None:
-    local = locals_.up(3, 0)
-    hosts = local.hosts()
-    local.do("service", "create", "--name", "web", "--replicas", "2", "any", "sleep", "1000")
-    (row,) = local.rows("service", "ps", "web", "--filter", "name=web.1")
+def test_exec_works_through_any_manager(clusters: Clusters) -> None:
+    cluster = clusters.up(3, 0)
+    hosts = cluster.hosts()
+    cluster.do("service", "create", "--name", "web", "--replicas", "2", "any", "sleep", "1000")
+    (row,) = cluster.rows("service", "ps", "web", "--filter", "name=web.1")
     others = [host for n, host in enumerate(hosts, 1) if f"manager-{n}" != row["Node"]]
 
     # The terminal size must be set before the command starts.
     script = "stty size; read line; echo got $line; exit 7"
-    at = Terminal(local, "exec", "-it", "web.1", "sh", "-c", script, host=others[0])
+    at = Terminal(cluster, "exec", "-it", "web.1", "sh", "-c", script, host=others[0])
     at.until(b"33 99")
     at.type(b"\x10\x11typed\r")  # `exec` passes the detach keys through to the command.
     at.until(b"got")
@@ -146,7 +140,7 @@ def test_exec_works_through_any_manager(locals_: Locals) -> None:
 
     # The command is killed when its client disconnects.
     marker = f"10{os.getpid()}"
-    at = Terminal(local, "exec", "web.1", "sh", "-c", f"echo up; sleep {marker}", host=others[1])
+    at = Terminal(cluster, "exec", "web.1", "sh", "-c", f"echo up; sleep {marker}", host=others[1])
     at.until(b"up")
     until(lambda: is_running(marker), saying="the command sleeps")
     at.process.send_signal(signal.SIGINT)
@@ -161,53 +155,53 @@ def test_exec_works_through_any_manager(locals_: Locals) -> None:
     )  # fmt: skip
     assert (done.returncode, done.stdout, done.stderr) == (3, b"hi\n", b"b\n")
 
-    assert "has several containers" in local.run("exec", "web", "true").stderr
-    assert local.run("exec", "web.3", "true").stderr == "Error: no such container: web.3\n"
-    local.do("service", "scale", "web=1")
-    assert local.do("exec", "web", "echo", "one") == "one\n"
+    assert "has several containers" in cluster.run("exec", "web", "true").stderr
+    assert cluster.run("exec", "web.3", "true").stderr == "Error: no such container: web.3\n"
+    cluster.do("service", "scale", "web=1")
+    assert cluster.do("exec", "web", "echo", "one") == "one\n"
 
 
 @pytest.mark.long
-def test_signals_reach_containers(locals_: Locals) -> None:
-    local = locals_.up(1, 1)
+def test_signals_reach_containers(clusters: Clusters) -> None:
+    cluster = clusters.up(1, 1)
     script = "trap 'echo hup' HUP; trap 'exit 3' TERM; trap '' INT; echo up; "
     script += "while :; do sleep 0.1; done"
     for name, *flags in ("once",), ("again", "--restart", "always"), ("deaf",):
-        local.do("run", "-d", "--name", name, *flags, "any", "sh", "-c", script)
-        until_it_says(local, name, "up\n")
-    local.do("kill", "-s", "HUP", "once")
-    until_it_says(local, "once", "up\nhup\n")
+        cluster.do("run", "-d", "--name", name, *flags, "any", "sh", "-c", script)
+        until_it_says(cluster, name, "up\n")
+    cluster.do("kill", "-s", "HUP", "once")
+    until_it_says(cluster, "once", "up\nhup\n")
 
-    assert local.do("stop", "-t", "9223372036854775807", "once") == "once\n"
-    assert local.do("stop", "again") == "again\n"
-    assert local.do("stop", "-s", "INT", "-t", "1", "deaf") == "deaf\n"
-    assert local.do("ps", "-q") == ""
-    assert (local.do("wait", "once"), local.do("wait", "deaf")) == ("3\n", "137\n")
-    assert local.do("logs", "once") == "up\nhup\n"
-    assert local.run("kill", "once").stderr == "container once is not running\n"
-    assert local.run("stop", "-s", "NONE", "once").stderr == "invalid signal: NONE\n"
+    assert cluster.do("stop", "-t", "9223372036854775807", "once") == "once\n"
+    assert cluster.do("stop", "again") == "again\n"
+    assert cluster.do("stop", "-s", "INT", "-t", "1", "deaf") == "deaf\n"
+    assert cluster.do("ps", "-q") == ""
+    assert (cluster.do("wait", "once"), cluster.do("wait", "deaf")) == ("3\n", "137\n")
+    assert cluster.do("logs", "once") == "up\nhup\n"
+    assert cluster.run("kill", "once").stderr == "container once is not running\n"
+    assert cluster.run("stop", "-s", "NONE", "once").stderr == "invalid signal: NONE\n"
 
     for signal_name in "KILL", "TERM":
-        local.do("start", "again")
-        local.do("kill", "-s", signal_name, "again")
-        (row,) = local.rows("ps", "-a", "--filter", "name=again")
+        cluster.do("start", "again")
+        cluster.do("kill", "-s", signal_name, "again")
+        (row,) = cluster.rows("ps", "-a", "--filter", "name=again")
         assert row["State"] == "exited"
 
     flags = ("--restart", "always", "--stop-signal", "INT", "--stop-timeout", "1")
-    local.do("run", "-d", "--name", "busy", *flags, "any", "sh", "-c", script)
-    until_it_says(local, "busy", "up\n")
-    goes_on = local.run("kill", "-s", "INT", "busy")
+    cluster.do("run", "-d", "--name", "busy", *flags, "any", "sh", "-c", script)
+    until_it_says(cluster, "busy", "up\n")
+    goes_on = cluster.run("kill", "-s", "INT", "busy")
     assert (goes_on.returncode, goes_on.stdout) == (0, "busy\n")
     assert "busy keeps running" in goes_on.stderr
-    assert local.do("exec", "busy", "echo", "here") == "here\n"
-    local.do("kill", "-s", "TERM", "busy")
+    assert cluster.do("exec", "busy", "echo", "here") == "here\n"
+    cluster.do("kill", "-s", "TERM", "busy")
     # The container counts as exited until the leader has created its next task.
-    until(lambda: local.do("ps", "-q"), saying="the container restarts")
+    until(lambda: cluster.do("ps", "-q"), saying="the container restarts")
 
 
-def until_it_says(local: Local, name: str, said: str) -> None:
+def until_it_says(cluster: Cluster, name: str, said: str) -> None:
     deadline = time.monotonic() + PATIENCE_S
-    while local.run("logs", name).stdout != said:
+    while cluster.run("logs", name).stdout != said:
         assert time.monotonic() < deadline
 
 

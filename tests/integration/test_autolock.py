@@ -3,23 +3,16 @@
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from daemons import Daemon, Daemons, follower_of, until
 
 from swarm import api
+from tests.support.daemons import Daemon, Daemons, follower_of
+from tests.support.waiting import until
 
 NEEDS_UNLOCKING = "Swarm is encrypted and needs to be unlocked before it can be used."
-
-
-@pytest.fixture
-def daemons() -> Iterator[Daemons]:
-    running = Daemons()
-    yield running
-    running.close()
 
 
 def swarmctl(node: Daemon, *words: str, typed: str = "") -> tuple[int, str]:

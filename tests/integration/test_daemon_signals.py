@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import grp
-import os
 import queue
 import resource
 import signal
@@ -14,14 +13,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from daemons import Daemon, Daemons, until
 
-
-@pytest.fixture
-def daemons() -> Iterator[Daemons]:
-    made = Daemons()
-    yield made
-    made.close()
+from tests.support.daemons import Daemon, Daemons
+from tests.support.needs import needs
+from tests.support.waiting import until
 
 
 class Systemd:
@@ -95,7 +90,7 @@ def test_systemd_is_notified_of_ready_reload_and_stop(daemons: Daemons, systemd:
     assert node.process.wait(10) == 0
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="giving a file to a group takes root")
+@needs("root")
 def test_socket_belongs_to_the_configured_group(daemons: Daemons) -> None:
     group = grp.getgrnam("nogroup" if sys.platform == "linux" else "nobody")
     node = daemons.new().start("--group", group.gr_name)

@@ -7,13 +7,13 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import aiohttp
 import pytest
-from dashboards import run_dashboard
-from local_clusters import Locals
 
 from swarm.manager.api.authorization import CONTROL_METHODS
 from swarm.ui.methods import METHODS
 from swarm.ui.server import TABS_MAX
 from swarm.ui.tab import CALLS_PER_TAB_MAX, WINDOW_BYTES
+from tests.support.cluster import Clusters
+from tests.support.dashboards import run_dashboard
 
 pytestmark = pytest.mark.long
 
@@ -22,8 +22,8 @@ TEAM = ("--user-header", "X-User", "--proxy", "127.0.0.1/32", "--admins", "anna,
 
 
 @pytest.fixture(scope="module")
-def local():
-    clusters = Locals()
+def cluster():
+    clusters = Clusters()
     try:
         made = clusters.up(managers=1, workers=0)
         command = ("sh", "-c", f"seq 300000; exec sleep 1000 # {PASSWORD}")
@@ -65,8 +65,8 @@ async def call(socket, method, request):
     return replies[0]
 
 
-async def test_login_needs_code_cookie_key_host_and_origin(local, http):
-    with run_dashboard(local.environment()) as dashboard:
+async def test_login_needs_code_cookie_key_host_and_origin(cluster, http):
+    with run_dashboard(cluster.environment()) as dashboard:
         for path in ("/", "/services/web", "/static/app.js", "/socket", "/login", "/login?code=x"):
             assert await status_of(http, dashboard.url + path) == 403
         assert await status_of(http, dashboard.link, Host="evil.example") == 403
@@ -94,15 +94,15 @@ async def test_login_needs_code_cookie_key_host_and_origin(local, http):
             assert PASSWORD in str(await call(socket, "History", {"reference": "web"}))
 
 
-async def test_read_only_refuses_changes_and_shows_no_values(local, http):
+async def test_read_only_refuses_changes_and_shows_no_values(cluster, http):
     looks = {
         "Explain": {"service": "web"},
         "History": {"reference": "web"},
-        "Stats": {"node": local.do("node", "ls", "--quiet").strip()},
+        "Stats": {"node": cluster.do("node", "ls", "--quiet").strip()},
         "Events": {"sinceNs": "1"},
         "Watch": {},
     }
-    with run_dashboard(local.environment(), "--read-only") as dashboard:
+    with run_dashboard(cluster.environment(), "--read-only") as dashboard:
         async with open_tab(http, dashboard) as socket:
             for method in {*CONTROL_METHODS, *METHODS} - looks.keys():
                 reply = await call(socket, method, {"kind": "remove", "id": "web"})
@@ -116,9 +116,9 @@ async def test_read_only_refuses_changes_and_shows_no_values(local, http):
                 assert PASSWORD not in seen, method
 
 
-async def test_team_changes_are_recorded_under_the_users_name(local, http):
+async def test_team_changes_are_recorded_under_the_users_name(cluster, http):
     scale = {"kind": "scale", "id": "web", "replicas": 2}
-    with run_dashboard(local.environment(), *TEAM) as dashboard:
+    with run_dashboard(cluster.environment(), *TEAM) as dashboard:
         assert await status_of(http, dashboard.url) == 403
         async with open_tab(http, dashboard, **{"X-User": "carl"}) as socket:
             assert "only look" in (await call(socket, "Plan", scale))["error"]
@@ -127,13 +127,13 @@ async def test_team_changes_are_recorded_under_the_users_name(local, http):
             assert "expired" in (await call(socket, "Apply", {"plan": "another"}))["error"]
             assert "item" in await call(socket, "Apply", {"plan": plan["ID"]})
     assert re.fullmatch(
-        r"uid \d+ for anna", local.rows("history", "service", "web")[0]["CreatedBy"]
+        r"uid \d+ for anna", cluster.rows("history", "service", "web")[0]["CreatedBy"]
     )
 
 
-async def test_tab_cannot_make_the_server_hold_more_than_limits(local, http):
+async def test_tab_cannot_make_the_server_hold_more_than_limits(cluster, http):
     logs = {"references": ["web"], "options": {"tail": -1, "stdout": True}}
-    with run_dashboard(local.environment(), *TEAM) as dashboard:
+    with run_dashboard(cluster.environment(), *TEAM) as dashboard:
         async with open_tab(http, dashboard, **{"X-User": "anna"}) as socket:
             for request in (None, [], {"kind": 1}, {"kind": "scale", "id": "web", "replicas": -1}):
                 assert (await call(socket, "Plan", request))["error"] == "The request is malformed."
@@ -158,8 +158,8 @@ async def test_tab_cannot_make_the_server_hold_more_than_limits(local, http):
                     pass
 
 
-async def test_visitors_cannot_poll_all_nodes_or_lock_out_admins(local, http):
-    with run_dashboard(local.environment(), *TEAM) as dashboard:
+async def test_visitors_cannot_poll_all_nodes_or_lock_out_admins(cluster, http):
+    with run_dashboard(cluster.environment(), *TEAM) as dashboard:
         async with AsyncExitStack() as tabs:
             for _ in range(TABS_MAX):
                 socket = await tabs.enter_async_context(
@@ -171,7 +171,7 @@ async def test_visitors_cannot_poll_all_nodes_or_lock_out_admins(local, http):
             await tabs.enter_async_context(open_tab(http, dashboard, **{"X-User": "anna"}))
 
 
-async def test_server_exits_while_a_frozen_tab_has_open_calls(local, http):
+async def test_server_exits_while_a_frozen_tab_has_open_calls(cluster, http):
     calls = {
         "Watch": {},
         "Events": {"sinceNs": "1"},
@@ -182,7 +182,7 @@ async def test_server_exits_while_a_frozen_tab_has_open_calls(local, http):
     }
     async with AsyncExitStack() as tabs:
         # Leaving this block waits for the server's exit, and the tab can't answer meanwhile.
-        with run_dashboard(local.environment(), *TEAM) as dashboard:
+        with run_dashboard(cluster.environment(), *TEAM) as dashboard:
             socket = await tabs.enter_async_context(open_tab(http, dashboard, **{"X-User": "anna"}))
             for number, (method, request) in enumerate(calls.items()):
                 await socket.send_json({"id": number, "call": method, "request": request})
@@ -200,7 +200,7 @@ async def test_server_exits_while_a_frozen_tab_has_open_calls(local, http):
         (("--grafana", "javascript:alert(1)"), "must begin with http://"),
     ],
 )
-def test_unsafe_flags_are_refused_with_advice(local, flags, advice):
-    done = local.run("ui", *flags)
+def test_unsafe_flags_are_refused_with_advice(cluster, flags, advice):
+    done = cluster.run("ui", *flags)
     assert (done.returncode, done.stdout) == (125, "")
     assert advice in done.stderr

@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import os
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from local_clusters import Local, Locals, until
 
-pytestmark = pytest.mark.skipif(
-    os.geteuid() != 0 or shutil.which("runc") is None, reason="the oci runtime needs root and runc"
-)
+from tests.support.cluster import Cluster, Clusters
+from tests.support.needs import OCI, needs
+from tests.support.waiting import until
+
+pytestmark = needs(*OCI)
 
 # Each task of the database adds a row. It runs on a worker, because the test kills its node.
 BLOG = """\
@@ -32,57 +31,57 @@ volumes:
 
 
 @pytest.fixture
-def local() -> Iterator[Local]:
-    made = Locals()
+def cluster() -> Iterator[Cluster]:
+    made = Clusters()
     yield made.up(1, 4, "oci")
     made.close()
 
 
-def node_of(local: Local, service: str) -> str:
-    (node,) = until(lambda: local.running(service), saying=f"a task of {service}").values()
+def node_of(cluster: Cluster, service: str) -> str:
+    (node,) = until(lambda: cluster.running(service), saying=f"a task of {service}").values()
     return node
 
 
 @pytest.mark.long
-def test_database_stays_with_its_volume(local: Local, tmp_path: Path) -> None:
+def test_database_stays_with_its_volume(cluster: Cluster, tmp_path: Path) -> None:
     file = tmp_path / "compose.yaml"
     file.write_text(BLOG)
 
     def compose(*words: str) -> None:
-        local.do("compose", "-f", str(file), *words)
+        cluster.do("compose", "-f", str(file), *words)
 
     compose("up", "-d")
-    home = node_of(local, "blog_db")
+    home = node_of(cluster, "blog_db")
     busy = ("--constraint", f"node.hostname=={home}", "--replicas", "4")
-    local.do("service", "create", "--name", "busy", *busy, "swarm/demo")
+    cluster.do("service", "create", "--name", "busy", *busy, "swarm/demo")
 
-    (task,) = local.running("blog_db")
-    local.do("kill", task)
-    until(lambda: set(local.running("blog_db")) - {task}, saying="another task after the crash")
-    assert (node_of(local, "blog_db"), local.rows_of("blog_db")) == (home, 2)
+    (task,) = cluster.running("blog_db")
+    cluster.do("kill", task)
+    until(lambda: set(cluster.running("blog_db")) - {task}, saying="another task after the crash")
+    assert (node_of(cluster, "blog_db"), cluster.rows_of("blog_db")) == (home, 2)
     compose("restart")
-    assert (node_of(local, "blog_db"), local.rows_of("blog_db")) == (home, 3)
-    local.do("service", "update", "--env-add", "A=1", "blog_db")
-    assert (node_of(local, "blog_db"), local.rows_of("blog_db")) == (home, 4)
+    assert (node_of(cluster, "blog_db"), cluster.rows_of("blog_db")) == (home, 3)
+    cluster.do("service", "update", "--env-add", "A=1", "blog_db")
+    assert (node_of(cluster, "blog_db"), cluster.rows_of("blog_db")) == (home, 4)
     compose("down")
     compose("up", "-d")
-    assert (node_of(local, "blog_db"), local.rows_of("blog_db")) == (home, 5)
+    assert (node_of(cluster, "blog_db"), cluster.rows_of("blog_db")) == (home, 5)
 
-    drained = local.run("node", "update", "--availability", "drain", home)
+    drained = cluster.run("node", "update", "--availability", "drain", home)
     assert (
         f"Service blog_db waits for node {home}, where its volume blog_rows is." in drained.stderr
     )
-    until(lambda: not local.running("blog_db"), saying="the drained node is empty")
+    until(lambda: not cluster.running("blog_db"), saying="the drained node is empty")
     waits = f"volume blog_rows is on {home}, which is drained."
-    until(lambda: waits in local.do("service", "ps", "--no-trunc", "blog_db"), saying=waits)
-    assert waits in local.do("explain", "service", "blog_db")
-    assert waits in local.run("service", "ps", "blog_db").stderr
-    local.do("node", "update", "--availability", "active", home)
-    assert (node_of(local, "blog_db"), local.rows_of("blog_db")) == (home, 6)
+    until(lambda: waits in cluster.do("service", "ps", "--no-trunc", "blog_db"), saying=waits)
+    assert waits in cluster.do("explain", "service", "blog_db")
+    assert waits in cluster.run("service", "ps", "blog_db").stderr
+    cluster.do("node", "update", "--availability", "active", home)
+    assert (node_of(cluster, "blog_db"), cluster.rows_of("blog_db")) == (home, 6)
 
-    local.do("local", "kill", home)
+    cluster.do("local", "kill", home)
     waits = f"volume blog_rows is on {home}, which is down."
-    until(lambda: waits in local.do("service", "ps", "--no-trunc", "blog_db"), saying=waits)
-    local.do("volume", "abandon", "blog_rows")
-    assert until(lambda: local.running("blog_db"), saying="a new database")
-    assert (node_of(local, "blog_db") != home, local.rows_of("blog_db")) == (True, 1)
+    until(lambda: waits in cluster.do("service", "ps", "--no-trunc", "blog_db"), saying=waits)
+    cluster.do("volume", "abandon", "blog_rows")
+    assert until(lambda: cluster.running("blog_db"), saying="a new database")
+    assert (node_of(cluster, "blog_db") != home, cluster.rows_of("blog_db")) == (True, 1)

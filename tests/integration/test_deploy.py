@@ -12,15 +12,10 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.needs import find_program
+from tests.support.paths import ROOT
+
 VENV = Path(sys.prefix)
-
-
-def needs(program: str) -> str:
-    found = shutil.which(program)
-    if found is None:
-        pytest.skip(f"{program} is not installed")
-    return found
 
 
 def run(*command: str | Path, cwd: Path = ROOT, **variables: str) -> str:
@@ -41,7 +36,7 @@ def scripts() -> list[Path]:
 
 
 def test_all_shell_scripts_are_clean() -> None:
-    shellcheck = needs("shellcheck")
+    shellcheck = find_program("shellcheck")
     found = scripts()
     assert {"install.sh", "uninstall.sh", "quickstart", "reach", "run"} <= {
         path.name for path in found
@@ -61,7 +56,7 @@ def test_install_verify_and_uninstall_in_a_scratch_root(tmp_path: Path) -> None:
     assert f"ExecStart={VENV}/bin/swarmd --config /etc/swarm/swarmd.toml" in unit.read_text()
     # systemd must keep restarting swarmd, because a missing dependency may appear later.
     assert "\nStartLimitIntervalSec=0\n" in unit.read_text().partition("[Service]")[0]
-    assert run(needs("systemd-analyze"), "verify", unit) == ""
+    assert run(find_program("systemd-analyze"), "verify", unit) == ""
 
     shells = ("bash-completion/completions/swarmctl", "zsh/site-functions/_swarmctl")
     for script in (*shells, "fish/vendor_completions.d/swarmctl.fish"):
@@ -156,9 +151,9 @@ def test_package_install_does_not_consume_token_on_stdin(tmp_path: Path) -> None
     (tmp_path / "apt-get").write_text('#!/bin/sh\necho "$@" >>asked\ncat >>asked\n')
     (tmp_path / "apt-get").chmod(0o755)
     for name in ("cat", "sed", "sh"):
-        (tmp_path / name).symlink_to(needs(name))
+        (tmp_path / name).symlink_to(f"/bin/{name}")
     setting = "set -eu; packages=yes venv=/there; say() { :; }"
-    command = [needs("sh"), "-c", f"{setting}\n{function}\n{call}\ncat"]
+    command = ["/bin/sh", "-c", f"{setting}\n{function}\n{call}\ncat"]
     done = subprocess.run(
         command, cwd=tmp_path, env={"PATH": str(tmp_path)}, input=b"token", stdout=subprocess.PIPE
     )
@@ -255,7 +250,7 @@ def test_bad_option_gets_one_line_error_and_no_change(
 
 def test_the_vagrantfile_is_valid(tmp_path: Path) -> None:
     """Only the libvirt settings are validated, because the others need VirtualBox installed."""
-    vagrant = needs("vagrant")
+    vagrant = find_program("vagrant")
     home = {"VAGRANT_HOME": str(tmp_path), "VAGRANT_CHECKPOINT_DISABLE": "1"}
     variables = home | {"MANAGERS": "2", "WORKERS": "1", "VAGRANT_DOTFILE_PATH": f"{tmp_path}/.v"}
     said = run(vagrant, "validate", cwd=ROOT / "vagrant", **variables)

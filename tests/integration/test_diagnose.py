@@ -7,18 +7,10 @@ import json
 import subprocess
 import sys
 import tarfile
-from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
-from daemons import Daemon, Daemons, until
-
-
-@pytest.fixture
-def daemons() -> Iterator[Daemons]:
-    made = Daemons()
-    yield made
-    made.close()
+from tests.support.daemons import Daemon, Daemons
+from tests.support.waiting import until
 
 
 def swarmctl(node: Daemon, *words: str, stdin: bytes = b"", config: str = "") -> bytes:

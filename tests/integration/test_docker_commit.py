@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import json
-import os
-import shutil
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from daemons import Daemons, until
-from docker_cli import DockerCli
 
 from swarm import api
+from tests.support.daemons import Daemons
+from tests.support.docker_cli import DockerCli
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
@@ -29,8 +28,6 @@ def docker(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> I
     """Yield a client for a manager that runs no tasks. Its worker has each runtime in turn."""
     if request.param == "docker":
         monkeypatch.setenv("DOCKER_HOST", f"unix://{request.getfixturevalue('dockerd')}")
-    elif os.geteuid() != 0 or shutil.which("runc") is None:
-        pytest.skip("the oci runtime needs root and runc")
     daemons = Daemons()
     try:
         manager, worker = daemons.new().start(), daemons.new(runtime=request.param).start()

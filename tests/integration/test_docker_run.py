@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import json
-import os
-import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from docker_cli import DockerCli
-from local_clusters import Local, Locals, until
+
+from tests.support.cluster import Cluster, Clusters
+from tests.support.docker_cli import DockerCli
+from tests.support.needs import OCI, find_program, needs
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.timeout(300),
-    pytest.mark.skipif(
-        os.geteuid() != 0 or shutil.which("runc") is None,
-        reason="the oci runtime needs root and runc",
-    ),
+    needs(*OCI),
 ]
 
 COMPOSE = """
@@ -44,15 +42,15 @@ configs: {note: {content: a note}}
 
 
 @pytest.fixture(scope="module")
-def local() -> Iterator[Local]:
-    made = Locals()
+def cluster() -> Iterator[Cluster]:
+    made = Clusters()
     yield made.up(1, 1, "oci")
     made.close()
 
 
 @pytest.fixture(scope="module")
-def docker(local: Local) -> DockerCli:
-    [line] = [line for line in local.do("local", "env").splitlines() if "DOCKER_HOST" in line]
+def docker(cluster: Cluster) -> DockerCli:
+    [line] = [line for line in cluster.do("local", "env").splitlines() if "DOCKER_HOST" in line]
     return DockerCli(Path(line.partition("unix://")[2]))
 
 
@@ -87,18 +85,18 @@ def test_container_keeps_its_files_from_create_to_rm(docker: DockerCli, tmp_path
     assert not docker.lines("events", *past[:2], "--filter=type=service")
 
 
-def test_server_with_port_volume_network_and_health(docker: DockerCli, local: Local) -> None:
+def test_server_with_port_volume_network_and_health(docker: DockerCli, cluster: Cluster) -> None:
     docker.do("network", "create", "front")
     docker.do("volume", "create", "--label=team=shop", "data")
     flags = ("--network=front", "-p8000", "-vdata:/data", "--restart=always", "--name=web")
     check = ("--health-cmd=test -e /data/ok", "--health-interval=100ms", "--health-retries=1")
     container_id = docker.do("run", "--detach", *flags, *check, "swarm/demo")
-    assert [row["Command"] for row in local.rows("ps")] == ['"/bin/demo"']
+    assert [row["Command"] for row in cluster.rows("ps")] == ['"/bin/demo"']
     until(lambda: docker.lines("ps", "-q", "--filter=health=unhealthy"), saying="a failed check")
     docker.do("exec", "web", "touch", "/data/ok")
     until(lambda: "(healthy)" in docker.do("ps", "--format={{.Status}}"), saying="a passed check")
     port = docker.do("port", "web", "8000").removeprefix("0.0.0.0:")
-    assert local.answer("worker-1", int(port))["service"] == "web"
+    assert cluster.answer("worker-1", int(port))["service"] == "web"
     for text in (f"publish={port}", "expose=8000", "volume=data", "network=front"):
         assert docker.lines("ps", "--format={{.Names}}", f"--filter={text}") == ["web"]
         assert not docker.lines("ps", "-q", f"--filter={text}", "--filter=is-task=true")
@@ -157,9 +155,7 @@ def test_anonymous_volume_is_removed_only_by_rm_v(docker: DockerCli) -> None:
 
 @pytest.mark.long
 def test_docker_compose_runs_a_project(docker: DockerCli, tmp_path: Path) -> None:
-    program = shutil.which("docker-compose")
-    if program is None:
-        pytest.skip("docker-compose is not installed")
+    program = find_program("docker-compose")
     (docker.folder / "cli-plugins").mkdir()
     (docker.folder / "cli-plugins/docker-compose").symlink_to(program)
     (tmp_path / "compose.yaml").write_text(COMPOSE)

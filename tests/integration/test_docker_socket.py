@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -15,15 +14,17 @@ from typing import Any
 from urllib.parse import quote
 
 import pytest
-from daemons import SLOW_HEARTBEAT_NS, Daemons, settled
-from docker_cli import DockerCli
-from local_clusters import Local, Locals, until
 
 from swarm import api
 from swarm.daemon.sockets.unix_path import docker_socket_of
 from swarm.model.docker.access import Access
 from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import choose_runtime
+from tests.support.cluster import Cluster, Clusters
+from tests.support.daemons import SLOW_HEARTBEAT_NS, Daemons, settled
+from tests.support.docker_cli import DockerCli
+from tests.support.needs import OCI, needs
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -39,13 +40,6 @@ GET = (
     "host=${DOCKER_HOST:-unix:///var/run/docker.sock}; "
     '/usr/bin/curl -sS --unix-socket "${host#unix://}" http://docker/'
 )
-
-
-@pytest.fixture
-def daemons() -> Iterator[Daemons]:
-    made = Daemons()
-    yield made
-    made.close()
 
 
 def call(docker: DockerCli, method: str, path: str, body: str = "") -> tuple[int, str]:
@@ -185,9 +179,7 @@ def test_worker_answers_for_its_own_containers(daemons: Daemons) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.skipif(
-    os.geteuid() != 0 or shutil.which("runc") is None, reason="the oci runtime needs root and runc"
-)
+@needs(*OCI)
 def test_worker_on_oci_refuses_hostile_requests(daemons: Daemons) -> None:
     first, second = daemons.new().start(), daemons.new(runtime="oci").start()
     created = first.init(
@@ -283,27 +275,27 @@ def test_docker_unlocks_a_restarted_manager(daemons: Daemons) -> None:
 
 
 @pytest.fixture(params=["process", "oci", "docker"])
-def local(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Local]:
+def cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     """Yield a cluster of one manager, on each runtime in turn."""
     if request.param == "docker":
         monkeypatch.setenv("DOCKER_HOST", f"unix://{request.getfixturevalue('dockerd')}")
-    made = Locals()
+    made = Clusters()
     yield made.up(1, 0, request.param)
     made.close()
 
 
 @pytest.mark.long
-def test_socket_of_a_task_survives_a_restart_of_swarmd(local: Local) -> None:
-    has_containers = local.do("info", "--format={{.DefaultRuntime}}").strip() != "process"
+def test_socket_of_a_task_survives_a_restart_of_swarmd(cluster: Cluster) -> None:
+    has_containers = cluster.do("info", "--format={{.DefaultRuntime}}").strip() != "process"
     curl, nobody = (CURL_MOUNTS, ["--user=65534"]) if has_containers else ([], [])
     # A slow restart must not mark the node as down, because that would replace the task.
-    local.do("swarm", "update", "--dispatcher-heartbeat=30s")
-    local.do("service", "create", "--name=tool", SOCKET_MOUNT, *curl, "swarm/demo")
-    local.do("service", "create", "--name=monitor", READ_MOUNT, *curl, *nobody, "swarm/demo")
-    [tool], [monitor] = local.running("tool"), local.running("monitor")
+    cluster.do("swarm", "update", "--dispatcher-heartbeat=30s")
+    cluster.do("service", "create", "--name=tool", SOCKET_MOUNT, *curl, "swarm/demo")
+    cluster.do("service", "create", "--name=monitor", READ_MOUNT, *curl, *nobody, "swarm/demo")
+    [tool], [monitor] = cluster.running("tool"), cluster.running("monitor")
 
     def get(task: str, path: str) -> str:
-        done = local.run("exec", task, "sh", "-c", GET + path)
+        done = cluster.run("exec", task, "sh", "-c", GET + path)
         print(done.returncode, done.stderr)
         return done.stdout
 
@@ -313,10 +305,10 @@ def test_socket_of_a_task_survives_a_restart_of_swarmd(local: Local) -> None:
     assert sees_manager()
     assert "JoinTokens" in get(tool, "swarm")
     assert "This limited socket doesn't allow" in get(monitor, "swarm")
-    local.do("local", "kill", "--daemon-only", "manager-1")
-    local.do("local", "start", "manager-1")
+    cluster.do("local", "kill", "--daemon-only", "manager-1")
+    cluster.do("local", "start", "manager-1")
     until(sees_manager, 120, "an answer through the same mount")
 
-    [host] = [line for line in local.do("local", "env").splitlines() if "DOCKER_HOST" in line]
+    [host] = [line for line in cluster.do("local", "env").splitlines() if "DOCKER_HOST" in line]
     docker = DockerCli(Path(host.removeprefix("export DOCKER_HOST=unix://")))
     assert docker.lines("service", "ls", "--format={{.Name}}") == ["monitor", "tool"]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -15,11 +14,13 @@ from stat import S_IMODE
 from urllib.parse import quote
 
 import pytest
-from docker_cli import DockerCli
-from local_clusters import Local, Locals, until
 
 from swarm.engine_api.protocol import STDOUT, frame
 from swarm.engine_api.server import THREADS
+from tests.support.cluster import Cluster, Clusters
+from tests.support.docker_cli import DockerCli
+from tests.support.needs import OCI, needs
+from tests.support.waiting import until
 
 COMPOSE = """
 version: "3.8"
@@ -39,10 +40,10 @@ secrets:
 class Docker(DockerCli):
     """Runs `swarmctl system serve`, and the Docker CLI against its socket."""
 
-    def __init__(self, local: Local, path: Path) -> None:
+    def __init__(self, cluster: Cluster, path: Path) -> None:
         super().__init__(path)
-        self.swarm = local
-        environment = local.environment()
+        self.swarm = cluster
+        environment = cluster.environment()
         words = (sys.executable, "-m", "swarm.cli", "system", "serve", f"unix://{path}")
         self.server = subprocess.Popen(
             words, env=environment, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
@@ -60,7 +61,7 @@ class Docker(DockerCli):
 
 @pytest.fixture(scope="module")
 def docker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Docker]:
-    made = Locals()
+    made = Clusters()
     client = Docker(made.up(1, 1), tmp_path_factory.mktemp("docker") / "swarm.sock")
     yield client
     client.close()
@@ -391,7 +392,7 @@ def test_a_body_that_makes_no_sense_is_refused(docker: Docker, body: str) -> Non
     assert expected in json.loads(response.read())["message"]
 
 
-@pytest.mark.skipif(os.geteuid() != 0 or not shutil.which("buildah"), reason="buildah, and root")
+@needs(*OCI, "buildah")
 def test_docker_build_adds_an_image_to_the_cluster(docker: Docker, tmp_path: Path) -> None:
     (tmp_path / "file").write_text("content")
     (tmp_path / "other").write_text("FROM swarm/demo\nARG A\nCOPY --link file /\nENV B=$A\n")

@@ -1,4 +1,4 @@
-"""Tests that authenticated callers can't crash real managers (see tests.torture.hostile)."""
+"""Tests that authenticated callers can't crash real managers."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator
 
 import grpc
 import pytest
-from daemons import CALL_TIMEOUT_S, Daemons
 
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
@@ -15,7 +14,8 @@ from swarm.node.addresses import JOIN_PORT
 from swarm.node.joining import join_cluster
 from swarm.security.certificates import create_request
 from swarm.security.tls import manager_channel
-from tests.torture.hostile.run import Settings, attack
+from tests.extended.torture.hostile.run import Settings, attack
+from tests.support.daemons import CALL_TIMEOUT_S, Daemons
 
 MIB = 1 << 20
 

@@ -6,7 +6,6 @@ import asyncio
 import gzip
 import hashlib
 import os
-import shutil
 import tarfile
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -14,7 +13,6 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
-from registry import serve_registry
 
 from swarm import api
 from swarm.model.login import Login
@@ -28,10 +26,10 @@ from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.docker.images import DockerImages
 from swarm.worker.runtime.docker.runtime import DockerRuntime
 from swarm.worker.runtime.port import Identity, RuntimeFailed, RuntimeRefused
+from tests.support.needs import OCI, needs
+from tests.support.registry import serve_registry
 
-pytestmark = pytest.mark.skipif(
-    os.geteuid() != 0 or shutil.which("buildah") is None, reason="buildah, and root"
-)
+pytestmark = needs(*OCI, "buildah")
 
 BASE = "docker.io/library/base:1"
 DOCKERFILE = """

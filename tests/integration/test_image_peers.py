@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.util
 import json
 import os
 import subprocess
@@ -26,19 +25,12 @@ from swarm.security.certificates import (
 )
 from swarm.security.node_keys import NodeBundle
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
+from tests.support.machines import Machines
+from tests.support.needs import needs
+from tests.support.paths import ROOT
 
-pytestmark = pytest.mark.skipif(
-    sys.platform != "linux" or os.geteuid() != 0, reason="namespaces, as root"
-)
+pytestmark = needs("root", "ip")
 
-TESTS = Path(__file__).parents[1]
-# Load the helper by path, because tests/ is not a package under pytest's importlib mode.
-_spec = importlib.util.spec_from_file_location("swarm_tests_hosts", TESTS / "hosts.py")
-assert _spec is not None
-assert _spec.loader is not None
-hosts = importlib.util.module_from_spec(_spec)
-sys.modules["swarm_tests_hosts"] = hosts
-_spec.loader.exec_module(hosts)
 
 CLUSTER = "animagecluster"
 MEGABYTES = 100
@@ -56,7 +48,7 @@ class Node:
             now=datetime.now(UTC),
         )  # fmt: skip
         self._process = subprocess.Popen(
-            host.command(sys.executable, str(TESTS / "image_node.py")),
+            host.command(sys.executable, str(ROOT / "tests/support/image_node.py")),
             stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
         )  # fmt: skip
         self.tell(
@@ -94,7 +86,7 @@ class Node:
 
 @pytest.fixture
 def six() -> Iterator[dict[str, Any]]:
-    made = hosts.Hosts([f"node{number}" for number in range(1, 7)])
+    made = Machines([f"node{number}" for number in range(1, 7)])
     yield made.all
     made.close()
 

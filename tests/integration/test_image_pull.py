@@ -5,14 +5,12 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
-import shutil
 import tarfile
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from registry import Registry, serve_registry
 
 from swarm import api
 from swarm.model.login import Login
@@ -32,10 +30,12 @@ from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import Identity, RuntimeFailed, RuntimeRefused
-from tests.fake_runtime import FakeRuntime
-from tests.task_runs import make_run
+from tests.support.fake_runtime import FakeRuntime
+from tests.support.needs import needs
+from tests.support.registry import Registry, serve_registry
+from tests.support.task_runs import make_run
 
-pytestmark = pytest.mark.skipif(shutil.which("skopeo") is None, reason="skopeo")
+pytestmark = needs("skopeo")
 
 
 @pytest.fixture

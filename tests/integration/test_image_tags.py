@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from docker_cli import DockerCli
-from docker_registry import DockerRegistry, skopeo, versions, write_app
-from local_clusters import Local, Locals, until
 
-pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="oci needs root")]
+from tests.support.cluster import Cluster, Clusters
+from tests.support.docker_cli import DockerCli
+from tests.support.docker_registry import DockerRegistry, skopeo, versions, write_app
+from tests.support.needs import OCI, needs
+from tests.support.waiting import until
+
+pytestmark = [pytest.mark.long, needs(*OCI)]
 
 STACK = """
 version: "3.8"
@@ -25,15 +27,15 @@ services:
 
 
 @pytest.fixture(scope="module")
-def local() -> Iterator[Local]:
-    made = Locals()
+def cluster() -> Iterator[Cluster]:
+    made = Clusters()
     yield made.up(1, 1, "oci")
     made.close()
 
 
 @pytest.fixture
-def docker(local: Local, monkeypatch: pytest.MonkeyPatch) -> DockerCli:
-    client = DockerCli(Path(re.findall(r"DOCKER_HOST=unix://(\S+)", local.do("local", "env"))[0]))
+def docker(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> DockerCli:
+    client = DockerCli(Path(re.findall(r"DOCKER_HOST=unix://(\S+)", cluster.do("local", "env"))[0]))
     monkeypatch.setenv("DOCKER_CONFIG", str(client.folder))
     return client
 
@@ -63,7 +65,7 @@ def image_of(docker: DockerCli, service: str, spec: str = "Spec") -> str:
 
 
 def test_tag_that_is_pushed_again_is_deployed(
-    local: Local, docker: DockerCli, registry: DockerRegistry, tmp_path: Path
+    cluster: Cluster, docker: DockerCli, registry: DockerRegistry, tmp_path: Path
 ) -> None:
     image = f"{registry.address}/app:latest"
     file = tmp_path / "stack.yml"
@@ -73,52 +75,52 @@ def test_tag_that_is_pushed_again_is_deployed(
     # Docker's client deploys the stack `one`, and swarmctl deploys `two`.
     services = ("app", "one_app", "two_app")
     pinned = push(tmp_path, "v1", image)
-    local.do("service", "create", "-d", "--name=app", "--update-monitor=1ms", image)
+    cluster.do("service", "create", "-d", "--name=app", "--update-monitor=1ms", image)
     docker.do(*deploy, "one")
-    local.do(*deploy, "two")
+    cluster.do(*deploy, "two")
     assert [image_of(docker, name) for name in services] == [pinned] * 3
-    assert [versions(local, name, 1) for name in services] == [["v1"]] * 3
+    assert [versions(cluster, name, 1) for name in services] == [["v1"]] * 3
 
     pinned = push(tmp_path, "v2", image)
-    assert "Unchanged service" in local.do(*deploy, "--resolve-image=changed", "two")
+    assert "Unchanged service" in cluster.do(*deploy, "--resolve-image=changed", "two")
     docker.do(*update)
     docker.do(*deploy, "one")
-    local.do(*deploy, "two")
-    until(lambda: all(versions(local, name, 1) == ["v2"] for name in services), 90)
+    cluster.do(*deploy, "two")
+    until(lambda: all(versions(cluster, name, 1) == ["v2"] for name in services), 90)
 
     # Replicas that start later run the deployed image, not the newest or a cached one.
     newest = push(tmp_path, "v3", image)
-    local.do("service", "scale", "-d", "app=4")
-    assert versions(local, "app", 4) == ["v2"] * 4
-    assert len(set(local.running("app").values())) == 2
-    local.do(*update)
-    until(lambda: versions(local, "app", 4) == ["v3"] * 4, 90)
+    cluster.do("service", "scale", "-d", "app=4")
+    assert versions(cluster, "app", 4) == ["v2"] * 4
+    assert len(set(cluster.running("app").values())) == 2
+    cluster.do(*update)
+    until(lambda: versions(cluster, "app", 4) == ["v3"] * 4, 90)
     docker.do(*update)
     assert image_of(docker, "app", "PreviousSpec") == newest
 
     registry.stop()
-    tasks = [local.running(name) for name in services]
-    for client, stack in ((docker, "one"), (local, "two")):
+    tasks = [cluster.running(name) for name in services]
+    for client, stack in ((docker, "one"), (cluster, "two")):
         for done in (client.run(*deploy, stack), client.run(*update)):
             assert done.returncode == 0, done.stderr
             assert "can't be reached" in done.stdout + done.stderr
             assert "keeps its current image" in done.stdout + done.stderr
     assert [image_of(docker, name) for name in services] == [newest, pinned, pinned]
-    assert [local.running(name) for name in services] == tasks
-    done = local.run("service", "create", "-d", "--replicas=0", "--name=new", image)
+    assert [cluster.running(name) for name in services] == tasks
+    done = cluster.run("service", "create", "-d", "--replicas=0", "--name=new", image)
     assert "Service new uses the tag" in done.stderr
     assert image_of(docker, "new") == image
-    local.do("service", "rm", *services, "new")
+    cluster.do("service", "rm", *services, "new")
 
 
 @pytest.mark.parametrize("registry", [True], indirect=True)
 def test_private_tag_is_resolved_with_the_login(
-    local: Local, docker: DockerCli, registry: DockerRegistry, tmp_path: Path
+    cluster: Cluster, docker: DockerCli, registry: DockerRegistry, tmp_path: Path
 ) -> None:
     image = f"{registry.address}/private:1"
     pinned = push(tmp_path, "v1", image)
     create = ("service", "create", "-d", "--replicas=0")
-    assert "needs a login" in local.run(*create, "--name=denied", image).stderr
+    assert "needs a login" in cluster.run(*create, "--name=denied", image).stderr
     login = ("login", "-u", "me", "--password-stdin", registry.address)
     assert "incorrect username or password" in docker.run(*login, stdin="wrong").stderr
     assert "Login Succeeded" in docker.do(*login, stdin="secret")
@@ -127,17 +129,17 @@ def test_private_tag_is_resolved_with_the_login(
 
     # The login that is stored with the service is enough for later updates.
     pinned = push(tmp_path, "v2", image)
-    local.do("service", "update", "-d", "--image", image, "private")
+    cluster.do("service", "update", "-d", "--image", image, "private")
     assert image_of(docker, "private") == pinned
-    for client, name in ((docker, "private"), (local, "denied")):
+    for client, name in ((docker, "private"), (cluster, "denied")):
         words = ("--with-registry-auth", "--no-resolve-image", "--image", image, name)
         client.do("service", "update", "-d", *words)
         assert image_of(docker, name) == image
-    local.do("service", "rm", "denied", "private")
+    cluster.do("service", "rm", "denied", "private")
 
 
 def test_docker_loads_tags_pushes_pulls_and_removes(
-    local: Local, docker: DockerCli, registry: DockerRegistry, tmp_path: Path
+    cluster: Cluster, docker: DockerCli, registry: DockerRegistry, tmp_path: Path
 ) -> None:
     archive, image = write_app(tmp_path, "v1", "mine:1"), f"{registry.address}/mine:1"
     assert docker.do("load", "-i", str(archive)) == "Loaded image: mine:1"
@@ -145,7 +147,7 @@ def test_docker_loads_tags_pushes_pulls_and_removes(
     (loaded,) = json.loads(docker.do("image", "inspect", image))
     digest = loaded["Descriptor"]["digest"]
     assert f"1: digest: {digest}" in docker.do("push", image)
-    assert "Layer already exists" in local.do("push", image)
+    assert "Layer already exists" in cluster.do("push", image)
     inspected = skopeo("inspect", "--tls-verify=false", "-f", "{{.Digest}}", f"docker://{image}")
     assert inspected.stdout.strip() == digest
     (step,) = docker.lines("history", "--human=false", "--format={{.CreatedBy}} {{.Size}}", image)
@@ -154,12 +156,12 @@ def test_docker_loads_tags_pushes_pulls_and_removes(
 
     # The cluster has this name, so its registry is not asked.
     requests = registry.log.read_text().count("/v2/")
-    local.do("service", "create", "-d", "--replicas=0", "--name=own", image)
+    cluster.do("service", "create", "-d", "--replicas=0", "--name=own", image)
     docker.do("service", "update", "-d", "--image", image, "own")
     assert image_of(docker, "own") == f"{image}@{digest}"
     assert registry.log.read_text().count("/v2/") == requests
     assert docker.get(f"/images/{loaded['Id']}?force=1", "DELETE").status == 409
-    local.do("service", "rm", "own")
+    cluster.do("service", "rm", "own")
 
     docker.do("save", "-o", str(tmp_path / "saved.tar"), "mine:1", image)
     assert docker.do("rmi", image) == f"Untagged: {image}"
@@ -168,13 +170,13 @@ def test_docker_loads_tags_pushes_pulls_and_removes(
     assert f"Downloaded newer image for {image}" in docker.do("pull", image)
     assert docker.do("images", "-q", "--no-trunc", image) == loaded["Id"]
     # A pulled copy is used only while the registry has nothing newer.
-    local.do("service", "create", "-d", "--replicas=0", "--name=pulled", image)
+    cluster.do("service", "create", "-d", "--replicas=0", "--name=pulled", image)
     (copy,) = json.loads(docker.do("image", "inspect", image))
     assert image_of(docker, "pulled") == f"{image}@{copy['Descriptor']['digest']}"
     newer = push(tmp_path, "v2", image)
     docker.do("service", "update", "-d", "--image", image, "pulled")
     assert image_of(docker, "pulled") == newer
-    local.do("service", "rm", "pulled")
+    cluster.do("service", "rm", "pulled")
     assert docker.get(f"/images/create?fromImage={image}&tag=2", "POST").status == 404
     assert len(docker.lines("load", "-i", str(tmp_path / "saved.tar"))) == 2
     assert "deleted:" not in docker.do("image", "prune", "-af", "--filter=label=other")

@@ -5,72 +5,63 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
-import os
 import shutil
-import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from local_clusters import Local, Locals, files_containing, until
-from registry import serve_registry
 
 from swarm.client.registry_logins import registry_auth
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
+from tests.support.cluster import Cluster, Clusters
+from tests.support.leftovers import files_containing
+from tests.support.needs import OCI, needs
+from tests.support.registry import serve_registry
+from tests.support.waiting import until
 
-pytestmark = pytest.mark.skipif(
-    sys.platform != "linux" or os.geteuid() != 0, reason="oci needs root"
-)
-
-
-@pytest.fixture
-def locals_() -> Iterator[Locals]:
-    made = Locals()
-    yield made
-    made.close()
+pytestmark = needs(*OCI)
 
 
 def test_an_image_that_one_node_has_runs_on_all(
-    locals_: Locals, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    clusters: Clusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     archive = tmp_path / "image.tar"
     asyncio.run(write_demo_image(archive, "mine/app:1"))
-    local = locals_.up(1, 2, "oci")
-    at_first = unpacked(local)
-    assert local.do("load", "-i", str(archive)) == "Loaded image: mine/app:1\n"
-    digest = local.do("image", "inspect", "-f", "{{.Descriptor.digest}}", "mine/app:1").strip()
-    until(lambda: local.do("image", "inspect", "-f", "{{len .Nodes}}", "mine/app:1") == "2\n")
+    cluster = clusters.up(1, 2, "oci")
+    at_first = unpacked(cluster)
+    assert cluster.do("load", "-i", str(archive)) == "Loaded image: mine/app:1\n"
+    digest = cluster.do("image", "inspect", "-f", "{{.Descriptor.digest}}", "mine/app:1").strip()
+    until(lambda: cluster.do("image", "inspect", "-f", "{{len .Nodes}}", "mine/app:1") == "2\n")
 
     # A service keeps its original image when the tag moves to another one.
-    local.do(
+    cluster.do(
         "service", "create", "--name", "all", "--mode", "global", "--entrypoint", "sleep",
         "--stop-grace-period", "1s", "mine/app:1", "1000",
     )  # fmt: skip
-    assert digest in local.do("service", "inspect", "all")
-    local.do("tag", "mine/app:1", "mine/app:2")
-    assert local.do("rmi", "mine/app:1") == "Untagged: mine/app:1\n"
-    refused = local.run("rmi", "mine/app:2")
+    assert digest in cluster.do("service", "inspect", "all")
+    cluster.do("tag", "mine/app:1", "mine/app:2")
+    assert cluster.do("rmi", "mine/app:1") == "Untagged: mine/app:1\n"
+    refused = cluster.run("rmi", "mine/app:2")
     assert refused.returncode == 1
     assert "used by the following service: all" in refused.stderr
-    assert len(having(local, digest)) == 3
+    assert len(having(cluster, digest)) == 3
 
     script = "seq 9; head -c 40000 /dev/zero | tr '\\0' x; echo err >&2; exit 7"
-    ran = local.run("run", "--rm", "mine/app:2", "sh", "-c", script)
+    ran = cluster.run("run", "--rm", "mine/app:2", "sh", "-c", script)
     written = "1\n2\n3\n4\n5\n6\n7\n8\n9\n" + "x" * 40_000
     assert (ran.returncode, ran.stdout, ran.stderr) == (7, written, "err\n")
 
-    local.do("service", "rm", "all")
-    assert f"Deleted: {digest}" in local.do("rmi", "mine/app:2")
-    until(lambda: not having(local, digest))
-    until(lambda: bool(local.do("image", "prune", "-f")) and unpacked(local) <= at_first)
-    assert local.do("images", "-q") == ""
+    cluster.do("service", "rm", "all")
+    assert f"Deleted: {digest}" in cluster.do("rmi", "mine/app:2")
+    until(lambda: not having(cluster, digest))
+    until(lambda: bool(cluster.do("image", "prune", "-f")) and unpacked(cluster) <= at_first)
+    assert cluster.do("images", "-q") == ""
 
     if shutil.which("skopeo") is not None:
-        the_image_of_a_registry_runs_with_a_login(local, tmp_path, monkeypatch)
+        the_image_of_a_registry_runs_with_a_login(cluster, tmp_path, monkeypatch)
 
 
 def the_image_of_a_registry_runs_with_a_login(
-    local: Local, folder: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("DOCKER_CONFIG", str(folder))
     with serve_registry(folder / "served") as registry:
@@ -82,27 +73,27 @@ def the_image_of_a_registry_runs_with_a_login(
             "service", "create", "--detach", "--entrypoint", "sleep", "--restart-delay", "1m",
             "--stop-grace-period", "1s",
         )  # fmt: skip
-        local.do(*create, "--name", "refused", image, "1000")
+        cluster.do(*create, "--name", "refused", image, "1000")
         words = "the registry refused the login"
-        until(lambda: words in local.do("service", "ps", "--no-trunc", "refused"))
-        local.do(*create, "--name", "pulled", "--with-registry-auth", image, "1000")
-        until(lambda: local.running("pulled"))
+        until(lambda: words in cluster.do("service", "ps", "--no-trunc", "refused"))
+        cluster.do(*create, "--name", "pulled", "--with-registry-auth", image, "1000")
+        until(lambda: cluster.running("pulled"))
     header = registry_auth({"DOCKER_CONFIG": str(folder)}, image)
     assert header
-    shown = local.do("service", "inspect", "pulled") + local.do("history", "service", "pulled")
+    shown = cluster.do("service", "inspect", "pulled") + cluster.do("history", "service", "pulled")
     assert header not in shown
-    assert not files_containing(local.folder, header.encode())
-    local.do("service", "rm", "refused", "pulled")
-    assert unpacked(local)
-    until(lambda: bool(local.do("image", "prune", "-af")) and not unpacked(local))
-    until(lambda: not list(local.folder.glob("*/worker/images/blobs/sha256/*")))
+    assert not files_containing(cluster.folder, header.encode())
+    cluster.do("service", "rm", "refused", "pulled")
+    assert unpacked(cluster)
+    until(lambda: bool(cluster.do("image", "prune", "-af")) and not unpacked(cluster))
+    until(lambda: not list(cluster.folder.glob("*/worker/images/blobs/sha256/*")))
 
 
-def unpacked(local: Local) -> set[Path]:
+def unpacked(cluster: Cluster) -> set[Path]:
     """Return the unpacked layer directories of all nodes."""
-    return set(local.folder.glob("*/worker/runtime/oci/layers/*"))
+    return set(cluster.folder.glob("*/worker/runtime/oci/layers/*"))
 
 
-def having(local: Local, digest: str) -> list[Path]:
+def having(cluster: Cluster, digest: str) -> list[Path]:
     """Return the path of the image's manifest on each node that has it."""
-    return list(local.folder.glob(f"*/worker/images/blobs/sha256/{digest.partition(':')[2]}"))
+    return list(cluster.folder.glob(f"*/worker/images/blobs/sha256/{digest.partition(':')[2]}"))

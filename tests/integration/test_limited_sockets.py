@@ -12,12 +12,13 @@ from typing import Any
 from urllib.parse import quote
 
 import pytest
-from daemons import Daemons, until
-from docker_cli import DockerCli
 
 from swarm.daemon.sockets.unix_path import docker_socket_of
 from swarm.engine_api.server import ROUTES
 from swarm.model.docker.access import Access
+from tests.support.daemons import Daemons
+from tests.support.docker_cli import DockerCli
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import json
 import re
-import shutil
 import subprocess
 from itertools import combinations, product
 
 import pytest
 import yaml
 
-from tests.e2e.monitoring.stack import FOLDER
+from tests.support.monitoring.stack import FOLDER
+from tests.support.needs import require
 
 ROOT = FOLDER.parents[1]
 DASHBOARD = json.loads((FOLDER / "grafana-swarm.json").read_text())
@@ -24,8 +24,7 @@ RULES = [
 
 @pytest.mark.parametrize("command", ["check config prometheus.yml", "test rules alerts_test.yml"])
 def test_promtool_accepts_the_files(command: str) -> None:
-    if shutil.which("promtool") is None:
-        pytest.skip("install prometheus")
+    require("promtool")
     subprocess.run(["promtool", *command.split()], cwd=FOLDER, check=True)
 
 

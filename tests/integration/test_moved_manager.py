@@ -2,32 +2,30 @@
 
 from __future__ import annotations
 
-import os
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
 
 import pytest
-from daemons import until
-from hosts import Host, Hosts
+
+from tests.support.machines import Machine, Machines
+from tests.support.needs import needs
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.skipif(
-        os.geteuid() != 0 or shutil.which("ip") is None, reason="root and namespaces"
-    ),
+    needs("root", "ip"),
 ]
 NAMES = ("one", "two", "three")
 
 
 @pytest.fixture
-def machines() -> Iterator[list[Host]]:
-    made = Hosts(NAMES)
+def machines() -> Iterator[list[Machine]]:
+    made = Machines(NAMES)
     swarmd = f"exec {sys.executable} -m swarm.node.main --runtime process >/dev/null 2>&1"
     daemons = [
-        subprocess.Popen(host.command("sh", "-c", swarmd), stdin=subprocess.DEVNULL)
-        for host in made.all.values()
+        subprocess.Popen(machine.command("sh", "-c", swarmd), stdin=subprocess.DEVNULL)
+        for machine in made.all.values()
     ]
     yield list(made.all.values())
     made.close()
@@ -35,25 +33,25 @@ def machines() -> Iterator[list[Host]]:
         daemon.wait()
 
 
-def test_moved_manager_is_found_by_the_others(machines: list[Host]) -> None:
-    def ask(host: Host, *words: str) -> str:
-        return host.run(sys.executable, "-m", "swarm.cli", *words)
+def test_moved_manager_is_found_by_the_others(machines: list[Machine]) -> None:
+    def ask(machine: Machine, *words: str) -> str:
+        return machine.run(sys.executable, "-m", "swarm.cli", *words)
 
-    def said(host: Host, *words: str) -> str:
+    def said(machine: Machine, *words: str) -> str:
         try:
-            return ask(host, *words)
+            return ask(machine, *words)
         except AssertionError:
             return ""
 
-    def managers(host: Host) -> list[str]:
-        return said(host, "node", "ls", "--format", "{{.ManagerStatus}}").split()
+    def managers(machine: Machine) -> list[str]:
+        return said(machine, "node", "ls", "--format", "{{.ManagerStatus}}").split()
 
     first, second, moving = machines
-    until(lambda: all("Swarm:" in said(host, "info") for host in machines), 30, "they answer")
+    until(lambda: all("Swarm:" in said(machine, "info") for machine in machines), 30, "they answer")
     ask(first, "init")
     token = ask(first, "join-token", "--quiet", "manager").strip()
-    for host in (second, moving):
-        ask(host, "join", "--token", token, f"{first.address}:2377")
+    for machine in (second, moving):
+        ask(machine, "join", "--token", token, f"{first.address}:2377")
     until(lambda: sorted(managers(first)) == ["Leader", "Reachable", "Reachable"], 30, "3 managers")
 
     moving.run("ip", "addr", "del", f"{moving.address}/24", "dev", "eth0")

@@ -5,10 +5,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
-from daemons import Daemons
 
 from swarm import api
 from swarm.client import Client, SwarmError
+from tests.support.daemons import Daemons
 
 pytestmark = pytest.mark.long
 

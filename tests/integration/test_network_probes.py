@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import socket
 import subprocess
 import time
@@ -15,10 +14,11 @@ import pytest
 from swarm.worker.core.network.facts import inner_address
 from swarm.worker.network.kernel.open_requests import has_open_requests
 from swarm.worker.network.peers import PeerWatcher
-from tests.local_clusters import until
-from tests.namespaces import enter_network, run_in_empty_network
+from tests.support.namespaces import enter_network, run_in_empty_network
+from tests.support.needs import needs
+from tests.support.waiting import until
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+pytestmark = needs("root", "ip")
 
 KERNEL_TICK_MAX_S = 0.01
 

@@ -13,16 +13,11 @@ from pathlib import Path
 
 import grpc
 import pytest
-from daemons import SLOW_HEARTBEAT_NS, Daemon, Daemons, leader_of, settled, until
 
 from swarm import api
-
-
-@pytest.fixture
-def daemons() -> Iterator[Daemons]:
-    running = Daemons()
-    yield running
-    running.close()
+from tests.support.daemons import SLOW_HEARTBEAT_NS, Daemon, Daemons, leader_of, settled
+from tests.support.needs import require
+from tests.support.waiting import until
 
 
 def error_of(call, *args: object, **fields: object) -> grpc.RpcError:
@@ -212,8 +207,7 @@ def test_lost_quorum_is_reported_and_tasks_keep_running(daemons: Daemons) -> Non
 @pytest.fixture
 def small_disk(daemons: Daemons) -> Iterator[Path]:
     """Mount a file system that is barely large enough for a manager's Raft log."""
-    if os.geteuid() != 0:
-        pytest.skip("mounting a tmpfs needs root")
+    require("root")
     folder = daemons.folder / "small"
     folder.mkdir()
     done = subprocess.run(
@@ -221,8 +215,7 @@ def small_disk(daemons: Daemons) -> Iterator[Path]:
         capture_output=True,
         check=False,
     )
-    if done.returncode:
-        pytest.skip(f"no tmpfs can be mounted: {done.stderr.decode().strip()}")
+    assert done.returncode == 0, done.stderr
     yield folder
     for one in daemons.all:
         one.stop_hard()

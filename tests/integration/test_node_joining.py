@@ -12,16 +12,10 @@ from pathlib import Path
 
 import grpc
 import pytest
-from daemons import Daemon, Daemons, settled, until
 
 from swarm import api
-
-
-@pytest.fixture
-def daemons() -> Iterator[Daemons]:
-    running = Daemons()
-    yield running
-    running.close()
+from tests.support.daemons import Daemon, Daemons, settled
+from tests.support.waiting import until
 
 
 def refused(call, *args: object, **fields: object) -> str:

@@ -6,18 +6,12 @@ from collections.abc import Iterator
 
 import grpc
 import pytest
-from daemons import Daemon, Daemons, leader_of, until
 
 from swarm import api
+from tests.support.daemons import Daemon, Daemons, leader_of
+from tests.support.waiting import until
 
 TICKS = "i=0; while :; do i=$((i+1)); echo tick $i; sleep 0.1; done"
-
-
-@pytest.fixture
-def daemons() -> Iterator[Daemons]:
-    running = Daemons()
-    yield running
-    running.close()
 
 
 @pytest.mark.long

@@ -2,22 +2,22 @@
 
 import secrets
 import shutil
-from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
 import grpc
 import pytest
-from daemons import SLOW_HEARTBEAT_NS, Daemon, Daemons, follower_of, leader_of, settled, until
 
 from swarm import api
 from swarm.security.certificates import validity_of
-
-
-@pytest.fixture
-def daemons() -> Iterator[Daemons]:
-    running = Daemons()
-    yield running
-    running.close()
+from tests.support.daemons import (
+    SLOW_HEARTBEAT_NS,
+    Daemon,
+    Daemons,
+    follower_of,
+    leader_of,
+    settled,
+)
+from tests.support.waiting import until
 
 
 def refused(call, *args: object, **fields: object) -> str:

@@ -4,16 +4,16 @@ import re
 import subprocess
 import sys
 from contextlib import closing
-from pathlib import Path
 
-from local_clusters import Locals
+from tests.support.cluster import Clusters
+from tests.support.paths import ROOT
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "how-to" / "use-from-python.md"
+PAGE = ROOT / "docs" / "how-to" / "use-from-python.md"
 
 
 def test_sdk_example_prints_the_documented_output() -> None:
     blocks = dict(re.findall(r"^```(\w+)\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL))
-    with closing(Locals()) as clusters:
+    with closing(Clusters()) as clusters:
         environment = clusters.up(1, 0).environment()
         command = [sys.executable, "-c", blocks["python"]]
         output = subprocess.check_output(command, env=environment, text=True, timeout=60)

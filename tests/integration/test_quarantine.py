@@ -7,7 +7,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from local_clusters import Local, Locals, until
+
+from tests.support.cluster import Cluster, Clusters
+from tests.support.waiting import until
 
 # This code is injected into the test's daemons, and raises an exception for specially named
 # services.
@@ -45,49 +47,51 @@ OTHERS = [f"web{number}" for number in range(20)]
 
 
 @pytest.fixture
-def local(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Local]:
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     (tmp_path / "sitecustomize.py").write_text(PLANTED)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    made = Locals()
+    made = Clusters()
     yield made.up(3, 0)
     made.close()
 
 
 @pytest.mark.long
-def test_others_are_updated_while_a_service_is_in_quarantine(local: Local, tmp_path: Path) -> None:
-    deploy_others(local, tmp_path, 0)
-    managers = {name: row["PID"] for name, row in local.nodes().items()}
+def test_others_are_updated_while_a_service_is_in_quarantine(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    deploy_others(cluster, tmp_path, 0)
+    managers = {name: row["PID"] for name, row in cluster.nodes().items()}
     for round_, (place, bad) in enumerate(BAD.items(), 1):
         command = ["false"] if place == "restart policy" else []
-        local.do("service", "create", "-d", "--name", bad, "swarm/demo", *command)
+        cluster.do("service", "create", "-d", "--name", bad, "swarm/demo", *command)
         if place == "updater":
-            until(lambda bad=bad: local.running(bad), 60)
-            local.do("service", "update", "-d", "--env-add", "A=1", bad)
-        until(lambda bad=bad: "quarantine" in replicas(local)[bad], 60, f"{bad} in quarantine")
-        deploy_others(local, tmp_path, round_)
-        until(lambda: are_updated(local), 120, "the others are updated")
+            until(lambda bad=bad: cluster.running(bad), 60)
+            cluster.do("service", "update", "-d", "--env-add", "A=1", bad)
+        until(lambda bad=bad: "quarantine" in replicas(cluster)[bad], 60, f"{bad} in quarantine")
+        deploy_others(cluster, tmp_path, round_)
+        until(lambda: are_updated(cluster), 120, "the others are updated")
 
-        assert "ValueError: Value out of range" in local.run("service", "ls").stderr
-        assert "ValueError: Value out of range" in local.run("service", "ps", bad).stderr
-        assert "Update it or remove it" in local.do("explain", "service", bad)
-        local.do("service", "rm", bad)
-        assert bad not in replicas(local)
-    assert {name: row["PID"] for name, row in local.nodes().items()} == managers, "none has ended"
+        assert "ValueError: Value out of range" in cluster.run("service", "ls").stderr
+        assert "ValueError: Value out of range" in cluster.run("service", "ps", bad).stderr
+        assert "Update it or remove it" in cluster.do("explain", "service", bad)
+        cluster.do("service", "rm", bad)
+        assert bad not in replicas(cluster)
+    assert {name: row["PID"] for name, row in cluster.nodes().items()} == managers, "none has ended"
 
 
-def deploy_others(local: Local, folder: Path, round_: int) -> None:
+def deploy_others(cluster: Cluster, folder: Path, round_: int) -> None:
     """Create or update all the healthy services in one request."""
     service = {"image": "swarm/demo", "environment": {"ROUND": str(round_)}}
     service["deploy"] = {"update_config": {"monitor": "1s"}}  # The default waits 5 s each round.
     file = folder / "compose.json"
     file.write_text(json.dumps({"services": dict.fromkeys(OTHERS, service)}))
-    local.do("stack", "deploy", "-d", "-c", str(file), "others")
+    cluster.do("stack", "deploy", "-d", "-c", str(file), "others")
 
 
-def replicas(local: Local) -> dict[str, str]:
-    return {row["Name"]: row["Replicas"] for row in local.rows("service", "ls")}
+def replicas(cluster: Cluster) -> dict[str, str]:
+    return {row["Name"]: row["Replicas"] for row in cluster.rows("service", "ls")}
 
 
-def are_updated(local: Local) -> bool:
-    services = json.loads(local.do("service", "inspect", *(f"others_{name}" for name in OTHERS)))
+def are_updated(cluster: Cluster) -> bool:
+    services = json.loads(cluster.do("service", "inspect", *(f"others_{name}" for name in OTHERS)))
     return all(row.get("UpdateStatus", {}).get("State") == "completed" for row in services)

@@ -5,28 +5,21 @@ import secrets
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import grpc
 import grpc.aio
 import pytest
-from daemons import Daemon, Daemons, follower_of, leader_of, settled, until
 
 from swarm import api
 from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel
+from tests.support.daemons import Daemon, Daemons, follower_of, leader_of, settled
+from tests.support.waiting import until
 
 _CERTIFICATE_FILES = ("node.key", "node.crt", "root.crt")
 PASSPHRASE = "correct horse battery"
-
-
-@pytest.fixture
-def daemons() -> Iterator[Daemons]:
-    running = Daemons()
-    yield running
-    running.close()
 
 
 def swarmctl(node: Daemon, *words: str, fails: bool = False) -> str:

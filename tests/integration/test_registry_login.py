@@ -10,11 +10,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from registry import Registry, serve_registry
 
 from swarm.cli.main import main
 from swarm.client.registry_logins import RegistryLogins, registry_auth
 from swarm.model.reference import server_of
+from tests.support.registry import Registry, serve_registry
 
 # A fake Docker credential helper that stores one login in a file and records its arguments.
 HELPER = """#!/bin/sh

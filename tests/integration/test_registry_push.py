@@ -13,21 +13,24 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from docker_cli import DockerCli
-from docker_registry import skopeo, versions, write_app
-from local_clusters import Local, Locals, processes_of, until
 
 from swarm.model.architectures import go_architecture
 from swarm.model.login import Login
 from swarm.model.manifests import CONFIG_TYPE, INDEX_TYPES, MANIFEST_TYPE
 from swarm.registry.connections import ANONYMOUS_MAX
+from tests.support.cluster import Cluster, Clusters
+from tests.support.docker_cli import DockerCli
+from tests.support.docker_registry import skopeo, versions, write_app
+from tests.support.leftovers import processes_of
+from tests.support.needs import OCI, needs
+from tests.support.waiting import until
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="oci needs root")
+pytestmark = needs(*OCI)
 
 
 @dataclass
-class Cluster:
-    local: Local
+class Registry:
+    cluster: Cluster
     addresses: list[str]
     # A folder with ca.crt, as in /etc/docker/certs.d.
     trust: Path
@@ -78,21 +81,21 @@ def describe(content: bytes, media_type: str) -> dict[str, object]:
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    made, trust = Locals(), tmp_path_factory.mktemp("trust")
+def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Registry]:
+    made, trust = Clusters(), tmp_path_factory.mktemp("trust")
     try:
-        local = made.up(2, 0, "oci")
-        assert not [one for one in processes_of(local.folder) if "swarm.registry" in one]
-        (trust / "ca.crt").write_text(local.do("registry", "trust", "--certificate"))
-        token = local.do("registry", "create-token", "ci").strip()
-        yield Cluster(local, local.do("registry", "address").split()[:2], trust, token)
+        cluster = made.up(2, 0, "oci")
+        assert not [one for one in processes_of(cluster.folder) if "swarm.registry" in one]
+        (trust / "ca.crt").write_text(cluster.do("registry", "trust", "--certificate"))
+        token = cluster.do("registry", "create-token", "ci").strip()
+        yield Registry(cluster, cluster.do("registry", "address").split()[:2], trust, token)
     finally:
         made.close()
 
 
-def test_pushed_image_runs_under_both_names(cluster: Cluster, tmp_path: Path) -> None:
-    local, (first, second) = cluster.local, cluster.addresses
-    login = f"creds=ci:{cluster.token}", f"cert-dir={cluster.trust}"
+def test_pushed_image_runs_under_both_names(registry: Registry, tmp_path: Path) -> None:
+    cluster, (first, second) = registry.cluster, registry.addresses
+    login = f"creds=ci:{registry.token}", f"cert-dir={registry.trust}"
 
     def push(version: str, address: str) -> None:
         images = f"docker-archive:{write_app(tmp_path, version)}", f"docker://{address}/app:latest"
@@ -100,77 +103,79 @@ def test_pushed_image_runs_under_both_names(cluster: Cluster, tmp_path: Path) ->
         assert done.returncode == 0, done.stderr
 
     push("v1", first)
-    local.do("service", "create", "-d", "--name=short", "--mode=global", "app:latest")
+    cluster.do("service", "create", "-d", "--name=short", "--mode=global", "app:latest")
     # The name is the same through every manager.
     push("v2", second)
-    local.do("service", "create", "-d", "--name=long", f"{first}/app:latest")
-    assert versions(local, "short", 2) + versions(local, "long", 1) == ["v1", "v1", "v2"]
+    cluster.do("service", "create", "-d", "--name=long", f"{first}/app:latest")
+    assert versions(cluster, "short", 2) + versions(cluster, "long", 1) == ["v1", "v1", "v2"]
     images = f"docker://{first}/app:latest", f"dir:{tmp_path}/pulled"
     assert skopeo("copy", *(f"--src-{flag}" for flag in login), *images).returncode == 0
     pulled = digest_of((tmp_path / "pulled/manifest.json").read_bytes())
-    assert f"{first}/app:latest@{pulled}" in local.do("service", "inspect", "long")
-    assert json.loads(cluster.ask("GET", "/v2/app/tags/list")[2])["tags"] == ["latest"]
-    local.do("service", "rm", "short", "long")
+    assert f"{first}/app:latest@{pulled}" in cluster.do("service", "inspect", "long")
+    assert json.loads(registry.ask("GET", "/v2/app/tags/list")[2])["tags"] == ["latest"]
+    cluster.do("service", "rm", "short", "long")
 
 
 @pytest.mark.long
-def test_docker_logs_in_pushes_and_pulls(cluster: Cluster, dockerd: Path, tmp_path: Path) -> None:
-    docker, image = DockerCli(dockerd), f"{cluster.addresses[0]}/team/web:1"
+def test_docker_logs_in_pushes_and_pulls(registry: Registry, dockerd: Path, tmp_path: Path) -> None:
+    docker, image = DockerCli(dockerd), f"{registry.addresses[0]}/team/web:1"
     docker.folder = tmp_path
     docker.do("load", "-i", str(write_app(tmp_path, "v1", image)))
     assert docker.run("push", image).returncode == 1
-    docker.do("login", "-u", "ci", "--password-stdin", cluster.addresses[0], stdin=cluster.token)
+    docker.do("login", "-u", "ci", "--password-stdin", registry.addresses[0], stdin=registry.token)
     docker.do("push", image)
-    image_id = cluster.local.do("image", "inspect", "-f", "{{.Id}}", "team/web:1").strip()
+    image_id = registry.cluster.do("image", "inspect", "-f", "{{.Id}}", "team/web:1").strip()
     docker.do("rmi", image)
     docker.do("pull", image)
     assert docker.do("image", "inspect", "-f", "{{.Id}}", image) == image_id
     docker.do("rmi", image)
 
 
-def test_token_works_until_rotated_or_revoked(cluster: Cluster) -> None:
+def test_token_works_until_rotated_or_revoked(registry: Registry) -> None:
     def status(name: str, token: str) -> int:
-        return cluster.ask("GET", "/v2/", Authorization=f"Basic {Login(name, token).to_basic()}")[0]
+        return registry.ask("GET", "/v2/", Authorization=f"Basic {Login(name, token).to_basic()}")[
+            0
+        ]
 
-    old = cluster.local.do("registry", "create-token", "job").strip()
+    old = registry.cluster.do("registry", "create-token", "job").strip()
     assert (status("job", old), status("ci", old), status("job", "")) == (200, 401, 401)
-    new = cluster.local.do("registry", "create-token", "--rotate", "job").strip()
+    new = registry.cluster.do("registry", "create-token", "--rotate", "job").strip()
     assert (status("job", old), status("job", new)) == (401, 200)
-    cluster.local.do("registry", "revoke-token", "job")
+    registry.cluster.do("registry", "revoke-token", "job")
     assert status("job", new) == 401
     for garbage in ("", "Basic \xe4", "Bearer a"):
-        assert cluster.refusal("POST", "/v2/a/blobs/uploads/", Authorization=garbage) == (
+        assert registry.refusal("POST", "/v2/a/blobs/uploads/", Authorization=garbage) == (
             "UNAUTHORIZED"
         )
-    assert cluster.refusal("DELETE", "/v2/app/manifests/latest") == "UNSUPPORTED"
+    assert registry.refusal("DELETE", "/v2/app/manifests/latest") == "UNSUPPORTED"
 
 
-def test_administrator_may_push_to_an_added_host(cluster: Cluster, tmp_path: Path) -> None:
-    cluster.local.do("cert", "create", "--out", str(tmp_path), "ann")
-    cluster.local.do("registry", "address", "--add", "swarm.example.com")
-    context = ssl.create_default_context(cafile=cluster.trust / "ca.crt")
+def test_administrator_may_push_to_an_added_host(registry: Registry, tmp_path: Path) -> None:
+    registry.cluster.do("cert", "create", "--out", str(tmp_path), "ann")
+    registry.cluster.do("registry", "address", "--add", "swarm.example.com")
+    context = ssl.create_default_context(cafile=registry.trust / "ca.crt")
     context.load_cert_chain(tmp_path / "cert.pem", tmp_path / "key.pem")
-    host, _, port = cluster.addresses[0].rpartition(":")
+    host, _, port = registry.addresses[0].rpartition(":")
     plain = socket.create_connection((host, int(port)), timeout=60)
     with context.wrap_socket(plain, server_hostname="swarm.example.com") as secure:
         secure.sendall(b"POST /v2/a/blobs/uploads/ HTTP/1.0\r\n\r\n")
         assert b" 202 " in secure.recv(100)
 
 
-def test_chunks_must_be_in_order_and_match_the_digest(cluster: Cluster) -> None:
-    good, bad = (cluster.ask("POST", "/v2/raw/blobs/uploads/")[1]["Location"] for _ in "ab")
-    assert cluster.ask("PATCH", good, b"abc", Content_Range="0-2")[1]["Range"] == "0-2"
-    assert cluster.ask("PATCH", good, b"abc", Content_Range="0-2")[0] == 416
-    assert cluster.ask("PUT", f"{good}?digest={digest_of(b'abcd')}", b"d")[0] == 201
-    assert cluster.ask("GET", f"/v2/raw/blobs/{digest_of(b'abcd')}")[2] == b"abcd"
-    assert cluster.refusal("PUT", f"{bad}?digest={digest_of(b'x')}", b"y") == "DIGEST_INVALID"
-    assert cluster.refusal("PATCH", bad, b"y") == "BLOB_UPLOAD_UNKNOWN"
+def test_chunks_must_be_in_order_and_match_the_digest(registry: Registry) -> None:
+    good, bad = (registry.ask("POST", "/v2/raw/blobs/uploads/")[1]["Location"] for _ in "ab")
+    assert registry.ask("PATCH", good, b"abc", Content_Range="0-2")[1]["Range"] == "0-2"
+    assert registry.ask("PATCH", good, b"abc", Content_Range="0-2")[0] == 416
+    assert registry.ask("PUT", f"{good}?digest={digest_of(b'abcd')}", b"d")[0] == 201
+    assert registry.ask("GET", f"/v2/raw/blobs/{digest_of(b'abcd')}")[2] == b"abcd"
+    assert registry.refusal("PUT", f"{bad}?digest={digest_of(b'x')}", b"y") == "DIGEST_INVALID"
+    assert registry.refusal("PATCH", bad, b"y") == "BLOB_UPLOAD_UNKNOWN"
     for content in (b"x", b"y"):
-        assert cluster.refusal("GET", f"/v2/raw/blobs/{digest_of(content)}") == "BLOB_UNKNOWN"
+        assert registry.refusal("GET", f"/v2/raw/blobs/{digest_of(content)}") == "BLOB_UNKNOWN"
 
 
-def test_bad_manifest_is_refused_and_names_nothing(cluster: Cluster) -> None:
-    good = cluster.manifest("one")
+def test_bad_manifest_is_refused_and_names_nothing(registry: Registry) -> None:
+    good = registry.manifest("one")
     for content, code in (
         (b"[]", "MANIFEST_INVALID"),
         (b" " * (1 << 20) + good, "SIZE_INVALID"),
@@ -181,45 +186,45 @@ def test_bad_manifest_is_refused_and_names_nothing(cluster: Cluster) -> None:
         ),
         (good.replace(digest_of(b"one").encode(), b"sha256:../../x"), "DIGEST_INVALID"),
         (good.replace(CONFIG_TYPE.encode(), b"a/chart"), "MANIFEST_INVALID"),
-        (cluster.manifest("two", diff_id="sha256:../../../../../.."), "MANIFEST_INVALID"),
+        (registry.manifest("two", diff_id="sha256:../../../../../.."), "MANIFEST_INVALID"),
     ):
-        assert cluster.refusal("PUT", "/v2/bad/manifests/1", content) == code
-    assert cluster.refusal("PUT", f"/v2/bad/manifests/{digest_of(b'')}", good) == "DIGEST_INVALID"
-    assert cluster.refusal("PUT", "/v2/Bad/manifests/1", good) == "NAME_INVALID"
-    assert cluster.refusal("GET", "/v2/bad/manifests/1") == "MANIFEST_UNKNOWN"
+        assert registry.refusal("PUT", "/v2/bad/manifests/1", content) == code
+    assert registry.refusal("PUT", f"/v2/bad/manifests/{digest_of(b'')}", good) == "DIGEST_INVALID"
+    assert registry.refusal("PUT", "/v2/Bad/manifests/1", good) == "NAME_INVALID"
+    assert registry.refusal("GET", "/v2/bad/manifests/1") == "MANIFEST_UNKNOWN"
 
 
-def test_index_of_two_platforms_becomes_one_image(cluster: Cluster) -> None:
+def test_index_of_two_platforms_becomes_one_image(registry: Registry) -> None:
     listed: list[dict[str, object]] = []
     for architecture in (go_architecture(os.uname().machine), "s390x"):
-        manifest = cluster.manifest(architecture)
-        assert cluster.ask("PUT", f"/v2/both/manifests/{digest_of(manifest)}", manifest)[0] == 201
+        manifest = registry.manifest(architecture)
+        assert registry.ask("PUT", f"/v2/both/manifests/{digest_of(manifest)}", manifest)[0] == 201
         platform = {"os": "linux", "architecture": architecture}
         listed.append({**describe(manifest, MANIFEST_TYPE), "platform": platform})
     index = json.dumps({"schemaVersion": 2, "manifests": listed}).encode()
-    assert cluster.ask("PUT", "/v2/both/manifests/1", index)[0] == 201
-    _, headers, content = cluster.ask("GET", "/v2/both/manifests/1")
+    assert registry.ask("PUT", "/v2/both/manifests/1", index)[0] == 201
+    _, headers, content = registry.ask("GET", "/v2/both/manifests/1")
     assert (headers["Content-Type"], content) == (INDEX_TYPES[0], index)
-    assert cluster.ask("GET", f"/v2/both/manifests/{listed[1]['digest']}")[0] == 200
-    digests = {row["Digest"] for row in cluster.local.rows("images", "--no-trunc")}
+    assert registry.ask("GET", f"/v2/both/manifests/{listed[1]['digest']}")[0] == 200
+    digests = {row["Digest"] for row in registry.cluster.rows("images", "--no-trunc")}
     assert digests & {digest_of(index), *(one["digest"] for one in listed)} == {digest_of(index)}
 
 
-def test_idle_connections_lock_nobody_out(cluster: Cluster) -> None:
-    host, _, port = cluster.addresses[0].rpartition(":")
+def test_idle_connections_lock_nobody_out(registry: Registry) -> None:
+    host, _, port = registry.addresses[0].rpartition(":")
     idle = [socket.create_connection((host, int(port)), 20) for _ in range(ANONYMOUS_MAX + 1)]
     try:
         assert idle[0].recv(1) == b""
-        assert cluster.ask("GET", "/v2/")[0] == 200
+        assert registry.ask("GET", "/v2/")[0] == 200
     finally:
         for connection in idle:
             connection.close()
 
 
-def test_acknowledged_blob_survives_a_killed_server(cluster: Cluster) -> None:
-    digest = cluster.upload(b"kept")["digest"]
-    servers = [one for one in processes_of(cluster.local.folder) if "swarm.registry" in one]
+def test_acknowledged_blob_survives_a_killed_server(registry: Registry) -> None:
+    digest = registry.upload(b"kept")["digest"]
+    servers = [one for one in processes_of(registry.cluster.folder) if "swarm.registry" in one]
     for server in servers:
         os.kill(int(server.split()[0]), 9)
-    until(lambda: not set(servers) & set(processes_of(cluster.local.folder)))
-    assert cluster.ask("GET", f"/v2/raw/blobs/{digest}")[2] == b"kept"
+    until(lambda: not set(servers) & set(processes_of(registry.cluster.folder)))
+    assert registry.ask("GET", f"/v2/raw/blobs/{digest}")[2] == b"kept"

@@ -26,9 +26,11 @@ from swarm.worker.network.kernel.names import RouterNames
 from swarm.worker.network.kernel.namespace import NAMESPACES, Namespace, remove_namespace
 from swarm.worker.network.router import Router, RouterError, remove_router
 from swarm.worker.runtime.port import Identity, TaskNetwork
-from tests.local_clusters import until
+from tests.support.needs import needs
+from tests.support.paths import ROOT
+from tests.support.waiting import until
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+pytestmark = needs("root", "ip", "nft", "iptables", "conntrack", "ethtool")
 
 TIMEOUT_S = 30
 VXLAN_PORT = 2378
@@ -258,7 +260,7 @@ async def test_documented_firewall_rule_closes_a_published_port(site: Site) -> N
     node.machine.run("iptables -P FORWARD DROP")
     _, server = await site.start_pair(node, node)
     assert server.take_call(site.client, node.address, 8080) == CLIENT
-    page = Path(__file__).parents[2] / "docs/reference/settings.md"
+    page = ROOT / "docs/reference/settings.md"
     (rule,) = re.findall(r"`(iptables -I FORWARD .*?)`", page.read_text())
     node.machine.run(rule)
     await node.repair()
@@ -488,11 +490,11 @@ async def test_leaving_task_counts_only_its_clients_packets(site: Site) -> None:
     assert await node.router.count_packets("10.0.1.12") == 2
 
 
+@needs("wg", "wireguard-go")
 async def test_encrypted_network_survives_loss_of_wireguard(site: Site) -> None:
     site.network.spec.encrypted = True
     first, second = await site.add_node(), await site.add_node()
-    if not first.router.data_path.wireguard_key:
-        pytest.skip("WireGuard is not installed")
+    assert first.router.data_path.wireguard_key
     first.machine.run(f"iptables -A OUTPUT -p udp --dport {VXLAN_PORT} -j DROP")
     caller, server = await site.start_pair(first, second)
     assert server.take_call(caller, VIRTUAL_ADDRESS) == "10.0.1.11"

@@ -8,14 +8,12 @@ import dataclasses
 import itertools
 import json
 import os
-import shutil
 import tarfile
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from database_image import DATABASE, write_database_image
 
 from swarm import api
 from swarm.model.devices import parse_device, parse_gpus
@@ -41,8 +39,10 @@ from swarm.worker.runtime.port import (
     TaskFile,
     TaskRun,
 )
-from tests.local_clusters import until
-from tests.task_runs import make_run
+from tests.support.database_image import DATABASE, write_database_image
+from tests.support.needs import OCI, require
+from tests.support.task_runs import make_run
+from tests.support.waiting import until
 
 # This is longer than a test may run, so a stop returns only if the task exits by itself.
 ENDLESS_GRACE_S = 3600
@@ -85,8 +85,7 @@ class Node:
 def node(request: pytest.FixtureRequest, tmp_path: Path) -> Node:
     if request.param == "docker":
         return Node("docker", request.getfixturevalue("dockerd"), tmp_path)
-    if os.geteuid() != 0 or shutil.which("runc") is None:
-        pytest.skip("the oci runtime needs root and runc")
+    require(*OCI)
     return Node("oci", None, tmp_path)
 
 

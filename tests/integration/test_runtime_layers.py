@@ -23,8 +23,9 @@ from swarm.worker.runtime.oci.root import (
     unmount_below,
 )
 from swarm.worker.runtime.port import RuntimeRefused
+from tests.support.needs import needs
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="layers need root")
+pytestmark = needs("root")
 
 
 def layer(*members: tuple[str, bytes | str | None], prefix: str = "") -> bytes:

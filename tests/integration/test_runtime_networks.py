@@ -6,7 +6,6 @@ import asyncio
 import os
 import re
 import secrets
-import shutil
 import subprocess
 import tempfile
 from collections.abc import AsyncIterator, Iterator
@@ -21,12 +20,12 @@ from swarm.worker.network.router import Router
 from swarm.worker.runtime import port
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.select import driver_class
-from tests.local_clusters import mounts_of, network_files_of, until
-from tests.task_runs import make_run
+from tests.support.leftovers import mounts_of, network_files_of
+from tests.support.needs import OCI, needs, require
+from tests.support.task_runs import make_run
+from tests.support.waiting import until
 
-pytestmark = pytest.mark.skipif(
-    os.geteuid() != 0 or shutil.which("runc") is None, reason="containers need root and runc"
-)
+pytestmark = needs(*OCI)
 docker_only = pytest.mark.parametrize("node", ["docker"], indirect=True)
 
 # Left to itself, Docker would take the default route from the first network by name.
@@ -76,8 +75,7 @@ class Node:
 @pytest.fixture(scope="module")
 def podman() -> Iterator[Path]:
     """Serve Docker's API from a private Podman, and yield its socket."""
-    if shutil.which("podman") is None:
-        pytest.skip("podman is not installed")
+    require("podman")
     with tempfile.TemporaryDirectory(prefix="podman", ignore_cleanup_errors=True) as name:
         folder = Path(name)
         # Podman's default limits are higher than an unprivileged test machine may set.

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import shutil
 import signal
 import subprocess
 import sys
@@ -35,11 +34,10 @@ from swarm.worker.runtime.port import (
     TaskRun,
 )
 from swarm.worker.runtime.processes import ProcessId, wait_gone
-from tests.task_runs import make_run
+from tests.support.needs import OCI, needs, require
+from tests.support.task_runs import make_run
 
-pytestmark = pytest.mark.skipif(
-    os.geteuid() != 0 or shutil.which("runc") is None, reason="the oci runtime needs root and runc"
-)
+pytestmark = needs(*OCI)
 
 
 def sh(task_id: str, script: str, **fields: object) -> TaskRun:
@@ -135,8 +133,7 @@ asyncio.run(main())
 
 async def test_nat_comes_and_goes_with_the_bridge(tmp_path: Path, identity: Identity):
     """The test runs in its own network namespace, because NAT rules affect the whole machine."""
-    if shutil.which("nft") is None:
-        pytest.skip("nft is not installed")
+    require("nft")
     command = ["unshare", "-n", sys.executable, "-c", NAT_SCRIPT, str(tmp_path / "nat")]
     process = await asyncio.create_subprocess_exec(
         *command, identity.cluster_id, stdout=subprocess.PIPE
@@ -426,9 +423,8 @@ async def test_removing_a_task_leaves_the_hosts_mounts(runtime: OciRuntime, tmp_
 
 
 async def test_an_image_without_a_shell_or_passwd(runtime: OciRuntime, tmp_path: Path):
-    program = PROGRAMS.get(os.uname().machine)
-    if program is None:
-        pytest.skip("there is no program for this processor")
+    require("x86-or-arm")
+    program = PROGRAMS[os.uname().machine]
     archive = tmp_path / "tiny.tar"
     await asyncio.to_thread(
         write_archive,

@@ -33,7 +33,8 @@ from swarm.worker.runtime.port import (
 )
 from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, is_alive, wait_gone
-from tests.task_runs import make_run
+from tests.support.needs import needs, require
+from tests.support.task_runs import make_run
 
 
 def sh(task_id: str, script: str, **fields: object) -> TaskRun:
@@ -377,7 +378,7 @@ async def test_secrets_stay_in_memory_while_the_task_exists(runtime: ProcessRunt
     assert not directory.parent.exists()
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root may become another user")
+@needs("root")
 async def test_a_task_of_another_user_reads_its_secrets(runtime: ProcessRuntime):
     before = os.umask(0o077)
     try:
@@ -392,7 +393,7 @@ async def test_a_task_of_another_user_reads_its_secrets(runtime: ProcessRuntime)
     await runtime.remove("t1")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root may become another user")
+@needs("root")
 async def test_task_gets_home_and_name_of_its_own_user(runtime: ProcessRuntime):
     """The task must not inherit swarmd's $HOME, which its user can't write to."""
     nobody = pwd.getpwuid(65534)
@@ -491,8 +492,7 @@ async def test_killed_spawner_does_not_fail_a_start(runtime: ProcessRuntime, tmp
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    if os.geteuid() != 0:
-        pytest.skip("only root may mount one")
+    require("root")
     disk = tmp_path / "disk"
     disk.mkdir()
     subprocess.run(("mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", str(disk)), check=True)

@@ -5,25 +5,19 @@ from __future__ import annotations
 import glob
 import hashlib
 import secrets
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from local_clusters import Local, Locals, files_containing, until
 
 from swarm.local import processes, record
 from swarm.worker.runtime.task_files import memory_folders
+from tests.support.cluster import Cluster, Clusters
+from tests.support.leftovers import files_containing
+from tests.support.waiting import until
 
 # The process runtime passes the directories in variables, while containers use Docker's paths.
 SHOW = "sha256sum < ${SECRETS_DIR:-/run/secrets}/key; cat ${CONFIGS_DIR:-}/motd; sleep 1000"
 TEMPLATE = '{{ .Service.Name }}.{{ .Task.Slot }} has {{ secret "key" | len }} in {{ env "MODE" }}\n'
-
-
-@pytest.fixture
-def locals_() -> Iterator[Locals]:
-    made = Locals()
-    yield made
-    made.close()
 
 
 @pytest.fixture(
@@ -36,63 +30,63 @@ def runtime(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_a_secret_is_in_memory_for_its_tasks_and_nowhere_else(
-    locals_: Locals, tmp_path: Path, runtime: str
+    clusters: Clusters, tmp_path: Path, runtime: str
 ) -> None:
-    local = locals_.up(1, 1, runtime)
+    cluster = clusters.up(1, 1, runtime)
     # Use a long heartbeat period, so that a slow agent restart doesn't mark the node as down.
-    local.do("swarm", "update", "--dispatcher-heartbeat", "10s")
+    cluster.do("swarm", "update", "--dispatcher-heartbeat", "10s")
     key = secrets.token_hex(32)
     (tmp_path / "key").write_text(key)
     (tmp_path / "motd").write_text(TEMPLATE)
-    local.do("secret", "create", "key", str(tmp_path / "key"))
-    local.do("config", "create", "--template-driver", "golang", "motd", str(tmp_path / "motd"))
-    local.do(
+    cluster.do("secret", "create", "key", str(tmp_path / "key"))
+    cluster.do("config", "create", "--template-driver", "golang", "motd", str(tmp_path / "motd"))
+    cluster.do(
         "service", "create", "--name", "web", "--secret", "key", "--config", "motd",
         "--env", "MODE=test", "--constraint", "node.role==worker",
         "--update-monitor", "1s", "--stop-grace-period", "1s",
         "--entrypoint", "sh", "swarm/demo", "-c", SHOW,
     )  # fmt: skip
     digest = hashlib.sha256(key.encode()).hexdigest()
-    until(lambda: digest in (said := local.do("service", "logs", "web")) and "web.1 has" in said)
-    assert "web.1 has 64 in test" in local.do("service", "logs", "web")
-    tasks = {row["ID"] for row in local.rows("service", "ps", "--no-trunc", "web")}
+    until(lambda: digest in (said := cluster.do("service", "logs", "web")) and "web.1 has" in said)
+    assert "web.1 has 64 in test" in cluster.do("service", "logs", "web")
+    tasks = {row["ID"] for row in cluster.rows("service", "ps", "--no-trunc", "web")}
     assert tasks & in_memory()
 
     for shown in (("inspect", "key"), ("inspect", "--pretty", "key"), ("ls", "--format", "json")):
-        assert key not in local.do("secret", *shown)
-    assert files_containing(local.folder, key.encode()) == []
-    refused = local.run("secret", "rm", "key")
+        assert key not in cluster.do("secret", *shown)
+    assert files_containing(cluster.folder, key.encode()) == []
+    refused = cluster.run("secret", "rm", "key")
     assert refused.returncode == 1
     assert "secret 'key' is in use by the following service: web" in refused.stderr
 
-    the_agent_is_killed_and_adopts(local, digest)
-    assert files_containing(local.folder, key.encode()) == []
+    the_agent_is_killed_and_adopts(cluster, digest)
+    assert files_containing(cluster.folder, key.encode()) == []
 
-    local.do("service", "update", "--secret-rm", "key", "--config-rm", "motd", "web")
-    assert local.do("secret", "rm", "key") == "key\n"
-    local.do("service", "rm", "web")
+    cluster.do("service", "update", "--secret-rm", "key", "--config-rm", "motd", "web")
+    assert cluster.do("secret", "rm", "key") == "key\n"
+    cluster.do("service", "rm", "web")
     until(lambda: not tasks & in_memory(), saying="no files in memory")
 
 
-def the_agent_is_killed_and_adopts(local: Local, digest: str) -> None:
+def the_agent_is_killed_and_adopts(cluster: Cluster, digest: str) -> None:
     """Check that running and new tasks both have their secrets after an agent restart."""
-    running = local.running("web")
-    node = record.load(local.folder).node("worker-1")
+    running = cluster.running("web")
+    node = record.load(cluster.folder).node("worker-1")
     agents = processes.daemon_and_agent(node) - {processes.find_daemon(node)}
     assert len(agents) == 1
     processes.kill_all(agents)
-    local.do("service", "scale", "web=2")
+    cluster.do("service", "scale", "web=2")
     assert not agents & processes.daemon_and_agent(node), "another agent"
-    assert running.keys() < local.running("web").keys()
-    until(lambda: local.do("service", "logs", "web").count(digest) == 2)
+    assert running.keys() < cluster.running("web").keys()
+    until(lambda: cluster.do("service", "logs", "web").count(digest) == 2)
 
 
-def test_invalid_secret_commands_get_clear_errors(locals_: Locals, tmp_path: Path) -> None:
-    local = locals_.up(1, 0)
+def test_invalid_secret_commands_get_clear_errors(clusters: Clusters, tmp_path: Path) -> None:
+    cluster = clusters.up(1, 0)
     (tmp_path / "data").write_text("data")
     data = str(tmp_path / "data")
-    local.do("secret", "create", "key", data)
-    local.do("config", "create", "--label", "a=b", "conf", data)
+    cluster.do("secret", "create", "key", data)
+    cluster.do("config", "create", "--label", "a=b", "conf", data)
     for words, error in (
         (("secret", "create", "key", data), "secret key already exists"),
         (("secret", "create", "-x", data), "unknown shorthand flag"),
@@ -107,14 +101,14 @@ def test_invalid_secret_commands_get_clear_errors(locals_: Locals, tmp_path: Pat
             "conflicting target: 'key'",
         ),
     ):
-        done = local.run(*words)
+        done = cluster.run(*words)
         assert done.returncode in (1, 125), words
         assert error in done.stderr, words
         assert "Traceback" not in done.stderr
-    assert local.rows("secret", "ls")[0]["Name"] == "key"
-    assert local.do("config", "ls", "-q", "--filter", "label=a=b").strip()
-    assert local.do("config", "inspect", "-f", "{{json .Spec.Data}}", "conf") == '"ZGF0YQ=="\n'
-    assert local.rows("service", "ls") == []
+    assert cluster.rows("secret", "ls")[0]["Name"] == "key"
+    assert cluster.do("config", "ls", "-q", "--filter", "label=a=b").strip()
+    assert cluster.do("config", "inspect", "-f", "{{json .Spec.Data}}", "conf") == '"ZGF0YQ=="\n'
+    assert cluster.rows("service", "ls") == []
 
 
 def in_memory() -> set[str]:

@@ -3,50 +3,43 @@
 import json
 import subprocess
 import sys
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from local_clusters import Local, Locals
+
+from tests.support.cluster import Cluster, Clusters
 
 
-@pytest.fixture
-def locals_() -> Iterator[Locals]:
-    made = Locals()
-    yield made
-    made.close()
-
-
-def measured(local: Local, *references: str) -> dict[str, dict[str, Any]]:
+def measured(cluster: Cluster, *references: str) -> dict[str, dict[str, Any]]:
     """Run `swarmctl stats` once, and return its rows by container name."""
-    lines = local.do("stats", "--no-stream", "--format", "json", *references).splitlines()
+    lines = cluster.do("stats", "--no-stream", "--format", "json", *references).splitlines()
     return {row["Name"]: row for row in map(json.loads, lines)}
 
 
 @pytest.mark.long
-def test_stats_show_task_usage_on_all_nodes(locals_: Locals) -> None:
-    local = locals_.up(1, 1)
-    local.do("service", "create", "--name", "web", "--replicas", "2", "any", "sleep", "1000")
-    local.do("run", "-d", "--name", "busy", "any", "sh", "-c", "while :; do :; done")
-    shown = measured(local)
+def test_stats_show_task_usage_on_all_nodes(clusters: Clusters) -> None:
+    cluster = clusters.up(1, 1)
+    cluster.do("service", "create", "--name", "web", "--replicas", "2", "any", "sleep", "1000")
+    cluster.do("run", "-d", "--name", "busy", "any", "sh", "-c", "while :; do :; done")
+    shown = measured(cluster)
     assert set(shown) == {"busy.1", "web.1", "web.2"}
     assert {shown[name]["Node"] for name in ("web.1", "web.2")} == {"manager-1", "worker-1"}
     assert float(shown["busy.1"]["CPUPerc"].rstrip("%")) > float(shown["web.1"]["CPUPerc"][:-1])
     assert shown["web.1"]["MemUsage"].count("iB") == 2
-    assert set(measured(local, "web")) == {"web.1", "web.2"}
-    assert set(measured(local, "web.2", "busy")) == {"busy.1", "web.2"}
-    assert len(local.do("stats", "--no-stream", "web", "web.1").splitlines()) == 3
-    assert "no such service" in local.run("stats", "nosuch").stderr
-    local.do("rm", "-f", "busy")  # Remove the busy task, which uses a whole CPU.
+    assert set(measured(cluster, "web")) == {"web.1", "web.2"}
+    assert set(measured(cluster, "web.2", "busy")) == {"busy.1", "web.2"}
+    assert len(cluster.do("stats", "--no-stream", "web", "web.1").splitlines()) == 3
+    assert "no such service" in cluster.run("stats", "nosuch").stderr
+    cluster.do("rm", "-f", "busy")  # Remove the busy task, which uses a whole CPU.
 
     # Without --no-stream, the command keeps showing the current tasks until it is interrupted.
     command = [sys.executable, "-m", "swarm.cli", "stats", "web", "--format", "{{.Name}}"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, env=local.environment()) as showing:
+    with subprocess.Popen(command, stdout=subprocess.PIPE, env=cluster.environment()) as showing:
         assert showing.stdout is not None
         assert [next(showing.stdout) for _ in range(2)] == [b"web.1\n", b"web.2\n"]
-        local.do("service", "scale", "web=1")
+        cluster.do("service", "scale", "web=1")
         names = [next(showing.stdout)]
         while names[-2:] != [b"web.1\n", b"web.1\n"]:
             names.append(next(showing.stdout))
-        local.do("service", "rm", "web")
+        cluster.do("service", "rm", "web")
         assert showing.wait(20) == 0

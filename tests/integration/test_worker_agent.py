@@ -33,7 +33,7 @@ from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.database import Database, DatabaseError
 from swarm.worker.runtime.monitored.power_failure import kill_node
 from swarm.worker.runtime.port import HealthStatus, RuntimeFailed, RuntimeRefused
-from tests.fake_runtime import FakeRuntime
+from tests.support.fake_runtime import FakeRuntime
 
 CLUSTER = "c" * 25
 

@@ -1,61 +1,41 @@
-"""Fixtures for the tests that use the dashboard in a real browser."""
+"""Debian's Chromium, for the browser tests, the benchmark and the pictures."""
 
-import os
 import shutil
-from contextlib import ExitStack, contextmanager, nullcontext
-from functools import partial
+from collections.abc import Generator
+from contextlib import contextmanager
+from typing import Any
 
-import pytest
-from dashboards import TIMEOUT_MS, open_page, run_chromium, run_dashboard
-from local_clusters import Locals
-from namespaces import enter_network, run_in_empty_network
-from playwright.sync_api import expect
+from playwright.sync_api import Browser, Page, expect, sync_playwright
+
+WINDOW = {"width": 1280, "height": 800}
+# This limit only catches hangs. A rolling update is slow on a busy machine.
+TIMEOUT_MS = 90_000
 
 expect.set_options(timeout=TIMEOUT_MS)
 
 
-@pytest.fixture(scope="module")
-def enter_quiet_network():
-    """A context manager for starting processes in a network that never changes.
-
-    Other tests add interfaces to the machine, and Chromium then fails with ERR_NETWORK_CHANGED.
-    Without root, no test can add an interface, so the processes stay in the machine's network.
-    """
-    if os.geteuid() != 0:
-        yield nullcontext
-        return
-    with run_in_empty_network() as pid:
-        yield partial(enter_network, pid)
+@contextmanager
+def run_chromium() -> Generator[Browser]:
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
+        try:
+            yield browser
+        finally:
+            browser.close()
 
 
-@pytest.fixture(scope="module")
-def browser(enter_quiet_network):
-    # Playwright runs its own event loop, so it must be gone before any asyncio test starts.
-    if shutil.which("chromium") is None:
-        pytest.skip("needs chromium")
-    with ExitStack() as stack:
-        with enter_quiet_network():
-            started = stack.enter_context(run_chromium())
-        yield started
-
-
-@pytest.fixture
-def open_dashboard(browser, enter_quiet_network):
-    """A context manager that runs `swarmctl ui` with these flags, and yields its first page."""
-
-    @contextmanager
-    def open_first_page(environment, *flags, **options):
-        with ExitStack() as stack:
-            with enter_quiet_network():
-                dashboard = stack.enter_context(run_dashboard(environment, *flags))
-            opened = open_page(browser, dashboard.link, base_url=dashboard.url, **options)
-            yield stack.enter_context(opened)
-
-    return open_first_page
-
-
-@pytest.fixture(scope="module")
-def clusters():
-    made = Locals()
-    yield made
-    made.close()
+@contextmanager
+def open_page(browser: Browser, link: str, **options: Any) -> Generator[Page]:
+    """Open the dashboard in a new browser profile. Afterwards, check that its console is clean."""
+    errors: list[str] = []
+    with browser.new_context(**{"viewport": WINDOW, **options}) as context:
+        context.set_default_timeout(TIMEOUT_MS)
+        context.on(
+            "console", lambda line: errors.append(line.text) if line.type == "error" else None
+        )
+        context.on("weberror", lambda event: errors.append(event.error.stack or ""))
+        page = context.new_page()
+        page.goto(link)
+        page.get_by_role("heading", name="Map", exact=True).wait_for()
+        yield page
+    assert not errors

@@ -1,54 +1,67 @@
-"""`swarmctl local` as a user runs it: clusters of real processes, in folders of their own."""
+"""The harness for clusters on loopback. `swarmctl local` starts them, as it does for a user."""
 
 from __future__ import annotations
 
 import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
+import pytest
+
+from swarm import api
+from swarm.client import Client
+from swarm.local import record
+from swarm.local.cluster import node_states
 from swarm.local.tasks import identity_of
-from swarm.worker.core.network.facts import router_mark
-from swarm.worker.runtime.port import Identity
-
-T = TypeVar("T")
+from tests.support.gate import count_daemons
+from tests.support.leftovers import (
+    check_log,
+    mounts_of,
+    network_files_of,
+    processes_of,
+    read_log,
+    remove_objects,
+    task_pids,
+)
+from tests.support.needs import BY_RUNTIME, require
+from tests.support.waiting import until
 
 UP_TIMEOUT_S = 120.0
 
-
-def until(what: Callable[[], T], timeout_s: float = 30.0, saying: str = "") -> T:
-    """Call `what` until it returns a true value, and return that value.
-
-    The pause between calls grows, because most calls start a swarmctl process.
-    """
-    deadline = time.monotonic() + timeout_s
-    pause_s = 0.02
-    while not (answer := what()):
-        assert time.monotonic() < deadline, f"{saying or what} within {timeout_s:g} s"
-        time.sleep(pause_s)
-        pause_s = min(1.5 * pause_s, 0.2)
-    return answer
+# This mark gives a test the shared cluster that runs containers.
+on_oci = pytest.mark.parametrize("cluster", ["oci"], indirect=True)
 
 
-class Local:
+class Cluster:
     """Runs swarmctl against the local cluster in one folder."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
+        # The Docker Engine that the nodes use, or "" for the default.
+        self.docker_host = ""
+
+    def read_record(self) -> record.LocalCluster:
+        return record.load(self.folder)
+
+    def connect(self) -> Client:
+        """Return a new SDK client. Waiting through it costs no process for each look."""
+        return Client.from_env({}, hosts=self.hosts())
 
     def environment(self) -> dict[str, str]:
         """Return the environment variables that point swarmctl at this cluster."""
         environment = {**os.environ, "SWARM_LOCAL_DIR": str(self.folder)}
         environment.pop("SWARM_HOST", None)
+        if self.docker_host:
+            environment["DOCKER_HOST"] = self.docker_host
         if (self.folder / "cluster.json").exists():
             environment["SWARM_HOST"] = ",".join(self.hosts())
         return environment
@@ -71,8 +84,7 @@ class Local:
         return done.stdout
 
     def hosts(self) -> list[str]:
-        nodes = json.loads((self.folder / "cluster.json").read_text())["nodes"]
-        return [f"unix://{node['socket']}" for node in nodes if node["role"] == "manager"]
+        return self.read_record().hosts
 
     def rows(self, *words: str) -> list[dict[str, str]]:
         return [json.loads(line) for line in self.do(*words, "--format", "json").splitlines()]
@@ -82,16 +94,20 @@ class Local:
 
     def leader(self) -> str:
         def look() -> list[str]:
-            return [name for name, row in self.nodes().items() if row["Leader"]]
+            return [row.node.name for row in node_states(self.read_record()) if row.leader]
 
         return until(look, saying="a leader")[0]
 
     def running(self, service: str) -> dict[str, str]:
         """Return the node of each running task of the service, by task id."""
-        rows = self.rows(
-            "service", "ps", "--no-trunc", "--filter", "desired-state=running", service
-        )
-        return {r["ID"]: r["Node"] for r in rows if r["CurrentState"].startswith("Running")}
+        with self.connect() as client:
+            views = client.tasks.list(service_ids=[client.services.get(service).service.id])
+            names = {v.node.id: v.node.description.hostname for v in client.nodes.list()}
+        return {
+            task.id: names[task.node_id]
+            for task in (view.task for view in views)
+            if task.status.state == task.desired_state == api.TASK_STATE_RUNNING
+        }
 
     def rows_of(self, service: str) -> int:
         """Return how many lines are in /data/rows of the service's only task, once it answers."""
@@ -105,7 +121,7 @@ class Local:
         return until(count, saying=f"rows of {service}")
 
     def address(self, node: str) -> str:
-        return self.nodes()[node]["Address"]
+        return self.read_record().node(node).host
 
     def answer(self, node: str, port: int) -> dict[str, str]:
         """Return the demo service's HTTP response, which names the task that answered."""
@@ -122,72 +138,65 @@ class Local:
         address = self.address(node)
         return until(get, saying=f"an answer at {address}:{port}")
 
+    def remove_everything(self) -> None:
+        """Remove all objects, volumes and images."""
+        with self.connect() as client:
+            remove_objects(client, self._kill_tasks)
+            for image in client.images.list():
+                client.images.remove(image.id, force=True)
 
-class Locals:
-    """Creates local clusters. `close` removes them and checks that nothing is left behind."""
+            def are_volumes_gone() -> bool:
+                found = client.volumes.list().volumes
+                if found:
+                    self.do("volume", "rm", "--force", *{volume.name for volume in found})
+                return not found
 
-    def __init__(self) -> None:
+            until(are_volumes_gone, saying="all volumes are gone")
+
+    def _kill_tasks(self) -> None:
+        for node in self.read_record().nodes:
+            for pid in task_pids(node.runtime_dir).values():
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+
+
+class Clusters:
+    """Creates local clusters. `close` removes them and checks that nothing is left behind.
+
+    `start_dockerd` returns the socket of the engine for the runtime `docker`.
+    """
+
+    def __init__(self, start_dockerd: Callable[[], Path] | None = None) -> None:
+        self._start_dockerd = start_dockerd
         self._root = Path(tempfile.mkdtemp(prefix="local"))
-        self._made: list[Local] = []
+        self._made: list[Cluster] = []
+        # A test that provokes a traceback on purpose sets this to False.
+        self.check_logs = True
 
-    def folder(self) -> Local:
-        local = Local(self._root / f"c{len(self._made)}")
-        self._made.append(local)
-        return local
+    def folder(self) -> Cluster:
+        cluster = Cluster(self._root / f"c{len(self._made)}")
+        self._made.append(cluster)
+        return cluster
 
-    def up(self, managers: int = 3, workers: int = 2, runtime: str = "process") -> Local:
-        local = self.folder()
+    def up(self, managers: int = 3, workers: int = 2, runtime: str = "process") -> Cluster:
+        require(*BY_RUNTIME[runtime])
+        count_daemons(managers + workers)
+        cluster = self.folder()
+        if runtime == "docker" and self._start_dockerd:
+            cluster.docker_host = f"unix://{self._start_dockerd()}"
         counts = ("--managers", str(managers), "--workers", str(workers))
-        local.do("local", "up", *counts, "--runtime", runtime)
-        return local
+        cluster.do("local", "up", *counts, "--runtime", runtime)
+        return cluster
 
     def close(self) -> None:
         identities = [identity_of(path.parent) for path in self._root.glob("*/*/node.json")]
-        for local in self._made:
-            if local.folder.exists():
-                local.do("local", "down")
+        logs = {str(path): read_log(path) for path in self._root.glob("*/*/swarmd.log")}
+        for cluster in self._made:
+            if cluster.folder.exists():
+                cluster.do("local", "down")
         left = [*processes_of(self._root), *mounts_of(self._root), *self._root.iterdir()]
         left += [path for each in identities if each for path in network_files_of(each)]
         shutil.rmtree(self._root)
         assert not left
-
-
-def processes_of(folder: Path) -> list[str]:
-    """Return the command lines of processes that name the folder or have a file in it open."""
-    mark = os.fsencode(folder)
-    found: list[str] = []
-    for entry in Path("/proc").iterdir():
-        if not entry.name.isdigit() or int(entry.name) == os.getpid():
-            continue
-        try:
-            words = (entry / "cmdline").read_bytes()
-            links = [os.fsencode((entry / "cwd").readlink())]
-            links += [os.fsencode(link.readlink()) for link in (entry / "fd").iterdir()]
-        except OSError:
-            continue
-        if mark in words or any(link.startswith(mark) for link in links):
-            found.append(f"{entry.name} {words.decode(errors='replace')}")
-    return found
-
-
-def files_containing(folder: Path, content: bytes) -> list[Path]:
-    """Search the folder of a running cluster, whose files come and go during the search."""
-    found: list[Path] = []
-    for path in (Path(parent, name) for parent, _, names in os.walk(folder) for name in names):
-        if path.is_file() and not path.is_symlink() and "proc" not in path.parts:
-            with suppress(FileNotFoundError):
-                if content in path.read_bytes():
-                    found.append(path)
-    return found
-
-
-def network_files_of(identity: Identity) -> list[Path]:
-    """Return the network namespaces of a node and its tasks, and its Docker plugin's socket."""
-    mark = router_mark(identity.cluster_id, identity.node_id)
-    patterns = (f"netns/*{mark}*", f"netns/*{identity.cluster_id}", f"docker/plugins/*{mark}*")
-    return [path for pattern in patterns for path in Path("/run").glob(pattern)]
-
-
-def mounts_of(folder: Path) -> list[str]:
-    lines = Path("/proc/self/mountinfo").read_text().splitlines()
-    return [line for line in lines if str(folder) in line]
+        for name, text in logs.items() if self.check_logs else ():
+            check_log(name, text)

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 import secrets
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 
@@ -25,37 +23,16 @@ from swarm.api.v1.daemon_pb2_grpc import DaemonStub
 from swarm.daemon.sockets.unix_path import docker_socket_of
 from swarm.local.tasks import identity_of, remove_all
 from swarm.worker.runtime.monitored.power_failure import kill_node
+from tests.support.gate import count_daemons
+from tests.support.leftovers import check_log, read_log, task_pids
+from tests.support.needs import BY_RUNTIME, require
+from tests.support.waiting import until
 
 # This limit only catches hangs. A busy machine is slow to start or stop several daemons at once.
 PROCESS_TIMEOUT_S = 60.0
 # A test that restarts nodes sets this period, so that a slow restart doesn't replace their tasks.
 SLOW_HEARTBEAT_NS = 30 * 10**9
 CALL_TIMEOUT_S = 20.0
-_SECRETS = re.compile(rb"SWMTKN-1-\w+-\w{10,}|SWMKEY-1-\w|PRIVATE KEY")
-
-T = TypeVar("T")
-
-
-def until(what: Callable[[], T], timeout_s: float = 45.0, saying: str = "") -> T:
-    """Call `what` until it returns a true value, and return that value.
-
-    Failed gRPC calls are retried. The pause between calls grows, because each linearizable read
-    keeps all managers busy.
-    """
-    deadline = time.monotonic() + timeout_s
-    pause_s = 0.01
-    last: object = None
-    while True:
-        try:
-            last = answer = what()
-            if answer:
-                return answer
-        except grpc.RpcError as error:
-            last = f"{error.code().name}: {error.details()}"  # pyright: ignore
-        if time.monotonic() > deadline:
-            raise AssertionError(f"{saying or 'not so'} after {timeout_s:g} s; last: {last!r}")
-        time.sleep(pause_s)
-        pause_s = min(1.5 * pause_s, 0.1)
 
 
 class Daemon:
@@ -69,7 +46,6 @@ class Daemon:
         self.log_path = folder / f"{name}.log"
         self.process: subprocess.Popen[bytes] | None = None
         self._channel: grpc.Channel | None = None
-        self._raw: socket.socket | None = None
 
     # Starting and stopping the process
 
@@ -79,6 +55,7 @@ class Daemon:
         command += ["--state-dir", str(self.state_dir), "--socket", str(self.socket)]
         command += ["--listen-addr", self.address, "--hostname", self.name]
         command += ["--runtime", self.runtime, *flags]
+        count_daemons()
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
@@ -163,7 +140,7 @@ class Daemon:
         kill_node(self.state_dir / "worker" / "runtime")
 
     def log(self) -> str:
-        return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
+        return read_log(self.log_path)
 
     # Calls to the daemon's API
 
@@ -269,16 +246,8 @@ class Daemon:
 
     def task_processes(self) -> dict[str, list[int]]:
         """Return the pids of this node's running tasks, by task id."""
-        from swarm.worker.runtime.monitored.task_dir import TaskDir
-        from swarm.worker.runtime.processes import is_alive
-
-        folder = self.state_dir / "worker" / "runtime" / "process" / "tasks"
-        found: dict[str, list[int]] = {}
-        for path in folder.iterdir() if folder.is_dir() else ():
-            started = TaskDir(path).read_started()
-            if started is not None and is_alive(started.process):
-                found[path.name] = [started.process.pid]
-        return found
+        pids = task_pids(self.state_dir / "worker" / "runtime")
+        return {task_id: [pid] for task_id, pid in pids.items()}
 
 
 class Daemons:
@@ -294,6 +263,7 @@ class Daemons:
     def new(
         self, name: str = "", *, runtime: str = "process", folder: Path | None = None
     ) -> Daemon:
+        require(*BY_RUNTIME.get(runtime, ()))
         number = len(self.all) + 1
         name = name or f"n{number}"
         one = Daemon(folder or self.folder, f"{self._block}.{number}", name, runtime)
@@ -315,7 +285,7 @@ class Daemons:
         for number, one in enumerate(found[1:], 1):
             token = answer.manager_token if number < managers else answer.worker_token
             one.join(token, answer.join_address)
-        until(lambda: settled(first, managers, managers + workers), 30, "the cluster is ready")
+        until(lambda: settled(first, managers, managers + workers), saying="the cluster is ready")
         return found
 
     def close(self) -> None:
@@ -362,14 +332,3 @@ def follower_of(managers: Sequence[Daemon]) -> Daemon:
     """Wait until all managers agree on a leader, and return the first of the others."""
     leader = leader_of(managers)
     return next(one for one in managers if one is not leader)
-
-
-def check_log(name: str, text: str) -> None:
-    assert "Traceback" not in text, f"{name}'s log has a traceback:\n{_around(text, 'Traceback')}"
-    secret = _SECRETS.search(text.encode())
-    assert secret is None, f"{name}'s log has a secret: {secret}"
-
-
-def _around(text: str, word: str) -> str:
-    at = text.index(word)
-    return text[max(0, at - 1500) : at + 3000]

@@ -8,11 +8,14 @@ import socket
 import subprocess
 from pathlib import Path
 
+from tests.support.needs import require
+
 
 class DockerCli:
     """Docker's client for the socket at `path`. It keeps its settings in the socket's folder."""
 
     def __init__(self, path: Path) -> None:
+        require("docker")
         self.path = path
         self.folder = path.parent
 

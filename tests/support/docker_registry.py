@@ -9,9 +9,10 @@ import socket
 import subprocess
 from pathlib import Path
 
-from local_clusters import Local, until
-
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
+from tests.support.cluster import Cluster
+from tests.support.needs import require
+from tests.support.waiting import until
 
 # The bcrypt hash of the password "secret".
 _USERS = "me:$2b$04$bRBQVbS56PrdYcz5a8JEIuK5byxIMJK/GlflwBR3sTAqv4tLe9ihK\n"
@@ -21,6 +22,7 @@ class DockerRegistry:
     """Debian's docker-registry, without TLS. If `private`, it wants the login me:secret."""
 
     def __init__(self, folder: Path, *, private: bool = False) -> None:
+        require("docker-registry")
         # An address of its own keeps the port free while the registry is stopped.
         self._host = ".".join(["127", "250", *(str(secrets.randbelow(250) + 1) for _ in "ab")])
         self.address = f"{self._host}:15000"
@@ -66,17 +68,18 @@ def write_app(folder: Path, version: str, name: str = "app:latest") -> Path:
 
 
 def skopeo(*words: str) -> subprocess.CompletedProcess[str]:
+    require("skopeo")
     return subprocess.run(
         ["skopeo", "--insecure-policy", *words], capture_output=True, text=True, check=False
     )
 
 
-def versions(local: Local, service: str, replicas: int) -> list[str]:
+def versions(cluster: Cluster, service: str, replicas: int) -> list[str]:
     """Wait until the service has this many running tasks, and return the version of each."""
 
     def read() -> list[str]:
-        tasks = local.running(service)
-        lines = local.do("service", "logs", "--no-trunc", service).splitlines()
+        tasks = cluster.running(service)
+        lines = cluster.do("service", "logs", "--no-trunc", service).splitlines()
         found = [line.split()[-1] for line in lines if any(task in line for task in tasks)]
         return found if len(found) == len(tasks) == replicas else []
 

@@ -15,24 +15,17 @@ import tempfile
 import time
 from pathlib import Path
 
+from tests.support.needs import DOCKER, require
+
 START_TIMEOUT_S = 30.0
 STOP_TIMEOUT_S = 30.0
-
-
-def missing_for_engine() -> str:
-    """Return why no Docker Engine can run on this machine, or "" if one can."""
-    if os.geteuid() != 0:
-        return "an engine needs root"
-    for program in ("dockerd", "containerd", "runc", "ip"):
-        if shutil.which(program) is None:
-            return f"{program} is not installed"
-    return ""
 
 
 class Engine:
     """A dockerd process that serves the Engine API on `socket_path` while it runs."""
 
     def __init__(self) -> None:
+        require(*DOCKER)
         self.directory = Path(tempfile.mkdtemp(prefix="engine"))
         self.socket_path = self.directory / "docker.sock"
         self._bridge = f"dk{random.getrandbits(40):010x}"

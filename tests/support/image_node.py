@@ -12,8 +12,6 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from fake_runtime import FakeRuntime
-
 from swarm import api
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import node_channel
@@ -22,6 +20,7 @@ from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.layout import Layout
 from swarm.worker.images.serving import ImageServer
 from swarm.worker.images.store import ImageStore
+from tests.support.fake_runtime import FakeRuntime
 
 
 def say(**line: object) -> None:

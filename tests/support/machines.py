@@ -19,10 +19,11 @@ from pathlib import Path
 from swarm.local.tasks import identity_of
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.oci import cgroup
+from tests.support.gate import count_daemons
+from tests.support.needs import OCI, require
+from tests.support.paths import ROOT
 
-_NEEDED = shlex.join(
-    sorted({str(Path(__file__).resolve().parents[1]), sys.prefix, sys.base_prefix})
-)
+_NEEDED = shlex.join(sorted({str(ROOT), sys.prefix, sys.base_prefix}))
 # The host's init dies with the test process, and takes all the host's processes with it.
 _UNSHARE = ("setpriv", "--pdeathsig", "KILL", "--", "unshare", "--mount", "--net", "--uts", "--pid")
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -61,7 +62,7 @@ wait
 """
 
 
-class Host:
+class Machine:
     def __init__(self, folder: Path, name: str, address: str) -> None:
         self.name, self.address = name, address
         self._folder = folder / name
@@ -123,15 +124,17 @@ class Host:
         """Remove the cgroups of this host's containers, which belong to the real machine."""
         state = self._folder / "state"
         for identity in filter(None, map(identity_of, [state, *state.glob("*")])):
+            count_daemons()
             pattern = f"swarm-sw{router_mark(identity.cluster_id, identity.node_id)}-*"
             for path in [*cgroup.CGROUPS.glob(pattern), *cgroup.CGROUPS.glob(f"pids/{pattern}")]:
                 cgroup.remove_group(f"/{path.name}")
 
 
-class Hosts:
+class Machines:
     """Hosts with addresses from 10.77.0.1 up, on a switch in its own network namespace."""
 
     def __init__(self, names: Sequence[str]) -> None:
+        require(*OCI, "curl", "ps")
         self._scratch = tempfile.TemporaryDirectory(prefix="swarm-hosts-", dir="/var/tmp")
         self.folder = Path(self._scratch.name)
         switch = "ip link add br0 type bridge && ip link set br0 up && echo up && exec sleep inf"
@@ -142,26 +145,26 @@ class Hosts:
         )
         assert self._switch.stdout is not None
         assert self._switch.stdout.readline() == "up\n"
-        self.all: dict[str, Host] = {}
+        self.all: dict[str, Machine] = {}
         try:
             for number, name in enumerate(names, 1):
-                self.all[name] = Host(self.folder, name, f"10.77.0.{number}")
+                self.all[name] = Machine(self.folder, name, f"10.77.0.{number}")
                 self._plug_in(self.all[name], number)
-            known = "".join(f"{host.address} {host.name}\n" for host in self.all.values())
-            for host in self.all.values():
-                host.run("tee", "-a", "/etc/hosts", stdin=known)
+            known = "".join(f"{machine.address} {machine.name}\n" for machine in self.all.values())
+            for machine in self.all.values():
+                machine.run("tee", "-a", "/etc/hosts", stdin=known)
         except BaseException:
             self.close()
             raise
 
-    def _plug_in(self, host: Host, number: int) -> None:
+    def _plug_in(self, machine: Machine, number: int) -> None:
         here = f"swh{secrets.token_hex(4)}"
         switch = self._switch.pid
         commands = [
-            f"ip link add {here} netns {switch} type veth peer name eth0 netns {host.init}",
+            f"ip link add {here} netns {switch} type veth peer name eth0 netns {machine.init}",
             f"nsenter -t {switch} -n ip link set {here} master br0 up",
-            f"nsenter -t {host.init} -n ip addr add 10.77.0.{number}/24 dev eth0",
-            f"nsenter -t {host.init} -n ip link set eth0 up",
+            f"nsenter -t {machine.init} -n ip addr add 10.77.0.{number}/24 dev eth0",
+            f"nsenter -t {machine.init} -n ip link set eth0 up",
         ]
         for command in commands:
             subprocess.run(shlex.split(command), check=True)
@@ -169,9 +172,9 @@ class Hosts:
     def reach(self) -> Path:
         """Write the script through which deploy/demo-failover.sh controls the hosts."""
         cases = "".join(
-            f'    on:{host.name}) shift 2; exec {shlex.join(host.command())} "$@" ;;\n'
-            f"    halt:{host.name}) exec kill -KILL {host.init} ;;\n"
-            for host in self.all.values()
+            f'    on:{machine.name}) shift 2; exec {shlex.join(machine.command())} "$@" ;;\n'
+            f"    halt:{machine.name}) exec kill -KILL {machine.init} ;;\n"
+            for machine in self.all.values()
         )
         path = self.folder / "reach"
         path.write_text(f'#!/bin/sh\ncase "$1:$2" in\n{cases}esac\nexit 1\n')
@@ -179,8 +182,8 @@ class Hosts:
         return path
 
     def close(self) -> None:
-        for host in self.all.values():
-            host.close()
+        for machine in self.all.values():
+            machine.close()
         self._switch.kill()
         self._switch.wait()
         assert self._switch.stdout is not None

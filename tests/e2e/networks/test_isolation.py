@@ -12,11 +12,11 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from swarm.worker.core.network.facts import DNS_ADDRESS, node_mac
-from tests.e2e.networks.callers import REQUEST, TIMEOUT_S, Caller, LookupFailedError
-from tests.e2e.networks.cluster import OUTSIDE_NAME, WAIT_S, Cluster, Machine, Task
-from tests.e2e.networks.settings import runs_on
-from tests.e2e.networks.traffic import Target, wait_for_answer, wait_until_balanced
-from tests.local_clusters import until
+from tests.support.networks.callers import REQUEST, TIMEOUT_S, Caller, LookupFailedError
+from tests.support.networks.lab import OUTSIDE_NAME, Lab, Node, Task
+from tests.support.networks.settings import runs_on
+from tests.support.networks.traffic import Target, wait_for_answer, wait_until_balanced
+from tests.support.waiting import WAIT_S, until
 
 pytestmark = pytest.mark.long
 
@@ -27,15 +27,15 @@ ETH_P_ALL, SO_RCVBUFFORCE = 3, 33
 
 
 @runs_on("oci", "docker", "local")
-def test_only_tasks_that_share_a_network_reach_each_other(cluster: Cluster) -> None:
+def test_only_tasks_that_share_a_network_reach_each_other(lab: Lab) -> None:
     for network in "abc":
-        cluster.swarmctl(f"network create -d overlay {network}")
+        lab.swarmctl(f"network create -d overlay {network}")
     # The letters of a service's name are its networks.
     replicas = {"a": 3, "b": 2, "c": 3, "ab": 1}
     for name, count in replicas.items():
         networks = " ".join(f"--network {network}" for network in name)
-        cluster.create_service(name, f"--replicas {count} {networks}")
-    tasks = {name: cluster.wait_for_tasks(name, count) for name, count in replicas.items()}
+        lab.create_service(name, f"--replicas {count} {networks}")
+    tasks = {name: lab.wait_for_tasks(name, count) for name, count in replicas.items()}
 
     for caller, name in itertools.product(itertools.chain(*tasks.values()), tasks):
         if caller.address_by_network.keys() & set(name):
@@ -49,68 +49,68 @@ def test_only_tasks_that_share_a_network_reach_each_other(cluster: Cluster) -> N
                 assert caller.ask(address) == (task.id, caller.address_by_network[network])
             else:
                 assert_refused(caller, address)
-                assert_refused(caller, cluster.find_virtual_address(name, network))
+                assert_refused(caller, lab.find_virtual_address(name, network))
 
 
 @runs_on("oci")
-def test_tasks_cannot_reach_each_other_through_ingress(cluster: Cluster) -> None:
-    cluster.create_service("web", "--replicas 6 -p 8080:80")
+def test_tasks_cannot_reach_each_other_through_ingress(lab: Lab) -> None:
+    lab.create_service("web", "--replicas 6 -p 8080:80")
 
-    for caller, task in itertools.permutations(cluster.wait_for_tasks("web", 6), 2):
+    for caller, task in itertools.permutations(lab.wait_for_tasks("web", 6), 2):
         assert_refused(caller, task.address_by_network["ingress"])
 
 
 @runs_on("oci", "docker", "local")
-def test_forged_packets_reach_no_task(cluster: Cluster) -> None:
+def test_forged_packets_reach_no_task(lab: Lab) -> None:
     for name in ("victim", "attacker"):
-        cluster.swarmctl(f"network create -d overlay {name}")
-        cluster.create_service(name, f"--mode global --network {name}")
-    victim, friend, *_ = cluster.wait_for_tasks("victim", 5)
-    attackers = cluster.wait_for_tasks("attacker", 5)
+        lab.swarmctl(f"network create -d overlay {name}")
+        lab.create_service(name, f"--mode global --network {name}")
+    victim, friend, *_ = lab.wait_for_tasks("victim", 5)
+    attackers = lab.wait_for_tasks("attacker", 5)
     source, address = (task.address_by_network["victim"] for task in (friend, victim))
     wait_until_balanced([Target(friend, address)], [victim])
-    number = cluster.client.nodes.get(victim.node.name).node.number
+    number = lab.client.nodes.get(victim.node.name).node.number
     forged, genuine = (build_datagram(source, address, text) for text in (b"forged", b"genuine"))
 
     with open_inbox(victim) as inbox:
         for attacker in attackers:
             send_raw(attacker, address, forged)
             send_vxlan(attacker, victim.node.address, VXLAN_PORT, number, forged)
-        send_vxlan(cluster.outside, victim.node.address, VXLAN_PORT, number, forged)
+        send_vxlan(lab.outside, victim.node.address, VXLAN_PORT, number, forged)
 
         # The same packets arrive from senders with the right, which shows that they are valid.
         send_raw(friend, address, genuine)
         assert inbox.recv(100) == b"genuine"
-        if friend.node.host is not victim.node.host:
+        if friend.node.machine is not victim.node.machine:
             send_vxlan(friend.node, victim.node.address, VXLAN_PORT, number, genuine)
             assert inbox.recv(100) == b"genuine"
 
 
 @runs_on("oci", "docker")
-def test_internal_network_reaches_nothing_outside(cluster: Cluster) -> None:
-    cluster.swarmctl("network create -d overlay front")
-    cluster.swarmctl("network create -d overlay --internal back")
-    cluster.create_service("web", "--network front")
-    cluster.create_service("db", "--replicas 2 --network back")
-    (web,), tasks = cluster.wait_for_tasks("web", 1), cluster.wait_for_tasks("db", 2)
+def test_internal_network_reaches_nothing_outside(lab: Lab) -> None:
+    lab.swarmctl("network create -d overlay front")
+    lab.swarmctl("network create -d overlay --internal back")
+    lab.create_service("web", "--network front")
+    lab.create_service("db", "--replicas 2 --network back")
+    (web,), tasks = lab.wait_for_tasks("web", 1), lab.wait_for_tasks("db", 2)
 
     assert web.ask(OUTSIDE_NAME) == ("outside", web.node.address)
     wait_until_balanced([Target(task, "db") for task in tasks], tasks)
     for task in tasks:
-        assert_refused(task, cluster.outside.address)
-        assert_refused(task, cluster.managers[0].address, 2377)
+        assert_refused(task, lab.outside.address)
+        assert_refused(task, lab.managers[0].address, 2377)
         with pytest.raises(LookupFailedError):
             task.resolve(OUTSIDE_NAME)
 
 
 @runs_on("oci")
-def test_encrypted_network_never_sends_clear_text(cluster: Cluster) -> None:
-    cluster.swarmctl("network create -d overlay front")
-    cluster.swarmctl("network create -d overlay --opt encrypted vault")
-    cluster.create_service(
+def test_encrypted_network_never_sends_clear_text(lab: Lab) -> None:
+    lab.swarmctl("network create -d overlay front")
+    lab.swarmctl("network create -d overlay --opt encrypted vault")
+    lab.create_service(
         "web", "--replicas 4 --replicas-max-per-node 1 --network front --network vault"
     )
-    caller, *_, task = tasks = cluster.wait_for_tasks("web", 4)
+    caller, *_, task = tasks = lab.wait_for_tasks("web", 4)
     wait_until_balanced([Target(caller, "web.vault")], tasks)
     address = task.address_by_network["vault"]
 
@@ -135,12 +135,12 @@ def test_encrypted_network_never_sends_clear_text(cluster: Cluster) -> None:
 
 
 @runs_on("oci")
-def test_task_cannot_inject_packets_into_encrypted_tunnel(cluster: Cluster) -> None:
-    cluster.swarmctl("network create -d overlay --opt encrypted vault")
-    cluster.create_service("db", "--replicas 2 --replicas-max-per-node 1 --network vault")
-    victim, friend = cluster.wait_for_tasks("db", 2)
-    cluster.create_service("attacker", f"--constraint node.hostname=={victim.node.name}")
-    (attacker,) = cluster.wait_for_tasks("attacker", 1)
+def test_task_cannot_inject_packets_into_encrypted_tunnel(lab: Lab) -> None:
+    lab.swarmctl("network create -d overlay --opt encrypted vault")
+    lab.create_service("db", "--replicas 2 --replicas-max-per-node 1 --network vault")
+    victim, friend = lab.wait_for_tasks("db", 2)
+    lab.create_service("attacker", f"--constraint node.hostname=={victim.node.name}")
+    (attacker,) = lab.wait_for_tasks("attacker", 1)
     source, address = (task.address_by_network["vault"] for task in (friend, victim))
     wait_until_balanced([Target(friend, address)], [victim])
     tunnel = victim.node.run_in_router("ip -details link show vxe")
@@ -154,17 +154,17 @@ def test_task_cannot_inject_packets_into_encrypted_tunnel(cluster: Cluster) -> N
 
 
 @runs_on("oci")
-def test_encrypted_task_runs_only_on_node_with_wireguard(cluster: Cluster) -> None:
-    cluster.swarmctl("network create -d overlay --opt encrypted vault")
-    cluster.create_service("db", "--network vault --constraint node.hostname==n5")
+def test_encrypted_task_runs_only_on_node_with_wireguard(lab: Lab) -> None:
+    lab.swarmctl("network create -d overlay --opt encrypted vault")
+    lab.create_service("db", "--network vault --constraint node.hostname==n5")
 
     # The machine n5 lacks wireguard-go, so the result depends on the kernel that runs the tests.
-    if cluster.outside.run("unshare --net ip link add type wireguard && echo yes || true"):
-        cluster.wait_for_tasks("db", 1)
+    if lab.outside.run("unshare --net ip link add type wireguard && echo yes || true"):
+        lab.wait_for_tasks("db", 1)
     else:
-        until(lambda: cluster.list_rows("db"), WAIT_S, "the task exists")
-        assert "has no WireGuard" in cluster.swarmctl("explain service db")
-        assert [row.node_id for row in cluster.list_rows("db")] == [""]
+        until(lambda: lab.list_rows("db"), WAIT_S, "the task exists")
+        assert "has no WireGuard" in lab.swarmctl("explain service db")
+        assert [row.node_id for row in lab.list_rows("db")] == [""]
 
 
 def assert_refused(caller: Caller, address: str, port: int = 80) -> None:
@@ -207,7 +207,7 @@ def send_vxlan(caller: Caller, address: str, port: int, node_number: int, packet
 
 
 @contextmanager
-def capture_packets(node: Machine) -> Generator[bytearray]:
+def capture_packets(node: Node) -> Generator[bytearray]:
     """Yield a buffer that, after the block, holds all packets between the node and the switch."""
     with node.entered():
         tap = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)

@@ -11,11 +11,16 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.e2e.networks.callers import TIMEOUT_S, send_request
-from tests.e2e.networks.cluster import WAIT_S, Cluster
-from tests.e2e.networks.settings import FULL_SIZE, runs_on
-from tests.e2e.networks.traffic import Target, list_published, send_datagrams, wait_until_balanced
-from tests.local_clusters import until
+from tests.support.networks.callers import TIMEOUT_S, send_request
+from tests.support.networks.lab import Lab
+from tests.support.networks.settings import FULL_SIZE, runs_on
+from tests.support.networks.traffic import (
+    Target,
+    list_published,
+    send_datagrams,
+    wait_until_balanced,
+)
+from tests.support.waiting import WAIT_S, until
 
 pytestmark = pytest.mark.long
 
@@ -24,45 +29,45 @@ PORTS = "-p 8080:80 -p 8080:80/udp"
 IDLE_S = 16 * 60 if FULL_SIZE else 1
 
 
-def wait_for_kernel_path(cluster: Cluster) -> None:
+def wait_for_kernel_path(lab: Lab) -> None:
     """Wait until all routers have taken over port 8080 from the proxy, which hides the client."""
-    outside = cluster.outside
+    outside = lab.outside
 
     def is_client_seen() -> bool:
-        return all(outside.ask(n.address, 8080).client == outside.address for n in cluster.nodes)
+        return all(outside.ask(n.address, 8080).client == outside.address for n in lab.nodes)
 
     until(is_client_seen, WAIT_S, "the task sees the client's address through all nodes")
 
 
 @runs_on("oci", "docker", "local")
-def test_published_ports_balance_and_keep_client_address(cluster: Cluster) -> None:
-    cluster.swarmctl("network create -d overlay front")
-    cluster.create_service("web", f"--replicas 3 --network front {PORTS}")
-    tasks = cluster.wait_for_tasks("web", 3)
-    wait_until_balanced(list_published(cluster), tasks)
-    if all(cluster.outside.host is not node.host for node in cluster.nodes):
-        wait_for_kernel_path(cluster)
-        wait_until_balanced(list_published(cluster), tasks)
+def test_published_ports_balance_and_keep_client_address(lab: Lab) -> None:
+    lab.swarmctl("network create -d overlay front")
+    lab.create_service("web", f"--replicas 3 --network front {PORTS}")
+    tasks = lab.wait_for_tasks("web", 3)
+    wait_until_balanced(list_published(lab), tasks)
+    if all(lab.outside.machine is not node.machine for node in lab.nodes):
+        wait_for_kernel_path(lab)
+        wait_until_balanced(list_published(lab), tasks)
 
-    for node, udp in itertools.product(cluster.nodes, (False, True)):
-        answers = [cluster.outside.ask(node.address, 8080, udp=udp) for _ in range(300)]
+    for node, udp in itertools.product(lab.nodes, (False, True)):
+        answers = [lab.outside.ask(node.address, 8080, udp=udp) for _ in range(300)]
 
         counts = Counter(answer.task_id for answer in answers)
         assert min(counts[task.id] for task in tasks) >= 60
         # A client on the node's own machine is served by the proxy, which hides its address.
-        if cluster.outside.host is not node.host:
-            assert {answer.client for answer in answers} == {cluster.outside.address}
+        if lab.outside.machine is not node.machine:
+            assert {answer.client for answer in answers} == {lab.outside.address}
 
 
 @runs_on("oci")
-def test_one_client_port_reaches_a_task_through_all_nodes(cluster: Cluster) -> None:
-    cluster.create_service("web", PORTS)
-    wait_until_balanced(list_published(cluster), cluster.wait_for_tasks("web", 1))
-    wait_for_kernel_path(cluster)
+def test_one_client_port_reaches_a_task_through_all_nodes(lab: Lab) -> None:
+    lab.create_service("web", PORTS)
+    wait_until_balanced(list_published(lab), lab.wait_for_tasks("web", 1))
+    wait_for_kernel_path(lab)
 
-    with ExitStack() as stack, cluster.outside.entered():
+    with ExitStack() as stack, lab.outside.entered():
         connections = []
-        for kind, node in itertools.product((socket.SOCK_STREAM, socket.SOCK_DGRAM), cluster.nodes):
+        for kind, node in itertools.product((socket.SOCK_STREAM, socket.SOCK_DGRAM), lab.nodes):
             connection = stack.enter_context(socket.socket(type=kind))
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             connection.settimeout(TIMEOUT_S)
@@ -71,18 +76,18 @@ def test_one_client_port_reaches_a_task_through_all_nodes(cluster: Cluster) -> N
             connections.append(connection)
 
         for connection in 2 * connections:
-            assert send_request(connection).client == cluster.outside.address
+            assert send_request(connection).client == lab.outside.address
 
 
 @runs_on("oci", "docker", "local")
-def test_all_names_answer_by_tcp_udp_and_ping(cluster: Cluster) -> None:
-    cluster.swarmctl("network create -d overlay front")
-    cluster.create_service("web", "--replicas 3 --network name=front,alias=shop")
-    cluster.create_service("caller", "--mode global --network front")
-    tasks = cluster.wait_for_tasks("web", 3)
-    callers = [*cluster.wait_for_tasks("caller", 5), tasks[0]]
+def test_all_names_answer_by_tcp_udp_and_ping(lab: Lab) -> None:
+    lab.swarmctl("network create -d overlay front")
+    lab.create_service("web", "--replicas 3 --network name=front,alias=shop")
+    lab.create_service("caller", "--mode global --network front")
+    tasks = lab.wait_for_tasks("web", 3)
+    callers = [*lab.wait_for_tasks("caller", 5), tasks[0]]
     wait_until_balanced([Target(caller, "web") for caller in callers], tasks)
-    virtual = cluster.find_virtual_address("web", "front")
+    virtual = lab.find_virtual_address("web", "front")
     addresses = sorted(task.address_by_network["front"] for task in tasks)
 
     for caller in callers:
@@ -97,12 +102,12 @@ def test_all_names_answer_by_tcp_udp_and_ping(cluster: Cluster) -> None:
 
 
 @runs_on("oci")
-def test_idle_connection_to_virtual_address_stays_open(cluster: Cluster) -> None:
-    cluster.swarmctl("network create -d overlay front")
-    cluster.create_service("web", "--replicas 3 --network front --constraint node.role==manager")
-    cluster.create_service("caller", "--network front --constraint node.role==worker")
-    (caller,) = cluster.wait_for_tasks("caller", 1)
-    wait_until_balanced([Target(caller, "web")], cluster.wait_for_tasks("web", 3))
+def test_idle_connection_to_virtual_address_stays_open(lab: Lab) -> None:
+    lab.swarmctl("network create -d overlay front")
+    lab.create_service("web", "--replicas 3 --network front --constraint node.role==manager")
+    lab.create_service("caller", "--network front --constraint node.role==worker")
+    (caller,) = lab.wait_for_tasks("caller", 1)
+    wait_until_balanced([Target(caller, "web")], lab.wait_for_tasks("web", 3))
 
     with caller.connect("web") as connection:
         first = send_request(connection)
@@ -117,20 +122,20 @@ def test_idle_connection_to_virtual_address_stays_open(cluster: Cluster) -> None
 
 
 @runs_on("oci")
-def test_udp_senders_reach_new_task_after_scaling_to_zero(cluster: Cluster) -> None:
-    cluster.swarmctl("network create -d overlay front")
-    cluster.create_service("web", f"--replicas 0 --network front {PORTS}")
-    cluster.create_service("caller", "--network front")
-    (caller,) = cluster.wait_for_tasks("caller", 1)
+def test_udp_senders_reach_new_task_after_scaling_to_zero(lab: Lab) -> None:
+    lab.swarmctl("network create -d overlay front")
+    lab.create_service("web", f"--replicas 0 --network front {PORTS}")
+    lab.create_service("caller", "--network front")
+    (caller,) = lab.wait_for_tasks("caller", 1)
     targets = [
-        *list_published(cluster),
-        Target(caller, cluster.find_virtual_address("web", "front")),
+        *list_published(lab),
+        Target(caller, lab.find_virtual_address("web", "front")),
     ]
 
     with send_datagrams(targets) as first_answers:
         for replicas in (3, 0, 1):
-            cluster.scale_service("web", replicas)
-            tasks = cluster.wait_for_tasks("web", replicas)
+            lab.scale_service("web", replicas)
+            tasks = lab.wait_for_tasks("web", replicas)
             until(lambda: all(first_answers), WAIT_S, "all senders get answers")
 
         until(
@@ -139,30 +144,30 @@ def test_udp_senders_reach_new_task_after_scaling_to_zero(cluster: Cluster) -> N
 
 
 @runs_on("docker")
-def test_docker_shows_addresses_and_adds_no_gateway_bridge(cluster: Cluster) -> None:
-    cluster.swarmctl("network create -d overlay front")
-    cluster.swarmctl("network create -d overlay --internal back")
-    cluster.create_service("web", "--network front --network back")
-    (task,) = cluster.wait_for_tasks("web", 1)
+def test_docker_shows_addresses_and_adds_no_gateway_bridge(lab: Lab) -> None:
+    lab.swarmctl("network create -d overlay front")
+    lab.swarmctl("network create -d overlay --internal back")
+    lab.create_service("web", "--network front --network back")
+    (task,) = lab.wait_for_tasks("web", 1)
 
     template = "{{range .NetworkSettings.Networks}}{{.IPAddress}} {{end}}"
     shown = task.node.shell(f"docker inspect --format '{template}' {task.container_id}")
     assert sorted(shown.split()) == sorted(task.address_by_network.values())
     assert "docker_gwbridge" not in task.node.shell("docker network ls; ip link")
-    assert task.ask(cluster.outside.address).client == task.node.address
+    assert task.ask(lab.outside.address).client == task.node.address
 
 
 @runs_on("oci")
-def test_large_transfers_pass_a_node_with_a_smaller_mtu(cluster: Cluster) -> None:
-    assert cluster.client.nodes.get("n4").node.description.data_path.mtu == 1400
-    cluster.swarmctl("network create -d overlay front")
-    cluster.create_service("web", "--mode global --network front -p 8080:80 -p 8007:7")
-    tasks = cluster.wait_for_tasks("web", 5)
-    wait_until_balanced(list_published(cluster), tasks)
+def test_large_transfers_pass_a_node_with_a_smaller_mtu(lab: Lab) -> None:
+    assert lab.client.nodes.get("n4").node.description.data_path.mtu == 1400
+    lab.swarmctl("network create -d overlay front")
+    lab.create_service("web", "--mode global --network front -p 8080:80 -p 8007:7")
+    tasks = lab.wait_for_tasks("web", 5)
+    wait_until_balanced(list_published(lab), tasks)
     data = os.urandom(10_000_000 if FULL_SIZE else 500_000)
 
     for caller, task in itertools.permutations(tasks, 2):
         assert caller.echo(task.address_by_network["front"], 7, data) == data
     # Each connection reaches a random task, so it takes several to cover most pairs of nodes.
-    for node in 5 * cluster.nodes:
-        assert cluster.outside.echo(node.address, 8007, data) == data
+    for node in 5 * lab.nodes:
+        assert lab.outside.echo(node.address, 8007, data) == data

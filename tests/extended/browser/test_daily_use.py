@@ -1,43 +1,42 @@
 """What a person does in the dashboard, on a cluster of real containers."""
 
-import os
 import re
-import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
-from local_clusters import until
 from playwright.sync_api import expect
 
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
+from tests.support.needs import OCI, require
+from tests.support.paths import ROOT
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.long
 
-TOOLS = Path(__file__).resolve().parents[2] / "deploy" / "ui"
+TOOLS = ROOT / "deploy" / "ui"
 QUICK = ("--update-monitor", "2s", "--restart-delay", "1s")
 
 
 @pytest.fixture(scope="module")
-def local(clusters):
-    if os.geteuid() != 0 or shutil.which("runc") is None:
-        pytest.skip("needs root and runc")
+def cluster(clusters):
+    require(*OCI)
     return clusters.up(managers=1, workers=1, runtime="oci")
 
 
 @pytest.fixture
-def page(open_dashboard, local):
+def page(open_dashboard, cluster):
     """The dashboard's first page. Afterwards, all services are removed."""
-    with open_dashboard(local.environment()) as page:
+    with open_dashboard(cluster.environment()) as page:
         yield page
-    if left := local.do("service", "ls", "--quiet").split():
-        local.do("service", "rm", *left)
+    if left := cluster.do("service", "ls", "--quiet").split():
+        cluster.do("service", "rm", *left)
 
 
-def create(local, name, *flags, replicas=2, command=()):
+def create(cluster, name, *flags, replicas=2, command=()):
     words = ("--name", name, "--replicas", str(replicas), *QUICK, *flags, "swarm/demo", *command)
-    local.do("service", "create", *words)
+    cluster.do("service", "create", *words)
 
 
 def press(page, name):
@@ -48,7 +47,7 @@ def summary_of(page):
     return page.locator(".summary").first
 
 
-def load_failing_image(local, folder):
+def load_failing_image(cluster, folder):
     """Load the image broken:2, whose command prints a line in red and fails."""
     script = b"#!/bin/busybox sh\nprintf '\\033[31mno database\\033[0m at <db>\\n'\nexit 3\n"
     entries = [
@@ -56,19 +55,19 @@ def load_failing_image(local, folder):
         Entry("start", data=script),
     ]
     write_archive(folder / "broken.tar", "broken:2", entries, {"Cmd": ["/start"]})
-    local.do("load", "--input", str(folder / "broken.tar"))
+    cluster.do("load", "--input", str(folder / "broken.tar"))
 
 
-def test_scale_bad_image_and_go_back_show_plans_first(page, local, tmp_path):
-    load_failing_image(local, tmp_path)
-    create(local, "web")
+def test_scale_bad_image_and_go_back_show_plans_first(page, cluster, tmp_path):
+    load_failing_image(cluster, tmp_path)
+    create(cluster, "web")
     page.goto("/services/web")
     dialog = page.get_by_role("dialog")
 
     press(page, "Scale")
     dialog.get_by_label("Replicas").fill("3")
     expect(dialog).to_contain_text("1 task to start, 0 to stop.")
-    assert len(local.running("web")) == 2
+    assert len(cluster.running("web")) == 2
     press(page, "Do it")
     expect(summary_of(page)).to_have_text("All 3 tasks are running.")
 
@@ -90,31 +89,31 @@ def test_scale_bad_image_and_go_back_show_plans_first(page, local, tmp_path):
     press(page, "Do it")
     expect(summary_of(page)).to_contain_text("All 3 tasks are running.")
     expect(page.locator(".history > li")).to_have_count(4)
-    assert {row["CreatedBy"] for row in local.rows("history", "service", "web")} == {"uid 0"}
+    assert {row["CreatedBy"] for row in cluster.rows("history", "service", "web")} == {"uid 0"}
 
 
 @pytest.mark.parametrize("button", ["Restart", "Remove"])
-def test_concurrent_change_shows_a_new_plan(page, local, button):
-    create(local, "web", replicas=1)
+def test_concurrent_change_shows_a_new_plan(page, cluster, button):
+    create(cluster, "web", replicas=1)
     page.goto("/services/web")
     dialog = page.get_by_role("dialog")
     press(page, button)
     expect(dialog).to_contain_text(", 1 to stop.")
-    local.do("service", "scale", "web=2")
+    cluster.do("service", "scale", "web=2")
     press(page, "Do it")
     expect(dialog.get_by_role("alert")).to_contain_text("Somebody else has made a change")
     expect(dialog).to_contain_text(", 2 to stop.")
-    assert len(local.rows("history", "service", "web")) == 2
+    assert len(cluster.rows("history", "service", "web")) == 2
     press(page, "Do it")
     expect(dialog).to_be_hidden()
     if button == "Remove":
-        assert local.rows("service", "ls") == []
+        assert cluster.rows("service", "ls") == []
     else:
-        assert len(local.rows("history", "service", "web")) == 3
+        assert len(cluster.rows("history", "service", "web")) == 3
 
 
-def test_terminal_on_another_node_works_and_ends_with_tab(page, local, tmp_path):
-    create(local, "web", "--constraint", "node.role==worker", replicas=1)
+def test_terminal_on_another_node_works_and_ends_with_tab(page, cluster, tmp_path):
+    create(cluster, "web", "--constraint", "node.role==worker", replicas=1)
     page.goto("/services/web")
     press(page, "Terminal web.1")
     screen = page.locator(".xterm-rows")
@@ -133,7 +132,7 @@ def test_terminal_on_another_node_works_and_ends_with_tab(page, local, tmp_path)
     run("echo got-$(cat /note)", "got-hello")
 
     def columns():
-        shown = local.do("exec", *local.running("web"), "sh", "-c", "stty size </dev/pts/0")
+        shown = cluster.do("exec", *cluster.running("web"), "sh", "-c", "stty size </dev/pts/0")
         return int(shown.split()[1])
 
     wide = columns()
@@ -148,22 +147,22 @@ def test_terminal_on_another_node_works_and_ends_with_tab(page, local, tmp_path)
     page.screenshot(path=tmp_path / "terminal.png")
 
     def has_shell():
-        return re.search(r" sh$", local.do("exec", *local.running("web"), "ps"), re.MULTILINE)
+        return re.search(r" sh$", cluster.do("exec", *cluster.running("web"), "ps"), re.MULTILINE)
 
     assert has_shell()
     page.close()
     until(lambda: not has_shell(), saying="the end of the shell")
 
 
-def test_drain_and_activate_move_tasks_after_a_plan(page, local):
-    create(local, "web")
+def test_drain_and_activate_move_tasks_after_a_plan(page, cluster):
+    create(cluster, "web")
     page.goto("/nodes/worker-1")
     expect(page.get_by_role("row", name="web.")).to_contain_text(re.compile(r"\d (Ki|Mi)B"))
     press(page, "Drain")
     expect(page.get_by_role("dialog")).to_contain_text("starts on manager-1")
     press(page, "Do it")
     expect(summary_of(page)).to_have_text("This node is drained.")
-    assert set(local.running("web").values()) == {"manager-1"}
+    assert set(cluster.running("web").values()) == {"manager-1"}
     press(page, "Activate")
     press(page, "Do it")
     expect(summary_of(page)).to_have_text("This node is ready, and has 0 tasks.")
@@ -172,16 +171,18 @@ def test_drain_and_activate_move_tasks_after_a_plan(page, local):
     expect(page.get_by_role("table")).not_to_contain_text("manager-1")
 
 
-def test_ended_containers_and_jobs_need_no_attention(page, local):
-    assert local.run("run", "--name", "once", "swarm/demo", "sh", "-c", "exit 3").returncode == 3
-    local.do("service", "create", "--name", "job", "--mode", "replicated-job", "swarm/demo", "true")
+def test_ended_containers_and_jobs_need_no_attention(page, cluster):
+    assert cluster.run("run", "--name", "once", "swarm/demo", "sh", "-c", "exit 3").returncode == 3
+    cluster.do(
+        "service", "create", "--name", "job", "--mode", "replicated-job", "swarm/demo", "true"
+    )
     expect(summary_of(page)).to_contain_text("2 services of 2 have finished or stopped.")
     page.goto("/services/once")
     expect(summary_of(page)).to_contain_text(re.compile(r"This container isn't running: .*\(3\)"))
-    local.do("rm", "once")
+    cluster.do("rm", "once")
 
 
-def test_pasted_compose_file_is_planned_then_deployed(page, local):
+def test_pasted_compose_file_is_planned_then_deployed(page, cluster):
     page.goto("/deploy")
     page.get_by_label("Name of the stack").fill("shop")
     text = "services:\n  web:\n    image: swarm/demo\n"
@@ -192,14 +193,14 @@ def test_pasted_compose_file_is_planned_then_deployed(page, local):
     page.get_by_label("Paste the file").fill(text)
     press(page, "Show the plan")
     expect(page.get_by_role("dialog")).to_contain_text("Create service shop_web")
-    assert local.rows("service", "ls") == []
+    assert cluster.rows("service", "ls") == []
     press(page, "Do it")
     expect(page.get_by_role("row", name="shop_web")).to_contain_text("1/1")
 
 
-def test_service_can_be_found_and_scaled_by_keyboard(page, local):
-    create(local, "api", replicas=1)
-    create(local, "web", replicas=1)
+def test_service_can_be_found_and_scaled_by_keyboard(page, cluster):
+    create(cluster, "api", replicas=1)
+    create(cluster, "web", replicas=1)
 
     def tab_to(locator):
         expect(locator).to_be_visible()
@@ -232,14 +233,14 @@ def test_service_can_be_found_and_scaled_by_keyboard(page, local):
     expect(page.get_by_role("button", name="Scale")).to_be_focused()
 
 
-def test_axe_finds_nothing_serious_on_any_page(page, local, tmp_path):
+def test_axe_finds_nothing_serious_on_any_page(page, cluster, tmp_path):
     # This also downloads axe-core.
     subprocess.run([sys.executable, TOOLS / "vendor.py", "--check"], check=True)
     axe = (TOOLS / "node_modules" / "axe-core" / "axe.min.js").read_text()
-    create(local, "web", "--reserve-memory", "2G", "--reserve-cpu", "0.2", replicas=3)
-    local.do("service", "update", "--env-add", "COLOUR=blue", "web")
-    create(local, "db", "--detach", "--constraint", "node.labels.disk==ssd", replicas=1)
-    create(local, "mailer", "--detach", replicas=1, command=("sh", "-c", "echo no relay; exit 1"))
+    create(cluster, "web", "--reserve-memory", "2G", "--reserve-cpu", "0.2", replicas=3)
+    cluster.do("service", "update", "--env-add", "COLOUR=blue", "web")
+    create(cluster, "db", "--detach", "--constraint", "node.labels.disk==ssd", replicas=1)
+    create(cluster, "mailer", "--detach", replicas=1, command=("sh", "-c", "echo no relay; exit 1"))
     # Each page is checked once it shows this text, and after these buttons were pressed.
     views = {
         "cluster": ("/", "mailer.1 failed", ()),

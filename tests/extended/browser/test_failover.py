@@ -1,11 +1,14 @@
 """The page follows a failover without a reload, also if its own manager is the one that dies."""
 
 import time
+from contextlib import closing
 
 import pytest
-from dashboards import TIMEOUT_MS
-from local_clusters import until
 from playwright.sync_api import expect
+
+from tests.support.browser import TIMEOUT_MS
+from tests.support.cluster import Clusters
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.long
 
@@ -21,24 +24,25 @@ COUNT_TRAVELLING = """() => {
 
 
 @pytest.fixture(scope="module")
-def local(clusters):
-    made = clusters.up(managers=3, workers=2)
-    made.do("service", "create", "--name", "web", "--replicas", "6", "swarm/demo")
-    return made
+def five_nodes():
+    with closing(Clusters()) as clusters:
+        made = clusters.up(managers=3, workers=2)
+        made.do("service", "create", "--name", "web", "--replicas", "6", "swarm/demo")
+        yield made
 
 
-def environment_with_first(local, node):
+def environment_with_first(cluster, node):
     """Return an environment in which swarmctl tries this manager before the others."""
-    hosts = sorted(local.hosts(), key=lambda host: f"/{node}/" not in host)
-    return {**local.environment(), "SWARM_HOST": ",".join(hosts)}
+    hosts = sorted(cluster.hosts(), key=lambda host: f"/{node}/" not in host)
+    return {**cluster.environment(), "SWARM_HOST": ",".join(hosts)}
 
 
-def wait_until_leader_is_shown(page, local):
+def wait_until_leader_is_shown(page, cluster):
     """Ask the cluster for its leader each time, because a busy machine can cause an election."""
 
     def is_shown():
         leaders = page.locator(".managers .leader").all_text_contents()
-        return len(leaders) == 1 and local.leader() in leaders[0]
+        return len(leaders) == 1 and cluster.leader() in leaders[0]
 
     until(is_shown, TIMEOUT_MS / 1000, "the page shows the leader")
 
@@ -46,18 +50,20 @@ def wait_until_leader_is_shown(page, local):
 @pytest.mark.parametrize(
     ("own_manager_dies", "motion"), [(True, "no-preference"), (False, "reduce")]
 )
-def test_page_shows_new_leader_and_moved_tasks(open_dashboard, local, own_manager_dies, motion):
-    local.do("service", "update", "--force", "--update-parallelism", "0", "web")
-    leader = local.leader()
+def test_page_shows_new_leader_and_moved_tasks(
+    open_dashboard, five_nodes, own_manager_dies, motion
+):
+    five_nodes.do("service", "update", "--force", "--update-parallelism", "0", "web")
+    leader = five_nodes.leader()
     follower = next(f"manager-{n}" for n in (1, 2) if f"manager-{n}" != leader)
-    environment = environment_with_first(local, leader if own_manager_dies else follower)
+    environment = environment_with_first(five_nodes, leader if own_manager_dies else follower)
     with open_dashboard(environment, reduced_motion=motion) as page:
         page.get_by_text("The map as a table").click()
         expect(page.get_by_role("row", name=leader)).to_contain_text("web.")
-        wait_until_leader_is_shown(page, local)
+        wait_until_leader_is_shown(page, five_nodes)
         page.evaluate(COUNT_TRAVELLING)
 
-        local.do("local", "kill", leader)
+        five_nodes.do("local", "kill", leader)
         killed_at = time.monotonic()
         page.locator(".managers .leader", has_not_text=leader).wait_for()
         elected_s = time.monotonic() - killed_at
@@ -66,7 +72,7 @@ def test_page_shows_new_leader_and_moved_tasks(open_dashboard, local, own_manage
             f"new leader after {elected_s:.1f} s, tasks after {time.monotonic() - killed_at:.1f} s"
         )
 
-        wait_until_leader_is_shown(page, local)
+        wait_until_leader_is_shown(page, five_nodes)
         expect(page.get_by_text("2 of 3 managers are up. If you lose another one")).to_be_visible()
         expect(page.get_by_role("row", name=leader)).not_to_contain_text("web.")
         expect(page.get_by_role("table")).to_contain_text("web.6")
@@ -75,20 +81,20 @@ def test_page_shows_new_leader_and_moved_tasks(open_dashboard, local, own_manage
         else:
             until(lambda: page.evaluate("framesWithTravellers"), saying="a travelling task")
 
-        local.do("local", "start", leader)
+        five_nodes.do("local", "start", leader)
         expect(page.get_by_text("Your only service is running.")).to_be_visible()
         expect(page.get_by_text("3 of 3 managers are up.")).to_be_visible()
 
 
-def test_page_leaves_frozen_manager_and_reports_lost_quorum(open_dashboard, local):
-    with open_dashboard(environment_with_first(local, "manager-1")) as page:
+def test_page_leaves_frozen_manager_and_reports_lost_quorum(open_dashboard, five_nodes):
+    with open_dashboard(environment_with_first(five_nodes, "manager-1")) as page:
         expect(page.get_by_text("3 of 3 managers are up.")).to_be_visible()
-        local.do("local", "pause", "manager-1")
+        five_nodes.do("local", "pause", "manager-1")
         expect(page.locator(".managers .lost")).to_contain_text(["manager-1"])
-        local.do("local", "pause", "manager-2")
+        five_nodes.do("local", "pause", "manager-2")
         expect(
             page.get_by_text("The cluster can't be changed until 1 more returns")
         ).to_be_visible()
-        local.do("local", "unpause", "manager-1", "manager-2")
+        five_nodes.do("local", "unpause", "manager-1", "manager-2")
         expect(page.get_by_text("3 of 3 managers are up.")).to_be_visible()
         expect(page.locator(".notice")).to_have_count(0)

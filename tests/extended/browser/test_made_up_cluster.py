@@ -4,8 +4,9 @@ from contextlib import ExitStack
 from urllib.parse import quote
 
 import pytest
-from made_up_cluster import MadeUpCluster
 from playwright.sync_api import expect
+
+from tests.support.made_up_cluster import MadeUpCluster
 
 pytestmark = pytest.mark.long
 

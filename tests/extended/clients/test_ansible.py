@@ -9,9 +9,9 @@ from zipfile import ZipFile
 
 import pytest
 
-from tests.clients.nodes import DOCKER_HOST, installed_nodes
-from tests.clients.suites import DOCKER_PY, Package
-from tests.hosts import Host
+from tests.support.clients.nodes import DOCKER_HOST, installed_nodes
+from tests.support.clients.suites import DOCKER_PY, Package
+from tests.support.machines import Machine
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
@@ -33,7 +33,7 @@ WHEELS = [
 ]
 
 
-def install_ansible(node: Host) -> None:
+def install_ansible(node: Machine) -> None:
     """Unpack Ansible into /root/ansible, without the 20,000 files of its other collections."""
     folder = node.path("/root/ansible")
     for package in WHEELS:
@@ -43,7 +43,7 @@ def install_ansible(node: Host) -> None:
         wheel.extractall(folder, [name for name in wheel.namelist() if "community/docker/" in name])
 
 
-def play(node: Host, playbook: str) -> set[str]:
+def play(node: Machine, playbook: str) -> set[str]:
     """Run a playbook, and return the names of the tasks that reported a change."""
     output = node.shell(
         f"export {DOCKER_HOST} PYTHONPATH=/root/ansible LANG=C.UTF-8\n"

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from tests.clients.nodes import installed_nodes
-from tests.clients.suites import DOCKER_PY, Package, Suite, run_suite
+from tests.support.clients.nodes import installed_nodes
+from tests.support.clients.suites import DOCKER_PY, Package, Suite, run_suite
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 

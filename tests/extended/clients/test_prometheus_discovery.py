@@ -7,9 +7,9 @@ from collections import Counter
 
 import pytest
 
-from tests.clients.nodes import DOCKER_HOST, installed_nodes
-from tests.hosts import Host
-from tests.local_clusters import until
+from tests.support.clients.nodes import DOCKER_HOST, installed_nodes
+from tests.support.machines import Machine
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
@@ -44,9 +44,9 @@ EXPECTED = {
 }
 
 
-def count_targets(host: Host) -> Counter[tuple[str, str, str, int]]:
+def count_targets(machine: Machine) -> Counter[tuple[str, str, str, int]]:
     """Count Prometheus' targets in the form of EXPECTED."""
-    text = host.shell("curl -sf http://127.0.0.1:9090/api/v1/targets || true")
+    text = machine.shell("curl -sf http://127.0.0.1:9090/api/v1/targets || true")
     targets = json.loads(text)["data"]["activeTargets"] if text else []
     return Counter(
         (

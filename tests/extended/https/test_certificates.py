@@ -16,14 +16,14 @@ import pytest
 
 from swarm.certificates.keys import Keys
 from swarm.client import Client, NotFoundError
-from tests.e2e.https.programs import DIRECTORY_URL, PEBBLE_URL
-from tests.e2e.https.site import DOMAIN, Site, start_site
-from tests.e2e.https.visitor import Visitor
-from tests.e2e.networks.callers import TIMEOUT_S, Answer
-from tests.e2e.networks.cluster import STATE, WAIT_S, Cluster, Machine
-from tests.e2e.networks.settings import FULL_SIZE
-from tests.e2e.networks.traffic import Target, send_traffic, wait_for_more, wait_until_balanced
-from tests.local_clusters import until
+from tests.support.https.programs import DIRECTORY_URL, PEBBLE_URL
+from tests.support.https.site import DOMAIN, Site, start_site
+from tests.support.https.visitor import Visitor
+from tests.support.networks.callers import TIMEOUT_S, Answer
+from tests.support.networks.lab import STATE, Lab, Node
+from tests.support.networks.settings import FULL_SIZE
+from tests.support.networks.traffic import Target, send_traffic, wait_for_more, wait_until_balanced
+from tests.support.waiting import WAIT_S, until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
@@ -63,13 +63,13 @@ class SharedSite:
         site.authority.start()
         started = time.monotonic()
         site.deploy_traefik()
-        site.cluster.wait_for_tasks("traefik_traefik", 3)
-        site.cluster.wait_for_tasks(SERVICE, 2)
+        site.lab.wait_for_tasks("traefik_traefik", 3)
+        site.lab.wait_for_tasks(SERVICE, 2)
         print(f"The stack ran after {time.monotonic() - started:.1f} s.")
         started = time.monotonic()
         site.deploy_application()
         wait_for_serial(site, DOMAIN)
-        wait_until_balanced(list_verified(site), site.cluster.wait_for_tasks("shop_web", 3))
+        wait_until_balanced(list_verified(site), site.lab.wait_for_tasks("shop_web", 3))
         print(f"All nodes served the shop {time.monotonic() - started:.1f} s after its deployment.")
         return site
 
@@ -87,17 +87,17 @@ def site(shared: SharedSite) -> Site:
 
 
 def list_verified(
-    site: Site, domain: str = DOMAIN, kind: type[Visitor] = Visitor, nodes: Sequence[Machine] = ()
+    site: Site, domain: str = DOMAIN, kind: type[Visitor] = Visitor, nodes: Sequence[Node] = ()
 ) -> list[Target]:
     """Return port 443 of the nodes, for a visitor that trusts only the test's authorities."""
     tls = ssl.create_default_context(cafile=site.authority.root)
-    if (pebble_root := site.cluster.outside.path(PEBBLE_ROOT)).exists():
+    if (pebble_root := site.lab.outside.path(PEBBLE_ROOT)).exists():
         tls.load_verify_locations(pebble_root)
-    visitor = kind(site.cluster.outside.process, domain, tls)
-    return [Target(visitor, node.address, 443) for node in nodes or site.cluster.nodes]
+    visitor = kind(site.lab.outside.process, domain, tls)
+    return [Target(visitor, node.address, 443) for node in nodes or site.lab.nodes]
 
 
-def wait_for_serial(site: Site, domain: str, nodes: Sequence[Machine] = (), old: str = "") -> str:
+def wait_for_serial(site: Site, domain: str, nodes: Sequence[Node] = (), old: str = "") -> str:
     """Wait until the nodes serve the same valid certificate, and its serial number isn't `old`."""
     # Each node chooses one of three Traefiks for a connection. With this many connections, a
     # Traefik that is dead or has another certificate is almost never missed.
@@ -112,10 +112,10 @@ def wait_for_serial(site: Site, domain: str, nodes: Sequence[Machine] = (), old:
 
 
 def count_orders(site: Site) -> int:
-    return site.cluster.outside.read_log("caddy").count('"uri":"/acme/local/new-order"')
+    return site.lab.outside.read_log("caddy").count('"uri":"/acme/local/new-order"')
 
 
-def count_in_task_logs(nodes: Sequence[Machine], text: str) -> int:
+def count_in_task_logs(nodes: Sequence[Node], text: str) -> int:
     logs = (log for node in nodes for log in node.path(STATE).rglob("log") if log.is_file())
     return sum(log.read_bytes().count(text.encode()) for log in logs)
 
@@ -127,44 +127,44 @@ def read_label(client: Client, name: str, label: str) -> str:
         return ""
 
 
-def wait_for_status(cluster: Cluster, domain: str, pattern: str) -> str:
+def wait_for_status(lab: Lab, domain: str, pattern: str) -> str:
     """Wait until the domain's status matches. Return its line from the command in the docs."""
     until(
-        lambda: re.search(pattern, read_label(cluster.client, domain, "status")),
+        lambda: re.search(pattern, read_label(lab.client, domain, "status")),
         2 * WAIT_S,
         pattern,
     )
     columns = '{{.Label "swarm.certificate"}} {{.Label "status"}}'
-    lines = cluster.swarmctl(f"config ls --filter label=status --format '{columns}'").splitlines()
+    lines = lab.swarmctl(f"config ls --filter label=status --format '{columns}'").splitlines()
     (line,) = (line for line in lines if line.startswith(f"{domain} "))
     print(line)
     return line
 
 
-def add_domain(site: Site, domain: str, node: Machine | None = None) -> None:
+def add_domain(site: Site, domain: str, node: Node | None = None) -> None:
     """Deploy a router without tasks. The domain leads to `node`, or to a worker."""
-    with site.cluster.outside.path("/etc/hosts").open("a") as hosts:
-        hosts.write(f"{(node or site.cluster.nodes[-1]).address} {domain}\n")
+    with site.lab.outside.path("/etc/hosts").open("a") as hosts:
+        hosts.write(f"{(node or site.lab.nodes[-1]).address} {domain}\n")
     site.deploy_application(domain.partition(".")[0], domain, replicas=0)
 
 
-def count_configs(cluster: Cluster, domain: str) -> int:
-    labels = (config.spec.annotations.labels for config in cluster.client.configs.list())
+def count_configs(lab: Lab, domain: str) -> int:
+    labels = (config.spec.annotations.labels for config in lab.client.configs.list())
     return sum(each.get("swarm.certificate") == domain for each in labels)
 
 
 def test_all_nodes_and_replicas_serve_one_certificate(site: Site) -> None:
-    wait_until_balanced(list_verified(site), site.cluster.wait_for_tasks("shop_web", 3))
+    wait_until_balanced(list_verified(site), site.lab.wait_for_tasks("shop_web", 3))
     wait_for_serial(site, DOMAIN)
-    wait_for_status(site.cluster, DOMAIN, "Valid until")
+    wait_for_status(site.lab, DOMAIN, "Valid until")
 
 
 def test_keys_need_the_token_and_are_stored_encrypted(site: Site) -> None:
-    cluster, token = site.cluster, Keys(site.secret.encode()).token
-    traefik = cluster.wait_for_tasks("traefik_traefik", 3)[0]
-    application = cluster.wait_for_tasks("shop_web", 3)[0]
+    lab, token = site.lab, Keys(site.secret.encode()).token
+    traefik = lab.wait_for_tasks("traefik_traefik", 3)[0]
+    application = lab.wait_for_tasks("shop_web", 3)[0]
     answers = set()
-    for replica in cluster.wait_for_tasks(SERVICE, 2):
+    for replica in lab.wait_for_tasks(SERVICE, 2):
         address = replica.address_by_network["traefik-certificates"]
         curl = f"curl -s -w ' %{{http_code}}' http://{address}:8095"
         assert traefik.run(f"{curl}/traefik").endswith(" 403")
@@ -173,49 +173,49 @@ def test_keys_need_the_token_and_are_stored_encrypted(site: Site) -> None:
         answers.add(traefik.run(f"{curl}/.well-known/acme-challenge/abc"))
     (answer,) = answers
     assert re.fullmatch(r"abc\.[\w-]{43} 200", answer)
-    assert not any(node.find_processes(token) for node in cluster.managers)
-    for config in cluster.client.configs.list():
+    assert not any(node.find_processes(token) for node in lab.managers)
+    for config in lab.client.configs.list():
         assert b"PRIVATE KEY" not in config.SerializeToString()
 
 
 def test_failing_domain_shows_its_error(site: Site) -> None:
     domain = "typo.example.com"
-    add_domain(site, domain, site.cluster.outside)
-    assert "follows at" in wait_for_status(site.cluster, domain, "leads to port 80 of your nodes")
-    site.cluster.client.services.remove("typo_web")
+    add_domain(site, domain, site.lab.outside)
+    assert "follows at" in wait_for_status(site.lab, domain, "leads to port 80 of your nodes")
+    site.lab.client.services.remove("typo_web")
 
 
 def test_domain_too_long_for_a_config_name_works(site: Site) -> None:
     domain = f"long.{'x' * 42}.example.com"
     add_domain(site, domain)
     wait_for_serial(site, domain)
-    site.cluster.client.services.remove("long_web")
+    site.lab.client.services.remove("long_web")
 
 
 def test_new_authority_is_down_and_then_renews_in_time(site: Site) -> None:
-    cluster, first, orders = site.cluster, wait_for_serial(site, DOMAIN), count_orders(site)
+    lab, first, orders = site.lab, wait_for_serial(site, DOMAIN), count_orders(site)
     # A slow machine needs more than the last third of 60 s.
     lifetime_s, renewals = (60, 2) if FULL_SIZE else (90, 1)
     switch_to = f"service update {SERVICE} --quiet --env-add ACME_DIRECTORY="
 
     with send_traffic(list_verified(site, DOMAIN, SerialReader), 5) as outcomes:
-        cluster.swarmctl(switch_to + PEBBLE_URL)
-        assert PEBBLE_URL in wait_for_status(cluster, DOMAIN, "Attempt [3-9] follows")
+        lab.swarmctl(switch_to + PEBBLE_URL)
+        assert PEBBLE_URL in wait_for_status(lab, DOMAIN, "Attempt [3-9] follows")
     assert {(outcome.task_id, outcome.error) for outcome in outcomes} == {(first, "")}
 
-    cluster.outside.path(PEBBLE_ROOT).write_text(site.authority.start_pebble(lifetime_s))
+    lab.outside.path(PEBBLE_ROOT).write_text(site.authority.start_pebble(lifetime_s))
     with send_traffic(list_verified(site, DOMAIN, SerialReader), 5) as outcomes:
         # Removing a domain's status ends its wait.
-        cluster.swarmctl(f"config rm certificates.{DOMAIN}")
+        lab.swarmctl(f"config rm certificates.{DOMAIN}")
         serial = first
         for _ in range(1 + renewals):
             serial = wait_for_serial(site, DOMAIN, old=serial)
-            wait_for_status(cluster, DOMAIN, "Valid until")
+            wait_for_status(lab, DOMAIN, "Valid until")
         # The domain keeps its status, and one certificate of each authority.
-        until(lambda: count_configs(cluster, DOMAIN) == 3, WAIT_S, "the old one is removed")
+        until(lambda: count_configs(lab, DOMAIN) == 3, WAIT_S, "the old one is removed")
     assert [outcome for outcome in outcomes if outcome.error] == []
 
-    cluster.swarmctl(switch_to + DIRECTORY_URL)
+    lab.swarmctl(switch_to + DIRECTORY_URL)
     until(lambda: wait_for_serial(site, DOMAIN) == first, WAIT_S, "the first certificate is back")
     assert count_orders(site) == orders
 
@@ -223,24 +223,24 @@ def test_new_authority_is_down_and_then_renews_in_time(site: Site) -> None:
 @contextmanager
 def held_validations(site: Site) -> Generator[Callable[[], bool]]:
     """Block the authority's connections to port 80. Yield a function that says if it tried one."""
-    outside = site.cluster.outside
+    outside = site.lab.outside
     outside.run(f"nft '{HOLD_VALIDATIONS}'")
     yield lambda: "packets 0 " not in outside.run("nft list table ip hold")
     outside.run("nft delete table ip hold")
 
 
-def cut_power_during_order(site: Site, domain: str) -> list[Machine]:
+def cut_power_during_order(site: Site, domain: str) -> list[Node]:
     """Cut the power of the node whose replica orders `domain`, and return the other nodes."""
-    cluster, serial, orders = site.cluster, wait_for_serial(site, DOMAIN), count_orders(site)
-    replicas = cluster.wait_for_tasks(SERVICE, 2)
+    lab, serial, orders = site.lab, wait_for_serial(site, DOMAIN), count_orders(site)
+    replicas = lab.wait_for_tasks(SERVICE, 2)
     with held_validations(site) as is_validating:
         add_domain(site, domain)
         until(is_validating, WAIT_S, "the authority validates the order")
-        holder = until(lambda: read_label(cluster.client, "lease", "holder"), WAIT_S)
+        holder = until(lambda: read_label(lab.client, "lease", "holder"), WAIT_S)
         (victim,) = {task.node for task in replicas if holder.startswith(f"{task.node.name}-")}
-        victim.host.cut_power()
+        victim.machine.cut_power()
         cut_at = time.time()
-    others = [node for node in cluster.nodes if node != victim]
+    others = [node for node in lab.nodes if node != victim]
     with send_traffic(list_verified(site, DOMAIN, SerialReader, others), 10) as outcomes:
         wait_for_serial(site, domain, others)
         ordered_at = time.time()
@@ -264,9 +264,9 @@ def cut_power_during_order(site: Site, domain: str) -> list[Machine]:
     return others
 
 
-def restore_on_outside_machine(site: Site, backup: Path, passphrase: Path) -> Machine:
+def restore_on_outside_machine(site: Site, backup: Path, passphrase: Path) -> Node:
     """Restore the cluster on a machine that has never been a node. A backup has no images."""
-    machine = site.cluster.outside
+    machine = site.lab.outside
     machine.shell(f"cd /etc; rm -f resolv.conf; echo nameserver {machine.address} >resolv.conf")
     machine.start_swarmd("oci")
     socket = machine.path("/run/swarm/swarmd.sock")
@@ -284,7 +284,7 @@ def restore_on_outside_machine(site: Site, backup: Path, passphrase: Path) -> Ma
 
 def test_certificates_outlive_node_quorum_and_cluster(shared: SharedSite, tmp_path: Path) -> None:
     site, domains = shared.get(), (DOMAIN, "new.example.com")
-    cluster = site.cluster
+    lab = site.lab
     try:
         nodes = cut_power_during_order(site, domains[1])
         first, second = nodes[:2]
@@ -292,7 +292,7 @@ def test_certificates_outlive_node_quorum_and_cluster(shared: SharedSite, tmp_pa
         orders = count_orders(site)
         backup, passphrase = tmp_path / "backup", tmp_path / "passphrase"
         passphrase.write_text("a long passphrase")
-        cluster.swarmctl(f"cluster backup --passphrase-file {passphrase} {backup}")
+        lab.swarmctl(f"cluster backup --passphrase-file {passphrase} {backup}")
 
         def count_refusals() -> int:
             return count_in_task_logs([first], "code: 503")
@@ -303,7 +303,7 @@ def test_certificates_outlive_node_quorum_and_cluster(shared: SharedSite, tmp_pa
             assert [wait_for_serial(site, domain, nodes) for domain in domains] == serials
 
         for node in nodes:
-            node.host.cut_power()
+            node.machine.cut_power()
         new = [restore_on_outside_machine(site, backup, passphrase)]
         assert [wait_for_serial(site, domain, new) for domain in domains] == serials
         assert count_orders(site) == orders

@@ -10,13 +10,13 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.docker_cli import DockerCli
-from tests.e2e.https.programs import find_program
-from tests.e2e.https.site import DOMAIN, Site, start_site
-from tests.e2e.networks.cluster import IMAGE, IMAGE_MOUNT, WAIT_S, Cluster
-from tests.e2e.networks.settings import FULL_SIZE
-from tests.e2e.networks.traffic import send_traffic, wait_for_more, wait_until_balanced
-from tests.local_clusters import until
+from tests.support.docker_cli import DockerCli
+from tests.support.https.programs import find_program
+from tests.support.https.site import DOMAIN, Site, start_site
+from tests.support.networks.lab import IMAGE, IMAGE_MOUNT, Lab
+from tests.support.networks.settings import FULL_SIZE
+from tests.support.networks.traffic import send_traffic, wait_for_more, wait_until_balanced
+from tests.support.waiting import WAIT_S, until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 
@@ -38,8 +38,8 @@ scrape_configs:
 """
 
 
-def connect_docker(cluster: Cluster) -> DockerCli:
-    return DockerCli(cluster.managers[0].path("/run/swarm/docker.sock"))
+def connect_docker(lab: Lab) -> DockerCli:
+    return DockerCli(lab.managers[0].path("/run/swarm/docker.sock"))
 
 
 @pytest.fixture(scope="module")
@@ -47,44 +47,44 @@ def site() -> Iterator[Site]:
     """Yield a cluster on which Docker's own client has deployed Traefik and a shop."""
     with start_site() as started:
         docker, deploy = (
-            connect_docker(started.cluster),
+            connect_docker(started.lab),
             ("stack", "deploy", "--resolve-image=never"),
         )
         docker.do(*deploy, *started.traefik_files(), "traefik")
         docker.do(*deploy, "-c", str(started.application_file("shop", DOMAIN, 3)), "shop")
-        started.cluster.wait_for_tasks("traefik_traefik", 3)
+        started.lab.wait_for_tasks("traefik_traefik", 3)
         yield started
 
 
 def test_all_replicas_answer_through_every_node(site: Site) -> None:
-    wait_until_balanced(site.list_targets(), site.cluster.wait_for_tasks(WEB, 3))
+    wait_until_balanced(site.list_targets(), site.lab.wait_for_tasks(WEB, 3))
 
 
 def test_http_is_redirected_to_https(site: Site) -> None:
-    wait_until_balanced(site.list_targets(), site.cluster.wait_for_tasks(WEB, 3))
-    for node in site.cluster.nodes:
+    wait_until_balanced(site.list_targets(), site.lab.wait_for_tasks(WEB, 3))
+    for node in site.lab.nodes:
         curl = f"curl -s -o /dev/null -w '%{{redirect_url}}' --connect-to ::{node.address}:"
-        assert site.cluster.outside.run(f"{curl} http://{DOMAIN}/a") == f"https://{DOMAIN}/a"
+        assert site.lab.outside.run(f"{curl} http://{DOMAIN}/a") == f"https://{DOMAIN}/a"
 
 
 def test_application_sees_the_address_of_the_visitor(site: Site) -> None:
-    wait_until_balanced(site.list_targets(), site.cluster.wait_for_tasks(WEB, 3))
+    wait_until_balanced(site.list_targets(), site.lab.wait_for_tasks(WEB, 3))
     clients = {visitor.ask(host, port).client for visitor, host, port in site.list_targets()}
-    assert clients == {site.cluster.outside.address}
+    assert clients == {site.lab.outside.address}
 
 
 def test_prometheus_scrapes_each_task_and_the_service(site: Site) -> None:
-    cluster, settings = site.cluster, site.cluster.outside.path("/run/prometheus.yml")
+    lab, settings = site.lab, site.lab.outside.path("/run/prometheus.yml")
     settings.write_text(PROMETHEUS_SETTINGS)
-    cluster.swarmctl(f"config create prometheus.yml {settings}")
-    cluster.swarmctl(
+    lab.swarmctl(f"config create prometheus.yml {settings}")
+    lab.swarmctl(
         f"service create --detach --name prometheus --constraint node.role==manager {IMAGE_MOUNT} "
         "--mount type=bind,src=/var/run/swarm/docker-read.sock,dst=/var/run/docker.sock "
         f"--network {NETWORK} --config prometheus.yml {IMAGE} "
         f"{find_program('prometheus')} --config.file=/prometheus.yml --storage.tsdb.path=/tmp/data"
     )
-    [prometheus] = cluster.wait_for_tasks("prometheus", 1)
-    tasks = cluster.wait_for_tasks(WEB, 3)
+    [prometheus] = lab.wait_for_tasks("prometheus", 1)
+    tasks = lab.wait_for_tasks(WEB, 3)
 
     def list_scraped(job: str = "shop") -> dict[str, str]:
         query = quote(f'task{{job="{job}"}}')
@@ -96,9 +96,9 @@ def test_prometheus_scrapes_each_task_and_the_service(site: Site) -> None:
     assert list_scraped() == {task.id: f"{task.address_by_network[NETWORK]}:80" for task in tasks}
     until(lambda: list_scraped("services"), WAIT_S, "the service is scraped")
     address = "{{(index .Endpoint.VirtualIPs 0).Addr}}"
-    virtual_ip = connect_docker(cluster).do("service", "inspect", "-f", address, WEB).split("/")[0]
+    virtual_ip = connect_docker(lab).do("service", "inspect", "-f", address, WEB).split("/")[0]
     assert set(list_scraped("services").values()) == {f"{virtual_ip}:80"}
-    cluster.client.services.remove("prometheus")
+    lab.client.services.remove("prometheus")
 
 
 def test_requests_of_caddy_docker_proxy_succeed(site: Site) -> None:
@@ -106,7 +106,7 @@ def test_requests_of_caddy_docker_proxy_succeed(site: Site) -> None:
 
     They are in loader.go, generator/generator.go and generator/services.go.
     """
-    docker, tasks = connect_docker(site.cluster), site.cluster.wait_for_tasks(WEB, 3)
+    docker, tasks = connect_docker(site.lab), site.lab.wait_for_tasks(WEB, 3)
 
     def get(path: str, **filters: list[str]) -> Any:
         as_sets = {key: dict.fromkeys(values, True) for key, values in filters.items()}
@@ -142,27 +142,27 @@ def test_requests_of_caddy_docker_proxy_succeed(site: Site) -> None:
 
 
 def test_only_requests_to_a_killed_task_fail(site: Site) -> None:
-    cluster, targets = site.cluster, site.list_targets()
-    cluster.scale_service(WEB, 1)
-    wait_until_balanced(targets, cluster.wait_for_tasks(WEB, 1))
+    lab, targets = site.lab, site.list_targets()
+    lab.scale_service(WEB, 1)
+    wait_until_balanced(targets, lab.wait_for_tasks(WEB, 1))
 
-    with cluster.slow_heartbeats(), send_traffic(targets, REQUESTS_PER_S, WAIT_S) as outcomes:
-        cluster.scale_service(WEB, 5)
-        wait_until_balanced(targets, cluster.wait_for_tasks(WEB, 5))
-        cluster.scale_service(WEB, 2)
-        cluster.find_leader().restart_swarmd(cluster.runtime)
-        cluster.wait_for_tasks(WEB, 2)
-        cluster.swarmctl(f"service update --quiet --force {WEB}")
-        drained = cluster.wait_for_tasks(WEB, 2)[-1].node
-        cluster.swarmctl(f"node update --availability drain {drained.name}")
-        until(lambda: all(t.node != drained for t in cluster.wait_for_tasks(WEB, 2)), WAIT_S)
-        cluster.swarmctl(f"node update --availability active {drained.name}")
-        wait_until_balanced(targets, tasks := cluster.wait_for_tasks(WEB, 2))
+    with lab.slow_heartbeats(), send_traffic(targets, REQUESTS_PER_S, WAIT_S) as outcomes:
+        lab.scale_service(WEB, 5)
+        wait_until_balanced(targets, lab.wait_for_tasks(WEB, 5))
+        lab.scale_service(WEB, 2)
+        lab.find_leader().restart_swarmd(lab.runtime)
+        lab.wait_for_tasks(WEB, 2)
+        lab.swarmctl(f"service update --quiet --force {WEB}")
+        drained = lab.wait_for_tasks(WEB, 2)[-1].node
+        lab.swarmctl(f"node update --availability drain {drained.name}")
+        until(lambda: all(t.node != drained for t in lab.wait_for_tasks(WEB, 2)), WAIT_S)
+        lab.swarmctl(f"node update --availability active {drained.name}")
+        wait_until_balanced(targets, tasks := lab.wait_for_tasks(WEB, 2))
         before_kill = time.time()
         tasks[0].kill()
         until(lambda: not tasks[0].process.exists(), WAIT_S, "the task has died")
         after_kill = time.time()
-        until(lambda: tasks[0] not in cluster.wait_for_tasks(WEB, 2), WAIT_S, "a new task runs")
+        until(lambda: tasks[0] not in lab.wait_for_tasks(WEB, 2), WAIT_S, "a new task runs")
         wait_for_more(outcomes, 100)
 
     failures = [outcome for outcome in outcomes if outcome.error]
@@ -175,4 +175,4 @@ def test_only_requests_to_a_killed_task_fail(site: Site) -> None:
         for failure in failures
         if not before_kill - failure.duration_s <= failure.started_at <= after_kill
     ]
-    cluster.scale_service(WEB, 3)
+    lab.scale_service(WEB, 3)

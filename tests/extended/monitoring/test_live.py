@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import json
-import os
 import re
-import shutil
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -18,8 +16,9 @@ from prometheus_client.samples import Sample
 from swarm import api
 from swarm.client import NotFoundError
 from swarm.manager.metrics import EVERY_MANAGER
-from tests.daemons import check_log
-from tests.e2e.monitoring.stack import (
+from tests.integration.test_monitoring_files import DASHBOARD, ROOT
+from tests.support.leftovers import check_log
+from tests.support.monitoring.stack import (
     ALERTMANAGER_IMAGE,
     GRAFANA_PASSWORD,
     PROGRAMS,
@@ -28,18 +27,9 @@ from tests.e2e.monitoring.stack import (
     http_get,
     until_answered,
 )
-from tests.e2e.monitoring.test_files import DASHBOARD, ROOT
-from tests.e2e.networks.cluster import (
-    IMAGE,
-    IMAGE_MOUNT,
-    STATE,
-    SWARMD,
-    WAIT_S,
-    Cluster,
-    Machine,
-    start_cluster,
-)
-from tests.local_clusters import until
+from tests.support.needs import require
+from tests.support.networks.lab import IMAGE, IMAGE_MOUNT, STATE, SWARMD, Lab, Node, start_lab
+from tests.support.waiting import WAIT_S, until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
@@ -48,7 +38,7 @@ _DISK = f"{STATE}/node"
 _WITH_METRICS = "env SWARMD_METRICS_ADDR=0.0.0.0:9323"
 
 
-def start_node(node: Machine, runtime: str) -> None:
+def start_node(node: Node, runtime: str) -> None:
     if node.name == "n3":
         image = f"{STATE}/disk.img"
         node.shell(f"truncate -s 400M {image} && mkfs.ext4 -q -m 0 {image}")
@@ -57,12 +47,9 @@ def start_node(node: Machine, runtime: str) -> None:
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    if os.geteuid() != 0:
-        pytest.skip("network namespaces and mounts need root")
-    if not all(map(shutil.which, PROGRAMS)):
-        pytest.skip(f"install {', '.join(PROGRAMS)}")
-    with start_cluster(start_node=start_node) as started:
+def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
+    require(*PROGRAMS)
+    with start_lab(start_node=start_node) as started:
         deploy_stack(started, tmp_path_factory.mktemp("stack"))
         yield started
         for node in started.nodes:
@@ -70,52 +57,52 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.fixture(scope="module")
-def prometheus(cluster: Cluster) -> Prometheus:
+def prometheus(lab: Lab) -> Prometheus:
     """Return the Prometheus of n1, once it scrapes swarmd and node-exporter on all five nodes."""
-    cluster.wait_for_tasks("monitoring_prometheus", 3)
-    started, server = time.monotonic(), Prometheus(cluster.nodes[0])
+    lab.wait_for_tasks("monitoring_prometheus", 3)
+    started, server = time.monotonic(), Prometheus(lab.nodes[0])
     server.wait_for('sum(up{job="swarm", instance=~"n[1-5]"}) == 5')
     print(f"Prometheus has scraped all nodes {time.monotonic() - started:.1f} s after its start")
     server.wait_for('sum(up{job="node-exporter", instance=~"n[1-5]"}) == 5')
     return server
 
 
-def scrape(node: Machine) -> list[Sample]:
+def scrape(node: Node) -> list[Sample]:
     families = text_string_to_metric_families(http_get(node, 9323, "/metrics").decode())
     return [sample for family in families for sample in family.samples]
 
 
-def value_on(node: Machine, name: str, **labels: str) -> float:
+def value_on(node: Node, name: str, **labels: str) -> float:
     """Return the sum of the series with these labels on a node's page."""
     found = (s for s in scrape(node) if s.name == name and labels.items() <= s.labels.items())
     return sum(sample.value for sample in found)
 
 
-def wait_for_leader(managers: list[Machine]) -> Machine:
-    def list_leaders() -> list[Machine]:
+def wait_for_leader(managers: list[Node]) -> Node:
+    def list_leaders() -> list[Node]:
         return [node for node in managers if value_on(node, "swarm_node_up")]
 
     return until(list_leaders, WAIT_S, "a manager publishes the leader's metrics")[0]
 
 
-def create_config(cluster: Cluster, name: str, data: bytes) -> None:
-    cluster.client.configs.create(api.ConfigSpec(annotations=api.Annotations(name=name), data=data))
+def create_config(lab: Lab, name: str, data: bytes) -> None:
+    lab.client.configs.create(api.ConfigSpec(annotations=api.Annotations(name=name), data=data))
 
 
-def create_script(cluster: Cluster, name: str, script: str, flags: str = "") -> None:
-    cluster.swarmctl(
+def create_script(lab: Lab, name: str, script: str, flags: str = "") -> None:
+    lab.swarmctl(
         f"service create --detach --name {name} {IMAGE_MOUNT} --stop-grace-period 0s {flags} "
         f"{IMAGE} sh -c '{script}'"
     )
 
 
-def test_managers_report_what_the_cluster_holds(cluster: Cluster, prometheus: Prometheus) -> None:
+def test_managers_report_what_the_cluster_holds(lab: Lab, prometheus: Prometheus) -> None:
     reserve = "--reserve-cpu 0.25 --reserve-memory 10M --constraint node.hostname==n4"
-    create_script(cluster, "web", "sleep inf", f"--replicas 2 {reserve}")
-    create_script(cluster, "job", "true", "--mode replicated-job")
-    create_script(cluster, "migration", "true", "--restart-condition on-failure")
+    create_script(lab, "web", "sleep inf", f"--replicas 2 {reserve}")
+    create_script(lab, "job", "true", "--mode replicated-job")
+    create_script(lab, "migration", "true", "--restart-condition on-failure")
     with pytest.raises(NotFoundError):
-        cluster.client.services.get("missing")
+        lab.client.services.get("missing")
     for expression in (
         'swarm_service_replicas_desired{service="web"} == 2',
         'swarm_service_replicas_running{service="web"} == 2',
@@ -135,14 +122,14 @@ def test_managers_report_what_the_cluster_holds(cluster: Cluster, prometheus: Pr
     ):
         prometheus.wait_for(expression)
     for name in ("web", "job", "migration"):
-        cluster.client.services.remove(name)
+        lab.client.services.remove(name)
     prometheus.wait_for('absent({service="web"})')
 
 
 @pytest.mark.usefixtures("prometheus")
-def test_series_are_documented_and_limited(cluster: Cluster) -> None:
-    leader = wait_for_leader(cluster.managers)
-    leader.host.run(
+def test_series_are_documented_and_limited(lab: Lab) -> None:
+    leader = wait_for_leader(lab.managers)
+    leader.machine.run(
         "promtool", "check", "metrics", stdin=http_get(leader, 9323, "/metrics").decode()
     )
     samples, reference = scrape(leader), (ROOT / "docs/reference/metrics.md").read_text()
@@ -155,8 +142,8 @@ def test_series_are_documented_and_limited(cluster: Cluster) -> None:
         assert max(counts.values()) <= 8
 
 
-def test_every_query_of_the_dashboard_has_data(cluster: Cluster, prometheus: Prometheus) -> None:
-    create_script(cluster, "unfit", "true", "--constraint node.hostname==nowhere")
+def test_every_query_of_the_dashboard_has_data(lab: Lab, prometheus: Prometheus) -> None:
+    create_script(lab, "unfit", "true", "--constraint node.hostname==nowhere")
     variables = [one for one in DASHBOARD["templating"]["list"] if one["type"] == "query"]
     values = {f"${one['name']}": one["allValue"] for one in variables} | {"$__rate_interval": "1m"}
     queries = [t["expr"] for panel in DASHBOARD["panels"] for t in panel.get("targets", ())]
@@ -165,12 +152,12 @@ def test_every_query_of_the_dashboard_has_data(cluster: Cluster, prometheus: Pro
         queries.append(f'{series} and {{{label}=~".+"}}')
     for query in queries:
         prometheus.wait_for(re.sub(r"\$\w+", lambda name: values[name[0]], query))
-    cluster.client.services.remove("unfit")
+    lab.client.services.remove("unfit")
 
 
 @pytest.mark.usefixtures("prometheus")
-def test_grafana_finds_its_dashboard_and_prometheus(cluster: Cluster) -> None:
-    (grafana,) = cluster.wait_for_tasks("monitoring_grafana", 1)
+def test_grafana_finds_its_dashboard_and_prometheus(lab: Lab) -> None:
+    (grafana,) = lab.wait_for_tasks("monitoring_grafana", 1)
 
     def read(path: str) -> str:
         return (grafana.process / f"root{path}").read_text()
@@ -181,25 +168,25 @@ def test_grafana_finds_its_dashboard_and_prometheus(cluster: Cluster) -> None:
     assert json.loads(read(f"{provider['options']['path']}/swarm.json")) == DASHBOARD
     (source,) = yaml.safe_load(read(f"{settings}/datasources/swarm.yml"))["datasources"]
     ask = f"exec monitoring_grafana.1 /bin/busybox wget -qO- {source['url']}/-/ready"
-    assert "Ready" in cluster.swarmctl(ask)
+    assert "Ready" in lab.swarmctl(ask)
 
 
-def test_broken_services_raise_alerts(cluster: Cluster, prometheus: Prometheus) -> None:
-    create_config(cluster, "routes", b"{route: {receiver: me}, receivers: [{name: me}]}")
-    cluster.swarmctl(
+def test_broken_services_raise_alerts(lab: Lab, prometheus: Prometheus) -> None:
+    create_config(lab, "routes", b"{route: {receiver: me}, receivers: [{name: me}]}")
+    lab.swarmctl(
         f"service create --detach --name alertmanager {IMAGE_MOUNT} --network monitoring "
         "--label prometheus-job=alertmanager --label prometheus-port=9093 --config routes "
         f"{ALERTMANAGER_IMAGE} --config.file=/routes --cluster.listen-address="
     )
     # If Prometheus found Alertmanager later, it would take a minute to send the alerts again.
     until(prometheus.has_alertmanager, WAIT_S, "Prometheus finds Alertmanager")
-    create_script(cluster, "huge", "true", "--reserve-memory 1000000G")
+    create_script(lab, "huge", "true", "--reserve-memory 1000000G")
     fill = "head -c 59M /dev/zero >/dev/shm/fill; sleep inf"
-    create_script(cluster, "hungry", fill, "--limit-memory 64M")
-    create_script(cluster, "broken", "sleep inf", "--restart-delay 2s --replicas 2")
-    cluster.wait_for_tasks("broken", 2)
+    create_script(lab, "hungry", fill, "--limit-memory 64M")
+    create_script(lab, "broken", "sleep inf", "--restart-delay 2s --replicas 2")
+    lab.wait_for_tasks("broken", 2)
     prometheus.wait_for('swarm_service_task_failures_total{service="broken"} == 0')
-    cluster.swarmctl("service update --detach --update-parallelism 0 --entrypoint false broken")
+    lab.swarmctl("service update --detach --update-parallelism 0 --entrypoint false broken")
     service_by_alert = {
         "SwarmTaskHasNoNode": "huge",
         "SwarmServiceLacksTasks": "huge",
@@ -208,27 +195,27 @@ def test_broken_services_raise_alerts(cluster: Cluster, prometheus: Prometheus) 
     }
     for alert, service in service_by_alert.items():
         prometheus.wait_for_alert(alert, service=service)
-    cluster.client.services.remove("broken")
+    lab.client.services.remove("broken")
     prometheus.wait_for_alert("SwarmTaskNearMemoryLimit")
-    (alertmanager,) = cluster.wait_for_tasks("alertmanager", 1)
+    (alertmanager,) = lab.wait_for_tasks("alertmanager", 1)
     until_answered(
         lambda: b"#swarm" in http_get(alertmanager, 9093, "/api/v2/alerts"),
         "Alertmanager has an alert with its runbook",
     )
     for name in ("huge", "hungry", "alertmanager"):
-        cluster.client.services.remove(name)
+        lab.client.services.remove(name)
     prometheus.wait_until_resolved(*service_by_alert, "SwarmTaskNearMemoryLimit")
 
 
-def test_slow_and_full_disk_raises_alerts(cluster: Cluster, prometheus: Prometheus) -> None:
-    node = cluster.nodes[2]
+def test_slow_and_full_disk_raises_alerts(lab: Lab, prometheus: Prometheus) -> None:
+    node = lab.nodes[2]
     size, free = map(int, node.shell(f"df -B1 --output=size,avail {_DISK}").split()[2:])
     node.shell(f"fallocate -l {free - size // 20} {_DISK}/ballast")
 
     def write_to_frozen_disk() -> bool:
         # The shell thaws the disk by itself, so a failing test can't leave it frozen.
         node.shell(f"fsfreeze -f {_DISK}; (sleep 0.5; fsfreeze -u {_DISK}) >/dev/null 2>&1 &")
-        create_config(cluster, f"write-{time.monotonic_ns()}", b"x")
+        create_config(lab, f"write-{time.monotonic_ns()}", b"x")
         node.shell(f"touch {_DISK}/thawed")  # This write waits until the disk is thawed.
         return prometheus.is_firing("SwarmSlowDisk", instance="n3")
 
@@ -238,11 +225,11 @@ def test_slow_and_full_disk_raises_alerts(cluster: Cluster, prometheus: Promethe
     prometheus.wait_until_resolved("SwarmSlowDisk", "SwarmDiskAlmostFull", instance="n3")
 
 
-def test_lost_managers_raise_alerts(cluster: Cluster, prometheus: Prometheus) -> None:
+def test_lost_managers_raise_alerts(lab: Lab, prometheus: Prometheus) -> None:
     def force_election() -> None:
-        leader = wait_for_leader(cluster.managers)
+        leader = wait_for_leader(lab.managers)
         with leader.paused():
-            wait_for_leader([node for node in cluster.managers if node is not leader])
+            wait_for_leader([node for node in lab.managers if node is not leader])
         until(
             lambda old=leader: not value_on(old, "swarm_node_up"), WAIT_S, "the old leader follows"
         )
@@ -256,13 +243,13 @@ def test_lost_managers_raise_alerts(cluster: Cluster, prometheus: Prometheus) ->
     # On a slow machine, the first elections can leave the alert's window before the fourth ends.
     until(elect_and_check, 2 * WAIT_S, "SwarmFrequentElections fires")
     prometheus.wait_for("max(swarm_raft_leader_changes_total) >= 4")
-    _, second, third = cluster.managers
+    _, second, third = lab.managers
     third.signal_processes(SWARMD)
     prometheus.wait_for_alert("SwarmNodeDown", node="n3")
     prometheus.wait_for_alert("SwarmCannotLoseManager")
     with second.cut_off():
         prometheus.wait_for_alert("SwarmNoLeader")
-    third.start_swarmd(cluster.runtime, _WITH_METRICS)
+    third.start_swarmd(lab.runtime, _WITH_METRICS)
     prometheus.wait_until_resolved(
         "SwarmNoLeader", "SwarmNodeDown", "SwarmCannotLoseManager", "SwarmFrequentElections"
     )

@@ -20,7 +20,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from local_clusters import Local, Locals, until
 from prometheus_client.openmetrics import parser as openmetrics
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
@@ -28,6 +27,9 @@ from prometheus_client.samples import Sample
 from swarm.local import cluster as clusters
 from swarm.local import processes, record
 from swarm.worker.runtime.processes import ProcessId, process_tree
+from tests.support.cluster import Cluster, Clusters
+from tests.support.needs import require
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.long
 
@@ -84,7 +86,7 @@ class Page:
         return {sample.name: sample.value for sample in self.find(**{SERVICE: service})}
 
 
-class Cluster(Local):
+class MeasuredCluster(Cluster):
     def node(self, name: str) -> record.LocalNode:
         return record.load(self.folder).node(name)
 
@@ -116,12 +118,11 @@ class Cluster(Local):
 
 
 @pytest.fixture(scope="module")
-def cluster(dockerd: Path) -> Iterator[Cluster]:
-    if shutil.which("promtool") is None:
-        pytest.skip("promtool is not installed")
-    made = Locals()
+def cluster(dockerd: Path) -> Iterator[MeasuredCluster]:
+    require("promtool")
+    made = Clusters()
     try:
-        cluster = Cluster(made.folder().folder)
+        cluster = MeasuredCluster(made.folder().folder)
         cluster.do("local", "up", "--runtime", "process", "--metrics")
         saved = replace(record.load(cluster.folder), docker_host=f"unix://{dockerd}")
         record.save(saved)
@@ -136,12 +137,12 @@ def cluster(dockerd: Path) -> Iterator[Cluster]:
         made.close()
 
 
-def _runtimes(cluster: Cluster) -> list[str]:
+def _runtimes(cluster: MeasuredCluster) -> list[str]:
     nodes = json.loads(cluster.do("node", "inspect", *NODES))
     return [node["Description"]["Engine"]["Plugins"][0]["Name"] for node in nodes]
 
 
-def _deploy_marked_services(cluster: Cluster) -> None:
+def _deploy_marked_services(cluster: MeasuredCluster) -> None:
     """Run a container on every node, with the marker wherever a user can put text."""
     pair = f"{MARKER}={MARKER}"
     secret, stack = cluster.folder.parent / "secret", cluster.folder.parent / "stack.yml"
@@ -160,7 +161,7 @@ def _deploy_marked_services(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("node", NODES)
-def test_promtool_finds_nothing_wrong(cluster: Cluster, node: str) -> None:
+def test_promtool_finds_nothing_wrong(cluster: MeasuredCluster, node: str) -> None:
     page = cluster.page(node)
     assert page.find("container_cpu_usage_seconds_total")
     checked = subprocess.run(
@@ -170,7 +171,7 @@ def test_promtool_finds_nothing_wrong(cluster: Cluster, node: str) -> None:
 
 
 @pytest.mark.parametrize("node", NODES)
-def test_openmetrics_is_valid_and_has_both_parts(cluster: Cluster, node: str) -> None:
+def test_openmetrics_is_valid_and_has_both_parts(cluster: MeasuredCluster, node: str) -> None:
     def both_parts() -> bool:
         # The parser refuses a repeated metric, and a page that lacks `# EOF` or continues after it.
         text = cluster.fetch(node, "application/openmetrics-text;version=1.0.0")
@@ -181,7 +182,7 @@ def test_openmetrics_is_valid_and_has_both_parts(cluster: Cluster, node: str) ->
 
 
 @pytest.mark.parametrize(("runtime", "node"), NODE_BY_RUNTIME.items())
-def test_node_describes_itself(cluster: Cluster, runtime: str, node: str) -> None:
+def test_node_describes_itself(cluster: MeasuredCluster, runtime: str, node: str) -> None:
     page = cluster.page(node)
     node_id = json.loads(cluster.do("node", "inspect", node))[0]["ID"]
     assert page.value("swarm_node_info", node_id=node_id) == 1
@@ -198,7 +199,7 @@ def test_node_describes_itself(cluster: Cluster, runtime: str, node: str) -> Non
 
 
 @pytest.mark.parametrize("node", ["worker-1", "worker-2"])
-def test_container_has_cadvisors_labels_and_few_series(cluster: Cluster, node: str) -> None:
+def test_container_has_cadvisors_labels_and_few_series(cluster: MeasuredCluster, node: str) -> None:
     page = cluster.page(node)
     (task_id,) = (task for task, on in cluster.running("shop_web").items() if on == node)
     (seen,) = page.find("container_last_seen", container_label_com_docker_swarm_task_id=task_id)
@@ -215,7 +216,7 @@ def test_container_has_cadvisors_labels_and_few_series(cluster: Cluster, node: s
     assert page.value("engine_daemon_network_actions_seconds_sum", action="update") > 0
 
 
-def test_secrets_variables_and_labels_are_not_on_the_page(cluster: Cluster) -> None:
+def test_secrets_variables_and_labels_are_not_on_the_page(cluster: MeasuredCluster) -> None:
     for node in NODES:
         page = cluster.page(node)
         assert page.of_service("plain") or page.of_service("shop_web")
@@ -223,7 +224,7 @@ def test_secrets_variables_and_labels_are_not_on_the_page(cluster: Cluster) -> N
 
 
 @pytest.mark.parametrize(("runtime", "node"), NODE_BY_RUNTIME.items())
-def test_usage_is_within_five_percent(cluster: Cluster, runtime: str, node: str) -> None:
+def test_usage_is_within_five_percent(cluster: MeasuredCluster, runtime: str, node: str) -> None:
     name, is_isolated = f"load-{runtime}", runtime != "process"
     limits = ("--limit-cpu", "0.5", "--limit-memory", "256MiB") if is_isolated else ()
     host = cluster.node(node).host
@@ -285,7 +286,7 @@ def _written_bytes(pid: int) -> int:
     return int(dict(line.split(": ") for line in lines)["write_bytes"])
 
 
-def _check_traffic_in_stats(cluster: Cluster, task_id: str, container_id: str) -> None:
+def _check_traffic_in_stats(cluster: MeasuredCluster, task_id: str, container_id: str) -> None:
     """Check the received bytes in `swarmctl stats` and in Docker's own client."""
     words = ("stats", "--no-stream", "--format", "{{.NetIO}}")
     docker = ("docker", "--host", f"unix://{cluster.node('manager-1').docker_socket}")
@@ -294,7 +295,7 @@ def _check_traffic_in_stats(cluster: Cluster, task_id: str, container_id: str) -
         assert float(shown.partition("MB / ")[0]) == pytest.approx(SENT_BYTES / 1e6, rel=0.05)
 
 
-def test_health_checks_are_counted_on_every_runtime(cluster: Cluster) -> None:
+def test_health_checks_are_counted_on_every_runtime(cluster: MeasuredCluster) -> None:
     fails_once = "test -e checked || { touch checked; false; }"
     check = ("--health-cmd", fails_once, "--health-interval", "1s")
     cluster.create("checked", "--mode", "global", *check, "swarm/demo", "sleep", "600")
@@ -305,7 +306,7 @@ def test_health_checks_are_counted_on_every_runtime(cluster: Cluster) -> None:
 
 
 @pytest.mark.timeout(900)
-def test_removed_tasks_leave_no_series(cluster: Cluster) -> None:
+def test_removed_tasks_leave_no_series(cluster: MeasuredCluster) -> None:
     def pages() -> str:
         return "".join(cluster.complete_text(node) for node in NODES[:3])
 
@@ -326,7 +327,7 @@ def test_removed_tasks_leave_no_series(cluster: Cluster) -> None:
     assert '"many"' not in text
 
 
-def test_page_outlives_a_killed_agent(cluster: Cluster) -> None:
+def test_page_outlives_a_killed_agent(cluster: MeasuredCluster) -> None:
     def kill_and_fetch() -> Page | None:
         # On a busy machine, the next agent may be up before we have fetched the page.
         processes.kill_all(cluster.agent("manager-2"))
@@ -341,7 +342,7 @@ def test_page_outlives_a_killed_agent(cluster: Cluster) -> None:
     until(lambda: cluster.page("manager-2").of_service("plain"), 60)
 
 
-def test_page_outlives_a_frozen_agent(cluster: Cluster) -> None:
+def test_page_outlives_a_frozen_agent(cluster: MeasuredCluster) -> None:
     agent = cluster.agent("manager-3")
     processes.signal_all(agent, signal.SIGSTOP)
     try:

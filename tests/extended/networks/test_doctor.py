@@ -2,57 +2,57 @@
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Iterator
 
 import pytest
 
 from swarm.worker.core.network.facts import inner_address
-from tests.e2e.networks.cluster import WAIT_S, Cluster, Machine, start_cluster
-from tests.local_clusters import until
+from tests.support.needs import needs
+from tests.support.networks.lab import Lab, Node, start_lab
+from tests.support.waiting import WAIT_S, until
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces and mounts need root"),
+    needs("root", "ip"),
 ]
 
 HEALTHY = "No network faults found.\n"
 
 
 @pytest.fixture(scope="module")
-def patient() -> Iterator[Cluster]:
+def patient() -> Iterator[Lab]:
     """Yield three nodes that no other module uses, because the faults leave traces."""
-    with start_cluster(managers=1, workers=2) as cluster:
-        cluster.swarmctl("network create --opt encrypted safe")
-        cluster.create_service("web", "--mode global --network safe -p 8080:80")
-        cluster.create_service("alone", "--constraint node.hostname==n1")
-        cluster.wait_for_tasks("web", 3)
-        wait_until_healthy(cluster)
-        yield cluster
+    with start_lab(managers=1, workers=2) as lab:
+        lab.swarmctl("network create --opt encrypted safe")
+        lab.create_service("web", "--mode global --network safe -p 8080:80")
+        lab.create_service("alone", "--constraint node.hostname==n1")
+        lab.wait_for_tasks("web", 3)
+        wait_until_healthy(lab)
+        yield lab
 
 
-def wait_until_healthy(cluster: Cluster) -> None:
-    until(lambda: not cluster.client.networks.diagnose(), WAIT_S, "the doctor finds no fault")
+def wait_until_healthy(lab: Lab) -> None:
+    until(lambda: not lab.client.networks.diagnose(), WAIT_S, "the doctor finds no fault")
 
 
-def find_repair(cluster: Cluster, node: Machine, problem: str) -> str:
+def find_repair(lab: Lab, node: Node, problem: str) -> str:
     """Check that the doctor fails with one line, about this node, and return its command."""
-    output = cluster.swarmctl("network doctor; test $? = 1")
+    output = lab.swarmctl("network doctor; test $? = 1")
     found = re.fullmatch(rf"{node.name}: .*{problem}.*?(?: Run on {node.name}: (.*))?\n", output)
     assert found, output
     return found[1]
 
 
 @pytest.mark.parametrize(("port", "traffic"), [(2378, "Overlay"), (2377, "Encrypted")])
-def test_blocked_udp_port_is_found_and_opened(patient: Cluster, port: int, traffic: str):
+def test_blocked_udp_port_is_found_and_opened(patient: Lab, port: int, traffic: str):
     node = patient.nodes[1]
     node.shell(f"iptables -A INPUT -p udp --dport {port} -j DROP")
     node.shell(find_repair(patient, node, f"n1, n3 failed. {traffic} traffic on UDP port {port}"))
     wait_until_healthy(patient)
 
 
-def test_forward_policy_of_nftables_is_found_and_opened(patient: Cluster):
+def test_forward_policy_of_nftables_is_found_and_opened(patient: Lab):
     node = patient.nodes[2]
     chain = "chain through { type filter hook forward priority 0; policy drop; }"
     node.shell(f"nft 'table inet office {{ {chain}; }}'")
@@ -64,14 +64,14 @@ def test_forward_policy_of_nftables_is_found_and_opened(patient: Cluster):
     assert not patient.client.networks.diagnose()
 
 
-def test_forward_policy_of_iptables_needs_no_repair(patient: Cluster):
+def test_forward_policy_of_iptables_needs_no_repair(patient: Lab):
     node = patient.nodes[1]
     node.shell("iptables --policy FORWARD DROP")
     assert not patient.client.networks.diagnose()
     assert patient.outside.ask(node.address, 8080)
 
 
-def test_loss_of_tcp_data_points_to_the_offloads(patient: Cluster):
+def test_loss_of_tcp_data_points_to_the_offloads(patient: Lab):
     """A rule stands in for a broken network card. It lets TCP segments without data pass."""
     node, *others = patient.nodes
     sender = inner_address(patient.client.nodes.get(node.name).node.number)
@@ -85,7 +85,7 @@ def test_loss_of_tcp_data_points_to_the_offloads(patient: Cluster):
     node.shell(command)
 
 
-def test_deleted_task_interface_is_found_and_replaced(patient: Cluster):
+def test_deleted_task_interface_is_found_and_replaced(patient: Lab):
     task = patient.wait_for_tasks("web", 3)[0]
     task.run("ip link delete eth0")
     find_repair(patient, task.node, "A task of web has lost its network interface")
@@ -93,7 +93,7 @@ def test_deleted_task_interface_is_found_and_replaced(patient: Cluster):
     wait_until_healthy(patient)
 
 
-def test_small_mtu_on_the_way_is_measured_and_adopted(patient: Cluster):
+def test_small_mtu_on_the_way_is_measured_and_adopted(patient: Lab):
     node = patient.nodes[2]
     # Like a switch with a smaller MTU, this rule drops large packets without telling the sender.
     node.shell("iptables -A INPUT -p udp -m length --length 1401: -j DROP")

@@ -12,10 +12,10 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 import pytest
 
 from swarm.worker.network.kernel.namespace import Namespace
-from tests.e2e.networks.cluster import AGENT, WAIT_S, Cluster, Machine
-from tests.e2e.networks.kernel_state import read_settled_state, wait_for_state
-from tests.e2e.networks.settings import FULL_SIZE, runs_on
-from tests.e2e.networks.traffic import (
+from tests.support.networks.kernel_state import read_settled_state, wait_for_state
+from tests.support.networks.lab import AGENT, Lab, Node
+from tests.support.networks.settings import FULL_SIZE, runs_on
+from tests.support.networks.traffic import (
     Outcome,
     Target,
     list_published,
@@ -24,7 +24,7 @@ from tests.e2e.networks.traffic import (
     wait_for_more,
     wait_until_balanced,
 )
-from tests.local_clusters import until
+from tests.support.waiting import WAIT_S, until
 
 pytestmark = pytest.mark.long
 
@@ -40,19 +40,17 @@ NETLINK_NETFILTER = 12
 GROUPS_BY_PROTOCOL = {socket.NETLINK_ROUTE: 0x01 | 0x10 | 0x40 | 0x80, NETLINK_NETFILTER: 0x40}
 
 
-def start_web(cluster: Cluster) -> tuple[list[Target], list[Target]]:
+def start_web(lab: Lab) -> tuple[list[Target], list[Target]]:
     """Start a task of `web` on each node. Return the ways to it by name and by published port.
 
     The tasks that call `web` by name run on the managers.
     """
-    cluster.swarmctl("network create -d overlay front")
-    cluster.create_service("web", "--replicas 5 --network front -p 8080:80 --update-monitor 1s")
-    cluster.create_service(
-        "caller", "--mode global --network front --constraint node.role==manager"
-    )
-    by_name = [Target(caller, "web") for caller in cluster.wait_for_tasks("caller", 3)]
-    published = list_published(cluster)
-    wait_until_balanced(by_name + published, cluster.wait_for_tasks("web", 5))
+    lab.swarmctl("network create -d overlay front")
+    lab.create_service("web", "--replicas 5 --network front -p 8080:80 --update-monitor 1s")
+    lab.create_service("caller", "--mode global --network front --constraint node.role==manager")
+    by_name = [Target(caller, "web") for caller in lab.wait_for_tasks("caller", 3)]
+    published = list_published(lab)
+    wait_until_balanced(by_name + published, lab.wait_for_tasks("web", 5))
     return by_name, published
 
 
@@ -65,66 +63,66 @@ def list_failures(outcomes: list[Outcome]) -> list[Outcome]:
     return failures
 
 
-def wait_until_healthy(cluster: Cluster) -> None:
+def wait_until_healthy(lab: Lab) -> None:
     """Wait until all agents answer, and `network doctor` finds their routers as they should be."""
-    cluster.wait_for_nodes()
+    lab.wait_for_nodes()
     with suppress(AssertionError):
-        until(lambda: not cluster.swarmctl("network doctor >&2 || echo faults"), WAIT_S)
+        until(lambda: not lab.swarmctl("network doctor >&2 || echo faults"), WAIT_S)
         return
-    cluster.swarmctl("network doctor")
+    lab.swarmctl("network doctor")
 
 
 @pytest.fixture
-def slow_heartbeats(cluster: Cluster) -> Generator[None]:
-    with cluster.slow_heartbeats():
+def slow_heartbeats(lab: Lab) -> Generator[None]:
+    with lab.slow_heartbeats():
         yield
 
 
 @runs_on("oci", "docker")
 @pytest.mark.usefixtures("slow_heartbeats")
-def test_churn_fails_only_requests_to_killed_tasks(cluster: Cluster) -> None:
-    empty_states = {node: read_settled_state(node) for node in cluster.nodes}
-    by_name, published = start_web(cluster)
+def test_churn_fails_only_requests_to_killed_tasks(lab: Lab) -> None:
+    empty_states = {node: read_settled_state(node) for node in lab.nodes}
+    by_name, published = start_web(lab)
     deaths: list[tuple[float, float]] = []
     deadline = time.monotonic() + CHURN_S
 
     with send_traffic(5 * by_name + 3 * published, REQUESTS_PER_S, RESTART_S) as outcomes:
         while not deaths or time.monotonic() < deadline:
-            change_web_during_crashes(cluster)
-            wait_until_healthy(cluster)
-            deaths.append(kill_task(cluster))
+            change_web_during_crashes(lab)
+            wait_until_healthy(lab)
+            deaths.append(kill_task(lab))
 
     assert not [
         failure
         for failure in list_failures(outcomes)
         if not any(start - failure.duration_s <= failure.started_at <= end for start, end in deaths)
     ], f"tasks died during {deaths}"
-    wait_until_healthy(cluster)
-    cluster.remove_everything()
+    wait_until_healthy(lab)
+    lab.remove_everything()
     for node, state in empty_states.items():
         wait_for_state(node, state)
 
 
-def change_web_during_crashes(cluster: Cluster) -> None:
+def change_web_during_crashes(lab: Lab) -> None:
     """Scale `web` to 2, update it, scale it to 8 and drain a node. Kill the leader and an agent."""
-    cluster.scale_service("web", 2)
-    cluster.find_leader().restart_swarmd(cluster.runtime)
-    cluster.wait_for_tasks("web", 2)
-    cluster.swarmctl("service update --quiet --force web")
-    cluster.scale_service("web", 8)
-    random.choice(cluster.nodes).signal_processes(AGENT)
-    cluster.wait_for_tasks("web", 8)
-    worker = random.choice(cluster.nodes[3:])
-    cluster.swarmctl(f"node update --availability drain {worker.name}")
+    lab.scale_service("web", 2)
+    lab.find_leader().restart_swarmd(lab.runtime)
+    lab.wait_for_tasks("web", 2)
+    lab.swarmctl("service update --quiet --force web")
+    lab.scale_service("web", 8)
+    random.choice(lab.nodes).signal_processes(AGENT)
+    lab.wait_for_tasks("web", 8)
+    worker = random.choice(lab.nodes[3:])
+    lab.swarmctl(f"node update --availability drain {worker.name}")
     try:
-        until(lambda: all(task.node != worker for task in cluster.wait_for_tasks("web", 8)), WAIT_S)
+        until(lambda: all(task.node != worker for task in lab.wait_for_tasks("web", 8)), WAIT_S)
     finally:
-        cluster.swarmctl(f"node update --availability active {worker.name}")
+        lab.swarmctl(f"node update --availability active {worker.name}")
 
 
-def kill_task(cluster: Cluster) -> tuple[float, float]:
+def kill_task(lab: Lab) -> tuple[float, float]:
     """Kill one of the 8 tasks of `web`. Return when it died and when its node noticed."""
-    task = random.choice(cluster.wait_for_tasks("web", 8))
+    task = random.choice(lab.wait_for_tasks("web", 8))
     slot = f": {task.address_by_network['front']} . 80"
 
     def is_balanced() -> bool:
@@ -135,74 +133,74 @@ def kill_task(cluster: Cluster) -> tuple[float, float]:
     task.kill()
     until(lambda: not is_balanced(), WAIT_S, "the node notices the task's death")
     noticed_at = time.time()
-    until(lambda: task not in cluster.wait_for_tasks("web", 8), WAIT_S, "the task is replaced")
+    until(lambda: task not in lab.wait_for_tasks("web", 8), WAIT_S, "the task is replaced")
     return killed_at, noticed_at
 
 
 @runs_on("oci", "docker")
-def test_flushed_firewalls_fail_no_request_by_name(cluster: Cluster) -> None:
-    by_name, _ = start_web(cluster)
-    states = {node: read_settled_state(node) for node in cluster.nodes}
+def test_flushed_firewalls_fail_no_request_by_name(lab: Lab) -> None:
+    by_name, _ = start_web(lab)
+    states = {node: read_settled_state(node) for node in lab.nodes}
 
     with ExitStack() as stack, send_traffic(by_name, REQUESTS_PER_S) as outcomes:
-        for node in cluster.nodes:
+        for node in lab.nodes:
             # Later tests need Docker's rules, which Docker doesn't restore by itself.
-            stack.callback(node.host.run, "iptables-restore", stdin=node.shell("iptables-save"))
-        for _, node in itertools.product(range(FLUSHES), cluster.nodes):
+            stack.callback(node.machine.run, "iptables-restore", stdin=node.shell("iptables-save"))
+        for _, node in itertools.product(range(FLUSHES), lab.nodes):
             node.run("nft flush ruleset")
             wait_for_state(node, states[node])
-            assert cluster.outside.ask(node.address, 8080).client == cluster.outside.address
+            assert lab.outside.ask(node.address, 8080).client == lab.outside.address
 
     assert not list_failures(outcomes)
 
 
 @runs_on("oci")
 @pytest.mark.parametrize("managers", ["running", "frozen"])
-def test_connections_avoid_a_node_that_is_cut_off(cluster: Cluster, managers: str) -> None:
-    by_name, published = start_web(cluster)
-    lost = cluster.nodes[-1]
-    assert cluster.wait_for_tasks("web", 5)[-1].node == lost
+def test_connections_avoid_a_node_that_is_cut_off(lab: Lab, managers: str) -> None:
+    by_name, published = start_web(lab)
+    lost = lab.nodes[-1]
+    assert lab.wait_for_tasks("web", 5)[-1].node == lost
 
     with ExitStack() as stack:
-        for node in cluster.managers if managers == "frozen" else ():
+        for node in lab.managers if managers == "frozen" else ():
             stack.enter_context(node.paused())
         with lost.cut_off(), send_traffic(by_name + published[:-1], REQUESTS_PER_S) as outcomes:
             wait_for_more(outcomes, CUT_OFF_S * REQUESTS_PER_S)
 
     assert not list_failures(outcomes)
-    wait_until_healthy(cluster)
-    wait_until_balanced(by_name + published, cluster.wait_for_tasks("web", 5))
+    wait_until_healthy(lab)
+    wait_until_balanced(by_name + published, lab.wait_for_tasks("web", 5))
 
 
 @runs_on("oci")
 @pytest.mark.usefixtures("slow_heartbeats")
-def test_restarts_of_agent_and_leader_change_no_kernel(cluster: Cluster) -> None:
-    start_web(cluster)
-    for node in cluster.nodes:
+def test_restarts_of_agent_and_leader_change_no_kernel(lab: Lab) -> None:
+    start_web(lab)
+    for node in lab.nodes:
         read_settled_state(node)
 
     with ExitStack() as stack:
-        changes = {node.name: stack.enter_context(record_changes(node)) for node in cluster.nodes}
-        cluster.nodes[-1].signal_processes(AGENT)
-        cluster.find_leader().restart_swarmd(cluster.runtime)
-        wait_until_healthy(cluster)
-    with record_changes(cluster.nodes[0]) as changes_by_scaling:
-        cluster.scale_service("web", 1)
-        cluster.wait_for_tasks("web", 1)
-        wait_until_healthy(cluster)
+        changes = {node.name: stack.enter_context(record_changes(node)) for node in lab.nodes}
+        lab.nodes[-1].signal_processes(AGENT)
+        lab.find_leader().restart_swarmd(lab.runtime)
+        wait_until_healthy(lab)
+    with record_changes(lab.nodes[0]) as changes_by_scaling:
+        lab.scale_service("web", 1)
+        lab.wait_for_tasks("web", 1)
+        wait_until_healthy(lab)
 
-    assert changes == {node.name: [] for node in cluster.nodes}
+    assert changes == {node.name: [] for node in lab.nodes}
     assert changes_by_scaling
 
 
 @runs_on("oci")
-def test_agent_restart_without_managers_fails_no_request(cluster: Cluster) -> None:
-    _, published = start_web(cluster)
-    task = cluster.wait_for_tasks("web", 5)[-1]
+def test_agent_restart_without_managers_fails_no_request(lab: Lab) -> None:
+    _, published = start_web(lab)
+    task = lab.wait_for_tasks("web", 5)[-1]
     read_settled_state(task.node)
 
     with ExitStack() as stack:
-        for node in cluster.managers:
+        for node in lab.managers:
             node.signal_processes("swarm.node.main", "STOP")
             stack.callback(node.signal_processes, "swarm.node.main", "CONT")
         changes = stack.enter_context(record_changes(task.node))
@@ -217,7 +215,7 @@ def test_agent_restart_without_managers_fails_no_request(cluster: Cluster) -> No
 
 
 @contextmanager
-def record_changes(node: Machine) -> Generator[list[bytes]]:
+def record_changes(node: Node) -> Generator[list[bytes]]:
     """Yield a list that, after the block, holds the kernel's reports of changes in the router."""
     with ExitStack() as stack:
         monitors = []

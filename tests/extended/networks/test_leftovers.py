@@ -9,21 +9,21 @@ from pathlib import Path
 
 import pytest
 
-from tests.daemons import check_log
-from tests.e2e.networks.cluster import WAIT_S, Machine, start_cluster
-from tests.e2e.networks.settings import FULL_SIZE
-from tests.engine import missing_for_engine
-from tests.local_clusters import until
+from tests.support.leftovers import check_log
+from tests.support.needs import DOCKER, needs
+from tests.support.networks.lab import Node, start_lab
+from tests.support.networks.settings import FULL_SIZE
+from tests.support.waiting import WAIT_S, until
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.skipif(bool(missing_for_engine()), reason=missing_for_engine()),
+    needs(*DOCKER),
 ]
 
 KILLS = 50 if FULL_SIZE else 2
 
 
-def list_task_leftovers(node: Machine, runtime: str) -> str:
+def list_task_leftovers(node: Node, runtime: str) -> str:
     found = node.shell("ip -o link | grep ' e-'; ip netns | grep ^task-; true")
     found += node.run_in_router("ip -o link | grep ' t-'; ip route | grep ' t-'; true")
     if runtime == "docker":
@@ -31,7 +31,7 @@ def list_task_leftovers(node: Machine, runtime: str) -> str:
     return found
 
 
-def restart_engine(node: Machine) -> None:
+def restart_engine(node: Node) -> None:
     old = [*node.find_processes("dockerd\0"), *node.find_processes("containerd.toml")]
     node.signal_processes("dockerd\0")
     # A new dockerd fails if its pid file names a process that still exists, even as a zombie. It
@@ -43,35 +43,35 @@ def restart_engine(node: Machine) -> None:
 @pytest.mark.timeout(300 + 30 * KILLS)
 @pytest.mark.parametrize("runtime", ["oci", "docker"])
 def test_kills_during_starts_leave_nothing_behind(runtime: str) -> None:
-    with start_cluster(runtime, managers=1, workers=0) as cluster:
-        (node,) = cluster.nodes
+    with start_lab(runtime, managers=1, workers=0) as lab:
+        (node,) = lab.nodes
         for name in ("back", "front"):
-            cluster.swarmctl(f"network create --driver overlay {name}")
+            lab.swarmctl(f"network create --driver overlay {name}")
         flags = "--network back --network front -p 8080:80 --stop-grace-period 1s"
-        cluster.create_service("web", f"--replicas 0 {flags}")
+        lab.create_service("web", f"--replicas 0 {flags}")
         for number in range(KILLS):
-            cluster.scale_service("web", 0)
-            cluster.wait_for_tasks("web", 0)
-            cluster.scale_service("web", 3)
+            lab.scale_service("web", 0)
+            lab.wait_for_tasks("web", 0)
+            lab.scale_service("web", 3)
             until(lambda: " t-" in node.run_in_router("ip -o link"), WAIT_S, "a task has a link")
             time.sleep(random.uniform(0, 0.3))  # Each kill hits another moment of the start.
             if runtime == "docker" and number % 2:
                 restart_engine(node)
             else:
                 node.signal_processes("swarm.worker.main")
-            first, *others = cluster.wait_for_tasks("web", 3)
+            first, *others = lab.wait_for_tasks("web", 3)
             for task in others:
                 for address in task.address_by_network.values():
                     assert first.ask(address).task_id == task.id
 
-        cluster.remove_everything()
+        lab.remove_everything()
         try:
             until(lambda: not list_task_leftovers(node, runtime), WAIT_S)
         finally:
             print(list_task_leftovers(node, runtime))
 
-        cluster.create_service("last", "-p 8080:80")
-        cluster.wait_for_tasks("last", 1)
+        lab.create_service("last", "-p 8080:80")
+        lab.wait_for_tasks("last", 1)
         node.shell(f"{sys.executable} -m swarm.cli swarm leave --force")
         machine = (
             "ip link; nft list ruleset; iptables-save; ls /run/docker/plugins; docker network ls"

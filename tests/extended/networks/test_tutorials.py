@@ -9,13 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.networks.cluster import WAIT_S, Cluster, Machine, Task
-from tests.e2e.networks.settings import runs_on
-from tests.local_clusters import until
+from tests.support.networks.lab import Lab, Node, Task
+from tests.support.networks.settings import runs_on
+from tests.support.paths import ROOT
+from tests.support.waiting import WAIT_S, until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
-EXAMPLES = Path(__file__).parents[3] / "examples"
+EXAMPLES = ROOT / "examples"
 PROGRAMS = Path(sys.executable).parent
 SOCKET = "/run/engine-api.sock"
 DOCKER = f"docker -H unix://{SOCKET}"
@@ -43,9 +44,9 @@ client.networks.get("back").remove()
 
 
 @pytest.fixture
-def manager(cluster: Cluster) -> Iterator[Machine]:
+def manager(lab: Lab) -> Iterator[Node]:
     """Yield a manager that serves the Engine API at SOCKET."""
-    node = cluster.managers[0]
+    node = lab.managers[0]
     node.spawn("engine-api", f"{PROGRAMS}/swarmctl system serve unix://{SOCKET}")
     until(node.path(SOCKET).exists, WAIT_S, "the Engine API listens")
     yield node
@@ -53,27 +54,27 @@ def manager(cluster: Cluster) -> Iterator[Machine]:
     until(lambda: not node.path(SOCKET).exists(), WAIT_S, "the Engine API has stopped")
 
 
-def find_container(manager: Machine, task: Task) -> str:
+def find_container(manager: Node, task: Task) -> str:
     template = "{{.Status.ContainerStatus.ContainerID}}"
     return manager.shell(f"{DOCKER} inspect -f {template} {task.id}").strip()
 
 
-def list_custom_networks(cluster: Cluster) -> set[str]:
-    names = {network.spec.annotations.name for network in cluster.client.networks.list()}
+def list_custom_networks(lab: Lab) -> set[str]:
+    names = {network.spec.annotations.name for network in lab.client.networks.list()}
     return names - {"host", "ingress", "none"}
 
 
 @runs_on("oci", "docker")
 @pytest.mark.parametrize("script", sorted(path.name for path in EXAMPLES.glob("*.sh")))
-def test_example_script_runs_and_cleans_up(cluster: Cluster, script: str) -> None:
-    output = cluster.managers[0].shell(f"PATH={PROGRAMS}:$PATH sh {EXAMPLES / script}")
+def test_example_script_runs_and_cleans_up(lab: Lab, script: str) -> None:
+    output = lab.managers[0].shell(f"PATH={PROGRAMS}:$PATH sh {EXAMPLES / script}")
     for expected in OUTPUT_BY_SCRIPT[script]:
         assert expected in output
-    assert not list_custom_networks(cluster)
+    assert not list_custom_networks(lab)
 
 
 @runs_on("oci")
-def test_docker_cli_manages_networks(cluster: Cluster, manager: Machine) -> None:
+def test_docker_cli_manages_networks(lab: Lab, manager: Node) -> None:
     def docker(arguments: str) -> str:
         return manager.shell(f"{DOCKER} {arguments}").strip()
 
@@ -81,7 +82,7 @@ def test_docker_cli_manages_networks(cluster: Cluster, manager: Machine) -> None
     docker("network create --driver overlay --attachable back")
     assert docker("network ls -q --no-trunc --filter name=front") == front_id
     docker("service create -d --name web --network name=front,alias=www swarm/demo")
-    (task,) = cluster.wait_for_tasks("web", 1)
+    (task,) = lab.wait_for_tasks("web", 1)
     address = task.address_by_network["front"]
     assert f'"EndpointIP": "{address}"' in docker("network inspect -v front")
     template = "{{.NetworkSettings.Networks.front.IPAddress}}"
@@ -90,36 +91,36 @@ def test_docker_cli_manages_networks(cluster: Cluster, manager: Machine) -> None
 
     docker("service update -d --network-add back --network-rm front web")
     assert "Networks: back" in docker("service inspect --pretty web")
-    until(lambda: "back" in cluster.wait_for_tasks("web", 1)[0].address_by_network, WAIT_S)
+    until(lambda: "back" in lab.wait_for_tasks("web", 1)[0].address_by_network, WAIT_S)
     # The old network stays in use until the update is complete, and prune must skip it until then.
     assert until(lambda: docker("network prune --force"), WAIT_S) == "Deleted Networks:\nfront"
     docker("service rm web")
 
-    cluster.swarmctl("run -d --name tools swarm/demo")
+    lab.swarmctl("run -d --name tools swarm/demo")
     docker("network connect back tools")
     assert '"Name": "tools"' in docker("network inspect back")
     docker("network disconnect back tools")
     assert '"Name": "tools"' not in docker("network inspect back")
     docker("network rm back")
-    assert not list_custom_networks(cluster)
+    assert not list_custom_networks(lab)
 
 
 @runs_on("oci")
-def test_docker_py_manages_networks(cluster: Cluster, manager: Machine) -> None:
+def test_docker_py_manages_networks(lab: Lab, manager: Node) -> None:
     manager.shell(f"/usr/bin/python3 -c {shlex.quote(DOCKER_PY)}")
-    assert not list_custom_networks(cluster)
+    assert not list_custom_networks(lab)
 
 
 @runs_on("oci")
-def test_docker_cli_deploys_the_voting_app(cluster: Cluster, manager: Machine) -> None:
+def test_docker_cli_deploys_the_voting_app(lab: Lab, manager: Node) -> None:
     deploy = f"{DOCKER} stack deploy -c {EXAMPLES}/voting-app.yaml voting"
     manager.shell(deploy)
-    assert list_custom_networks(cluster) == {"voting_frontend", "voting_backend"}
-    (worker,) = cluster.wait_for_tasks("voting_worker", 1)
+    assert list_custom_networks(lab) == {"voting_frontend", "voting_backend"}
+    (worker,) = lab.wait_for_tasks("voting_worker", 1)
     container = find_container(manager, worker)
     fetch = f"{DOCKER} exec {container} wget -qO- http://redis:6379/ http://db:5432/ || true"
     until(lambda: "service: voting_db" in manager.shell(fetch), WAIT_S, "the worker reaches both")
     manager.shell(deploy)
-    assert cluster.client.services.get("voting_worker").service.task_revision == 1
+    assert lab.client.services.get("voting_worker").service.task_revision == 1
     manager.shell(f"{DOCKER} stack rm voting")
-    assert not list_custom_networks(cluster)
+    assert not list_custom_networks(lab)

@@ -6,8 +6,9 @@ import re
 from collections.abc import Iterator
 
 import pytest
-from e2e.test_pages import ROOT, Shell, installed_hosts
-from hosts import Hosts
+
+from tests.support.machines import Machines
+from tests.support.pages import ROOT, Shell, installed_machines
 
 SCRIPT = ROOT / "swarm" / "cli" / "framework" / "examples.sh"
 _PLACE = re.compile(r"# On (n\d)")
@@ -35,8 +36,8 @@ cat key.pem ca.crt >registry.pem
 cat >serve.py <<END
 import sys, threading
 from pathlib import Path
-sys.path[:0] = ["/root/swarm", "/root/swarm/tests"]
-from registry import Registry, serve_registry
+sys.path.insert(0, "/root/swarm")
+from tests.support.registry import Registry, serve_registry
 with serve_registry(Path("served"), ("", 443), Path("registry.pem")):
     Registry.tags["db:latest"] = Registry.tags["public/app:1"]
     threading.Event().wait()
@@ -48,30 +49,30 @@ cat ca.crt
 
 
 @pytest.fixture
-def machines() -> Iterator[Hosts]:
+def machines() -> Iterator[Machines]:
     """Yield three machines that run swarmd, in no cluster yet, and can reach a registry."""
-    hosts = installed_hosts(["n1", "n2", "n3"])
+    machines = installed_machines(["n1", "n2", "n3"])
     try:
-        n1 = hosts.all["n1"]
+        n1 = machines.all["n1"]
         certificate = n1.run(
             "sh", "-ec", f"mkdir /root/registry; cd /root/registry; {_START_REGISTRY}"
         )
-        for host in hosts.all.values():
-            host.run("mkdir", "-p", _REGISTRY_FOLDER)
-            host.run("tee", f"{_REGISTRY_FOLDER}/ca.crt", stdin=certificate)
-            host.run("tee", "-a", "/etc/hosts", stdin=f"{n1.address} {_REGISTRY}\n")
-            host.run("tee", "/usr/local/bin/systemctl", stdin=_SYSTEMCTL)
-            host.run("chmod", "+x", "/usr/local/bin/systemctl")
-            host.run("systemctl", "restart", "swarmd")
-        yield hosts
+        for machine in machines.all.values():
+            machine.run("mkdir", "-p", _REGISTRY_FOLDER)
+            machine.run("tee", f"{_REGISTRY_FOLDER}/ca.crt", stdin=certificate)
+            machine.run("tee", "-a", "/etc/hosts", stdin=f"{n1.address} {_REGISTRY}\n")
+            machine.run("tee", "/usr/local/bin/systemctl", stdin=_SYSTEMCTL)
+            machine.run("chmod", "+x", "/usr/local/bin/systemctl")
+            machine.run("systemctl", "restart", "swarmd")
+        yield machines
     finally:
-        hosts.close()
+        machines.close()
 
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
-def test_examples_of_help_run_as_one_story(machines: Hosts) -> None:
-    shells = {name: Shell(host) for name, host in machines.all.items()}
+def test_examples_of_help_run_as_one_story(machines: Machines) -> None:
+    shells = {name: Shell(machine) for name, machine in machines.all.items()}
     said = ""
     try:
         for paragraph in _ENDLESS.sub("", SCRIPT.read_text()).split("\n\n"):

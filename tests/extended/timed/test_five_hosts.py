@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
-from hosts import Host, Hosts
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.machines import Machine, Machines
+from tests.support.paths import ROOT
+
 MANAGERS = ("manager-1", "manager-2", "manager-3")
 WORKERS = ("worker-1", "worker-2")
 INSTALL = (f"{ROOT}/deploy/install.sh", "--without-systemd", "--venv", sys.prefix)
@@ -21,40 +20,38 @@ TAKEOVER_MS_MAX = 5_000
 
 
 @pytest.fixture
-def hosts() -> Iterator[Hosts]:
-    if os.geteuid() != 0:
-        pytest.skip("network namespaces and mounts take root")
-    made = Hosts([*MANAGERS, *WORKERS])
+def machines() -> Iterator[Machines]:
+    made = Machines([*MANAGERS, *WORKERS])
     yield made
     made.close()
 
 
 @pytest.mark.long
 @pytest.mark.timed
-def test_five_machines_install_and_one_uninstalls(hosts: Hosts) -> None:
-    first, *others = hosts.all.values()
+def test_five_machines_install_and_one_uninstalls(machines: Machines) -> None:
+    first, *others = machines.all.values()
     assert "is now a manager" in first.run(*INSTALL, "--init", "--advertise-addr", "eth0")
     tokens = {
         role: first.run("swarmctl", "swarm", "join-token", "-q", role)
         for role in ("manager", "worker")
     }
 
-    def join(host: Host) -> str:
-        role = host.name.partition("-")[0]
-        return host.run(*INSTALL, "--join", "-", first.name, stdin=tokens[role])
+    def join(machine: Machine) -> str:
+        role = machine.name.partition("-")[0]
+        return machine.run(*INSTALL, "--join", "-", first.name, stdin=tokens[role])
 
     with ThreadPoolExecutor(2) as pool:
-        for host, said in zip(others, pool.map(join, others), strict=True):
-            assert f"joined a swarm as a {host.name.partition('-')[0]}." in said
-    for host in (first, others[-1]):
-        again = host.run(*INSTALL, "--join", "-", first.name)
+        for machine, said in zip(others, pool.map(join, others), strict=True):
+            assert f"joined a swarm as a {machine.name.partition('-')[0]}." in said
+    for machine in (first, others[-1]):
+        again = machine.run(*INSTALL, "--join", "-", first.name)
         assert again.splitlines() == [
             "Everything is up to date.",
             "This node is already part of a swarm (active)",
         ]
     the_group_may_use_the_socket(first)
 
-    demo = [f"{ROOT}/deploy/demo-failover.sh", str(hosts.reach()), *MANAGERS]
+    demo = [f"{ROOT}/deploy/demo-failover.sh", str(machines.reach()), *MANAGERS]
     done = subprocess.run(demo, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     took = re.search(r"^(\S+) is the new leader, (\d+) ms after", done.stdout, re.MULTILINE)
@@ -73,12 +70,12 @@ def test_five_machines_install_and_one_uninstalls(hosts: Hosts) -> None:
     assert gone.run("sh", "-c", f"{found} 2>/dev/null; pgrep -fa '[s]warmd --config' || true") == ""
 
 
-def the_group_may_use_the_socket(host: Host) -> None:
+def the_group_may_use_the_socket(machine: Machine) -> None:
     as_nobody = ("env", "HOME=/nonexistent", "setpriv", "--reuid=nobody", "--regid=nogroup")
-    member = host.run(*as_nobody, "--groups=swarm", "swarmctl", "node", "ls", "-q")
+    member = machine.run(*as_nobody, "--groups=swarm", "swarmctl", "node", "ls", "-q")
     assert len(member.split()) == 5
     other = subprocess.run(
-        host.command(*as_nobody, "--clear-groups", "swarmctl", "node", "ls", "-q"),
+        machine.command(*as_nobody, "--clear-groups", "swarmctl", "node", "ls", "-q"),
         capture_output=True,
         text=True,
         check=False,

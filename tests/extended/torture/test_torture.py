@@ -13,17 +13,17 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
-from daemons import until
 
-from tests.torture.plan import Kind
+from tests.extended.torture.plan import Kind
+from tests.support.needs import needs
+from tests.support.paths import ROOT
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.long,
     pytest.mark.timeout(300),
-    pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces and mounts need root"),
+    needs("root", "ip"),
 ]
-
-ROOT = Path(__file__).parents[2]
 
 
 @pytest.fixture
@@ -36,7 +36,7 @@ def folder() -> Iterator[Path]:
 
 def start(folder: Path, *words: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
-        [sys.executable, "-m", "tests.torture", "--out", str(folder / "out"), *words],
+        [sys.executable, "-m", "tests.extended.torture", "--out", str(folder / "out"), *words],
         cwd=ROOT,
         env={**os.environ, "TMPDIR": str(folder)},
         stdin=subprocess.DEVNULL,

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
-from tests.hosts import Host
+from tests.support.machines import Machine
 
 _NAMES = ("docker.io", "registry-1.docker.io")
 _CERTIFICATE = "/root/hub/cert.pem"
@@ -49,11 +49,11 @@ while True:
 """
 
 
-def start_docker_hub(hosts: Sequence[Host]) -> None:
+def start_docker_hub(machines: Sequence[Machine]) -> None:
     """Make the first host the Docker Hub of all. Programs need TRUST in their environment."""
-    hub, *others = hosts
-    for host in hosts:
-        host.shell(f"mkdir /root/hub; echo {hub.address} {' '.join(_NAMES)} >>/etc/hosts")
+    hub, *others = machines
+    for machine in machines:
+        machine.shell(f"mkdir /root/hub; echo {hub.address} {' '.join(_NAMES)} >>/etc/hosts")
     _write_archives(hub.path("/root/hub"))
     pushes = [
         f"skopeo copy --quiet docker-archive:{archive}.tar docker://docker.io/library/{name}"
@@ -61,16 +61,16 @@ def start_docker_hub(hosts: Sequence[Host]) -> None:
         for name in names
     ]
     hub.shell("\n".join([_START, *pushes]))
-    for host in others:
-        shutil.copy(hub.path(_CERTIFICATE), host.path(_CERTIFICATE))
+    for machine in others:
+        shutil.copy(hub.path(_CERTIFICATE), machine.path(_CERTIFICATE))
 
 
-def start_dns_server(hosts: Sequence[Host]) -> None:
+def start_dns_server(machines: Sequence[Machine]) -> None:
     """Make every name lead to the first host, because Docker's manual pings docker.com."""
-    hosts[0].path("/root/dns.py").write_text(_DNS_SERVER)
-    hosts[0].shell("python3 /root/dns.py >/dev/null 2>&1 &")
-    for host in hosts:
-        host.shell(f"echo nameserver {hosts[0].address} >/etc/resolv.conf")
+    machines[0].path("/root/dns.py").write_text(_DNS_SERVER)
+    machines[0].shell("python3 /root/dns.py >/dev/null 2>&1 &")
+    for machine in machines:
+        machine.shell(f"echo nameserver {machines[0].address} >/etc/resolv.conf")
 
 
 def _write_archives(folder: Path) -> None:

@@ -2,28 +2,23 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Generator
 from contextlib import closing, contextmanager
-from pathlib import Path
 
-import pytest
-
-from tests.clients.docker_hub import TRUST, start_docker_hub
-from tests.hosts import Host, Hosts
+from tests.support.clients.docker_hub import TRUST, start_docker_hub
+from tests.support.machines import Machine, Machines
+from tests.support.paths import ROOT
 
 DOCKER_HOST = "DOCKER_HOST=unix:///var/run/swarm/docker.sock"
-INSTALL = Path(__file__).resolve().parents[2] / "deploy/install.sh"
+INSTALL = ROOT / "deploy/install.sh"
 
 
 @contextmanager
-def installed_nodes(*names: str) -> Generator[list[Host]]:
+def installed_nodes(*names: str) -> Generator[list[Machine]]:
     """Yield machines that run containers with runc and pull from a stand-in for Docker Hub."""
-    if os.geteuid() != 0:
-        pytest.skip("network namespaces and mounts take root")
-    with closing(Hosts(names)) as hosts:
-        nodes = list(hosts.all.values())
+    with closing(Machines(names)) as machines:
+        nodes = list(machines.all.values())
         start_docker_hub(nodes)
         for node in nodes:
             node.shell(f"{TRUST} SWARMD_RUNTIME=oci {INSTALL} --venv {sys.prefix}")

@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from xml.etree import ElementTree
 
-from tests.clients.docker_hub import TRUST
-from tests.clients.nodes import DOCKER_HOST
-from tests.hosts import Host
+from tests.support.clients.docker_hub import TRUST
+from tests.support.clients.nodes import DOCKER_HOST
+from tests.support.machines import Machine
 
 # Many of their tests sleep or poll for a fixed time, which a busy machine can exceed.
 _ATTEMPTS = 3
@@ -78,16 +78,18 @@ class Results:
     failures: dict[str, str]
 
 
-def run_suite(suite: Suite, host: Host) -> Results:
+def run_suite(suite: Suite, machine: Machine) -> Results:
     """Run the suite on `host`, and repeat the tests that fail unexpectedly."""
-    folder = host.path("/root")
+    folder = machine.path("/root")
     source = suite.source.download(folder, as_source=True)
-    host.shell(f"cd /root; tar -xf {source.name} --wildcards --no-wildcards-match-slash '*/tests'")
+    machine.shell(
+        f"cd /root; tar -xf {source.name} --wildcards --no-wildcards-match-slash '*/tests'"
+    )
     wheels = [f"/root/{wheel.download(folder).name}" for wheel in suite.wheels]
     results, selected = Results(set(), {}), suite.files
     for _ in range(_ATTEMPTS):
-        host.shell(_NEW_CLUSTER)
-        latest = _run_pytest(suite, host, wheels, selected)
+        machine.shell(_NEW_CLUSTER)
+        latest = _run_pytest(suite, machine, wheels, selected)
         results = Results(results.passed | latest.passed, results.failures | latest.failures)
         selected = sorted(latest.failures.keys() - suite.known_failures.keys())
         if not selected:
@@ -96,7 +98,9 @@ def run_suite(suite: Suite, host: Host) -> Results:
     return Results(results.passed, failures)
 
 
-def _run_pytest(suite: Suite, host: Host, wheels: Sequence[str], tests: Sequence[str]) -> Results:
+def _run_pytest(
+    suite: Suite, machine: Machine, wheels: Sequence[str], tests: Sequence[str]
+) -> Results:
     module_path = ":".join([*wheels, str(Path(__file__).parent / "plugins")])
     words = [
         *("timeout", str(_RUN_TIMEOUT_S), "env", DOCKER_HOST, TRUST),
@@ -106,10 +110,10 @@ def _run_pytest(suite: Suite, host: Host, wheels: Sequence[str], tests: Sequence
         *(f"{suite.folder}/{test}" for test in tests),
     ]
     # Exit code 1 means that tests have failed. Higher codes mean that they didn't run.
-    host.shell(
+    machine.shell(
         f"cd /root/{suite.source.name}-{suite.source.version}; {shlex.join(words)} || [ $? = 1 ]"
     )
-    return _read_report(host.path("/root/report.xml"))
+    return _read_report(machine.path("/root/report.xml"))
 
 
 def _read_report(report: Path) -> Results:

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import json
-import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
-import pytest
-
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
-from tests.e2e.networks.cluster import OUTSIDE_NAME, STATE, WAIT_S, Machine
-from tests.local_clusters import until
+from tests.support.needs import find_program
+from tests.support.networks.lab import OUTSIDE_NAME, STATE, Node
+from tests.support.waiting import WAIT_S, until
 
 TRAEFIK_IMAGE = "traefik:v3.7"
 DIRECTORY_URL = f"https://{OUTSIDE_NAME}:9443/acme/local/directory"
@@ -31,14 +29,6 @@ _CADDYFILE = """{{
     acme_server
 }}
 """
-
-
-def find_program(name: str) -> Path:
-    """Return the path of a program, or skip the test if it isn't installed."""
-    path = shutil.which(name)
-    if path is None:
-        pytest.skip(f"{name} is not installed")
-    return Path(path).resolve()
 
 
 def traefik_mount() -> str:
@@ -67,7 +57,7 @@ def write_traefik_image(archive: Path) -> None:
 class Authority:
     """Caddy's ACME server at `DIRECTORY_URL`. `machine.read_log("caddy")` shows its requests."""
 
-    machine: Machine
+    machine: Node
 
     @property
     def root(self) -> Path:

@@ -3,48 +3,51 @@
 from __future__ import annotations
 
 import json
-import os
 import secrets
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from swarm import api
-from tests.e2e.https.certificates_image import python_mounts, write_certificates_image
-from tests.e2e.https.programs import DIRECTORY_URL, Authority, traefik_mount, write_traefik_image
-from tests.e2e.https.visitor import Visitor
-from tests.e2e.networks.cluster import IMAGE, Cluster, start_cluster
-from tests.e2e.networks.traffic import Target
+from tests.support.https.certificates_image import python_mounts, write_certificates_image
+from tests.support.https.programs import (
+    DIRECTORY_URL,
+    Authority,
+    traefik_mount,
+    write_traefik_image,
+)
+from tests.support.https.visitor import Visitor
+from tests.support.networks.lab import IMAGE, Lab, start_lab
+from tests.support.networks.traffic import Target
+from tests.support.paths import ROOT
 
-STACK_FILE = Path(__file__).resolve().parents[3] / "deploy" / "traefik.yml"
+STACK_FILE = ROOT / "deploy" / "traefik.yml"
 DOMAIN = "shop.example.com"
 
 
 class Site:
     """A cluster with the stack's images and secret. No authority runs, and nothing is deployed."""
 
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster = cluster
-        self.authority = Authority(cluster.outside)
+    def __init__(self, lab: Lab) -> None:
+        self.lab = lab
+        self.authority = Authority(lab.outside)
         self.secret = secrets.token_hex(32)
 
     def load_images(self, swarmctl: Callable[[str], str]) -> None:
         """Load the images of the stack. `swarmctl` runs the program with the given arguments."""
-        archive = self.cluster.outside.path("/run/stack-image.tar")
+        archive = self.lab.outside.path("/run/stack-image.tar")
         for write_image in (write_traefik_image, write_certificates_image):
             write_image(archive)
             swarmctl(f"image load <{archive}")
 
     def point_domain(self, domain: str) -> None:
         """Make the domain resolve to all nodes, for the authority and the outside machine."""
-        with self.cluster.outside.path("/etc/hosts").open("a") as hosts:
-            hosts.writelines(f"{node.address} {domain}\n" for node in self.cluster.nodes)
+        with self.lab.outside.path("/etc/hosts").open("a") as hosts:
+            hosts.writelines(f"{node.address} {domain}\n" for node in self.lab.nodes)
 
     def write_compose_file(self, name: str, **sections: Any) -> Path:
-        path = self.cluster.outside.path(f"/run/{name}.yml")
+        path = self.lab.outside.path(f"/run/{name}.yml")
         path.write_text(json.dumps({"version": "3.8", **sections}))
         return path
 
@@ -65,7 +68,7 @@ class Site:
         return ["-c", str(STACK_FILE), "-c", str(programs)]
 
     def deploy_traefik(self) -> None:
-        self.cluster.swarmctl(f"stack deploy --detach {' '.join(self.traefik_files())} traefik")
+        self.lab.swarmctl(f"stack deploy --detach {' '.join(self.traefik_files())} traefik")
 
     def application_file(self, name: str, domain: str, replicas: int) -> Path:
         """Write a stack whose service `web` runs the test server.
@@ -103,23 +106,21 @@ class Site:
     ) -> None:
         """Deploy the service NAME_web without waiting for its tasks."""
         path = self.application_file(name, domain, replicas)
-        self.cluster.swarmctl(f"stack deploy --detach -c {path} {name}")
+        self.lab.swarmctl(f"stack deploy --detach -c {path} {name}")
 
     def list_targets(self, visitor: Visitor | None = None) -> list[Target]:
         """Return port 443 of each node. The default visitor accepts any certificate for DOMAIN."""
-        visitor = visitor or Visitor(self.cluster.outside.process, DOMAIN)
-        return [Target(visitor, node.address, 443) for node in self.cluster.nodes]
+        visitor = visitor or Visitor(self.lab.outside.process, DOMAIN)
+        return [Target(visitor, node.address, 443) for node in self.lab.nodes]
 
 
 @contextmanager
 def start_site() -> Generator[Site]:
     """Yield three managers and two workers on the runtime oci. DOMAIN resolves to all of them."""
-    if os.geteuid() != 0:
-        pytest.skip("network namespaces and mounts need root")
-    with start_cluster() as cluster:
-        site = Site(cluster)
-        site.load_images(cluster.swarmctl)
+    with start_lab() as lab:
+        site = Site(lab)
+        site.load_images(lab.swarmctl)
         spec = api.SecretSpec(annotations={"name": "certificates-key"}, data=site.secret.encode())
-        cluster.client.secrets.create(spec)
+        lab.client.secrets.create(spec)
         site.point_domain(DOMAIN)
         yield site

@@ -8,7 +8,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from tests.e2e.networks.callers import TIMEOUT_S, Answer, Caller
+from tests.support.networks.callers import TIMEOUT_S, Answer, Caller
 
 
 def _accept_any_certificate() -> ssl.SSLContext:

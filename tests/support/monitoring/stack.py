@@ -20,11 +20,12 @@ from urllib.parse import urlencode
 import yaml
 
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
-from tests.e2e.networks.callers import Caller
-from tests.e2e.networks.cluster import WAIT_S, Cluster
-from tests.local_clusters import until
+from tests.support.networks.callers import Caller
+from tests.support.networks.lab import Lab
+from tests.support.paths import ROOT
+from tests.support.waiting import WAIT_S, until
 
-FOLDER = Path(__file__).resolve().parents[3] / "deploy" / "monitoring"
+FOLDER = ROOT / "deploy" / "monitoring"
 ALERTMANAGER_IMAGE = "alertmanager:1"
 GRAFANA_PASSWORD = "not-admin"
 PROGRAMS = ("prometheus", "prometheus-alertmanager", "prometheus-node-exporter")
@@ -100,20 +101,20 @@ class Prometheus:
         return json.loads(http_get(self.manager, 9090, f"/api/v1/{path}"))["data"]
 
 
-def deploy_stack(cluster: Cluster, scratch: Path) -> None:
+def deploy_stack(lab: Lab, scratch: Path) -> None:
     """Deploy the stack with shorter times in its alerts. All its other files stay unchanged."""
     copy = shutil.copytree(FOLDER, scratch / "monitoring")
     (copy / "alerts.yml").write_text(_shorten_times((FOLDER / "alerts.yml").read_text()))
     services = yaml.safe_load((FOLDER / "stack.yml").read_text())["services"]
     for name, service in services.items():
-        _load_image(cluster, scratch, service["image"], _ENTRYPOINT_BY_SERVICE[name])
+        _load_image(lab, scratch, service["image"], _ENTRYPOINT_BY_SERVICE[name])
     alertmanager = ["/usr/bin/prometheus-alertmanager", "--storage.path=/tmp"]
-    _load_image(cluster, scratch, ALERTMANAGER_IMAGE, alertmanager)
+    _load_image(lab, scratch, ALERTMANAGER_IMAGE, alertmanager)
     programs = {name: {"volumes": ["/usr:/usr:ro"]} for name in services}
     (copy / "programs.yml").write_text(json.dumps({"services": programs}))
     (copy / "password").write_text(GRAFANA_PASSWORD)
-    cluster.swarmctl(f"secret create grafana-password {copy}/password")
-    cluster.swarmctl(f"stack deploy -c {copy}/stack.yml -c {copy}/programs.yml monitoring")
+    lab.swarmctl(f"secret create grafana-password {copy}/password")
+    lab.swarmctl(f"stack deploy -c {copy}/stack.yml -c {copy}/programs.yml monitoring")
 
 
 def _shorten_times(rules: str) -> str:
@@ -122,7 +123,7 @@ def _shorten_times(rules: str) -> str:
     return rules.replace("[2m]", "[15s]").replace("[10m]", "[30s]").replace("[15m:", "[1m:")
 
 
-def _load_image(cluster: Cluster, scratch: Path, reference: str, entrypoint: list[str]) -> None:
+def _load_image(lab: Lab, scratch: Path, reference: str, entrypoint: list[str]) -> None:
     """Load an image that borrows /usr from the machine. Like the real ones, it isn't root."""
     busybox = shutil.which("busybox")
     assert busybox is not None, "install busybox-static"
@@ -134,4 +135,4 @@ def _load_image(cluster: Cluster, scratch: Path, reference: str, entrypoint: lis
     ]
     config = {"Entrypoint": entrypoint, "User": "65534:65534"}
     write_archive(scratch / "image.tar", reference, entries, config)
-    cluster.swarmctl(f"image load <{scratch}/image.tar")
+    lab.swarmctl(f"image load <{scratch}/image.tar")

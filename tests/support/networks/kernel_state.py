@@ -5,13 +5,14 @@ from __future__ import annotations
 import json
 import time
 
-from tests.e2e.networks.cluster import WAIT_S, Machine
+from tests.support.networks.lab import Node
+from tests.support.waiting import WAIT_S
 
 _LIST_LINKS = "ip -brief link | cut -d' ' -f1 | cut -d@ -f1"
 _LIST_ROUTING = "ip -4 route show table all; ip rule; ip neigh show nud permanent"
 
 
-def read_state(node: Machine) -> set[str]:
+def read_state(node: Node) -> set[str]:
     """Return a line for each link, route, rule, namespace, chain and element that a node has."""
     lines = node.run_in_router(f"{_LIST_LINKS}; {_LIST_ROUTING}").splitlines()
     lines += node.shell(f"{_LIST_LINKS}; grep nsfs /proc/mounts").splitlines()
@@ -23,7 +24,7 @@ def read_state(node: Machine) -> set[str]:
     return set(lines)
 
 
-def read_settled_state(node: Machine) -> set[str]:
+def read_settled_state(node: Node) -> set[str]:
     """Return the node's state once no task is leaving and two readings in a row agree."""
     deadline = time.monotonic() + WAIT_S
     previous: set[str] = set()
@@ -34,7 +35,7 @@ def read_settled_state(node: Machine) -> set[str]:
     return state
 
 
-def wait_for_state(node: Machine, expected: set[str]) -> None:
+def wait_for_state(node: Node, expected: set[str]) -> None:
     deadline = time.monotonic() + WAIT_S
     while (state := read_state(node)) != expected:
         difference = f"{node.name} has {state - expected} and lacks {expected - state}"

@@ -16,9 +16,11 @@ from swarm import api
 from swarm.client import Client
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.oci.cgroup import remove_group
-from tests.e2e.networks.callers import Caller
-from tests.hosts import Host, Hosts
-from tests.local_clusters import until
+from tests.support.leftovers import read_log
+from tests.support.machines import Machine, Machines
+from tests.support.needs import require
+from tests.support.networks.callers import Caller
+from tests.support.waiting import WAIT_S, until
 
 IMAGE = "server:1"
 # The image borrows Python and other programs from the machine, which keeps it small.
@@ -26,7 +28,6 @@ IMAGE_MOUNT = "--mount type=bind,source=/usr,target=/usr,readonly"
 OUTSIDE_NAME = "outside.example"
 SERVER = Path(__file__).with_name("server.py")
 STATE = "/var/lib/swarm"
-WAIT_S = 90.0
 # These modules appear in the command lines of swarmd and of its agent.
 SWARMD, AGENT = "swarm.node.main", "swarm.worker.main"
 
@@ -41,14 +42,14 @@ _CUT_OFF = """table ip cut {
 
 
 @dataclass(frozen=True)
-class Machine(Caller):
+class Node(Caller):
     name: str
     address: str
-    host: Host
+    machine: Machine
 
     @classmethod
-    def on_host(cls, host: Host) -> Machine:
-        return cls(Path(f"/proc/{host.init}"), host.name, host.address, host)
+    def on_machine(cls, machine: Machine) -> Node:
+        return cls(Path(f"/proc/{machine.init}"), machine.name, machine.address, machine)
 
     def path(self, path: str) -> Path:
         """Return the path under which the tests can open one of this machine's files."""
@@ -56,15 +57,14 @@ class Machine(Caller):
 
     def shell(self, command: str) -> str:
         """Run a shell command on this machine, where it sees only this machine's processes."""
-        return self.host.run("sh", "-c", command)
+        return self.machine.run("sh", "-c", command)
 
     def spawn(self, name: str, command: str) -> int:
         """Start a program in the background and return its pid. `name` is the name of its log."""
         return int(self.shell(f"setsid {command} </dev/null >>{STATE}/{name}.log 2>&1 & echo $!"))
 
     def read_log(self, name: str = "swarmd") -> str:
-        path = self.path(f"{STATE}/{name}.log")
-        return path.read_text(errors="replace") if path.exists() else ""
+        return read_log(self.path(f"{STATE}/{name}.log"))
 
     def find_processes(self, word: str) -> list[Path]:
         """Return the /proc folders of this machine's processes with `word` in their command."""
@@ -113,6 +113,7 @@ class Machine(Caller):
 
         Like Docker's own systemd unit, this starts dockerd up to three times if it exits.
         """
+        require("dockerd", "iptables")
         ping = "curl -s --unix-socket /run/docker.sock http://docker/_ping || true"
         command = f"dockerd --data-root {STATE}/docker --log-level warn"
         for _ in range(_DOCKERD_STARTS):
@@ -147,7 +148,7 @@ class Machine(Caller):
 @dataclass(frozen=True)
 class Task(Caller):
     id: str
-    node: Machine
+    node: Node
     container_id: str
     address_by_network: dict[str, str]
 
@@ -155,11 +156,11 @@ class Task(Caller):
         self.node.shell(f"kill -KILL {self.process.name}")
 
 
-class Cluster:
+class Lab:
     """The nodes of a running cluster, managers first, and a client for its API."""
 
     def __init__(
-        self, runtime: str, nodes: Sequence[Machine], outside: Machine, sockets: Sequence[Path]
+        self, runtime: str, nodes: Sequence[Node], outside: Node, sockets: Sequence[Path]
     ) -> None:
         self.runtime, self.nodes, self.outside = runtime, list(nodes), outside
         self.managers = self.nodes[: len(sockets)]
@@ -229,8 +230,8 @@ class Cluster:
         names = {row.id: row.spec.annotations.name for row in self.client.networks.list()}
         return {names[one.network_id]: one.address.partition("/")[0] for one in addresses}
 
-    def find_leader(self) -> Machine:
-        def list_leaders() -> list[Machine]:
+    def find_leader(self) -> Node:
+        def list_leaders() -> list[Node]:
             views = self.client.nodes.list()
             names = [view.node.description.hostname for view in views if view.manager.leader]
             return [node for node in self.managers if node.name in names]
@@ -244,23 +245,14 @@ class Cluster:
 
         until(are_ready, WAIT_S, "all nodes are ready")
 
-    def remove_everything(self) -> None:
-        """Remove all services and the networks that tests created, and wait for the tasks' end."""
-        for view in self.client.services.list():
-            self.client.services.remove(view.service.id)
-        until(lambda: not self.client.tasks.list(), WAIT_S, "all tasks are gone")
-        for network in self.client.networks.list():
-            if network.subnet and not network.spec.ingress:
-                self.client.networks.remove(network.id)
-
 
 @contextmanager
-def start_cluster(
+def start_lab(
     runtime: str = "oci",
     managers: int = 3,
     workers: int = 2,
-    start_node: Callable[[Machine, str], None] = Machine.start_swarmd,
-) -> Generator[Cluster]:
+    start_node: Callable[[Node, str], None] = Node.start_swarmd,
+) -> Generator[Lab]:
     """Yield a cluster of the machines n1, n2 and so on, and remove it afterwards.
 
     `start_node` gets each machine and the runtime. It can change the machine before swarmd starts.
@@ -277,21 +269,21 @@ def start_cluster(
             start_node(node, runtime)
         _join_nodes(nodes, managers)
         sockets = [node.path(_SOCKET) for node in nodes[:managers]]
-        yield from _prepare_cluster(Cluster(runtime, nodes, outside, sockets))
+        yield from _prepare_lab(Lab(runtime, nodes, outside, sockets))
 
 
 @contextmanager
-def start_local_cluster() -> Generator[Cluster]:
+def start_local_lab() -> Generator[Lab]:
     """Yield the five nodes of `swarmctl local up`. Their machine is also the outside client."""
     with _start_machines(["laptop"]) as (laptop,):
         laptop.shell(f"{_SWARMCTL} local up --dir {STATE}/local --runtime oci")
         rows = json.loads(laptop.path(f"{STATE}/local/cluster.json").read_text())["nodes"]
-        nodes = [Machine(laptop.process, row["name"], row["host"], laptop.host) for row in rows]
+        nodes = [Node(laptop.process, row["name"], row["host"], laptop.machine) for row in rows]
         sockets = [laptop.path(row["socket"]) for row in rows if row["role"] == "manager"]
-        yield from _prepare_cluster(Cluster("oci", nodes, laptop, sockets))
+        yield from _prepare_lab(Lab("oci", nodes, laptop, sockets))
 
 
-def start_name_server(outside: Machine, nodes: Sequence[Machine]) -> None:
+def start_name_server(outside: Node, nodes: Sequence[Node]) -> None:
     """Start a DNS server that knows `OUTSIDE_NAME`, and make the nodes use it."""
     outside.spawn("dns", f"{sys.executable} {_NAME_SERVER} {OUTSIDE_NAME} {outside.address}")
     for node in nodes:
@@ -313,9 +305,9 @@ def write_image(archive: Path) -> None:
 
 
 @contextmanager
-def _start_machines(names: Sequence[str]) -> Generator[list[Machine]]:
-    hosts = Hosts(names)
-    machines = [Machine.on_host(host) for host in hosts.all.values()]
+def _start_machines(names: Sequence[str]) -> Generator[list[Node]]:
+    made = Machines(names)
+    machines = [Node.on_machine(machine) for machine in made.all.values()]
     try:
         yield machines
     except Exception as error:
@@ -330,13 +322,13 @@ def _start_machines(names: Sequence[str]) -> Generator[list[Machine]]:
         for machine in (machine for machine in machines if machine.process.exists()):
             listed = machine.shell("cat /proc/[0-9]*/cgroup || true")
             groups.update(re.findall(r":(/swarm-\S+|/docker/\S+)", listed))
-        hosts.close()
+        made.close()
         for group in groups:
             remove_group(group)
 
 
-def _join_nodes(nodes: Sequence[Machine], managers: int) -> None:
-    def connect(node: Machine) -> Client:
+def _join_nodes(nodes: Sequence[Node], managers: int) -> None:
+    def connect(node: Node) -> Client:
         until(node.path(_SOCKET).exists, WAIT_S, f"swarmd listens on {node.name}")
         client = Client.from_env({}, hosts=[f"unix://{node.path(_SOCKET)}"])
         client.daemon.info(deadline_s=WAIT_S)
@@ -352,10 +344,10 @@ def _join_nodes(nodes: Sequence[Machine], managers: int) -> None:
             )
 
 
-def _prepare_cluster(cluster: Cluster) -> Generator[Cluster]:
-    with cluster.client:
-        cluster.wait_for_nodes()
-        archive = cluster.outside.path("/run/image.tar")
+def _prepare_lab(lab: Lab) -> Generator[Lab]:
+    with lab.client:
+        lab.wait_for_nodes()
+        archive = lab.outside.path("/run/image.tar")
         write_image(archive)
-        cluster.swarmctl(f"image load <{archive}")
-        yield cluster
+        lab.swarmctl(f"image load <{archive}")
+        yield lab

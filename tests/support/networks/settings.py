@@ -11,5 +11,5 @@ FULL_SIZE = bool(os.environ.get("SWARM_TEST_FULL_SIZE"))
 
 
 def runs_on(*kinds: str) -> pytest.MarkDecorator:
-    """Run a test with the fixture `cluster` once for each of "oci", "docker" and "local" given."""
-    return pytest.mark.parametrize("shared_cluster", kinds, indirect=True)
+    """Run a test with the fixture `lab` once for each of "oci", "docker" and "local" given."""
+    return pytest.mark.parametrize("shared_lab", kinds, indirect=True)

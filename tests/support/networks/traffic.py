@@ -10,9 +10,9 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from tests.e2e.networks.callers import TIMEOUT_S, Answer, Caller, send_request
-from tests.e2e.networks.cluster import WAIT_S, Cluster, Task
-from tests.local_clusters import until
+from tests.support.networks.callers import TIMEOUT_S, Answer, Caller, send_request
+from tests.support.networks.lab import Lab, Task
+from tests.support.waiting import WAIT_S, until
 
 
 class Target(NamedTuple):
@@ -32,9 +32,9 @@ class Outcome(NamedTuple):
     error: str
 
 
-def list_published(cluster: Cluster, port: int = 8080) -> list[Target]:
+def list_published(lab: Lab, port: int = 8080) -> list[Target]:
     """Return the published port of each node, as the outside client reaches it."""
-    return [Target(cluster.outside, node.address, port) for node in cluster.nodes]
+    return [Target(lab.outside, node.address, port) for node in lab.nodes]
 
 
 def wait_for_answer(target: Target, *, udp: bool = False) -> Answer:

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import ast
 from functools import cache
-from pathlib import Path
 
 import pytest
 
-TESTS = Path(__file__).parents[1]
-DIFFERENCES = TESTS.parent / "docs" / "reference" / "differences.md"
+from tests.support.paths import ROOT
+
+TESTS = ROOT / "tests"
+DIFFERENCES = ROOT / "docs" / "reference" / "differences.md"
 
 # Maps each behaviour of Docker Swarm to the names of the tests that cover it.
 SHOWN: dict[str, tuple[str, ...]] = {

@@ -12,7 +12,7 @@ from swarm.manager.raft_disk import RaftDisk
 from swarm.manager.wal import Wal
 from swarm.node.state import StateFolder
 from swarm.security.encryption import open_encrypter
-from tests.torture.replicas import compare
+from tests.extended.torture.replicas import compare
 
 
 def disk(state_dir: Path, services: Sequence[str], commit: int) -> Path:

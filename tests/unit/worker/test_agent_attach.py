@@ -17,7 +17,7 @@ from swarm.api.v1.dispatcher_pb2_grpc import (
 from swarm.daemon.keepalive import CHANNEL_KEEPALIVE
 from swarm.worker.attach import Call, attach
 from swarm.worker.runtime.port import Attachment, LogLine
-from tests.fake_runtime import FakeRuntime
+from tests.support.fake_runtime import FakeRuntime
 
 
 class Loud:

@@ -18,8 +18,8 @@ from swarm.worker.runtime.port import (
     LogLine,
     RuntimeFailed,
 )
-from tests.fake_runtime import FakeRuntime, FakeTask
-from tests.task_runs import make_run
+from tests.support.fake_runtime import FakeRuntime, FakeTask
+from tests.support.task_runs import make_run
 
 REQUEST = api.AttachRequest(id="a1", task_id="t1", exec=api.ExecCommand(command=["ls"], tty=True))
 SIZE = api.AttachInput(size=api.TerminalSize(rows=33, columns=99))

@@ -11,8 +11,8 @@ from swarm.worker import logs
 from swarm.worker.logs import BATCH_LINES, BYTES_WAITING, LINES_WAITING, send_logs
 from swarm.worker.runtime.monitor.log import LINE_BYTES_MAX
 from swarm.worker.runtime.port import LogLine, RuntimeFailed
-from tests.fake_runtime import FakeRuntime
-from tests.task_runs import make_run
+from tests.support.fake_runtime import FakeRuntime
+from tests.support.task_runs import make_run
 
 
 @pytest.fixture

@@ -7,12 +7,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from registry import Registry, serve_registry
 
 from swarm import api
 from swarm.model.login import Login
 from swarm.worker.images import resolver
 from swarm.worker.images.resolver import Resolver
+from tests.support.registry import Registry, serve_registry
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.hosts import Host
+from tests.support.machines import Machine
 
 WORKING_FOLDER = "/root/files"
 _TIMEOUT_S = 120  # the slowest command is an update of three tasks with 10 seconds between them
@@ -53,16 +53,16 @@ class Part:
     def compared_lines(self) -> list[str]:
         return list(filter(_is_compared, self.lines))
 
-    def type_on(self, hosts: Sequence[Host]) -> Iterator[Result]:
+    def type_on(self, machines: Sequence[Machine]) -> Iterator[Result]:
         """Type all lines, and yield the results of the compared ones. Report others that fail."""
-        host_by_name = {host.name: host for host in hosts}
+        machine_by_name = {machine.name: machine for machine in machines}
         exports = ""
         for line in self.lines:
             found = _parse_line(line)
-            host, command = host_by_name[found["machine"] or hosts[0].name], found[4]
+            machine, command = machine_by_name[found["machine"] or machines[0].name], found[4]
             if found["mark"] == "?":
                 command = f"until {{ {command}; }} >/dev/null 2>&1; do sleep 0.3; done"
-            result = Result(line, *_run(host, exports + command))
+            result = Result(line, *_run(machine, exports + command))
             if found["variable"]:
                 exports += f"{found['variable']}={shlex.quote(result.output.strip())}; "
             if _is_compared(line):
@@ -95,10 +95,10 @@ def _is_compared(line: str) -> bool:
     return found["mark"] in (None, "!") and not found["variable"]
 
 
-def _run(host: Host, command: str) -> tuple[int, str]:
+def _run(machine: Machine, command: str) -> tuple[int, str]:
     """Return the exit code, which is 124 after a timeout, and then stdout and stderr."""
     command = shlex.quote(f". ./functions.sh; set -o pipefail; {command}")
-    answer = host.shell(
+    answer = machine.shell(
         f"cd {WORKING_FOLDER}; timeout {_TIMEOUT_S} bash -c {command} >/run/out 2>/run/err "
         "&& echo 0 || echo $?; cat /run/out /run/err; rm /run/out /run/err"
     )

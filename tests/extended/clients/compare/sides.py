@@ -14,10 +14,10 @@ from pathlib import Path
 
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.oci.cgroup import CGROUPS
-from tests.clients.compare.script import WORKING_FOLDER, Part
-from tests.clients.docker_hub import TRUST, start_dns_server, start_docker_hub
-from tests.clients.nodes import INSTALL
-from tests.hosts import Host, Hosts
+from tests.extended.clients.compare.script import WORKING_FOLDER, Part
+from tests.support.clients.docker_hub import TRUST, start_dns_server, start_docker_hub
+from tests.support.clients.nodes import INSTALL
+from tests.support.machines import Machine, Machines
 
 SIDES = ("docker", "swarm")
 # The next two scripts start or restart a machine's daemon. One is installed as `restart-daemon`.
@@ -41,27 +41,27 @@ _USERS = b"root:x:0:0::/root:/bin/sh\nmy_user:x:1000:1000::/:/bin/sh\n"
 
 
 @contextmanager
-def machines_of(side: str, part: Part) -> Generator[list[Host]]:
+def machines_of(side: str, part: Part) -> Generator[list[Machine]]:
     """Yield the part's machines. On each of them, `docker` talks to the side's daemon."""
     with ExitStack() as stack:
         cgroup = f"compare-{secrets.token_hex(4)}"
         stack.callback(_remove_cgroup, cgroup)
-        hosts = list(stack.enter_context(closing(Hosts(part.machines))).all.values())
-        start_docker_hub(hosts)
-        start_dns_server(hosts)
-        _push_stand_ins(hosts[0], part.images)
+        machines = list(stack.enter_context(closing(Machines(part.machines))).all.values())
+        start_docker_hub(machines)
+        start_dns_server(machines)
+        _push_stand_ins(machines[0], part.images)
         restart = _RESTART_DOCKERD % cgroup if side == "docker" else _RESTART_SWARMD
-        for host in hosts:
-            shutil.copytree(Path(__file__).with_name("files"), host.path(WORKING_FOLDER))
-            host.path("/usr/local/bin/restart-daemon").write_text(f"#!/bin/sh -e{restart}")
-            host.shell("chmod +x /usr/local/bin/restart-daemon; restart-daemon")
+        for machine in machines:
+            shutil.copytree(Path(__file__).with_name("files"), machine.path(WORKING_FOLDER))
+            machine.path("/usr/local/bin/restart-daemon").write_text(f"#!/bin/sh -e{restart}")
+            machine.shell("chmod +x /usr/local/bin/restart-daemon; restart-daemon")
         if compose := shutil.which("docker-compose"):
             plugins = "/root/.docker/cli-plugins"
-            hosts[0].shell(f"mkdir -p {plugins}; ln -sf {shlex.quote(compose)} {plugins}")
-        yield hosts
+            machines[0].shell(f"mkdir -p {plugins}; ln -sf {shlex.quote(compose)} {plugins}")
+        yield machines
 
 
-def _push_stand_ins(hub: Host, names: Sequence[str]) -> None:
+def _push_stand_ins(hub: Machine, names: Sequence[str]) -> None:
     """Push a busybox under each name. It serves a page on port 80, and stops immediately."""
     busybox = Path("/bin/busybox")
     applets = subprocess.check_output([busybox, "--list"], text=True).split()

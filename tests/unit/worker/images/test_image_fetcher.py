@@ -41,7 +41,7 @@ from swarm.worker.images.node import NodeImages
 from swarm.worker.images.serving import ImageServer
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.port import RuntimeFailed
-from tests.fake_runtime import FakeRuntime
+from tests.support.fake_runtime import FakeRuntime
 
 NO_MANIFEST = b"no JSON"
 NOBODYS = "sha256:" + "d" * 64

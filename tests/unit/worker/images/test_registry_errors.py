@@ -11,7 +11,7 @@ import pytest
 from swarm.worker.images import registry
 from swarm.worker.images.registry import pull, pull_error
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
-from tests.fake_runtime import FakeRuntime
+from tests.support.fake_runtime import FakeRuntime
 
 READING = "initializing source docker://r/x:1: reading manifest 1 in r/x: "
 

@@ -25,7 +25,7 @@ from swarm.worker.runtime.monitored.task_dir import TaskDir
 from swarm.worker.runtime.port import LogQuery, RuntimeFailed
 from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, wait_gone
-from tests.task_runs import make_run
+from tests.support.task_runs import make_run
 
 ROOT = Path(__file__).parents[4]
 

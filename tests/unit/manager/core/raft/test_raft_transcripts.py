@@ -46,7 +46,7 @@ from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Ready
 from swarm.manager.core.raft.config import ReadOnlyOption
 from swarm.manager.core.raft.errors import RaftError
 
-STORIES = Path(__file__).parents[4] / "transcripts"
+STORIES = Path(__file__).parents[3] / "transcripts"
 REGENERATE = bool(os.environ.get("SWARM_REGENERATE"))
 PROMISES = {MessageType.MSG_APP_RESP, MessageType.MSG_VOTE_RESP, MessageType.MSG_PRE_VOTE_RESP}
 

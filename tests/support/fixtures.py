@@ -1,0 +1,69 @@
+"""The fixtures that start real daemons on loopback. tests/conftest.py loads them for all tests.
+
+A test that breaks nothing uses `cluster`. A test that kills or freezes a node starts its own with
+`clusters`. A test of swarmd's own start, join or restart uses `daemons`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster import Cluster, Clusters
+from tests.support.daemons import Daemons
+from tests.support.engine import Engine
+from tests.support.leftovers import check_new_logs
+
+
+@pytest.fixture(scope="session")
+def dockerd() -> Iterator[Path]:
+    """Start a private Docker Engine, and yield its socket."""
+    engine = Engine()
+    engine.start()
+    yield engine.socket_path
+    engine.stop()
+
+
+@pytest.fixture
+def daemons() -> Iterator[Daemons]:
+    with closing(Daemons()) as made:
+        yield made
+
+
+@pytest.fixture
+def clusters(request: pytest.FixtureRequest) -> Iterator[Clusters]:
+    with closing(Clusters(lambda: request.getfixturevalue("dockerd"))) as made:
+        yield made
+
+
+@pytest.fixture(scope="session")
+def get_shared_cluster() -> Iterator[Callable[[str], Cluster]]:
+    """Yield a function that returns a runtime's cluster, and starts it at the first call."""
+    with closing(Clusters()) as made:
+
+        @cache
+        def get(runtime: str) -> Cluster:
+            started = made.up(1, 1, runtime)
+            # On a busy machine, no node may be declared down.
+            started.do("swarm", "update", "--dispatcher-heartbeat=30s")
+            return started
+
+        yield get
+
+
+@pytest.fixture
+def cluster(
+    request: pytest.FixtureRequest, get_shared_cluster: Callable[[str], Cluster]
+) -> Iterator[Cluster]:
+    """Yield a manager and a worker that tests share. Empty them afterwards, even after a failure.
+
+    The runtime is `process`, unless the test has the mark `cluster.on_oci`.
+    """
+    shared = get_shared_cluster(getattr(request, "param", "process"))
+    with check_new_logs({node.name: node.log for node in shared.read_record().nodes}):
+        yield shared
+        shared.remove_everything()

@@ -1,0 +1,102 @@
+"""The pytest plugin that makes a run's result trustworthy, and says what the run has cost."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Generator
+
+import pytest
+
+from tests.support import needs
+
+# Only tests with real processes get a second try. Nothing else depends on the machine's load.
+RETRIED = ("tests/smoke/test_cluster.py", "tests/integration/", "tests/e2e/")
+# More failures than this are no accident.
+RETRIED_MAX = 3
+
+_DAEMONS = "daemons started"
+_started_daemons = 0
+
+
+def count_daemons(number: int = 1) -> None:
+    """Add to the number of swarmd processes in the run's summary."""
+    global _started_daemons
+    _started_daemons += number
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--reverse-files", action="store_true", help="run the last file first")
+    parser.addoption(
+        "--second-try",
+        action="store_true",
+        help="run failed tests with real processes again, and report those that pass as FLAKY",
+    )
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if config.option.reverse_files:
+        items.sort(key=lambda item: item.path, reverse=True)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Fail a skipped test in CI, and send the number of new daemons along with the report."""
+    global _started_daemons
+    report = yield
+    if os.environ.get("CI") and report.skipped and not hasattr(report, "wasxfail"):
+        report.outcome, report.longrepr = "failed", f"CI skips nothing. {_skip_reason(report)}"
+    if _started_daemons:
+        report.user_properties.append((_DAEMONS, _started_daemons))
+        _started_daemons = 0
+    return report
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    for line in needs.explain_skips(map(_skip_reason, terminalreporter.getreports("skipped"))):
+        terminalreporter.line(line)
+    daemons = sum(
+        value
+        for reports in terminalreporter.stats.values()
+        for report in reports
+        for key, value in getattr(report, "user_properties", ())
+        if key == _DAEMONS
+    )
+    if daemons:
+        terminalreporter.line(f"The tests started {daemons} daemons.")
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_sessionfinish(session: pytest.Session) -> Generator[None]:
+    """After the summary, give each of a few failed tests a second try in a process of its own."""
+    yield
+    config = session.config
+    if not config.option.second_try or hasattr(config, "workerinput"):
+        return
+    terminal = config.pluginmanager.get_plugin("terminalreporter")
+    reports = [*terminal.getreports("failed"), *terminal.getreports("error")]
+    failed = sorted({_remove_group(report.nodeid) for report in reports})
+    if (
+        session.exitstatus == pytest.ExitCode.TESTS_FAILED
+        and 0 < len(failed) <= RETRIED_MAX
+        and all(name.startswith(RETRIED) and "::" in name for name in failed)
+        and all(_passes_alone(config, name) for name in failed)
+    ):
+        for name in failed:
+            terminal.line(f"FLAKY {name}", red=True, bold=True)
+        session.exitstatus = pytest.ExitCode.OK
+
+
+def _passes_alone(config: pytest.Config, name: str) -> bool:
+    print(f"Second try: {name}", flush=True)
+    return subprocess.call([sys.executable, "-m", "pytest", name], cwd=config.rootpath) == 0
+
+
+def _remove_group(name: str) -> str:
+    """Remove the `@group` that pytest-xdist appends to a test's name."""
+    return name.rpartition("@")[0] if name.rfind("@") > name.rfind("]") else name
+
+
+def _skip_reason(report: pytest.TestReport) -> str:
+    return report.longrepr[2] if isinstance(report.longrepr, tuple) else str(report.longrepr)

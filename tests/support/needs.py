@@ -1,0 +1,146 @@
+"""What a test needs from the machine, and the Debian package that provides it.
+
+A missing need skips the test, and fails it in CI. `python -m tests.support.needs` prints all
+packages, and `.ci/install` installs them.
+"""
+
+from __future__ import annotations
+
+import os
+import platform
+import shutil
+import socket
+import subprocess
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+_SKIP_PREFIX = "needs "
+
+
+@dataclass(frozen=True)
+class Need:
+    """`is_met` is None for a program, which must be on the PATH under the need's name."""
+
+    debian: str = ""
+    conda: str = ""
+    is_met: Callable[[], bool] | None = None
+
+
+def _has_ipv6() -> bool:
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        return False
+    return True
+
+
+def _system_python_has(module: str) -> Callable[[], bool]:
+    command = f"/usr/bin/python3 -c 'import {module}'"
+    return lambda: subprocess.run(command, shell=True, capture_output=True).returncode == 0
+
+
+NEEDS = {
+    "root": Need(is_met=lambda: os.geteuid() == 0),
+    "ipv6": Need(is_met=_has_ipv6),
+    "x86-or-arm": Need(is_met=lambda: platform.machine() in ("x86_64", "aarch64")),
+    "buildah": Need("buildah"),
+    "busybox": Need("busybox-static"),
+    "chromium": Need("chromium"),
+    "conntrack": Need("conntrack"),
+    "curl": Need("curl"),
+    "docker": Need("docker.io"),
+    "docker-registry": Need("docker-registry"),
+    "dockerd": Need("docker.io"),
+    "ethtool": Need("ethtool"),
+    "fish": Need("fish"),
+    "git": Need("git"),
+    "ip": Need("iproute2"),
+    "iptables": Need("iptables"),
+    "make": Need("make"),
+    "mkfs.ext4": Need("e2fsprogs"),
+    "nft": Need("nftables"),
+    "openssl": Need("openssl"),
+    "pebble": Need("pebble"),
+    "podman": Need("podman"),
+    "prometheus": Need("prometheus"),
+    "prometheus-alertmanager": Need("prometheus-alertmanager"),
+    "prometheus-node-exporter": Need("prometheus-node-exporter"),
+    "promtool": Need("prometheus"),
+    "ps": Need("procps"),
+    "python3-docker": Need("python3-docker", is_met=_system_python_has("docker")),
+    "python3-paramiko": Need("python3-paramiko", is_met=_system_python_has("paramiko")),
+    "python3-pytest": Need("python3-pytest", is_met=_system_python_has("pytest")),
+    "python3-venv": Need("python3-venv", is_met=_system_python_has("ensurepip")),
+    "runc": Need("runc"),
+    "shellcheck": Need("shellcheck"),
+    "skopeo": Need("skopeo"),
+    "systemd-analyze": Need("systemd"),
+    "tini": Need("tini"),
+    "vagrant": Need("vagrant vagrant-libvirt"),
+    "wg": Need("wireguard-tools"),
+    "wireguard-go": Need("wireguard-go"),
+    "zsh": Need("zsh"),
+    # Debian lacks Traefik, and has old versions of the other two.
+    "caddy": Need(conda="caddy=2.11.2"),
+    "docker-compose": Need(conda="docker-compose=5.5.1"),
+    "traefik": Need(conda="traefik=3.7.1"),
+}
+
+# The needs of a node that runs containers with each runtime, including their networks.
+OCI = ("root", "runc", "busybox", "ip", "nft", "tini")
+DOCKER = (*OCI, "dockerd", "docker")
+BY_RUNTIME = {"process": (), "oci": OCI, "docker": DOCKER}
+
+
+def needs(*names: str) -> pytest.MarkDecorator:
+    """Return a mark that skips a test or a module unless all these needs are met."""
+    reason = _describe_missing(names)
+    return pytest.mark.skipif(bool(reason), reason=reason)
+
+
+def require(*names: str) -> None:
+    """Skip the running test unless all these needs are met. Fixtures and harnesses call this."""
+    if reason := _describe_missing(names):
+        pytest.skip(reason)
+
+
+def find_program(name: str) -> Path:
+    """Return the real path of a program, or skip the running test if it isn't installed."""
+    require(name)
+    return Path(shutil.which(name) or name).resolve()
+
+
+def explain_skips(reasons: Iterable[str]) -> list[str]:
+    """Return lines that say how to run the tests that were skipped for these reasons."""
+    names = {name for reason in reasons for name in reason.partition(_SKIP_PREFIX)[2].split(", ")}
+    missing = {name: NEEDS[name] for name in sorted(names & NEEDS.keys())}
+    lines = [f"The skipped tests need: {', '.join(missing)}"] if missing else []
+    if packages := _list_packages(need.debian for need in missing.values()):
+        lines.append(f"  sudo apt-get install {packages}")
+    if packages := _list_packages(need.conda for need in missing.values()):
+        lines.append(f"  micromamba install -c conda-forge {packages}")
+    return lines
+
+
+def _describe_missing(names: Iterable[str]) -> str:
+    missing = [name for name in dict.fromkeys(names) if not _is_met(name)]
+    return _SKIP_PREFIX + ", ".join(missing) if missing else ""
+
+
+@cache
+def _is_met(name: str) -> bool:
+    is_met = NEEDS[name].is_met
+    return is_met() if is_met else shutil.which(name) is not None
+
+
+def _list_packages(packages: Iterable[str]) -> str:
+    return " ".join(sorted(set(packages) - {""}))
+
+
+if __name__ == "__main__":
+    print(_list_packages(need.debian for need in NEEDS.values()))
+    print(_list_packages(need.conda for need in NEEDS.values()))

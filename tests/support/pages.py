@@ -1,0 +1,139 @@
+"""Run every command block of the README and of docs/ as it stands, in its page's order.
+
+A page's commands are run as root on machines of their own: n1, unless the
+paragraph before a block says `On **n2**`. A block that can't be run has a comment with the reason
+right above it: `<!-- not tested: it needs a domain -->`. $TOKEN holds the last word that the block
+before printed, as a reader would paste it.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+import threading
+from collections.abc import Sequence
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.support.machines import Machine, Machines
+from tests.support.paths import ROOT
+
+DOCS = ROOT / "docs"
+PAGES = [ROOT / "README.md", *(p for p in sorted(DOCS.rglob("*.md")) if "decisions" not in p.parts)]
+# This page needs a certificate authority, so e2e/test_https.py runs it.
+HTTPS_PAGE = DOCS / "how-to" / "domain-and-https.md"
+# The gate runs these pages, and the extended tests run all others.
+FIRST_PAGES = [DOCS / "start" / "three-machines.md", DOCS / "how-to" / "deploy-compose.md"]
+# This limit only catches hangs. A block with several rolling updates is slow on a busy machine.
+BLOCK_TIMEOUT_S = 240.0
+_FENCE = re.compile(r"^```(\S*)[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+_PLACE = re.compile(r"On \*\*(n\d)\*\*")
+_NOT_RUN = re.compile(r"<!-- not tested: [^>]{10,} -->$")
+
+
+@dataclass(frozen=True)
+class Block:
+    line: int
+    machine: str
+    text: str
+    is_run: bool
+
+
+def blocks_of(page: Path) -> list[Block]:
+    text = page.read_text()
+    found: list[Block] = []
+    for fence in _FENCE.finditer(text):
+        language, code = fence.groups()
+        if language not in ("sh", "console"):
+            continue
+        before = text[: fence.start()].rstrip("\n").rpartition("\n\n")[2]
+        place = _PLACE.search(before)
+        machine = place[1] if place else "n1"
+        line = text.count("\n", 0, fence.start()) + 1
+        found.append(Block(line, machine, code, not _NOT_RUN.search(before)))
+    return found
+
+
+class Shell:
+    """A root shell that runs all of a page's command blocks for one machine."""
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+        environment = {"HOME": "/root", "PATH": os.environ["PATH"], "TERM": "dumb"}
+        self._process = subprocess.Popen(
+            machine.command("bash", "--norc"),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            env=environment,
+        )
+        self.run("cd /root/swarm", "")
+
+    def run(self, block: str, token: str) -> str:
+        """Run a block and return its output. The test fails if any command in it fails."""
+        self._machine.run("tee", "/tmp/block", stdin=block)
+        stdin, stdout = self._process.stdin, self._process.stdout
+        assert stdin is not None
+        assert stdout is not None
+        given = f"TOKEN={shlex.quote(token)}"
+        stdin.write(f"{given}; set -eo pipefail; . /tmp/block </dev/null; echo '<end>'\n")
+        stdin.flush()
+        # Only cutting the power kills every process that might keep the pipe open.
+        timer = threading.Timer(BLOCK_TIMEOUT_S, self._machine.cut_power)
+        timer.start()
+        said = ""
+        try:
+            # A command's last line of output may lack a newline.
+            while not (line := stdout.readline()).endswith("<end>\n"):
+                assert line, f"{block}\nfailed, or took {BLOCK_TIMEOUT_S:g} s:\n{said}"
+                said += line
+        finally:
+            timer.cancel()
+        return said + line.removesuffix("<end>\n")
+
+    def close(self) -> None:
+        self._process.kill()
+        self._process.wait()
+        for stream in (self._process.stdin, self._process.stdout):
+            assert stream is not None
+            stream.close()
+
+
+def installed_machines(names: Sequence[str]) -> Machines:
+    """Start fresh machines that have this checkout, and its packages where pip puts them."""
+    made = Machines(names)
+    for machine in made.all.values():
+        machine.run("ln", "-s", sys.prefix, "/opt/swarm")
+        machine.run("ln", "-s", str(ROOT), "/root/swarm")
+        for name in ("swarmctl", "swarmd"):
+            machine.run("ln", "-sf", f"/opt/swarm/bin/{name}", f"/usr/local/bin/{name}")
+    return made
+
+
+def run_page(page: Path) -> None:
+    """Run a page's blocks on as many fresh machines as the page names."""
+    blocks = blocks_of(page)
+    with closing(installed_machines(sorted({block.machine for block in blocks}))) as machines:
+        run_blocks(blocks, machines)
+
+
+def run_blocks(blocks: Sequence[Block], machines: Machines) -> None:
+    """Run the blocks that are tested, in one new shell on each machine."""
+    shells: dict[str, Shell] = {}
+    said = ""
+    try:
+        for block in blocks:
+            if not block.is_run:
+                continue
+            if block.machine not in shells:
+                shells[block.machine] = Shell(machines.all[block.machine])
+            token = (said.split() or [""])[-1]
+            said = shells[block.machine].run(block.text, token)
+    finally:
+        for shell in shells.values():
+            shell.close()
