@@ -6,8 +6,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.support.paths import ROOT
-
+ROOT = Path(__file__).resolve().parent.parent
 GENERATED = Path("swarm/api/v1")
 
 

@@ -23,8 +23,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.paths import ROOT
-
+ROOT = Path(__file__).resolve().parent.parent
 PIP = ("-m", "pip", "--disable-pip-version-check", "--no-input", "--quiet")
 
 
