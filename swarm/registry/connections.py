@@ -48,7 +48,9 @@ class Connections:
         handshake.cancel()
         with suppress(asyncio.CancelledError):
             if transport := await handshake:
-                transport.abort()
+                # In older Pythons, this fails if the TLS transport has been closed twice.
+                with suppress(AttributeError):
+                    transport.abort()
                 return
         accepted.close()
 

@@ -69,7 +69,9 @@ def _claim_task(directory: Directory) -> bool:
 def _supervise_task(directory: Directory, speaker: int) -> None:
     """Start the task, relay its output, and record its exit status."""
     directory.write_json("monitor.json", process_identity(os.getpid()))
-    directory.reserve_space("exit.json")
+    # The task may fill the disk before even its start has been recorded.
+    for name in ("started.json", "exit.json"):
+        directory.reserve_space(name)
     try:
         with open(directory.file("launch.json"), "rb") as file:  # noqa: PTH123
             launch = json.load(file)
