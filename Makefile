@@ -48,13 +48,9 @@ metrics: venv  ## write docs/reference/metrics.md from the definitions in the co
 ui-vendor: venv  ## copy the dashboard's libraries from their lock file, and format its JavaScript
 	$(BIN)/python deploy/ui/vendor.py
 
-.PHONY: test-long
-test-long:  ## run the slow tests, which `make test` leaves out
-	@./tests/run -m long
-
 .PHONY: test-networks
 test-networks:  ## run the network tests at full size, as root (45 minutes): [ARGS="-k churn"]
-	@SWARM_TEST_FULL_SIZE=1 ./tests/run -m long --timeout 1800 tests/e2e/networks $(ARGS)
+	@SWARM_TEST_FULL_SIZE=1 ./tests/run --timeout 1800 tests/e2e/networks tests/extended/networks $(ARGS)
 
 .PHONY: protos-check
 protos-check: venv  ## check that the generated code in swarm/api/v1 matches protos/

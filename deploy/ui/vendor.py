@@ -1,7 +1,8 @@
 """Copy the dashboard's JavaScript libraries into swarm/ui/static/vendor (`make ui-vendor`).
 
-It also formats our own JavaScript. With --check, it changes nothing, and checks the types too. The
-packages are verified by the hashes in package-lock.json. Node.js comes from .venv.
+It also formats our own JavaScript. With --check, it changes nothing, and checks the types too. With
+--install, it only downloads the packages. They are verified by the hashes in package-lock.json.
+Node.js comes from .venv.
 """
 
 import sys
@@ -49,6 +50,8 @@ def run_tool(script: str, *arguments: str) -> None:
 
 def main() -> None:
     install_packages()
+    if "--install" in sys.argv:
+        return
     wanted = {name: (MODULES / source).read_bytes() for name, source in SOURCES.items()}
     if "--check" not in sys.argv:
         for name, content in wanted.items():

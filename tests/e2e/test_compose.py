@@ -12,15 +12,11 @@ from pathlib import Path
 import pytest
 
 from swarm.cli.framework.help import example_of
-from tests.support.cluster import Cluster, Clusters
-from tests.support.needs import OCI, needs
+from tests.support.cluster import Cluster, on_oci
+from tests.support.needs import needs
 from tests.support.waiting import until
 
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.timeout(300),
-    needs(*OCI, "buildah"),
-]
+pytestmark = [on_oci, needs("buildah")]
 
 # Every file can use `<<: *demo`.
 HEAD = "x-demo: &demo {image: swarm/demo, init: true}\n"
@@ -28,7 +24,7 @@ HEAD = "x-demo: &demo {image: swarm/demo, init: true}\n"
 
 class Project:
     def __init__(self, cluster: Cluster, folder: Path) -> None:
-        self.local, self.folder = cluster, folder
+        self.cluster, self.folder = cluster, folder
         self.words = ("compose", "-p", "shop", "-f", str(folder / "compose.yaml"))
         self.processes: list[subprocess.Popen[bytes]] = []
 
@@ -41,17 +37,17 @@ class Project:
         (self.folder / "next").replace(self.folder / name)
 
     def run(self, line: str, *words: str) -> subprocess.CompletedProcess[str]:
-        return self.local.run(*self.words, *line.split(), *words)
+        return self.cluster.run(*self.words, *line.split(), *words)
 
     def do(self, line: str, *words: str) -> str:
-        return self.local.do(*self.words, *line.split(), *words)
+        return self.cluster.do(*self.words, *line.split(), *words)
 
     def start(self, line: str) -> subprocess.Popen[bytes]:
         """Run a command in the background. `await_output` sees what it prints."""
         with (self.folder / "output").open("w") as output:
             process = subprocess.Popen(
                 [sys.executable, "-m", "swarm.cli", *self.words, *line.split()],
-                env=self.local.environment(),
+                env=self.cluster.environment(),
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
@@ -63,15 +59,6 @@ class Project:
         until(lambda: text in (self.folder / "output").read_text(), 90, saying=text)
 
 
-@pytest.fixture(scope="module")
-def cluster() -> Iterator[Cluster]:
-    made = Clusters()
-    try:
-        yield made.up(1, 1, "oci")
-    finally:
-        made.close()
-
-
 @pytest.fixture
 def project(cluster: Cluster, tmp_path: Path) -> Iterator[Project]:
     made = Project(cluster, tmp_path)
@@ -80,7 +67,7 @@ def project(cluster: Cluster, tmp_path: Path) -> Iterator[Project]:
         process.kill()
         process.wait()
         print((tmp_path / "output").read_text())
-    made.do("down -v")
+    made.do("down -v --timeout 0")
 
 
 def test_up_shows_output_and_ends_with_its_services(project: Project):
@@ -120,8 +107,8 @@ def test_exit_code_from_stops_the_other_services(project: Project):
     assert done.returncode == 7, done.stderr
     assert project.do("ps -q") == ""
     project.do("start db")
-    assert project.local.do("exec", "my-db", "echo", "found") == "found\n"
-    until(lambda: "demo listens" in project.local.do("logs", "my-db"), saying="its log")
+    assert project.cluster.do("exec", "my-db", "echo", "found") == "found\n"
+    until(lambda: "demo listens" in project.cluster.do("logs", "my-db"), saying="its log")
 
 
 @pytest.mark.parametrize(
@@ -225,7 +212,7 @@ def test_names_resolve_as_in_docker_compose(project: Project):
 
 
 def test_fixed_address_follows_its_service_to_a_node(project: Project):
-    project.local.do("network", "create", "outside")
+    project.cluster.do("network", "create", "outside")
     for node in ("manager-1", "worker-1"):
         project.write(f"""
             services:

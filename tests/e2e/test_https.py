@@ -12,10 +12,11 @@ import yaml
 
 from tests.support.https.site import DOMAIN, STACK_FILE, Site
 from tests.support.machines import Machines
+from tests.support.needs import needs
 from tests.support.networks.lab import Lab, Node, start_name_server
 from tests.support.pages import HTTPS_PAGE, blocks_of, installed_machines, run_blocks
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.timeout(600), needs("caddy", "traefik")]
 
 TRUSTED_ROOTS = "/etc/ssl/certs/ca-certificates.crt"
 

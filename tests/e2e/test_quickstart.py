@@ -45,7 +45,6 @@ def ended(cluster: Cluster, number: signal.Signals) -> int:
         return process.wait(60)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("runtime", ["process", "oci", "docker"], indirect=True)
 def test_quickstart_runs_to_its_end_and_cleans_up(clusters: Clusters, runtime: str) -> None:
     cluster = clusters.folder()
@@ -92,16 +91,13 @@ def shows_a_failover(told: str) -> None:
     assert re.search(r"All \d+ changes that were confirmed are still there", told)
 
 
-@pytest.mark.parametrize(
-    "runtime", ["oci", pytest.param("docker", marks=pytest.mark.long)], indirect=True
-)
+@pytest.mark.parametrize("runtime", ["oci", "docker"], indirect=True)
 def test_the_failover_demonstration(clusters: Clusters, runtime: str) -> None:
     cluster = clusters.folder()
     shows_a_failover(cluster.do("local", "demo", "failover", "--runtime", runtime, timeout_s=200))
     assert not cluster.folder.exists()
 
 
-@pytest.mark.long
 def test_demonstration_leaves_existing_cluster_unchanged(clusters: Clusters) -> None:
     cluster = clusters.up(3, 1)
     cluster.do("service", "create", "--name", "web", "swarm/demo")
@@ -110,7 +106,6 @@ def test_demonstration_leaves_existing_cluster_unchanged(clusters: Clusters) -> 
     assert {row["State"] for row in cluster.nodes().values()} == {"running"}
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("runtime", ["oci", "docker"], indirect=True)
 def test_containers_survive_daemons_but_not_power_loss(clusters: Clusters, runtime: str) -> None:
     cluster = clusters.up(3, 1, runtime)

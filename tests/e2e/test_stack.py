@@ -1,4 +1,4 @@
-"""Build and deploy a Compose file with a front end and an API on five nodes.
+"""Build and deploy a Compose file with a front end and an API.
 
 No registry is reachable. The front end answers on its published port and calls the API by name.
 """
@@ -10,18 +10,12 @@ import urllib.error
 import urllib.request
 from pathlib import Path
 
-import pytest
-
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
-from tests.support.cluster import Cluster, Clusters
-from tests.support.needs import OCI, needs
+from tests.support.cluster import Cluster, on_oci
+from tests.support.needs import needs
 from tests.support.waiting import until
 
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.timeout(300),
-    needs(*OCI, "buildah"),
-]
+pytestmark = needs("buildah")
 
 FILES = {
     "docker-compose.yml": """\
@@ -75,7 +69,7 @@ def page(address: str, port: int) -> str:
         return ""
 
 
-def from_its_files(cluster: Cluster, folder: Path) -> None:
+def check_textbook_example(cluster: Cluster, folder: Path) -> None:
     for name, text in FILES.items():
         (folder / name).parent.mkdir(exist_ok=True)
         (folder / name).write_text(text)
@@ -98,12 +92,6 @@ def from_its_files(cluster: Cluster, folder: Path) -> None:
     assert "Removing service shop_web" in cluster.do("stack", "rm", "shop")
 
 
-def test_the_textbook_example_on_oci(clusters: Clusters, tmp_path: Path):
-    from_its_files(clusters.up(3, 2, "oci"), tmp_path)
-
-
-def test_the_textbook_example_on_docker(
-    clusters: Clusters, dockerd: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-):
-    monkeypatch.setenv("DOCKER_HOST", f"unix://{dockerd}")
-    from_its_files(clusters.up(3, 2, "docker"), tmp_path)
+@on_oci
+def test_the_textbook_example_on_oci(cluster: Cluster, tmp_path: Path):
+    check_textbook_example(cluster, tmp_path)

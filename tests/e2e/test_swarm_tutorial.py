@@ -14,11 +14,10 @@ import pytest
 from tests.support.clients.docker_hub import start_dns_server
 from tests.support.clients.nodes import DOCKER_HOST, installed_nodes
 from tests.support.machines import Machine
-from tests.support.waiting import until
+from tests.support.waiting import WAIT_S, until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
-WAIT_S = 90.0
 NODES = {"manager1", "worker1", "worker2"}
 
 
@@ -60,22 +59,22 @@ def deploy_a_service(manager: Machine) -> None:
     assert re.search("helloworld +replicated +1/1 +alpine", type_on(manager, "docker service ls"))
 
 
-def inspect_the_service(manager: Machine, host_by_name: dict[str, Machine]) -> None:
+def inspect_the_service(manager: Machine, machine_by_name: dict[str, Machine]) -> None:
     pretty = type_on(manager, "docker service inspect --pretty helloworld")
     assert re.search(r"Args:\s+ping docker.com", pretty)
     assert '"Name": "helloworld"' in type_on(manager, "docker service inspect helloworld")
     [(_, node)] = running_tasks(manager, "helloworld")
-    assert "helloworld.1." in type_on(host_by_name[node], "docker ps")
+    assert "helloworld.1." in type_on(machine_by_name[node], "docker ps")
 
 
-def scale_the_service(manager: Machine, host_by_name: dict[str, Machine]) -> None:
+def scale_the_service(manager: Machine, machine_by_name: dict[str, Machine]) -> None:
     assert "helloworld scaled to 5" in type_on(manager, "docker service scale helloworld=5")
     tasks = running_tasks(manager, "helloworld")
     assert len(tasks) == 5
     assert {node for _, node in tasks} == NODES
     assert type_on(manager, "docker ps").count(" helloworld.") == 5
     for worker in ("worker1", "worker2"):
-        listed = type_on(host_by_name[worker], "docker ps").count(" helloworld.")
+        listed = type_on(machine_by_name[worker], "docker ps").count(" helloworld.")
         assert listed == [node for _, node in tasks].count(worker)
 
 
@@ -130,13 +129,13 @@ def use_the_routing_mesh(manager: Machine, nodes: list[Machine]) -> None:
 def test_dockers_tutorial_works_as_it_stands() -> None:
     with installed_nodes("manager1", "worker1", "worker2") as nodes:
         manager, *workers = nodes
-        host_by_name = dict(zip(sorted(NODES), nodes, strict=True))
+        machine_by_name = dict(zip(sorted(NODES), nodes, strict=True))
         start_dns_server(nodes)
         join = create_a_swarm(manager)
         add_nodes(manager, workers, join)
         deploy_a_service(manager)
-        inspect_the_service(manager, host_by_name)
-        scale_the_service(manager, host_by_name)
+        inspect_the_service(manager, machine_by_name)
+        scale_the_service(manager, machine_by_name)
         delete_the_service(manager, nodes)
         apply_a_rolling_update(manager)
         drain_a_node(manager)

@@ -3,19 +3,13 @@
 from __future__ import annotations
 
 import http.client
-import os
-import sys
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-import pytest
-
-from tests.support.cluster import Cluster, Clusters
+from tests.support.cluster import Cluster, on_oci
 from tests.support.waiting import until
-
-pytestmark = pytest.mark.timeout(300)
 
 PORT = 8090
 UPDATE = (
@@ -24,13 +18,12 @@ UPDATE = (
     "--rollback-order=start-first",
     "--rollback-monitor=1s",
 )
-CONNECT = "import socket; socket.create_connection(('127.0.0.1', $PORT))"
 # A task gets requests once it is healthy, so the check must fail until its server listens.
-HEALTH_CHECK_BY_RUNTIME = {
-    "oci": "wget -qO- 127.0.0.1:8000/healthz",
-    "process": f'{sys.executable} -c "{CONNECT}"',
-}
-HEALTH = ("--health-interval=1s", "--health-retries=1000")
+HEALTH = (
+    "--health-cmd=wget -qO- 127.0.0.1:8000/healthz",
+    "--health-interval=1s",
+    "--health-retries=1000",
+)
 
 
 @dataclass
@@ -76,11 +69,10 @@ def state(cluster: Cluster) -> str:
     return cluster.do("service", "inspect", "--format", "{{.UpdateStatus.State}}", "web").strip()
 
 
-def test_no_request_fails_in_update_rollback_or_drain(clusters: Clusters) -> None:
-    runtime = "oci" if os.geteuid() == 0 else "process"
-    cluster = clusters.up(1, 1, runtime)
+@on_oci
+def test_no_request_fails_in_update_rollback_or_drain(cluster: Cluster) -> None:
     words = ("--name=web", "--replicas=2", f"-p={PORT}:8000", *UPDATE, *HEALTH, "swarm/demo")
-    cluster.do("service", "create", f"--health-cmd={HEALTH_CHECK_BY_RUNTIME[runtime]}", *words)
+    cluster.do("service", "create", *words)
     for name in cluster.nodes():
         cluster.answer(name, PORT)  # A node may open the port after the tasks run.
     addresses = [cluster.address(name) for name in cluster.nodes()]
@@ -107,9 +99,7 @@ def test_no_request_fails_in_update_rollback_or_drain(clusters: Clusters) -> Non
     assert seen.failures == []
 
 
-@pytest.mark.long
-def test_failed_update_rolls_back_without_failed_requests(clusters: Clusters) -> None:
-    cluster = clusters.up(1, 1)
+def test_failed_update_rolls_back_without_failed_requests(cluster: Cluster) -> None:
     words = ("--name=web", "--replicas=2", f"-p={PORT}:8000", *UPDATE, "swarm/demo")
     cluster.do("service", "create", "--update-failure-action=rollback", *words)
     before = set(cluster.running("web"))

@@ -9,7 +9,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.daemons import Daemon, Daemons, leader_of
+from tests.support.cluster import Cluster
+from tests.support.daemons import Daemons, leader_of
 
 
 class User:
@@ -108,10 +109,9 @@ def test_a_certificate_is_made_and_used(daemons: Daemons, tmp_path: Path) -> Non
     assert (code, told.splitlines()[1]) == (0, "bob: admin ann")
 
 
-def test_cert_create_rejects_bad_folder_expiry_or_name(daemons: Daemons, tmp_path: Path) -> None:
-    (only,) = daemons.cluster(1)
+def test_cert_create_rejects_bad_folder_expiry_or_name(cluster: Cluster, tmp_path: Path) -> None:
     user = User(tmp_path)
-    socket = f"unix://{only.socket}"
+    [socket] = cluster.hosts()
     (tmp_path / "file").write_text("")
     for words, reason in (
         (["--out", str(tmp_path / "file")], "cannot create the folder"),
@@ -125,8 +125,4 @@ def test_cert_create_rejects_bad_folder_expiry_or_name(daemons: Daemons, tmp_pat
         assert (code, told) == (1, ""), words
         assert reason in said
         assert len(said.splitlines()) == 1
-    assert asked_for(user, only) == ""
-
-
-def asked_for(user: User, manager: Daemon) -> str:
-    return user.types("-H", f"unix://{manager.socket}", "cert", "ls", "-q")[1]
+    assert cluster.do("cert", "ls", "-q") == ""

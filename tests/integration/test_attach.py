@@ -13,12 +13,9 @@ import sys
 import termios
 import time
 
-import pytest
-
 from tests.support.cluster import Cluster, Clusters
-from tests.support.waiting import until
-
-PATIENCE_S = 20.0
+from tests.support.needs import needs
+from tests.support.waiting import WAIT_S, until
 
 
 class Terminal:
@@ -45,14 +42,14 @@ class Terminal:
         os.write(self._ours, data)
 
     def until(self, what: bytes) -> None:
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + WAIT_S
         while what not in self._seen:
             assert self._read(deadline - time.monotonic()), (what, self._seen)
         self._seen = self._seen.partition(what)[2]
 
     def end(self) -> tuple[int, bytes]:
         """Return swarmctl's exit code and last output, checking that it restored the terminal."""
-        self.process.wait(PATIENCE_S)
+        self.process.wait(WAIT_S)
         while self._read(0.0):
             pass
         assert termios.tcgetattr(self._theirs) == self._before
@@ -60,8 +57,8 @@ class Terminal:
         os.close(self._theirs)
         return self.process.returncode, self._seen
 
-    def _read(self, patience_s: float) -> bool:
-        ready, _, _ = select.select([self._ours], [], [], max(0.0, patience_s))
+    def _read(self, timeout_s: float) -> bool:
+        ready, _, _ = select.select([self._ours], [], [], max(0.0, timeout_s))
         if ready:
             self._seen += os.read(self._ours, 65536)
         return bool(ready)
@@ -116,13 +113,13 @@ def the_end_of_a_pipe_is_the_end_of_stdin(cluster: Cluster, host: str) -> None:
     env = {**os.environ, "SWARM_HOST": host}
     done = subprocess.run(
         [*command, "sh", "-c", "cat; echo end >&2; exit 3"],
-        input=b"hi\n", capture_output=True, env=env, timeout=PATIENCE_S, check=False,
+        input=b"hi\n", capture_output=True, env=env, timeout=WAIT_S, check=False,
     )  # fmt: skip
     assert (done.returncode, done.stdout, done.stderr) == (3, b"hi\n", b"end\n")
     assert cluster.do("ps", "-aq") == ""
 
 
-@pytest.mark.long
+@needs("ps")
 def test_exec_works_through_any_manager(clusters: Clusters) -> None:
     cluster = clusters.up(3, 0)
     hosts = cluster.hosts()
@@ -151,7 +148,7 @@ def test_exec_works_through_any_manager(clusters: Clusters) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "swarm.cli", "exec", "-i", "-e", "A=b", "web.2", "sh", "-c",
          "cat; echo $A >&2; exit 3"],
-        input=b"hi\n", capture_output=True, env=env, timeout=PATIENCE_S, check=False,
+        input=b"hi\n", capture_output=True, env=env, timeout=WAIT_S, check=False,
     )  # fmt: skip
     assert (done.returncode, done.stdout, done.stderr) == (3, b"hi\n", b"b\n")
 
@@ -161,9 +158,7 @@ def test_exec_works_through_any_manager(clusters: Clusters) -> None:
     assert cluster.do("exec", "web", "echo", "one") == "one\n"
 
 
-@pytest.mark.long
-def test_signals_reach_containers(clusters: Clusters) -> None:
-    cluster = clusters.up(1, 1)
+def test_signals_reach_containers(cluster: Cluster) -> None:
     script = "trap 'echo hup' HUP; trap 'exit 3' TERM; trap '' INT; echo up; "
     script += "while :; do sleep 0.1; done"
     for name, *flags in ("once",), ("again", "--restart", "always"), ("deaf",):
@@ -200,9 +195,7 @@ def test_signals_reach_containers(clusters: Clusters) -> None:
 
 
 def until_it_says(cluster: Cluster, name: str, said: str) -> None:
-    deadline = time.monotonic() + PATIENCE_S
-    while cluster.run("logs", name).stdout != said:
-        assert time.monotonic() < deadline
+    until(lambda: cluster.run("logs", name).stdout == said, saying=said)
 
 
 def is_running(argument: str) -> bool:

@@ -12,28 +12,18 @@ from swarm.manager.api.authorization import CONTROL_METHODS
 from swarm.ui.methods import METHODS
 from swarm.ui.server import TABS_MAX
 from swarm.ui.tab import CALLS_PER_TAB_MAX, WINDOW_BYTES
-from tests.support.cluster import Clusters
 from tests.support.dashboards import run_dashboard
-
-pytestmark = pytest.mark.long
 
 PASSWORD = "hunter2-marker"
 TEAM = ("--user-header", "X-User", "--proxy", "127.0.0.1/32", "--admins", "anna,ben")
 
 
-@pytest.fixture(scope="module")
-def cluster():
-    clusters = Clusters()
-    try:
-        made = clusters.up(managers=1, workers=0)
-        command = ("sh", "-c", f"seq 300000; exec sleep 1000 # {PASSWORD}")
-        made.do("service", "create", "--name", "web", "swarm/demo", *command)
-        made.do(
-            "service", "update", "--env-add", f"A={PASSWORD}", "--label-add", f"b={PASSWORD}", "web"
-        )
-        yield made
-    finally:
-        clusters.close()
+@pytest.fixture
+def web(cluster):
+    """Create a service with a long log, and with the password wherever a user can put it."""
+    command = ("sh", "-c", f"seq 300000; exec sleep 1000 # {PASSWORD}")
+    cluster.do("service", "create", "--name=web", "--update-monitor=1ms", "swarm/demo", *command)
+    cluster.do("service", "update", f"--env-add=A={PASSWORD}", f"--label-add=b={PASSWORD}", "web")
 
 
 @pytest.fixture
@@ -65,7 +55,7 @@ async def call(socket, method, request):
     return replies[0]
 
 
-async def test_login_needs_code_cookie_key_host_and_origin(cluster, http):
+async def test_login_needs_code_cookie_key_host_and_origin(cluster, web, http):
     with run_dashboard(cluster.environment()) as dashboard:
         for path in ("/", "/services/web", "/static/app.js", "/socket", "/login", "/login?code=x"):
             assert await status_of(http, dashboard.url + path) == 403
@@ -94,11 +84,11 @@ async def test_login_needs_code_cookie_key_host_and_origin(cluster, http):
             assert PASSWORD in str(await call(socket, "History", {"reference": "web"}))
 
 
-async def test_read_only_refuses_changes_and_shows_no_values(cluster, http):
+async def test_read_only_refuses_changes_and_shows_no_values(cluster, web, http):
     looks = {
         "Explain": {"service": "web"},
         "History": {"reference": "web"},
-        "Stats": {"node": cluster.do("node", "ls", "--quiet").strip()},
+        "Stats": {"node": cluster.do("node", "ls", "--quiet").split()[0]},
         "Events": {"sinceNs": "1"},
         "Watch": {},
     }
@@ -116,7 +106,7 @@ async def test_read_only_refuses_changes_and_shows_no_values(cluster, http):
                 assert PASSWORD not in seen, method
 
 
-async def test_team_changes_are_recorded_under_the_users_name(cluster, http):
+async def test_team_changes_are_recorded_under_the_users_name(cluster, web, http):
     scale = {"kind": "scale", "id": "web", "replicas": 2}
     with run_dashboard(cluster.environment(), *TEAM) as dashboard:
         assert await status_of(http, dashboard.url) == 403
@@ -131,7 +121,7 @@ async def test_team_changes_are_recorded_under_the_users_name(cluster, http):
     )
 
 
-async def test_tab_cannot_make_the_server_hold_more_than_limits(cluster, http):
+async def test_tab_cannot_make_the_server_hold_more_than_limits(cluster, web, http):
     logs = {"references": ["web"], "options": {"tail": -1, "stdout": True}}
     with run_dashboard(cluster.environment(), *TEAM) as dashboard:
         async with open_tab(http, dashboard, **{"X-User": "anna"}) as socket:
@@ -158,7 +148,7 @@ async def test_tab_cannot_make_the_server_hold_more_than_limits(cluster, http):
                     pass
 
 
-async def test_visitors_cannot_poll_all_nodes_or_lock_out_admins(cluster, http):
+async def test_visitors_cannot_poll_all_nodes_or_lock_out_admins(cluster, web, http):
     with run_dashboard(cluster.environment(), *TEAM) as dashboard:
         async with AsyncExitStack() as tabs:
             for _ in range(TABS_MAX):
@@ -171,7 +161,7 @@ async def test_visitors_cannot_poll_all_nodes_or_lock_out_admins(cluster, http):
             await tabs.enter_async_context(open_tab(http, dashboard, **{"X-User": "anna"}))
 
 
-async def test_server_exits_while_a_frozen_tab_has_open_calls(cluster, http):
+async def test_server_exits_while_a_frozen_tab_has_open_calls(cluster, web, http):
     calls = {
         "Watch": {},
         "Events": {"sinceNs": "1"},

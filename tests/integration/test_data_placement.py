@@ -2,16 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
-
 from tests.support.cluster import Cluster, Clusters
-from tests.support.needs import OCI, needs
 from tests.support.waiting import until
-
-pytestmark = needs(*OCI)
 
 # Each task of the database adds a row. It runs on a worker, because the test kills its node.
 BLOG = """\
@@ -30,20 +24,13 @@ volumes:
 """
 
 
-@pytest.fixture
-def cluster() -> Iterator[Cluster]:
-    made = Clusters()
-    yield made.up(1, 4, "oci")
-    made.close()
-
-
 def node_of(cluster: Cluster, service: str) -> str:
     (node,) = until(lambda: cluster.running(service), saying=f"a task of {service}").values()
     return node
 
 
-@pytest.mark.long
-def test_database_stays_with_its_volume(cluster: Cluster, tmp_path: Path) -> None:
+def test_database_stays_with_its_volume(clusters: Clusters, tmp_path: Path) -> None:
+    cluster = clusters.up(1, 4, "oci")
     file = tmp_path / "compose.yaml"
     file.write_text(BLOG)
 

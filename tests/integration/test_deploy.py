@@ -41,7 +41,10 @@ def test_all_shell_scripts_are_clean() -> None:
     assert {"install.sh", "uninstall.sh", "quickstart", "reach", "run"} <= {
         path.name for path in found
     }
-    assert run(shellcheck, *found) == ""
+    assert (
+        run(shellcheck, "--check-sourced", "--external-sources", f"--source-path={ROOT}", *found)
+        == ""
+    )
     assert [path.name for path in found if not os.access(path, os.X_OK)] == []
 
 

@@ -4,17 +4,11 @@ from __future__ import annotations
 
 import json
 import tarfile
-from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
-
-from swarm import api
-from tests.support.daemons import Daemons
+from tests.support.cluster import Clusters
 from tests.support.docker_cli import DockerCli
 from tests.support.waiting import until
-
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
 SCRIPT = """
 mkdir -p /made/old && echo text > /made/file && ln /made/file /made/link && touch /made/old/gone
@@ -23,26 +17,15 @@ exec sleep 600
 """
 
 
-@pytest.fixture(params=["oci", "docker"])
-def docker(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[DockerCli]:
-    """Yield a client for a manager that runs no tasks. Its worker has each runtime in turn."""
-    if request.param == "docker":
-        monkeypatch.setenv("DOCKER_HOST", f"unix://{request.getfixturevalue('dockerd')}")
-    daemons = Daemons()
-    try:
-        manager, worker = daemons.new().start(), daemons.new(runtime=request.param).start()
-        # A busy machine must not make the worker count as down.
-        created = manager.init(
-            availability=api.NODE_AVAILABILITY_PAUSE, heartbeat_period_ns=30 * 10**9
-        )
-        worker.join(created.worker_token, created.join_address)
-        yield DockerCli(manager.docker_socket)
-        worker.leave()
-    finally:
-        daemons.close()
-
-
-def test_commit_keeps_files_and_settings_but_no_mounts(docker: DockerCli, tmp_path: Path) -> None:
+def test_commit_keeps_files_and_settings_but_no_mounts(
+    clusters: Clusters, runtime_name: str, tmp_path: Path
+) -> None:
+    cluster = clusters.up(1, 1, runtime_name)
+    # The container runs on another node than the manager that answers.
+    cluster.do("node", "update", "--availability=pause", "manager-1")
+    # A busy machine must not make the worker count as down.
+    cluster.do("swarm", "update", "--dispatcher-heartbeat=30s")
+    docker = DockerCli(cluster.read_record().managers[0].docker_socket)
     docker.do("secret", "create", "key", "-", stdin="classified")
     flags = ("--name=web", "--secret=key", "--env=SLOT={{.Task.Slot}}", "--mount=dst=/data")
     docker.do("service", "create", "--detach", *flags, "swarm/demo", "sh", "-c", SCRIPT)

@@ -4,54 +4,13 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
-
-from tests.support.cluster import Cluster, Clusters
+from tests.support.cluster import Cluster, on_oci
 from tests.support.docker_cli import DockerCli
-from tests.support.needs import OCI, find_program, needs
 from tests.support.waiting import until
 
-pytestmark = [
-    pytest.mark.timeout(300),
-    needs(*OCI),
-]
-
-COMPOSE = """
-services:
-  db:
-    image: swarm/demo
-    volumes: ["data:/data"]
-    restart: unless-stopped
-    healthcheck: {test: "wget -qO- localhost:8000", interval: 1s, retries: 100}
-  migrate:
-    image: swarm/demo
-    command: wget -qO- db:8000
-    depends_on: {db: {condition: service_healthy}}
-  web:
-    image: swarm/demo
-    ports: ["8000"]
-    env_file: web.env
-    configs: [note]
-    depends_on: {migrate: {condition: service_completed_successfully}}
-volumes: {data: {}}
-configs: {note: {content: a note}}
-"""
-
-
-@pytest.fixture(scope="module")
-def cluster() -> Iterator[Cluster]:
-    made = Clusters()
-    yield made.up(1, 1, "oci")
-    made.close()
-
-
-@pytest.fixture(scope="module")
-def docker(cluster: Cluster) -> DockerCli:
-    [line] = [line for line in cluster.do("local", "env").splitlines() if "DOCKER_HOST" in line]
-    return DockerCli(Path(line.partition("unix://")[2]))
+pytestmark = on_oci
 
 
 def test_run_passes_streams_and_exit_code_and_removes(docker: DockerCli) -> None:
@@ -116,7 +75,6 @@ def test_server_with_port_volume_network_and_health(docker: DockerCli, cluster: 
     assert not docker.lines("volume", "ls", "--quiet")
 
 
-@pytest.mark.long
 def test_update_restarts_a_container_only_for_new_limits(docker: DockerCli) -> None:
     def inspect(fields: str) -> str:
         return docker.do("inspect", f"--format={fields}", "tuned")
@@ -151,29 +109,3 @@ def test_anonymous_volume_is_removed_only_by_rm_v(docker: DockerCli) -> None:
     docker.do("rm", "--volumes", "new")
     assert docker.lines("volume", "ls", "--quiet") == [volume]
     assert volume in docker.do("volume", "prune", "--force")
-
-
-@pytest.mark.long
-def test_docker_compose_runs_a_project(docker: DockerCli, tmp_path: Path) -> None:
-    program = find_program("docker-compose")
-    (docker.folder / "cli-plugins").mkdir()
-    (docker.folder / "cli-plugins/docker-compose").symlink_to(program)
-    (tmp_path / "compose.yaml").write_text(COMPOSE)
-    (tmp_path / "web.env").write_text("VERSION=1")
-    compose = ("compose", "--project-name=shop", f"--project-directory={tmp_path}")
-    states = (*compose, "ps", "--all", "--format={{.Service}} {{.State}}")
-
-    docker.do(*compose, "up", "--detach")
-    assert docker.lines(*states) == ["db running", "migrate exited", "web running"]
-    assert "service: shop-db-1" in docker.do(*compose, "logs", "migrate")
-    assert docker.run(*compose, "run", "--rm", "--no-deps", "web", "false").returncode == 1
-    (tmp_path / "web.env").write_text("VERSION=2")
-    docker.do(*compose, "up", "--detach", "--no-deps", "web")
-    docker.do(*compose, "restart", "web")
-    assert docker.do(*compose, "exec", "web", "sh", "-c", "cat /note; echo $VERSION") == "a note2"
-    docker.do(*compose, "stop")
-    assert docker.lines(*states) == ["db exited", "migrate exited", "web exited"]
-    attached = docker.do(*compose, "up", "--exit-code-from=migrate", "migrate")
-    assert "service: shop-db-1" in attached
-    docker.do(*compose, "down", "--volumes")
-    assert not docker.lines("ps", "--all", "--quiet") + docker.lines("volume", "ls", "--quiet")

@@ -7,7 +7,6 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 from stat import S_IMODE
 from typing import Any
@@ -20,13 +19,11 @@ from swarm.daemon.sockets.unix_path import docker_socket_of
 from swarm.model.docker.access import Access
 from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import choose_runtime
-from tests.support.cluster import Cluster, Clusters
+from tests.support.cluster import Clusters
 from tests.support.daemons import SLOW_HEARTBEAT_NS, Daemons, settled
 from tests.support.docker_cli import DockerCli
 from tests.support.needs import OCI, needs
 from tests.support.waiting import until
-
-pytestmark = pytest.mark.timeout(300)
 
 SOCKET_MOUNT = "--mount=type=bind,src=/var/run/docker.sock,dst=/var/run/docker.sock"
 READ_MOUNT = "--mount=type=bind,src=/var/run/swarm/docker-read.sock,dst=/var/run/docker.sock"
@@ -97,7 +94,6 @@ def test_init_and_recovery_store_the_spec_that_was_sent(daemons: Daemons) -> Non
     assert recovered["EncryptionConfig"] == {"AutoLockManagers": True}
 
 
-@pytest.mark.long
 def test_worker_answers_for_its_own_containers(daemons: Daemons) -> None:
     first, second = daemons.cluster(1, 1, heartbeat_period_ns=SLOW_HEARTBEAT_NS)
     manager, worker = DockerCli(first.docker_socket), DockerCli(second.docker_socket)
@@ -178,7 +174,6 @@ def test_worker_answers_for_its_own_containers(daemons: Daemons) -> None:
         assert f"`docker -H unix:///var/run/swarm/docker.sock {words[0]}" in refused.stderr
 
 
-@pytest.mark.long
 @needs(*OCI)
 def test_worker_on_oci_refuses_hostile_requests(daemons: Daemons) -> None:
     first, second = daemons.new().start(), daemons.new(runtime="oci").start()
@@ -258,7 +253,6 @@ async def test_socket_is_not_taken_for_a_docker_engine(daemons: Daemons, tmp_pat
         await choose_runtime("docker", RuntimeConfig(tmp_path, Identity("c", "n"), host))
 
 
-@pytest.mark.long
 def test_docker_unlocks_a_restarted_manager(daemons: Daemons) -> None:
     daemon = daemons.new("m1").start()
     docker = DockerCli(daemon.docker_socket)
@@ -274,20 +268,12 @@ def test_docker_unlocks_a_restarted_manager(daemons: Daemons) -> None:
     assert docker.do("node", "ls", "--format={{.Hostname}}") == "m1"
 
 
-@pytest.fixture(params=["process", "oci", "docker"])
-def cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    """Yield a cluster of one manager, on each runtime in turn."""
-    if request.param == "docker":
-        monkeypatch.setenv("DOCKER_HOST", f"unix://{request.getfixturevalue('dockerd')}")
-    made = Clusters()
-    yield made.up(1, 0, request.param)
-    made.close()
-
-
-@pytest.mark.long
-def test_socket_of_a_task_survives_a_restart_of_swarmd(cluster: Cluster) -> None:
-    has_containers = cluster.do("info", "--format={{.DefaultRuntime}}").strip() != "process"
-    curl, nobody = (CURL_MOUNTS, ["--user=65534"]) if has_containers else ([], [])
+@needs("curl")
+def test_socket_of_a_task_survives_a_restart_of_swarmd(
+    clusters: Clusters, runtime_name: str
+) -> None:
+    cluster = clusters.up(1, 0, runtime_name)
+    curl, nobody = ([], []) if runtime_name == "process" else (CURL_MOUNTS, ["--user=65534"])
     # A slow restart must not mark the node as down, because that would replace the task.
     cluster.do("swarm", "update", "--dispatcher-heartbeat=30s")
     cluster.do("service", "create", "--name=tool", SOCKET_MOUNT, *curl, "swarm/demo")

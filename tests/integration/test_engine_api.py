@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 from stat import S_IMODE
 from urllib.parse import quote
@@ -17,7 +18,7 @@ import pytest
 
 from swarm.engine_api.protocol import STDOUT, frame
 from swarm.engine_api.server import THREADS
-from tests.support.cluster import Cluster, Clusters
+from tests.support.cluster import Cluster
 from tests.support.docker_cli import DockerCli
 from tests.support.needs import OCI, needs
 from tests.support.waiting import until
@@ -60,12 +61,16 @@ class Docker(DockerCli):
 
 
 @pytest.fixture(scope="module")
-def docker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Docker]:
-    made = Clusters()
-    client = Docker(made.up(1, 1), tmp_path_factory.mktemp("docker") / "swarm.sock")
-    yield client
-    client.close()
-    made.close()
+def served(get_shared_cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Docker]:
+    path = tmp_path_factory.mktemp("docker") / "swarm.sock"
+    with closing(Docker(get_shared_cluster("process"), path)) as started:
+        yield started
+
+
+@pytest.fixture
+def docker(served: Docker, cluster: Cluster) -> Docker:
+    """Return the client of the module's server. The cluster behind it is emptied afterwards."""
+    return served
 
 
 def test_service_create_scale_update_rollback_remove(docker: Docker) -> None:
@@ -286,22 +291,6 @@ def test_logs_of_a_terminal_are_as_it_showed_them(docker: Docker) -> None:
     [container] = until(lambda: docker.lines("ps", "-q", "--filter=name=^screen"))
     assert docker.lines("logs", container) == logs
     docker.do("service", "rm", "screen")
-
-
-@pytest.mark.long
-def test_logs_that_are_not_complete_are_said_to_be_so(docker: Docker) -> None:
-    options = ("--detach", "--no-resolve-image", "--name=apart", "--mode=global")
-    docker.do("service", "create", *options, "swarm/demo")
-    until(lambda: len(docker.lines("service", "logs", "apart")) == 2, saying="a line of each node")
-    docker.swarm.do("local", "pause", "worker-1")
-    logs = docker.run("service", "logs", "apart")
-    docker.swarm.do("local", "unpause", "worker-1")
-    # The pause may have marked the node as down, and the next test needs it.
-    until(lambda: docker.lines("node", "ls", "--format={{.Status}}") == ["Ready", "Ready"])
-    assert logs.returncode == 1
-    assert len(logs.stdout.splitlines()) == 1
-    assert "worker-1" in logs.stderr
-    docker.do("service", "rm", "apart")
 
 
 def test_nodes_secrets_and_configs_are_listed_and_changed(docker: Docker) -> None:

@@ -14,19 +14,9 @@ from swarm.node.addresses import JOIN_PORT
 from swarm.node.joining import join_cluster
 from swarm.security.certificates import create_request
 from swarm.security.tls import manager_channel
-from tests.extended.torture.hostile.run import Settings, attack
 from tests.support.daemons import CALL_TIMEOUT_S, Daemons
 
 MIB = 1 << 20
-
-
-@pytest.mark.long
-@pytest.mark.timed
-async def test_extreme_values_in_every_message_stop_nobody() -> None:
-    figures, wrong = await attack(Settings(messages=3_000, seed=5))
-    assert wrong == []
-    assert len(figures["kinds"]) > 50
-    assert figures["writes"] > 0
 
 
 async def test_huge_node_description_stops_no_manager() -> None:

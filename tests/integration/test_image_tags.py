@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.support.cluster import Cluster, Clusters
+from tests.support.cluster import Cluster, on_oci
 from tests.support.docker_cli import DockerCli
 from tests.support.docker_registry import DockerRegistry, skopeo, versions, write_app
-from tests.support.needs import OCI, needs
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.long, needs(*OCI)]
+pytestmark = [on_oci, pytest.mark.usefixtures("shared_logins")]
 
 STACK = """
 version: "3.8"
@@ -26,18 +24,10 @@ services:
 """
 
 
-@pytest.fixture(scope="module")
-def cluster() -> Iterator[Cluster]:
-    made = Clusters()
-    yield made.up(1, 1, "oci")
-    made.close()
-
-
 @pytest.fixture
-def docker(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> DockerCli:
-    client = DockerCli(Path(re.findall(r"DOCKER_HOST=unix://(\S+)", cluster.do("local", "env"))[0]))
-    monkeypatch.setenv("DOCKER_CONFIG", str(client.folder))
-    return client
+def shared_logins(docker: DockerCli, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let swarmctl see the logins of Docker's client."""
+    monkeypatch.setenv("DOCKER_CONFIG", str(docker.folder))
 
 
 @pytest.fixture

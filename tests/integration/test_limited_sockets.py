@@ -20,7 +20,8 @@ from tests.support.daemons import Daemons
 from tests.support.docker_cli import DockerCli
 from tests.support.waiting import until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.xdist_group("limited-sockets")
+
 
 PASSWORD = "hunter2"
 READABLE = {

@@ -8,7 +8,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -18,7 +17,6 @@ from swarm.local import processes, record
 from swarm.worker.runtime.processes import is_alive
 from tests.support.cluster import Cluster, Clusters
 from tests.support.leftovers import mounts_of, processes_of
-from tests.support.needs import needs
 from tests.support.waiting import until
 
 
@@ -55,7 +53,6 @@ def test_a_cluster_is_ready_when_up_returns(clusters: Clusters) -> None:
     assert mounts_of(cluster.folder) == []
 
 
-@pytest.mark.long
 def test_two_clusters_run_side_by_side(clusters: Clusters) -> None:
     with ThreadPoolExecutor(2) as threads:
         one, other = threads.map(lambda _: clusters.up(1, 1), range(2))
@@ -87,42 +84,6 @@ def test_kill_stops_tasks_and_start_restores_node(clusters: Clusters) -> None:
     assert cluster.do("local", "start", "--all").split() == []
     until(lambda: lost not in cluster.running("web"), saying="the node reports its lost task")
     until(lambda: sorted(cluster.running("web").values()) == ["manager-1", "worker-1"])
-
-
-@pytest.mark.long
-def test_a_paused_leader_is_replaced_and_comes_back(clusters: Clusters) -> None:
-    cluster = clusters.up(3, 0)
-    leader = cluster.leader()
-    cluster.do("local", "pause", leader)
-    assert cluster.nodes()[leader]["State"] == "paused"
-    assert cluster.leader() != leader
-    cluster.do("service", "create", "--detach", "--name", "web", "--replicas", "0", "swarm/demo")
-    cluster.do("local", "unpause", leader)
-    assert cluster.nodes()[leader]["State"] == "running"
-    until(lambda: all(row["ManagerStatus"] != "Unreachable" for row in cluster.rows("node", "ls")))
-
-
-@needs("root", "nft")
-@pytest.mark.long
-def test_silently_partitioned_leader_is_replaced(clusters: Clusters) -> None:
-    cluster = clusters.up(3, 0)
-    leader = cluster.leader()
-    cluster.do("local", "partition", leader)
-
-    def deposed() -> bool:
-        rows = {row["Hostname"]: row["ManagerStatus"] for row in cluster.rows("node", "ls")}
-        return rows[leader] == "Unreachable" and "Leader" in rows.values()
-
-    until(deposed)
-    cluster.do("service", "create", "--detach", "--name", "web", "--replicas", "0", "swarm/demo")
-    cluster.do("local", "heal")
-    until(lambda: all(row["ManagerStatus"] != "Unreachable" for row in cluster.rows("node", "ls")))
-    cluster.do("local", "partition", leader)
-    block = record.load(cluster.folder).block
-    table = "swarm_local_" + "_".join(block.split(".")[:3])
-    assert table in nft_tables()
-    cluster.do("local", "down")
-    assert table not in nft_tables()
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
@@ -227,17 +188,16 @@ def test_failed_up_reports_the_reason_and_cleans_up(clusters: Clusters) -> None:
     cluster = clusters.folder()
     environment = {**os.environ, "DOCKER_HOST": f"unix://{cluster.folder}/nobody"}
     words = ["local", "up", "--dir", str(cluster.folder), "--runtime", "docker"]
-    started = time.monotonic()
     done = subprocess.run(
         [sys.executable, "-m", "swarm.cli", *words],
         env=environment,
         capture_output=True,
         text=True,
+        timeout=30,
         check=False,
     )
     assert done.returncode == 1
     assert "docker: cannot reach Docker" in done.stderr
-    assert time.monotonic() - started < 30
     assert not cluster.folder.exists()
 
 
@@ -257,7 +217,3 @@ def tasks_of(cluster: Cluster, node: str) -> list[int]:
             if b"demo_server" in words and mark in variables and place.startswith(folder):
                 found.append(int(entry.name))
     return sorted(found)
-
-
-def nft_tables() -> str:
-    return subprocess.run(["nft", "list", "tables"], capture_output=True, text=True).stdout

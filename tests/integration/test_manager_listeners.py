@@ -239,7 +239,6 @@ async def test_manager_with_peers_keeps_its_known_address(
     assert manager.store.member(before.raft_id) == before
 
 
-@pytest.mark.long
 async def test_idle_unauthenticated_connections_are_closed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -10,11 +10,10 @@ from itertools import combinations, product
 import pytest
 import yaml
 
-from tests.support.monitoring.stack import FOLDER
+from tests.support.monitoring.stack import DASHBOARD, FOLDER
 from tests.support.needs import require
+from tests.support.paths import ROOT
 
-ROOT = FOLDER.parents[1]
-DASHBOARD = json.loads((FOLDER / "grafana-swarm.json").read_text())
 RULES = [
     rule
     for group in yaml.safe_load((FOLDER / "alerts.yml").read_text())["groups"]

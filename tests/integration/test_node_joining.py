@@ -228,27 +228,6 @@ def run_swarmd(*flags: str) -> "subprocess.CompletedProcess[str]":
     )
 
 
-@pytest.mark.long
-@pytest.mark.timed
-def test_missing_runtime_is_reported(daemons: Daemons) -> None:
-    """The node still acts as a manager, and restarts its agent until a runtime works."""
-    os.environ["DOCKER_HOST"] = f"unix://{daemons.folder}/none.sock"
-    try:
-        node = daemons.new(runtime="docker").start()
-    finally:
-        del os.environ["DOCKER_HOST"]
-    node.init()
-    until(lambda: "docker" in node.info().error)
-    info = node.info()
-    assert "docker" in info.runtime_reason
-    assert info.state == api.LOCAL_NODE_STATE_ACTIVE
-    assert node.nodes()["n1"].node.status.state != 2
-    code, seconds = node.terminate()
-    assert code == 0
-    assert seconds < 3
-    assert node.log().count("The agent can't work") == 1
-
-
 def test_interrupted_join_keeps_node_id_on_retry(daemons: Daemons) -> None:
     manager, node = daemons.new().start(), daemons.new().start()
     cluster = manager.init()
@@ -270,10 +249,7 @@ def test_interrupted_join_keeps_node_id_on_retry(daemons: Daemons) -> None:
     assert json.loads((node.state_dir / "node.json").read_text())["raft_id"]
 
 
-@pytest.mark.parametrize(
-    "role",
-    ["worker", *(pytest.param(role, marks=pytest.mark.long) for role in ("init", "manager"))],
-)
+@pytest.mark.parametrize("role", ["init", "worker", "manager"])
 def test_kill_during_init_or_join_leaves_no_partial_state(daemons: Daemons, role: str) -> None:
     """Kill the daemon after increasing delays that span the duration of an init or join."""
     manager = daemons.new().start()

@@ -1,61 +1,11 @@
-"""Tests that following service logs continues after a manager fails."""
+"""Tests for the logs of tasks that were rejected or have ended."""
 
 import secrets
-import threading
 from collections.abc import Iterator
 
-import grpc
-import pytest
-
 from swarm import api
-from tests.support.daemons import Daemon, Daemons, leader_of
+from tests.support.daemons import Daemon, Daemons
 from tests.support.waiting import until
-
-TICKS = "i=0; while :; do i=$((i+1)); echo tick $i; sleep 0.1; done"
-
-
-@pytest.mark.long
-def test_followed_logs_continue_after_leader_is_killed(daemons: Daemons) -> None:
-    nodes = daemons.cluster(3)
-    spec = service("ticks", TICKS)
-    spec.replicated.replicas = 3
-    leader = leader_of(nodes)
-    reader = next(node for node in nodes if node is not leader)
-    create(reader, spec)
-    until(lambda: len(reader.running()) == 3)
-    on_survivors = {task.id for task in reader.tasks() if task.node_id != leader.info().node_id}
-    lines: dict[str, list[int]] = {}
-    stream = reader.control.ServiceLogs(
-        api.ServiceLogsRequest(
-            references=["ticks"],
-            options=api.LogOptions(follow=True, tail=-1, stdout=True, stderr=True),
-        )
-    )
-
-    def read() -> None:
-        try:
-            for answer in stream:
-                for line in answer.lines:
-                    number = int(line.data.split()[-1])
-                    lines.setdefault(line.task_id, []).append(number)
-        except grpc.RpcError:
-            pass  # The test cancels the stream when it is done.
-
-    thread = threading.Thread(target=read)
-    thread.start()
-    try:
-        until(lambda: len(lines) == 3)
-        leader.stop_hard()
-        seen = {task: len(lines[task]) for task in on_survivors}
-        until(lambda: all(len(lines[task]) > seen[task] + 100 for task in on_survivors), 40)
-        # The dead leader's task is rescheduled, and its replacement's log is followed
-        # automatically.
-        until(lambda: len(lines) == 4, 40)
-    finally:
-        stream.cancel()
-        thread.join()
-    for task in on_survivors:
-        assert lines[task] == list(range(1, len(lines[task]) + 1)), "none lost, none twice"
 
 
 def test_logs_skip_rejected_tasks_without_a_warning(daemons: Daemons) -> None:

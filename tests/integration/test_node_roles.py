@@ -70,7 +70,6 @@ def test_promoted_demoted_and_promoted_again(daemons: Daemons) -> None:
     until(lambda: settled(first, 2, 3))
 
 
-@pytest.mark.long
 def test_the_leader_is_demoted_and_its_tasks_stay(daemons: Daemons) -> None:
     managers = daemons.cluster(3)
     leader = leader_of(managers)
@@ -95,7 +94,6 @@ def test_the_leader_is_demoted_and_its_tasks_stay(daemons: Daemons) -> None:
     assert "last manager" in refused(last.set_role, last.name, manager=False)
 
 
-@pytest.mark.long
 def test_manager_without_log_needs_new_raft_id(daemons: Daemons) -> None:
     managers = daemons.cluster(3)
     lost = follower_of(managers)

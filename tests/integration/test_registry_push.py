@@ -25,7 +25,7 @@ from tests.support.leftovers import processes_of
 from tests.support.needs import OCI, needs
 from tests.support.waiting import until
 
-pytestmark = needs(*OCI)
+pytestmark = [needs(*OCI), pytest.mark.xdist_group("registry")]
 
 
 @dataclass
@@ -116,7 +116,6 @@ def test_pushed_image_runs_under_both_names(registry: Registry, tmp_path: Path) 
     cluster.do("service", "rm", "short", "long")
 
 
-@pytest.mark.long
 def test_docker_logs_in_pushes_and_pulls(registry: Registry, dockerd: Path, tmp_path: Path) -> None:
     docker, image = DockerCli(dockerd), f"{registry.addresses[0]}/team/web:1"
     docker.folder = tmp_path

@@ -6,9 +6,7 @@ import asyncio
 import os
 import re
 import secrets
-import subprocess
-import tempfile
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
@@ -20,10 +18,9 @@ from swarm.worker.network.router import Router
 from swarm.worker.runtime import port
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.select import driver_class
-from tests.support.leftovers import mounts_of, network_files_of
-from tests.support.needs import OCI, needs, require
+from tests.support.leftovers import network_files_of
+from tests.support.needs import OCI, needs
 from tests.support.task_runs import make_run
-from tests.support.waiting import until
 
 pytestmark = needs(*OCI)
 docker_only = pytest.mark.parametrize("node", ["docker"], indirect=True)
@@ -72,38 +69,7 @@ class Node:
         assert await asyncio.to_thread(remove_all, places, self.config.docker_host) == []
 
 
-@pytest.fixture(scope="module")
-def podman() -> Iterator[Path]:
-    """Serve Docker's API from a private Podman, and yield its socket."""
-    require("podman")
-    with tempfile.TemporaryDirectory(prefix="podman", ignore_cleanup_errors=True) as name:
-        folder = Path(name)
-        # Podman's default limits are higher than an unprivileged test machine may set.
-        (folder / "conf").write_text(
-            '[containers]\ndefault_ulimits = ["nofile=1024:1024", "nproc=4096:4096"]\n'
-        )
-        command = ["podman", "--runtime=runc", "--cgroup-manager=cgroupfs", "--events-backend=file"]
-        command += [f"--{part}={folder / part}" for part in ("root", "runroot", "tmpdir")]
-        command += [
-            "--storage-driver=vfs",
-            "system",
-            "service",
-            "--time=0",
-            f"unix://{folder}/sock",
-        ]
-        environment = {**os.environ, "CONTAINERS_CONF": f"{folder}/conf"}
-        with subprocess.Popen(command, env=environment) as process:
-            try:
-                until((folder / "sock").exists)
-                yield folder / "sock"
-            finally:
-                process.terminate()
-        # Podman sometimes leaves the /dev/shm of a removed container mounted.
-        for mount in mounts_of(folder):
-            subprocess.run(["umount", mount.split()[4]], check=False)
-
-
-@pytest.fixture(params=["oci", "docker", pytest.param("podman", marks=pytest.mark.long)])
+@pytest.fixture(params=["oci", "docker"])
 async def node(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Node]:
     engine = {"docker": "dockerd", "podman": "podman"}.get(request.param)
     host = str(request.getfixturevalue(engine)) if engine else ""

@@ -7,8 +7,6 @@ import hashlib
 import secrets
 from pathlib import Path
 
-import pytest
-
 from swarm.local import processes, record
 from swarm.worker.runtime.task_files import memory_folders
 from tests.support.cluster import Cluster, Clusters
@@ -20,19 +18,10 @@ SHOW = "sha256sum < ${SECRETS_DIR:-/run/secrets}/key; cat ${CONFIGS_DIR:-}/motd;
 TEMPLATE = '{{ .Service.Name }}.{{ .Task.Slot }} has {{ secret "key" | len }} in {{ env "MODE" }}\n'
 
 
-@pytest.fixture(
-    params=["oci", *(pytest.param(name, marks=pytest.mark.long) for name in ("process", "docker"))]
-)
-def runtime(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    if request.param == "docker":
-        monkeypatch.setenv("DOCKER_HOST", f"unix://{request.getfixturevalue('dockerd')}")
-    return request.param
-
-
 def test_a_secret_is_in_memory_for_its_tasks_and_nowhere_else(
-    clusters: Clusters, tmp_path: Path, runtime: str
+    clusters: Clusters, tmp_path: Path, runtime_name: str
 ) -> None:
-    cluster = clusters.up(1, 1, runtime)
+    cluster = clusters.up(1, 1, runtime_name)
     # Use a long heartbeat period, so that a slow agent restart doesn't mark the node as down.
     cluster.do("swarm", "update", "--dispatcher-heartbeat", "10s")
     key = secrets.token_hex(32)
@@ -81,8 +70,7 @@ def the_agent_is_killed_and_adopts(cluster: Cluster, digest: str) -> None:
     until(lambda: cluster.do("service", "logs", "web").count(digest) == 2)
 
 
-def test_invalid_secret_commands_get_clear_errors(clusters: Clusters, tmp_path: Path) -> None:
-    cluster = clusters.up(1, 0)
+def test_invalid_secret_commands_get_clear_errors(cluster: Cluster, tmp_path: Path) -> None:
     (tmp_path / "data").write_text("data")
     data = str(tmp_path / "data")
     cluster.do("secret", "create", "key", data)

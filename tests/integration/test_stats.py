@@ -5,9 +5,7 @@ import subprocess
 import sys
 from typing import Any
 
-import pytest
-
-from tests.support.cluster import Cluster, Clusters
+from tests.support.cluster import Cluster
 
 
 def measured(cluster: Cluster, *references: str) -> dict[str, dict[str, Any]]:
@@ -16,9 +14,7 @@ def measured(cluster: Cluster, *references: str) -> dict[str, dict[str, Any]]:
     return {row["Name"]: row for row in map(json.loads, lines)}
 
 
-@pytest.mark.long
-def test_stats_show_task_usage_on_all_nodes(clusters: Clusters) -> None:
-    cluster = clusters.up(1, 1)
+def test_stats_show_task_usage_on_all_nodes(cluster: Cluster) -> None:
     cluster.do("service", "create", "--name", "web", "--replicas", "2", "any", "sleep", "1000")
     cluster.do("run", "-d", "--name", "busy", "any", "sh", "-c", "while :; do :; done")
     shown = measured(cluster)

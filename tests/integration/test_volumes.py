@@ -3,17 +3,11 @@
 from __future__ import annotations
 
 import json
-import subprocess
 from pathlib import Path
 
-import pytest
-
-from tests.support.cluster import Cluster, Clusters
+from tests.support.cluster import Cluster, Clusters, on_oci
 from tests.support.database_image import DATABASE, write_database_image
-from tests.support.needs import OCI, needs
 from tests.support.waiting import until
-
-on_oci = needs(*OCI)
 
 
 def create(cluster: Cluster, name: str, *words: str) -> None:
@@ -27,8 +21,7 @@ def volumes(cluster: Cluster, *words: str) -> set[tuple[str, str]]:
 
 
 @on_oci
-def test_volumes_of_all_nodes(clusters: Clusters) -> None:
-    cluster = clusters.up(1, 1, "oci")
+def test_volumes_of_all_nodes(cluster: Cluster) -> None:
     both = {("data", "manager-1"), ("data", "worker-1")}
     create(cluster, "web", "--mode", "global", "--mount", "src=data,dst=/v,volume-label=of=web")
     rows = ("--constraint", "node.role==worker", "--mount", "src=rows-{{.Task.Slot}},dst=/v")
@@ -76,6 +69,7 @@ services:
     image: swarm/demo
     entrypoint: sh -c "echo kept > /v/file; sleep 1000"
     stop_grace_period: 1s
+    deploy: {placement: {constraints: [node.role==manager]}}
     volumes: ["rows:/v", "theirs:/theirs"]
 volumes:
   rows:
@@ -84,8 +78,7 @@ volumes:
 
 
 @on_oci
-def test_compose_down_removes_volumes_on_request(clusters: Clusters, tmp_path: Path) -> None:
-    cluster = clusters.up(1, 0, "oci")
+def test_compose_down_removes_volumes_on_request(cluster: Cluster, tmp_path: Path) -> None:
     file = tmp_path / "compose.yaml"
     file.write_text(SHOP)
     rows, theirs = ("shop_rows", "manager-1"), ("theirs", "manager-1")
@@ -97,36 +90,14 @@ def test_compose_down_removes_volumes_on_request(clusters: Clusters, tmp_path: P
         assert volumes(cluster) == left
 
 
-@pytest.mark.long
-def test_unrelated_engine_volumes_are_not_touched(
-    clusters: Clusters, dockerd: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("DOCKER_HOST", f"unix://{dockerd}")
-
-    def docker(*words: str) -> str:
-        command = ["docker", "volume", *words]
-        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
-
-    docker("create", "theirs")
-    cluster = clusters.up(1, 0, "docker")
-    create(cluster, "web", "--mount", "src=data,dst=/v")
-    create(cluster, "other", "--mount", "src=theirs,dst=/v")
-    assert volumes(cluster) == {("data", "manager-1")}
-    assert "volume is in use - [" in cluster.run("volume", "rm", "data").stderr
-    assert "no such volume: theirs" in cluster.run("volume", "rm", "theirs").stderr
-    cluster.do("service", "rm", "web", "other")
-    until(lambda: volumes(cluster, "--filter", "dangling=true"))
-    assert "data on manager-1" in cluster.do("volume", "prune", "-af")
-    assert docker("ls", "-q") == "theirs\n"
-    docker("rm", "theirs")
-
-
 def keeps_its_rows(cluster: Cluster, tmp_path: Path) -> None:
     """Check that a database with only an image VOLUME keeps its data when it is replaced."""
     archive = tmp_path / "database.tar"
     write_database_image(archive)
     cluster.do("image", "load", "-i", str(archive))
-    cluster.do("service", "create", "--name", "db", "--restart-delay", "0s", DATABASE)
+    cluster.do(
+        "service", "create", "--name", "db", "--restart-delay=0s", "--update-monitor=1s", DATABASE
+    )
     (name,) = {name for name, _ in volumes(cluster)}
     assert cluster.rows_of("db") == 1
 
@@ -156,8 +127,6 @@ def loses_its_volume_when_it_is_removed(cluster: Cluster) -> None:
     until(lambda: volumes(cluster) == set(), saying="the volume is gone with its service")
 
 
-@on_oci
-@pytest.mark.long
 def test_a_database_without_a_volume_option_keeps_its_rows(
     clusters: Clusters, tmp_path: Path
 ) -> None:
@@ -166,20 +135,4 @@ def test_a_database_without_a_volume_option_keeps_its_rows(
     cluster.do("local", "kill", "--all")  # Simulate a power failure.
     cluster.do("local", "start", "--all")
     until(lambda: cluster.rows_of("db") == 6, saying="another task after the power cut")
-    loses_its_volume_when_it_is_removed(cluster)
-
-
-@pytest.mark.long
-def test_a_database_keeps_its_rows_on_an_engine(
-    clusters: Clusters, dockerd: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("DOCKER_HOST", f"unix://{dockerd}")
-    cluster = clusters.up(1, 0, "docker")
-    cluster.do(
-        "swarm", "update", "--dispatcher-heartbeat=30s"
-    )  # A slow restart must keep the task.
-    keeps_its_rows(cluster, tmp_path)
-    cluster.do("local", "kill", "--daemon-only", "--all")
-    cluster.do("local", "start", "--all")
-    assert cluster.rows_of("db") == 5
     loses_its_volume_when_it_is_removed(cluster)

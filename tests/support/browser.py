@@ -10,6 +10,7 @@ from playwright.sync_api import Browser, Page, expect, sync_playwright
 WINDOW = {"width": 1280, "height": 800}
 # This limit only catches hangs. A rolling update is slow on a busy machine.
 TIMEOUT_MS = 90_000
+QUICK = ("--update-monitor", "2s", "--restart-delay", "1s")
 
 expect.set_options(timeout=TIMEOUT_MS)
 
@@ -39,3 +40,16 @@ def open_page(browser: Browser, link: str, **options: Any) -> Generator[Page]:
         page.get_by_role("heading", name="Map", exact=True).wait_for()
         yield page
     assert not errors
+
+
+def create(cluster, name, *flags, replicas=2, command=()):
+    words = ("--name", name, "--replicas", str(replicas), *QUICK, *flags, "swarm/demo", *command)
+    cluster.do("service", "create", *words)
+
+
+def press(page, name):
+    page.get_by_role("button", name=name, exact=True).click()
+
+
+def summary_of(page):
+    return page.locator(".summary").first

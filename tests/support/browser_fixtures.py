@@ -49,3 +49,10 @@ def open_dashboard(browser, enter_quiet_network):
             yield stack.enter_context(opened)
 
     return open_first_page
+
+
+@pytest.fixture
+def page(open_dashboard, cluster):
+    """The first page of the shared cluster's dashboard."""
+    with open_dashboard(cluster.environment()) as first:
+        yield first

@@ -11,8 +11,8 @@ import sys
 import tempfile
 import urllib.error
 import urllib.request
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Generator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -36,6 +36,7 @@ from tests.support.needs import BY_RUNTIME, require
 from tests.support.waiting import until
 
 UP_TIMEOUT_S = 120.0
+_OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 # This mark gives a test the shared cluster that runs containers.
 on_oci = pytest.mark.parametrize("cluster", ["oci"], indirect=True)
@@ -127,9 +128,8 @@ class Cluster:
         """Return the demo service's HTTP response, which names the task that answered."""
 
         def get() -> dict[str, str] | None:
-            opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
             try:
-                with opener.open(f"http://{address}:{port}/", timeout=5) as response:
+                with _OPENER.open(f"http://{address}:{port}/", timeout=5) as response:
                     head = response.read().decode().partition("\n\n")[0]
             except (urllib.error.URLError, OSError):
                 return None
@@ -138,9 +138,29 @@ class Cluster:
         address = self.address(node)
         return until(get, saying=f"an answer at {address}:{port}")
 
-    def remove_everything(self) -> None:
-        """Remove all objects, volumes and images."""
+    def fetch_metrics(self, node: str, accept: str = "*/*") -> str:
+        url = f"http://{self.read_record().node(node).metrics_address}/metrics"
+        with _OPENER.open(
+            urllib.request.Request(url, headers={"Accept": accept}), timeout=30
+        ) as page:
+            return page.read().decode()
+
+    @contextmanager
+    def restored(self) -> Generator[None]:
+        """After the block, remove all objects, volumes and images, and restore all settings."""
         with self.connect() as client:
+            settings = client.cluster.get().cluster.spec
+            spec_by_node = {view.node.id: view.node.spec for view in client.nodes.list()}
+            yield
+            now = client.cluster.get().cluster
+            if now.spec != settings:
+                client.cluster.update(now.meta.version, settings)
+            for node in (view.node for view in client.nodes.list()):
+                if node.spec != (spec := spec_by_node[node.id]):
+                    version = node.meta.version
+                    client.nodes.update(
+                        api.UpdateNodeRequest(node_id=node.id, version=version, spec=spec)
+                    )
             remove_objects(client, self._kill_tasks)
             for image in client.images.list():
                 client.images.remove(image.id, force=True)
@@ -178,14 +198,16 @@ class Clusters:
         self._made.append(cluster)
         return cluster
 
-    def up(self, managers: int = 3, workers: int = 2, runtime: str = "process") -> Cluster:
+    def up(
+        self, managers: int = 3, workers: int = 2, runtime: str = "process", *flags: str
+    ) -> Cluster:
         require(*BY_RUNTIME[runtime])
         count_daemons(managers + workers)
         cluster = self.folder()
         if runtime == "docker" and self._start_dockerd:
             cluster.docker_host = f"unix://{self._start_dockerd()}"
         counts = ("--managers", str(managers), "--workers", str(workers))
-        cluster.do("local", "up", *counts, "--runtime", runtime)
+        cluster.do("local", "up", *counts, "--runtime", runtime, *flags)
         return cluster
 
     def close(self) -> None:

@@ -12,12 +12,12 @@ from tests.support.needs import require
 
 
 class DockerCli:
-    """Docker's client for the socket at `path`. It keeps its settings in the socket's folder."""
+    """Docker's client for the socket at `path`, with its settings in `folder` or beside it."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, folder: Path | None = None) -> None:
         require("docker")
         self.path = path
-        self.folder = path.parent
+        self.folder = folder or path.parent
 
     def run(self, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         environment = {

@@ -13,8 +13,10 @@ from pathlib import Path
 
 import pytest
 
+from swarm.client import Client
 from tests.support.cluster import Cluster, Clusters
 from tests.support.daemons import Daemons
+from tests.support.docker_cli import DockerCli
 from tests.support.engine import Engine
 from tests.support.leftovers import check_new_logs
 
@@ -44,6 +46,7 @@ def clusters(request: pytest.FixtureRequest) -> Iterator[Clusters]:
 def get_shared_cluster() -> Iterator[Callable[[str], Cluster]]:
     """Yield a function that returns a runtime's cluster, and starts it at the first call."""
     with closing(Clusters()) as made:
+        made.check_logs = False  # The fixture `cluster` checks them after each test.
 
         @cache
         def get(runtime: str) -> Cluster:
@@ -64,6 +67,25 @@ def cluster(
     The runtime is `process`, unless the test has the mark `cluster.on_oci`.
     """
     shared = get_shared_cluster(getattr(request, "param", "process"))
-    with check_new_logs({node.name: node.log for node in shared.read_record().nodes}):
+    logs = {node.name: node.log for node in shared.read_record().nodes}
+    with check_new_logs(logs), shared.restored():
         yield shared
-        shared.remove_everything()
+
+
+@pytest.fixture
+def docker(cluster: Cluster, tmp_path: Path) -> DockerCli:
+    """Return Docker's own client for the shared cluster."""
+    return DockerCli(cluster.read_record().managers[0].docker_socket, tmp_path)
+
+
+@pytest.fixture
+def runtime_name() -> str:
+    """Name the runtime of a test's own cluster. tests/extended/docker replaces it with others."""
+    return "oci"
+
+
+@pytest.fixture
+def sdk(cluster: Cluster) -> Iterator[Client]:
+    """Yield an SDK client for the shared cluster."""
+    with cluster.connect() as connected:
+        yield connected

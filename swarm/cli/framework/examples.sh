@@ -1,6 +1,6 @@
 # The examples of `--help`. Each command shows the first line that runs it, and the comment above.
 #
-# All lines together are one story, which tests/e2e/test_examples.py runs from top to bottom. Lines
+# All lines together are one story, which tests/extended/pages/test_examples.py runs from top to bottom. Lines
 # below a comment such as "On n2: ..." run on that machine, up to the next empty line. All others run
 # on n1. $TOKEN is the last word that the lines before printed. The story skips the commands whose
 # comment says "End it with Ctrl-C". tests/e2e/test_compose.py runs those.

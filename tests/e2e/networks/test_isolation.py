@@ -18,7 +18,8 @@ from tests.support.networks.settings import runs_on
 from tests.support.networks.traffic import Target, wait_for_answer, wait_until_balanced
 from tests.support.waiting import WAIT_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = runs_on("oci")
+
 
 VXLAN_PORT = 2378
 INBOX_PORT = 9000
@@ -26,7 +27,6 @@ INBOX_PORT = 9000
 ETH_P_ALL, SO_RCVBUFFORCE = 3, 33
 
 
-@runs_on("oci", "docker", "local")
 def test_only_tasks_that_share_a_network_reach_each_other(lab: Lab) -> None:
     for network in "abc":
         lab.swarmctl(f"network create -d overlay {network}")
@@ -52,7 +52,6 @@ def test_only_tasks_that_share_a_network_reach_each_other(lab: Lab) -> None:
                 assert_refused(caller, lab.find_virtual_address(name, network))
 
 
-@runs_on("oci")
 def test_tasks_cannot_reach_each_other_through_ingress(lab: Lab) -> None:
     lab.create_service("web", "--replicas 6 -p 8080:80")
 
@@ -60,7 +59,6 @@ def test_tasks_cannot_reach_each_other_through_ingress(lab: Lab) -> None:
         assert_refused(caller, task.address_by_network["ingress"])
 
 
-@runs_on("oci", "docker", "local")
 def test_forged_packets_reach_no_task(lab: Lab) -> None:
     for name in ("victim", "attacker"):
         lab.swarmctl(f"network create -d overlay {name}")
@@ -86,7 +84,6 @@ def test_forged_packets_reach_no_task(lab: Lab) -> None:
             assert inbox.recv(100) == b"genuine"
 
 
-@runs_on("oci", "docker")
 def test_internal_network_reaches_nothing_outside(lab: Lab) -> None:
     lab.swarmctl("network create -d overlay front")
     lab.swarmctl("network create -d overlay --internal back")
@@ -103,7 +100,6 @@ def test_internal_network_reaches_nothing_outside(lab: Lab) -> None:
             task.resolve(OUTSIDE_NAME)
 
 
-@runs_on("oci")
 def test_encrypted_network_never_sends_clear_text(lab: Lab) -> None:
     lab.swarmctl("network create -d overlay front")
     lab.swarmctl("network create -d overlay --opt encrypted vault")
@@ -134,7 +130,6 @@ def test_encrypted_network_never_sends_clear_text(lab: Lab) -> None:
     )
 
 
-@runs_on("oci")
 def test_task_cannot_inject_packets_into_encrypted_tunnel(lab: Lab) -> None:
     lab.swarmctl("network create -d overlay --opt encrypted vault")
     lab.create_service("db", "--replicas 2 --replicas-max-per-node 1 --network vault")
@@ -153,7 +148,6 @@ def test_task_cannot_inject_packets_into_encrypted_tunnel(lab: Lab) -> None:
         assert inbox.recv(100) == b"genuine"
 
 
-@runs_on("oci")
 def test_encrypted_task_runs_only_on_node_with_wireguard(lab: Lab) -> None:
     lab.swarmctl("network create -d overlay --opt encrypted vault")
     lab.create_service("db", "--network vault --constraint node.hostname==n5")

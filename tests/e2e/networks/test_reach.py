@@ -9,8 +9,6 @@ import time
 from collections import Counter
 from contextlib import ExitStack
 
-import pytest
-
 from tests.support.networks.callers import TIMEOUT_S, send_request
 from tests.support.networks.lab import Lab
 from tests.support.networks.settings import FULL_SIZE, runs_on
@@ -22,7 +20,8 @@ from tests.support.networks.traffic import (
 )
 from tests.support.waiting import WAIT_S, until
 
-pytestmark = pytest.mark.long
+pytestmark = runs_on("oci")
+
 
 PORTS = "-p 8080:80 -p 8080:80/udp"
 # Docker Swarm forgets a connection after 15 idle minutes.
@@ -39,7 +38,6 @@ def wait_for_kernel_path(lab: Lab) -> None:
     until(is_client_seen, WAIT_S, "the task sees the client's address through all nodes")
 
 
-@runs_on("oci", "docker", "local")
 def test_published_ports_balance_and_keep_client_address(lab: Lab) -> None:
     lab.swarmctl("network create -d overlay front")
     lab.create_service("web", f"--replicas 3 --network front {PORTS}")
@@ -59,7 +57,6 @@ def test_published_ports_balance_and_keep_client_address(lab: Lab) -> None:
             assert {answer.client for answer in answers} == {lab.outside.address}
 
 
-@runs_on("oci")
 def test_one_client_port_reaches_a_task_through_all_nodes(lab: Lab) -> None:
     lab.create_service("web", PORTS)
     wait_until_balanced(list_published(lab), lab.wait_for_tasks("web", 1))
@@ -79,7 +76,6 @@ def test_one_client_port_reaches_a_task_through_all_nodes(lab: Lab) -> None:
             assert send_request(connection).client == lab.outside.address
 
 
-@runs_on("oci", "docker", "local")
 def test_all_names_answer_by_tcp_udp_and_ping(lab: Lab) -> None:
     lab.swarmctl("network create -d overlay front")
     lab.create_service("web", "--replicas 3 --network name=front,alias=shop")
@@ -101,7 +97,6 @@ def test_all_names_answer_by_tcp_udp_and_ping(lab: Lab) -> None:
             caller.run(f"chroot {caller.process}/root /bin/busybox ping -c 1 {host}")
 
 
-@runs_on("oci")
 def test_idle_connection_to_virtual_address_stays_open(lab: Lab) -> None:
     lab.swarmctl("network create -d overlay front")
     lab.create_service("web", "--replicas 3 --network front --constraint node.role==manager")
@@ -121,7 +116,6 @@ def test_idle_connection_to_virtual_address_stays_open(lab: Lab) -> None:
         assert send_request(connection) == first
 
 
-@runs_on("oci")
 def test_udp_senders_reach_new_task_after_scaling_to_zero(lab: Lab) -> None:
     lab.swarmctl("network create -d overlay front")
     lab.create_service("web", f"--replicas 0 --network front {PORTS}")
@@ -143,21 +137,6 @@ def test_udp_senders_reach_new_task_after_scaling_to_zero(lab: Lab) -> None:
         )
 
 
-@runs_on("docker")
-def test_docker_shows_addresses_and_adds_no_gateway_bridge(lab: Lab) -> None:
-    lab.swarmctl("network create -d overlay front")
-    lab.swarmctl("network create -d overlay --internal back")
-    lab.create_service("web", "--network front --network back")
-    (task,) = lab.wait_for_tasks("web", 1)
-
-    template = "{{range .NetworkSettings.Networks}}{{.IPAddress}} {{end}}"
-    shown = task.node.shell(f"docker inspect --format '{template}' {task.container_id}")
-    assert sorted(shown.split()) == sorted(task.address_by_network.values())
-    assert "docker_gwbridge" not in task.node.shell("docker network ls; ip link")
-    assert task.ask(lab.outside.address).client == task.node.address
-
-
-@runs_on("oci")
 def test_large_transfers_pass_a_node_with_a_smaller_mtu(lab: Lab) -> None:
     assert lab.client.nodes.get("n4").node.description.data_path.mtu == 1400
     lab.swarmctl("network create -d overlay front")

@@ -3,93 +3,19 @@
 import re
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 from playwright.sync_api import expect
 
-from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
-from tests.support.needs import OCI, require
+from tests.support.browser import create, press, summary_of
+from tests.support.cluster import on_oci
 from tests.support.paths import ROOT
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = on_oci
+
 
 TOOLS = ROOT / "deploy" / "ui"
-QUICK = ("--update-monitor", "2s", "--restart-delay", "1s")
-
-
-@pytest.fixture(scope="module")
-def cluster(clusters):
-    require(*OCI)
-    return clusters.up(managers=1, workers=1, runtime="oci")
-
-
-@pytest.fixture
-def page(open_dashboard, cluster):
-    """The dashboard's first page. Afterwards, all services are removed."""
-    with open_dashboard(cluster.environment()) as page:
-        yield page
-    if left := cluster.do("service", "ls", "--quiet").split():
-        cluster.do("service", "rm", *left)
-
-
-def create(cluster, name, *flags, replicas=2, command=()):
-    words = ("--name", name, "--replicas", str(replicas), *QUICK, *flags, "swarm/demo", *command)
-    cluster.do("service", "create", *words)
-
-
-def press(page, name):
-    page.get_by_role("button", name=name, exact=True).click()
-
-
-def summary_of(page):
-    return page.locator(".summary").first
-
-
-def load_failing_image(cluster, folder):
-    """Load the image broken:2, whose command prints a line in red and fails."""
-    script = b"#!/bin/busybox sh\nprintf '\\033[31mno database\\033[0m at <db>\\n'\nexit 3\n"
-    entries = [
-        Entry("bin/busybox", data=Path("/bin/busybox").read_bytes()),
-        Entry("start", data=script),
-    ]
-    write_archive(folder / "broken.tar", "broken:2", entries, {"Cmd": ["/start"]})
-    cluster.do("load", "--input", str(folder / "broken.tar"))
-
-
-def test_scale_bad_image_and_go_back_show_plans_first(page, cluster, tmp_path):
-    load_failing_image(cluster, tmp_path)
-    create(cluster, "web")
-    page.goto("/services/web")
-    dialog = page.get_by_role("dialog")
-
-    press(page, "Scale")
-    dialog.get_by_label("Replicas").fill("3")
-    expect(dialog).to_contain_text("1 task to start, 0 to stop.")
-    assert len(cluster.running("web")) == 2
-    press(page, "Do it")
-    expect(summary_of(page)).to_have_text("All 3 tasks are running.")
-
-    press(page, "New image")
-    dialog.get_by_label("Image").fill("broken:2")
-    expect(dialog.locator("ins")).to_contain_text("broken:2")
-    page.screenshot(path=tmp_path / "plan.png")
-    press(page, "Do it")
-    expect(summary_of(page)).to_contain_text(
-        re.compile(r"paused, because web\.\d failed on .*\(3\)")
-    )
-    expect(summary_of(page)).to_contain_text("The last line of its log is no database at <db>")
-    expect(page.locator(".rollout .failed").first).to_be_visible()
-    expect(page.locator(".logs .ansi-1").first).to_have_text("no database")
-    page.screenshot(path=tmp_path / "failing.png", full_page=True)
-
-    press(page, "Go back")
-    expect(dialog.locator("del")).to_contain_text("broken:2")
-    press(page, "Do it")
-    expect(summary_of(page)).to_contain_text("All 3 tasks are running.")
-    expect(page.locator(".history > li")).to_have_count(4)
-    assert {row["CreatedBy"] for row in cluster.rows("history", "service", "web")} == {"uid 0"}
 
 
 @pytest.mark.parametrize("button", ["Restart", "Remove"])
@@ -234,8 +160,8 @@ def test_service_can_be_found_and_scaled_by_keyboard(page, cluster):
 
 
 def test_axe_finds_nothing_serious_on_any_page(page, cluster, tmp_path):
-    # This also downloads axe-core.
-    subprocess.run([sys.executable, TOOLS / "vendor.py", "--check"], check=True)
+    # This downloads axe-core.
+    subprocess.run([sys.executable, TOOLS / "vendor.py", "--install"], check=True)
     axe = (TOOLS / "node_modules" / "axe-core" / "axe.min.js").read_text()
     create(cluster, "web", "--reserve-memory", "2G", "--reserve-cpu", "0.2", replicas=3)
     cluster.do("service", "update", "--env-add", "COLOUR=blue", "web")

@@ -10,7 +10,7 @@ from tests.support.browser import TIMEOUT_MS
 from tests.support.cluster import Clusters
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.xdist_group("five-nodes")
 
 # Counts the frames in which a task is drawn on its way between two nodes.
 COUNT_TRAVELLING = """() => {

@@ -8,8 +8,6 @@ from playwright.sync_api import expect
 
 from tests.support.made_up_cluster import MadeUpCluster
 
-pytestmark = pytest.mark.long
-
 MARKUP = '<img src=x onerror="document.body.remove()">'
 
 

@@ -13,7 +13,7 @@ from tests.support.clients.nodes import DOCKER_HOST, installed_nodes
 from tests.support.clients.suites import DOCKER_PY, Package
 from tests.support.machines import Machine
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
+pytestmark = pytest.mark.timeout(1200)
 
 PLAYBOOKS = Path(__file__).parent / "playbooks"
 COLLECTIONS = Package(

@@ -9,7 +9,7 @@ import pytest
 from tests.support.clients.nodes import installed_nodes
 from tests.support.clients.suites import DOCKER_PY, Package, Suite, run_suite
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
+pytestmark = pytest.mark.timeout(1200)
 
 SERVICE_TEST = "api_service_test.py::ServiceTest::test"
 OLD_NETWORKS = "The test expects Spec.Networks, which Docker dropped in API 1.44."

@@ -5,13 +5,9 @@ from __future__ import annotations
 import json
 from collections import Counter
 
-import pytest
-
 from tests.support.clients.nodes import DOCKER_HOST, installed_nodes
 from tests.support.machines import Machine
 from tests.support.waiting import until
-
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
 WAIT_S = 60.0
 SETTINGS = {

@@ -25,7 +25,7 @@ from tests.support.networks.settings import FULL_SIZE
 from tests.support.networks.traffic import Target, send_traffic, wait_for_more, wait_until_balanced
 from tests.support.waiting import WAIT_S, until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("certificates")]
 
 SERVICE = "traefik_certificates"
 PEBBLE_ROOT = "/run/pebble.crt"

@@ -13,12 +13,12 @@ import pytest
 from tests.support.docker_cli import DockerCli
 from tests.support.https.programs import find_program
 from tests.support.https.site import DOMAIN, Site, start_site
-from tests.support.networks.lab import IMAGE, IMAGE_MOUNT, Lab
+from tests.support.networks.lab import IMAGE, IMAGE_MOUNT, SLOW_HEARTBEAT, Lab
 from tests.support.networks.settings import FULL_SIZE
 from tests.support.networks.traffic import send_traffic, wait_for_more, wait_until_balanced
 from tests.support.waiting import WAIT_S, until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.timeout(400), pytest.mark.xdist_group("traefik")]
 
 WEB, NETWORK = "shop_web", "traefik-public"
 # With TLS, 100 requests a second keep two slow cores busy, and CI runs another test on them.
@@ -143,10 +143,11 @@ def test_requests_of_caddy_docker_proxy_succeed(site: Site) -> None:
 
 def test_only_requests_to_a_killed_task_fail(site: Site) -> None:
     lab, targets = site.lab, site.list_targets()
+    lab.swarmctl(f"swarm update --dispatcher-heartbeat {SLOW_HEARTBEAT}")
     lab.scale_service(WEB, 1)
     wait_until_balanced(targets, lab.wait_for_tasks(WEB, 1))
 
-    with lab.slow_heartbeats(), send_traffic(targets, REQUESTS_PER_S, WAIT_S) as outcomes:
+    with send_traffic(targets, REQUESTS_PER_S, WAIT_S) as outcomes:
         lab.scale_service(WEB, 5)
         wait_until_balanced(targets, lab.wait_for_tasks(WEB, 5))
         lab.scale_service(WEB, 2)

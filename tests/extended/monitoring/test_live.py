@@ -16,10 +16,10 @@ from prometheus_client.samples import Sample
 from swarm import api
 from swarm.client import NotFoundError
 from swarm.manager.metrics import EVERY_MANAGER
-from tests.integration.test_monitoring_files import DASHBOARD, ROOT
 from tests.support.leftovers import check_log
 from tests.support.monitoring.stack import (
     ALERTMANAGER_IMAGE,
+    DASHBOARD,
     GRAFANA_PASSWORD,
     PROGRAMS,
     Prometheus,
@@ -29,9 +29,10 @@ from tests.support.monitoring.stack import (
 )
 from tests.support.needs import require
 from tests.support.networks.lab import IMAGE, IMAGE_MOUNT, STATE, SWARMD, Lab, Node, start_lab
+from tests.support.paths import ROOT
 from tests.support.waiting import WAIT_S, until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.timeout(600), pytest.mark.xdist_group("prometheus")]
 
 # The manager n3 keeps its state on a small disk of its own, which the tests freeze and fill.
 _DISK = f"{STATE}/node"
@@ -47,7 +48,7 @@ def start_node(node: Node, runtime: str) -> None:
 
 
 @pytest.fixture(scope="module")
-def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
+def monitored(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
     require(*PROGRAMS)
     with start_lab(start_node=start_node) as started:
         deploy_stack(started, tmp_path_factory.mktemp("stack"))
@@ -57,10 +58,10 @@ def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
 
 
 @pytest.fixture(scope="module")
-def prometheus(lab: Lab) -> Prometheus:
+def prometheus(monitored: Lab) -> Prometheus:
     """Return the Prometheus of n1, once it scrapes swarmd and node-exporter on all five nodes."""
-    lab.wait_for_tasks("monitoring_prometheus", 3)
-    started, server = time.monotonic(), Prometheus(lab.nodes[0])
+    monitored.wait_for_tasks("monitoring_prometheus", 3)
+    started, server = time.monotonic(), Prometheus(monitored.nodes[0])
     server.wait_for('sum(up{job="swarm", instance=~"n[1-5]"}) == 5')
     print(f"Prometheus has scraped all nodes {time.monotonic() - started:.1f} s after its start")
     server.wait_for('sum(up{job="node-exporter", instance=~"n[1-5]"}) == 5')
@@ -85,24 +86,26 @@ def wait_for_leader(managers: list[Node]) -> Node:
     return until(list_leaders, WAIT_S, "a manager publishes the leader's metrics")[0]
 
 
-def create_config(lab: Lab, name: str, data: bytes) -> None:
-    lab.client.configs.create(api.ConfigSpec(annotations=api.Annotations(name=name), data=data))
+def create_config(monitored: Lab, name: str, data: bytes) -> None:
+    monitored.client.configs.create(
+        api.ConfigSpec(annotations=api.Annotations(name=name), data=data)
+    )
 
 
-def create_script(lab: Lab, name: str, script: str, flags: str = "") -> None:
-    lab.swarmctl(
+def create_script(monitored: Lab, name: str, script: str, flags: str = "") -> None:
+    monitored.swarmctl(
         f"service create --detach --name {name} {IMAGE_MOUNT} --stop-grace-period 0s {flags} "
         f"{IMAGE} sh -c '{script}'"
     )
 
 
-def test_managers_report_what_the_cluster_holds(lab: Lab, prometheus: Prometheus) -> None:
+def test_managers_report_what_the_cluster_holds(monitored: Lab, prometheus: Prometheus) -> None:
     reserve = "--reserve-cpu 0.25 --reserve-memory 10M --constraint node.hostname==n4"
-    create_script(lab, "web", "sleep inf", f"--replicas 2 {reserve}")
-    create_script(lab, "job", "true", "--mode replicated-job")
-    create_script(lab, "migration", "true", "--restart-condition on-failure")
+    create_script(monitored, "web", "sleep inf", f"--replicas 2 {reserve}")
+    create_script(monitored, "job", "true", "--mode replicated-job")
+    create_script(monitored, "migration", "true", "--restart-condition on-failure")
     with pytest.raises(NotFoundError):
-        lab.client.services.get("missing")
+        monitored.client.services.get("missing")
     for expression in (
         'swarm_service_replicas_desired{service="web"} == 2',
         'swarm_service_replicas_running{service="web"} == 2',
@@ -122,13 +125,13 @@ def test_managers_report_what_the_cluster_holds(lab: Lab, prometheus: Prometheus
     ):
         prometheus.wait_for(expression)
     for name in ("web", "job", "migration"):
-        lab.client.services.remove(name)
+        monitored.client.services.remove(name)
     prometheus.wait_for('absent({service="web"})')
 
 
 @pytest.mark.usefixtures("prometheus")
-def test_series_are_documented_and_limited(lab: Lab) -> None:
-    leader = wait_for_leader(lab.managers)
+def test_series_are_documented_and_limited(monitored: Lab) -> None:
+    leader = wait_for_leader(monitored.managers)
     leader.machine.run(
         "promtool", "check", "metrics", stdin=http_get(leader, 9323, "/metrics").decode()
     )
@@ -142,8 +145,8 @@ def test_series_are_documented_and_limited(lab: Lab) -> None:
         assert max(counts.values()) <= 8
 
 
-def test_every_query_of_the_dashboard_has_data(lab: Lab, prometheus: Prometheus) -> None:
-    create_script(lab, "unfit", "true", "--constraint node.hostname==nowhere")
+def test_every_query_of_the_dashboard_has_data(monitored: Lab, prometheus: Prometheus) -> None:
+    create_script(monitored, "unfit", "true", "--constraint node.hostname==nowhere")
     variables = [one for one in DASHBOARD["templating"]["list"] if one["type"] == "query"]
     values = {f"${one['name']}": one["allValue"] for one in variables} | {"$__rate_interval": "1m"}
     queries = [t["expr"] for panel in DASHBOARD["panels"] for t in panel.get("targets", ())]
@@ -152,12 +155,12 @@ def test_every_query_of_the_dashboard_has_data(lab: Lab, prometheus: Prometheus)
         queries.append(f'{series} and {{{label}=~".+"}}')
     for query in queries:
         prometheus.wait_for(re.sub(r"\$\w+", lambda name: values[name[0]], query))
-    lab.client.services.remove("unfit")
+    monitored.client.services.remove("unfit")
 
 
 @pytest.mark.usefixtures("prometheus")
-def test_grafana_finds_its_dashboard_and_prometheus(lab: Lab) -> None:
-    (grafana,) = lab.wait_for_tasks("monitoring_grafana", 1)
+def test_grafana_finds_its_dashboard_and_prometheus(monitored: Lab) -> None:
+    (grafana,) = monitored.wait_for_tasks("monitoring_grafana", 1)
 
     def read(path: str) -> str:
         return (grafana.process / f"root{path}").read_text()
@@ -168,25 +171,25 @@ def test_grafana_finds_its_dashboard_and_prometheus(lab: Lab) -> None:
     assert json.loads(read(f"{provider['options']['path']}/swarm.json")) == DASHBOARD
     (source,) = yaml.safe_load(read(f"{settings}/datasources/swarm.yml"))["datasources"]
     ask = f"exec monitoring_grafana.1 /bin/busybox wget -qO- {source['url']}/-/ready"
-    assert "Ready" in lab.swarmctl(ask)
+    assert "Ready" in monitored.swarmctl(ask)
 
 
-def test_broken_services_raise_alerts(lab: Lab, prometheus: Prometheus) -> None:
-    create_config(lab, "routes", b"{route: {receiver: me}, receivers: [{name: me}]}")
-    lab.swarmctl(
+def test_broken_services_raise_alerts(monitored: Lab, prometheus: Prometheus) -> None:
+    create_config(monitored, "routes", b"{route: {receiver: me}, receivers: [{name: me}]}")
+    monitored.swarmctl(
         f"service create --detach --name alertmanager {IMAGE_MOUNT} --network monitoring "
         "--label prometheus-job=alertmanager --label prometheus-port=9093 --config routes "
         f"{ALERTMANAGER_IMAGE} --config.file=/routes --cluster.listen-address="
     )
     # If Prometheus found Alertmanager later, it would take a minute to send the alerts again.
     until(prometheus.has_alertmanager, WAIT_S, "Prometheus finds Alertmanager")
-    create_script(lab, "huge", "true", "--reserve-memory 1000000G")
+    create_script(monitored, "huge", "true", "--reserve-memory 1000000G")
     fill = "head -c 59M /dev/zero >/dev/shm/fill; sleep inf"
-    create_script(lab, "hungry", fill, "--limit-memory 64M")
-    create_script(lab, "broken", "sleep inf", "--restart-delay 2s --replicas 2")
-    lab.wait_for_tasks("broken", 2)
+    create_script(monitored, "hungry", fill, "--limit-memory 64M")
+    create_script(monitored, "broken", "sleep inf", "--restart-delay 2s --replicas 2")
+    monitored.wait_for_tasks("broken", 2)
     prometheus.wait_for('swarm_service_task_failures_total{service="broken"} == 0')
-    lab.swarmctl("service update --detach --update-parallelism 0 --entrypoint false broken")
+    monitored.swarmctl("service update --detach --update-parallelism 0 --entrypoint false broken")
     service_by_alert = {
         "SwarmTaskHasNoNode": "huge",
         "SwarmServiceLacksTasks": "huge",
@@ -195,27 +198,27 @@ def test_broken_services_raise_alerts(lab: Lab, prometheus: Prometheus) -> None:
     }
     for alert, service in service_by_alert.items():
         prometheus.wait_for_alert(alert, service=service)
-    lab.client.services.remove("broken")
+    monitored.client.services.remove("broken")
     prometheus.wait_for_alert("SwarmTaskNearMemoryLimit")
-    (alertmanager,) = lab.wait_for_tasks("alertmanager", 1)
+    (alertmanager,) = monitored.wait_for_tasks("alertmanager", 1)
     until_answered(
         lambda: b"#swarm" in http_get(alertmanager, 9093, "/api/v2/alerts"),
         "Alertmanager has an alert with its runbook",
     )
     for name in ("huge", "hungry", "alertmanager"):
-        lab.client.services.remove(name)
+        monitored.client.services.remove(name)
     prometheus.wait_until_resolved(*service_by_alert, "SwarmTaskNearMemoryLimit")
 
 
-def test_slow_and_full_disk_raises_alerts(lab: Lab, prometheus: Prometheus) -> None:
-    node = lab.nodes[2]
+def test_slow_and_full_disk_raises_alerts(monitored: Lab, prometheus: Prometheus) -> None:
+    node = monitored.nodes[2]
     size, free = map(int, node.shell(f"df -B1 --output=size,avail {_DISK}").split()[2:])
     node.shell(f"fallocate -l {free - size // 20} {_DISK}/ballast")
 
     def write_to_frozen_disk() -> bool:
         # The shell thaws the disk by itself, so a failing test can't leave it frozen.
         node.shell(f"fsfreeze -f {_DISK}; (sleep 0.5; fsfreeze -u {_DISK}) >/dev/null 2>&1 &")
-        create_config(lab, f"write-{time.monotonic_ns()}", b"x")
+        create_config(monitored, f"write-{time.monotonic_ns()}", b"x")
         node.shell(f"touch {_DISK}/thawed")  # This write waits until the disk is thawed.
         return prometheus.is_firing("SwarmSlowDisk", instance="n3")
 
@@ -225,11 +228,11 @@ def test_slow_and_full_disk_raises_alerts(lab: Lab, prometheus: Prometheus) -> N
     prometheus.wait_until_resolved("SwarmSlowDisk", "SwarmDiskAlmostFull", instance="n3")
 
 
-def test_lost_managers_raise_alerts(lab: Lab, prometheus: Prometheus) -> None:
+def test_lost_managers_raise_alerts(monitored: Lab, prometheus: Prometheus) -> None:
     def force_election() -> None:
-        leader = wait_for_leader(lab.managers)
+        leader = wait_for_leader(monitored.managers)
         with leader.paused():
-            wait_for_leader([node for node in lab.managers if node is not leader])
+            wait_for_leader([node for node in monitored.managers if node is not leader])
         until(
             lambda old=leader: not value_on(old, "swarm_node_up"), WAIT_S, "the old leader follows"
         )
@@ -243,13 +246,13 @@ def test_lost_managers_raise_alerts(lab: Lab, prometheus: Prometheus) -> None:
     # On a slow machine, the first elections can leave the alert's window before the fourth ends.
     until(elect_and_check, 2 * WAIT_S, "SwarmFrequentElections fires")
     prometheus.wait_for("max(swarm_raft_leader_changes_total) >= 4")
-    _, second, third = lab.managers
+    _, second, third = monitored.managers
     third.signal_processes(SWARMD)
     prometheus.wait_for_alert("SwarmNodeDown", node="n3")
     prometheus.wait_for_alert("SwarmCannotLoseManager")
     with second.cut_off():
         prometheus.wait_for_alert("SwarmNoLeader")
-    third.start_swarmd(lab.runtime, _WITH_METRICS)
+    third.start_swarmd(monitored.runtime, _WITH_METRICS)
     prometheus.wait_until_resolved(
         "SwarmNoLeader", "SwarmNodeDown", "SwarmCannotLoseManager", "SwarmFrequentElections"
     )

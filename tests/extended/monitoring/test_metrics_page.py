@@ -13,7 +13,6 @@ import signal
 import socket
 import subprocess
 import time
-import urllib.request
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
@@ -31,7 +30,7 @@ from tests.support.cluster import Cluster, Clusters
 from tests.support.needs import require
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.xdist_group("metrics-page")
 
 NODE_BY_RUNTIME = {"process": "manager-1", "oci": "worker-1", "docker": "worker-2"}
 NODES = ("manager-1", "manager-2", "manager-3", "worker-1", "worker-2")
@@ -90,18 +89,11 @@ class MeasuredCluster(Cluster):
     def node(self, name: str) -> record.LocalNode:
         return record.load(self.folder).node(name)
 
-    def fetch(self, node: str, accept: str = "*/*") -> str:
-        url = f"http://{self.node(node).metrics_address}/metrics"
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        request = urllib.request.Request(url, headers={"Accept": accept})
-        with opener.open(request, timeout=30) as response:
-            return response.read().decode()
-
     def complete_text(self, node: str) -> str:
         """Return a page that has the agent's part, which a busy machine may deliver too late."""
 
         def fetch() -> str:
-            text = self.fetch(node)
+            text = self.fetch_metrics(node)
             return text if "\nswarm_agent_up 1.0\n" in text else ""
 
         return until(fetch, 60, f"the agent of {node}")
@@ -118,7 +110,7 @@ class MeasuredCluster(Cluster):
 
 
 @pytest.fixture(scope="module")
-def cluster(dockerd: Path) -> Iterator[MeasuredCluster]:
+def measured(dockerd: Path) -> Iterator[MeasuredCluster]:
     require("promtool")
     made = Clusters()
     try:
@@ -161,8 +153,8 @@ def _deploy_marked_services(cluster: MeasuredCluster) -> None:
 
 
 @pytest.mark.parametrize("node", NODES)
-def test_promtool_finds_nothing_wrong(cluster: MeasuredCluster, node: str) -> None:
-    page = cluster.page(node)
+def test_promtool_finds_nothing_wrong(measured: MeasuredCluster, node: str) -> None:
+    page = measured.page(node)
     assert page.find("container_cpu_usage_seconds_total")
     checked = subprocess.run(
         ["promtool", "check", "metrics"], input=page.text, capture_output=True, text=True
@@ -171,10 +163,10 @@ def test_promtool_finds_nothing_wrong(cluster: MeasuredCluster, node: str) -> No
 
 
 @pytest.mark.parametrize("node", NODES)
-def test_openmetrics_is_valid_and_has_both_parts(cluster: MeasuredCluster, node: str) -> None:
+def test_openmetrics_is_valid_and_has_both_parts(measured: MeasuredCluster, node: str) -> None:
     def both_parts() -> bool:
         # The parser refuses a repeated metric, and a page that lacks `# EOF` or continues after it.
-        text = cluster.fetch(node, "application/openmetrics-text;version=1.0.0")
+        text = measured.fetch_metrics(node, "application/openmetrics-text;version=1.0.0")
         names = {family.name for family in openmetrics.text_string_to_metric_families(text)}
         return {"swarm_node_info", "container_cpu_usage_seconds"} <= names
 
@@ -182,9 +174,9 @@ def test_openmetrics_is_valid_and_has_both_parts(cluster: MeasuredCluster, node:
 
 
 @pytest.mark.parametrize(("runtime", "node"), NODE_BY_RUNTIME.items())
-def test_node_describes_itself(cluster: MeasuredCluster, runtime: str, node: str) -> None:
-    page = cluster.page(node)
-    node_id = json.loads(cluster.do("node", "inspect", node))[0]["ID"]
+def test_node_describes_itself(measured: MeasuredCluster, runtime: str, node: str) -> None:
+    page = measured.page(node)
+    node_id = json.loads(measured.do("node", "inspect", node))[0]["ID"]
     assert page.value("swarm_node_info", node_id=node_id) == 1
     assert page.value("node_meta", node_id=node_id, node_name=node) == 1
     assert page.value("engine_daemon_engine_info", runtime=runtime) == 1
@@ -192,16 +184,18 @@ def test_node_describes_itself(cluster: MeasuredCluster, runtime: str, node: str
     assert 89 < page.value("swarm_certificate_expiry_seconds") / 86400 <= 90
     assert page.value("swarm_loop_lag_seconds_count") > 0
     size = page.value("swarm_state_folder_size_bytes")
-    assert size == shutil.disk_usage(cluster.folder).total
+    assert size == shutil.disk_usage(measured.folder).total
     assert 0 < page.value("swarm_state_folder_available_bytes") < size
     assert page.value("process_resident_memory_bytes") > 0
     assert page.find("container_network_receive_bytes_total", id="/")
 
 
 @pytest.mark.parametrize("node", ["worker-1", "worker-2"])
-def test_container_has_cadvisors_labels_and_few_series(cluster: MeasuredCluster, node: str) -> None:
-    page = cluster.page(node)
-    (task_id,) = (task for task, on in cluster.running("shop_web").items() if on == node)
+def test_container_has_cadvisors_labels_and_few_series(
+    measured: MeasuredCluster, node: str
+) -> None:
+    page = measured.page(node)
+    (task_id,) = (task for task, on in measured.running("shop_web").items() if on == node)
     (seen,) = page.find("container_last_seen", container_label_com_docker_swarm_task_id=task_id)
     name = f"shop_web.{seen.labels['container_label_com_docker_swarm_node_id']}.{task_id}"
     assert seen.labels["id"].startswith("/docker/")
@@ -216,30 +210,30 @@ def test_container_has_cadvisors_labels_and_few_series(cluster: MeasuredCluster,
     assert page.value("engine_daemon_network_actions_seconds_sum", action="update") > 0
 
 
-def test_secrets_variables_and_labels_are_not_on_the_page(cluster: MeasuredCluster) -> None:
+def test_secrets_variables_and_labels_are_not_on_the_page(measured: MeasuredCluster) -> None:
     for node in NODES:
-        page = cluster.page(node)
+        page = measured.page(node)
         assert page.of_service("plain") or page.of_service("shop_web")
         assert MARKER not in page.text
 
 
 @pytest.mark.parametrize(("runtime", "node"), NODE_BY_RUNTIME.items())
-def test_usage_is_within_five_percent(cluster: MeasuredCluster, runtime: str, node: str) -> None:
+def test_usage_is_within_five_percent(measured: MeasuredCluster, runtime: str, node: str) -> None:
     name, is_isolated = f"load-{runtime}", runtime != "process"
     limits = ("--limit-cpu", "0.5", "--limit-memory", "256MiB") if is_isolated else ()
-    host = cluster.node(node).host
+    host = measured.node(node).host
     with socket.create_server((host, 0)) as free:
         port = free.getsockname()[1]
     publish = ("--publish", f"mode=host,published={port},target=8000")
     options = (*limits, *publish, "--constraint", f"node.hostname=={node}")
-    cluster.create(name, *options, "swarm/demo", "busybox", "sh", "-c", LOAD)
-    (task_id,) = cluster.running(name)
-    pid = json.loads(cluster.do("inspect", task_id))[0]["Status"]["ContainerStatus"]["PID"]
+    measured.create(name, *options, "swarm/demo", "busybox", "sh", "-c", LOAD)
+    (task_id,) = measured.running(name)
+    pid = json.loads(measured.do("inspect", task_id))[0]["Status"]["ContainerStatus"]["PID"]
 
     with until(lambda: _connect_to_task(host, port)) as client:
-        before, cpu_before_s = cluster.page(node).of_service(name), _cpu_s(pid)
+        before, cpu_before_s = measured.page(node).of_service(name), _cpu_s(pid)
         client.sendall(bytes(SENT_BYTES))
-    until(lambda: "loaded" in cluster.do("service", "logs", name), 120)
+    until(lambda: "loaded" in measured.do("service", "logs", name), 120)
     expected = {
         "container_cpu_usage_seconds_total": _cpu_s(pid) - cpu_before_s,
         "container_memory_rss": HELD_BYTES,
@@ -250,7 +244,7 @@ def test_usage_is_within_five_percent(cluster: MeasuredCluster, runtime: str, no
         expected["container_network_receive_bytes_total"] = SENT_BYTES
     else:
         expected["container_fs_writes_bytes_total"] = _written_bytes(pid)
-    after = cluster.page(node).of_service(name)
+    after = measured.page(node).of_service(name)
     growth = {metric: after[metric] - before[metric] for metric in after}
     print(runtime, {metric: (growth[metric], value) for metric, value in expected.items()})
 
@@ -258,9 +252,9 @@ def test_usage_is_within_five_percent(cluster: MeasuredCluster, runtime: str, no
     assert after["container_spec_memory_limit_bytes"] == (256 << 20 if is_isolated else 0)
     assert ("container_network_receive_bytes_total" in after) == is_isolated
     if is_isolated:
-        (seen,) = cluster.page(node).find("container_last_seen", **{SERVICE: name})
-        _check_traffic_in_stats(cluster, task_id, seen.labels["id"].removeprefix("/docker/"))
-    cluster.do("service", "rm", name)
+        (seen,) = measured.page(node).find("container_last_seen", **{SERVICE: name})
+        _check_traffic_in_stats(measured, task_id, seen.labels["id"].removeprefix("/docker/"))
+    measured.do("service", "rm", name)
 
 
 def _connect_to_task(host: str, port: int) -> socket.socket | None:
@@ -286,40 +280,40 @@ def _written_bytes(pid: int) -> int:
     return int(dict(line.split(": ") for line in lines)["write_bytes"])
 
 
-def _check_traffic_in_stats(cluster: MeasuredCluster, task_id: str, container_id: str) -> None:
+def _check_traffic_in_stats(measured: MeasuredCluster, task_id: str, container_id: str) -> None:
     """Check the received bytes in `swarmctl stats` and in Docker's own client."""
     words = ("stats", "--no-stream", "--format", "{{.NetIO}}")
-    docker = ("docker", "--host", f"unix://{cluster.node('manager-1').docker_socket}")
+    docker = ("docker", "--host", f"unix://{measured.node('manager-1').docker_socket}")
     by_docker = subprocess.check_output([*docker, *words, container_id], text=True)
-    for shown in (cluster.do(*words, task_id), by_docker):
+    for shown in (measured.do(*words, task_id), by_docker):
         assert float(shown.partition("MB / ")[0]) == pytest.approx(SENT_BYTES / 1e6, rel=0.05)
 
 
-def test_health_checks_are_counted_on_every_runtime(cluster: MeasuredCluster) -> None:
+def test_health_checks_are_counted_on_every_runtime(measured: MeasuredCluster) -> None:
     fails_once = "test -e checked || { touch checked; false; }"
     check = ("--health-cmd", fails_once, "--health-interval", "1s")
-    cluster.create("checked", "--mode", "global", *check, "swarm/demo", "sleep", "600")
+    measured.create("checked", "--mode", "global", *check, "swarm/demo", "sleep", "600")
     for node in NODE_BY_RUNTIME.values():
-        until(lambda n=node: cluster.page(n).value("engine_daemon_health_checks_total") >= 4, 60)
-        assert cluster.page(node).value("engine_daemon_health_checks_failed_total") == 1
-    cluster.do("service", "rm", "checked")
+        until(lambda n=node: measured.page(n).value("engine_daemon_health_checks_total") >= 4, 60)
+        assert measured.page(node).value("engine_daemon_health_checks_failed_total") == 1
+    measured.do("service", "rm", "checked")
 
 
 @pytest.mark.timeout(900)
-def test_removed_tasks_leave_no_series(cluster: MeasuredCluster) -> None:
+def test_removed_tasks_leave_no_series(measured: MeasuredCluster) -> None:
     def pages() -> str:
-        return "".join(cluster.complete_text(node) for node in NODES[:3])
+        return "".join(measured.complete_text(node) for node in NODES[:3])
 
     replicas = ("--replicas", str(TASKS), "--constraint", "node.role==manager")
     words = ("service", "create", "--quiet", "--name", "many", *replicas)
-    cluster.do(*words, "swarm/demo", "sleep", "900", timeout_s=600)
-    tasks = json.loads(cluster.do("inspect", *cluster.running("many")))
+    measured.do(*words, "swarm/demo", "sleep", "900", timeout_s=600)
+    tasks = json.loads(measured.do("inspect", *measured.running("many")))
     began = time.monotonic()
     text = pages()
     print(f"three pages with {TASKS} tasks: {len(text)} bytes in {time.monotonic() - began:.2f} s")
     assert len(re.findall(r'^container_last_seen.*name="many"', text, re.MULTILINE)) == TASKS
 
-    cluster.do("service", "rm", "many")
+    measured.do("service", "rm", "many")
     folders = [Path(f"/proc/{task['Status']['ContainerStatus']['PID']}") for task in tasks]
     until(lambda: not any(folder.exists() for folder in folders), 300)
     text = pages()
@@ -327,26 +321,26 @@ def test_removed_tasks_leave_no_series(cluster: MeasuredCluster) -> None:
     assert '"many"' not in text
 
 
-def test_page_outlives_a_killed_agent(cluster: MeasuredCluster) -> None:
+def test_page_outlives_a_killed_agent(measured: MeasuredCluster) -> None:
     def kill_and_fetch() -> Page | None:
         # On a busy machine, the next agent may be up before we have fetched the page.
-        processes.kill_all(cluster.agent("manager-2"))
+        processes.kill_all(measured.agent("manager-2"))
         killed = time.monotonic()
-        page = Page(cluster.fetch("manager-2"))
+        page = Page(measured.fetch_metrics("manager-2"))
         print(f"the page came {time.monotonic() - killed:.2f} s after the kill")
         return None if page.value("swarm_agent_up") else page
 
     page = until(kill_and_fetch)
     assert page.value("swarm_raft_term") >= 1
     assert not page.of_service("plain")
-    until(lambda: cluster.page("manager-2").of_service("plain"), 60)
+    until(lambda: measured.page("manager-2").of_service("plain"), 60)
 
 
-def test_page_outlives_a_frozen_agent(cluster: MeasuredCluster) -> None:
-    agent = cluster.agent("manager-3")
+def test_page_outlives_a_frozen_agent(measured: MeasuredCluster) -> None:
+    agent = measured.agent("manager-3")
     processes.signal_all(agent, signal.SIGSTOP)
     try:
-        assert Page(cluster.fetch("manager-3")).value("swarm_agent_up") == 0
+        assert Page(measured.fetch_metrics("manager-3")).value("swarm_agent_up") == 0
     finally:
         processes.signal_all(agent, signal.SIGCONT)
-    until(lambda: cluster.page("manager-3").of_service("plain"), 60)
+    until(lambda: measured.page("manager-3").of_service("plain"), 60)

@@ -12,10 +12,7 @@ from tests.support.needs import needs
 from tests.support.networks.lab import Lab, Node, start_lab
 from tests.support.waiting import WAIT_S, until
 
-pytestmark = [
-    pytest.mark.long,
-    needs("root", "ip"),
-]
+pytestmark = [needs("root", "ip"), pytest.mark.xdist_group("doctor")]
 
 HEALTHY = "No network faults found.\n"
 

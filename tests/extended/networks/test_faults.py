@@ -12,85 +12,54 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 import pytest
 
 from swarm.worker.network.kernel.namespace import Namespace
+from tests.support.leftovers import remove_objects
 from tests.support.networks.kernel_state import read_settled_state, wait_for_state
-from tests.support.networks.lab import AGENT, Lab, Node
+from tests.support.networks.lab import AGENT, SLOW_HEARTBEAT, Lab, Node
 from tests.support.networks.settings import FULL_SIZE, runs_on
 from tests.support.networks.traffic import (
-    Outcome,
     Target,
-    list_published,
     send_traffic,
     wait_for_answer,
     wait_for_more,
     wait_until_balanced,
 )
+from tests.support.networks.web import (
+    REQUESTS_PER_S,
+    RESTART_S,
+    list_failures,
+    start_web,
+    wait_until_healthy,
+)
 from tests.support.waiting import WAIT_S, until
 
-pytestmark = pytest.mark.long
-
-REQUESTS_PER_S = 200 if FULL_SIZE else 50
 CHURN_S = 600 if FULL_SIZE else 1
 CUT_OFF_S = 20 if FULL_SIZE else 3
 FLUSHES = 50 if FULL_SIZE else 3
-# A busy machine may need this long to restart swarmd. Lookups on that node wait meanwhile.
-RESTART_S = 45.0
 
 NETLINK_NETFILTER = 12
 # These netlink groups report changes of links, IPv4 addresses, routes and rules, and of nftables.
 GROUPS_BY_PROTOCOL = {socket.NETLINK_ROUTE: 0x01 | 0x10 | 0x40 | 0x80, NETLINK_NETFILTER: 0x40}
 
 
-def start_web(lab: Lab) -> tuple[list[Target], list[Target]]:
-    """Start a task of `web` on each node. Return the ways to it by name and by published port.
-
-    The tasks that call `web` by name run on the managers.
-    """
-    lab.swarmctl("network create -d overlay front")
-    lab.create_service("web", "--replicas 5 --network front -p 8080:80 --update-monitor 1s")
-    lab.create_service("caller", "--mode global --network front --constraint node.role==manager")
-    by_name = [Target(caller, "web") for caller in lab.wait_for_tasks("caller", 3)]
-    published = list_published(lab)
-    wait_until_balanced(by_name + published, lab.wait_for_tasks("web", 5))
-    return by_name, published
-
-
-def list_failures(outcomes: list[Outcome]) -> list[Outcome]:
-    failures = [outcome for outcome in outcomes if outcome.error]
-    slowest_s = max(outcome.duration_s for outcome in outcomes)
-    print(
-        f"{len(failures)} of {len(outcomes)} requests failed. The slowest took {slowest_s:.2f} s."
-    )
-    return failures
-
-
-def wait_until_healthy(lab: Lab) -> None:
-    """Wait until all agents answer, and `network doctor` finds their routers as they should be."""
-    lab.wait_for_nodes()
-    with suppress(AssertionError):
-        until(lambda: not lab.swarmctl("network doctor >&2 || echo faults"), WAIT_S)
-        return
-    lab.swarmctl("network doctor")
-
-
 @pytest.fixture
-def slow_heartbeats(lab: Lab) -> Generator[None]:
-    with lab.slow_heartbeats():
-        yield
+def real_heartbeats(lab: Lab) -> Generator[None]:
+    lab.swarmctl("swarm update --dispatcher-heartbeat 1s")
+    yield
+    lab.swarmctl(f"swarm update --dispatcher-heartbeat {SLOW_HEARTBEAT}")
 
 
 @runs_on("oci", "docker")
-@pytest.mark.usefixtures("slow_heartbeats")
 def test_churn_fails_only_requests_to_killed_tasks(lab: Lab) -> None:
     empty_states = {node: read_settled_state(node) for node in lab.nodes}
     by_name, published = start_web(lab)
     deaths: list[tuple[float, float]] = []
-    deadline = time.monotonic() + CHURN_S
+    deadline, chance = time.monotonic() + CHURN_S, random.Random(0)
 
     with send_traffic(5 * by_name + 3 * published, REQUESTS_PER_S, RESTART_S) as outcomes:
         while not deaths or time.monotonic() < deadline:
-            change_web_during_crashes(lab)
+            change_web_during_crashes(lab, chance)
             wait_until_healthy(lab)
-            deaths.append(kill_task(lab))
+            deaths.append(kill_task(lab, chance))
 
     assert not [
         failure
@@ -98,21 +67,21 @@ def test_churn_fails_only_requests_to_killed_tasks(lab: Lab) -> None:
         if not any(start - failure.duration_s <= failure.started_at <= end for start, end in deaths)
     ], f"tasks died during {deaths}"
     wait_until_healthy(lab)
-    lab.remove_everything()
+    remove_objects(lab.client)
     for node, state in empty_states.items():
         wait_for_state(node, state)
 
 
-def change_web_during_crashes(lab: Lab) -> None:
+def change_web_during_crashes(lab: Lab, chance: random.Random) -> None:
     """Scale `web` to 2, update it, scale it to 8 and drain a node. Kill the leader and an agent."""
     lab.scale_service("web", 2)
     lab.find_leader().restart_swarmd(lab.runtime)
     lab.wait_for_tasks("web", 2)
     lab.swarmctl("service update --quiet --force web")
     lab.scale_service("web", 8)
-    random.choice(lab.nodes).signal_processes(AGENT)
+    chance.choice(lab.nodes).signal_processes(AGENT)
     lab.wait_for_tasks("web", 8)
-    worker = random.choice(lab.nodes[3:])
+    worker = chance.choice(lab.nodes[3:])
     lab.swarmctl(f"node update --availability drain {worker.name}")
     try:
         until(lambda: all(task.node != worker for task in lab.wait_for_tasks("web", 8)), WAIT_S)
@@ -120,9 +89,9 @@ def change_web_during_crashes(lab: Lab) -> None:
         lab.swarmctl(f"node update --availability active {worker.name}")
 
 
-def kill_task(lab: Lab) -> tuple[float, float]:
+def kill_task(lab: Lab, chance: random.Random) -> tuple[float, float]:
     """Kill one of the 8 tasks of `web`. Return when it died and when its node noticed."""
-    task = random.choice(lab.wait_for_tasks("web", 8))
+    task = chance.choice(lab.wait_for_tasks("web", 8))
     slot = f": {task.address_by_network['front']} . 80"
 
     def is_balanced() -> bool:
@@ -156,6 +125,7 @@ def test_flushed_firewalls_fail_no_request_by_name(lab: Lab) -> None:
 
 @runs_on("oci")
 @pytest.mark.parametrize("managers", ["running", "frozen"])
+@pytest.mark.usefixtures("real_heartbeats")
 def test_connections_avoid_a_node_that_is_cut_off(lab: Lab, managers: str) -> None:
     by_name, published = start_web(lab)
     lost = lab.nodes[-1]
@@ -173,7 +143,6 @@ def test_connections_avoid_a_node_that_is_cut_off(lab: Lab, managers: str) -> No
 
 
 @runs_on("oci")
-@pytest.mark.usefixtures("slow_heartbeats")
 def test_restarts_of_agent_and_leader_change_no_kernel(lab: Lab) -> None:
     start_web(lab)
     for node in lab.nodes:

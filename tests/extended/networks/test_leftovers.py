@@ -9,16 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.leftovers import check_log
+from tests.support.leftovers import check_log, remove_objects
 from tests.support.needs import DOCKER, needs
 from tests.support.networks.lab import Node, start_lab
 from tests.support.networks.settings import FULL_SIZE
 from tests.support.waiting import WAIT_S, until
 
-pytestmark = [
-    pytest.mark.long,
-    needs(*DOCKER),
-]
+pytestmark = needs(*DOCKER)
 
 KILLS = 50 if FULL_SIZE else 2
 
@@ -54,7 +51,8 @@ def test_kills_during_starts_leave_nothing_behind(runtime: str) -> None:
             lab.wait_for_tasks("web", 0)
             lab.scale_service("web", 3)
             until(lambda: " t-" in node.run_in_router("ip -o link"), WAIT_S, "a task has a link")
-            time.sleep(random.uniform(0, 0.3))  # Each kill hits another moment of the start.
+            # Each kill hits another moment of the start.
+            time.sleep(random.Random(number).uniform(0, 0.3))
             if runtime == "docker" and number % 2:
                 restart_engine(node)
             else:
@@ -64,7 +62,7 @@ def test_kills_during_starts_leave_nothing_behind(runtime: str) -> None:
                 for address in task.address_by_network.values():
                     assert first.ask(address).task_id == task.id
 
-        lab.remove_everything()
+        remove_objects(lab.client)
         try:
             until(lambda: not list_task_leftovers(node, runtime), WAIT_S)
         finally:

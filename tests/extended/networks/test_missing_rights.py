@@ -10,10 +10,7 @@ from tests.support.networks.lab import Lab, Node, start_lab
 from tests.support.networks.traffic import list_published, wait_until_balanced
 from tests.support.waiting import WAIT_S, until
 
-pytestmark = [
-    pytest.mark.long,
-    needs("root", "ip"),
-]
+pytestmark = needs("root", "ip")
 
 REASON_BY_NODE = {"n2": "CAP_NET_ADMIN", "n3": "nftables", "n4": "VXLAN"}
 

@@ -14,8 +14,6 @@ from tests.support.networks.settings import runs_on
 from tests.support.paths import ROOT
 from tests.support.waiting import WAIT_S, until
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
-
 EXAMPLES = ROOT / "examples"
 PROGRAMS = Path(sys.executable).parent
 SOCKET = "/run/engine-api.sock"

@@ -69,7 +69,6 @@ def machines() -> Iterator[Machines]:
         machines.close()
 
 
-@pytest.mark.long
 @pytest.mark.timeout(900)
 def test_examples_of_help_run_as_one_story(machines: Machines) -> None:
     shells = {name: Shell(machine) for name, machine in machines.all.items()}

@@ -26,8 +26,6 @@ def machines() -> Iterator[Machines]:
     made.close()
 
 
-@pytest.mark.long
-@pytest.mark.timed
 def test_five_machines_install_and_one_uninstalls(machines: Machines) -> None:
     first, *others = machines.all.values()
     assert "is now a manager" in first.run(*INSTALL, "--init", "--advertise-addr", "eth0")

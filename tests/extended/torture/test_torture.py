@@ -19,11 +19,7 @@ from tests.support.needs import needs
 from tests.support.paths import ROOT
 from tests.support.waiting import until
 
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.timeout(300),
-    needs("root", "ip"),
-]
+pytestmark = needs("root", "ip")
 
 
 @pytest.fixture

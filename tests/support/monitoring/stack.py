@@ -26,6 +26,7 @@ from tests.support.paths import ROOT
 from tests.support.waiting import WAIT_S, until
 
 FOLDER = ROOT / "deploy" / "monitoring"
+DASHBOARD = json.loads((FOLDER / "grafana-swarm.json").read_text())
 ALERTMANAGER_IMAGE = "alertmanager:1"
 GRAFANA_PASSWORD = "not-admin"
 PROGRAMS = ("prometheus", "prometheus-alertmanager", "prometheus-node-exporter")

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.leftovers import check_new_logs, remove_objects
 from tests.support.needs import require
-from tests.support.networks.lab import STATE, Lab, Node, start_lab, start_local_lab
+from tests.support.networks.lab import SLOW_HEARTBEAT, STATE, Lab, Node, start_lab, start_local_lab
 
 
 def start_node(node: Node, runtime: str) -> None:
@@ -24,11 +24,12 @@ def start_node(node: Node, runtime: str) -> None:
 
 @pytest.fixture(scope="session")
 def shared_lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
-    """Yield five nodes. The fixture's parameter is "oci" (the default), "docker" or "local"."""
-    require("ethtool", "wg", "wireguard-go")
-    kind = getattr(request, "param", "oci")
+    """Yield five nodes. The fixture's parameter is "oci", "docker" or "local"."""
+    require("conntrack", "ethtool", "iptables", "wg", "wireguard-go")
+    kind = request.param
     starting = start_local_lab() if kind == "local" else start_lab(kind, start_node=start_node)
     with starting as started:
+        started.swarmctl(f"swarm update --dispatcher-heartbeat {SLOW_HEARTBEAT}")
         yield started
 
 

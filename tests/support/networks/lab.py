@@ -28,6 +28,8 @@ IMAGE_MOUNT = "--mount type=bind,source=/usr,target=/usr,readonly"
 OUTSIDE_NAME = "outside.example"
 SERVER = Path(__file__).with_name("server.py")
 STATE = "/var/lib/swarm"
+# A node has 45 s to restart or to catch up on a busy machine, before its tasks are replaced.
+SLOW_HEARTBEAT = "10s"
 # These modules appear in the command lines of swarmd and of its agent.
 SWARMD, AGENT = "swarm.node.main", "swarm.worker.main"
 
@@ -182,15 +184,6 @@ class Lab:
 
     def scale_service(self, name: str, replicas: int) -> None:
         self.client.services.edit(name, lambda spec: setattr(spec.replicated, "replicas", replicas))
-
-    @contextmanager
-    def slow_heartbeats(self) -> Generator[None]:
-        """Give a node 45 s to restart during the block, before managers replace its tasks."""
-        self.swarmctl("swarm update --dispatcher-heartbeat 10s")
-        try:
-            yield
-        finally:
-            self.swarmctl("swarm update --dispatcher-heartbeat 1s")
 
     def list_rows(self, service: str) -> list[api.Task]:
         """Return all of the service's tasks as the managers have stored them."""

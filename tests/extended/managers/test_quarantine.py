@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -46,19 +45,13 @@ BAD = {
 OTHERS = [f"web{number}" for number in range(20)]
 
 
-@pytest.fixture
-def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+def test_others_are_updated_while_a_service_is_in_quarantine(
+    clusters: Clusters, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "sitecustomize.py").write_text(PLANTED)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    made = Clusters()
-    yield made.up(3, 0)
-    made.close()
-
-
-@pytest.mark.long
-def test_others_are_updated_while_a_service_is_in_quarantine(
-    cluster: Cluster, tmp_path: Path
-) -> None:
+    clusters.check_logs = False
+    cluster = clusters.up(3, 0)
     deploy_others(cluster, tmp_path, 0)
     managers = {name: row["PID"] for name, row in cluster.nodes().items()}
     for round_, (place, bad) in enumerate(BAD.items(), 1):

@@ -12,10 +12,7 @@ from tests.support.machines import Machine, Machines
 from tests.support.needs import needs
 from tests.support.waiting import until
 
-pytestmark = [
-    pytest.mark.long,
-    needs("root", "ip"),
-]
+pytestmark = needs("root", "ip")
 NAMES = ("one", "two", "three")
 
 

@@ -91,8 +91,6 @@ def six() -> Iterator[dict[str, Any]]:
     made.close()
 
 
-@pytest.mark.long
-@pytest.mark.timeout(300)
 def test_source_sends_about_one_copy_despite_bad_peers(six: dict[str, Any], tmp_path: Path) -> None:
     root = create_root(CLUSTER, now=datetime.now(UTC))
     manager = a_manager(root)

@@ -1,0 +1,15 @@
+"""Tests that the gate runs on oci, again on Docker."""
+
+import pytest
+
+from tests.integration.test_docker_commit import test_commit_keeps_files_and_settings_but_no_mounts
+from tests.integration.test_docker_socket import test_socket_of_a_task_survives_a_restart_of_swarmd
+from tests.integration.test_secrets import test_a_secret_is_in_memory_for_its_tasks_and_nowhere_else
+
+__all__ = [
+    "test_a_secret_is_in_memory_for_its_tasks_and_nowhere_else",
+    "test_commit_keeps_files_and_settings_but_no_mounts",
+    "test_socket_of_a_task_survives_a_restart_of_swarmd",
+]
+
+pytestmark = pytest.mark.parametrize("runtime_name", ["docker"])

@@ -1,0 +1,57 @@
+"""The runtime's network tests again, on Podman's version of Docker's API."""
+
+import os
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.integration.test_runtime_networks import (
+    node,
+    test_host_shares_the_network_and_none_has_loopback,
+    test_task_prepared_before_a_restart_gets_its_links,
+)
+from tests.support.leftovers import mounts_of
+from tests.support.needs import OCI, needs, require
+from tests.support.waiting import until
+
+__all__ = [
+    "node",
+    "test_host_shares_the_network_and_none_has_loopback",
+    "test_task_prepared_before_a_restart_gets_its_links",
+]
+
+pytestmark = [needs(*OCI), pytest.mark.parametrize("node", ["podman"], indirect=True)]
+
+
+@pytest.fixture(scope="module")
+def podman() -> Iterator[Path]:
+    """Serve Docker's API from a private Podman, and yield its socket."""
+    require("podman")
+    with tempfile.TemporaryDirectory(prefix="podman", ignore_cleanup_errors=True) as name:
+        folder = Path(name)
+        # Podman's default limits are higher than an unprivileged test machine may set.
+        (folder / "conf").write_text(
+            '[containers]\ndefault_ulimits = ["nofile=1024:1024", "nproc=4096:4096"]\n'
+        )
+        command = ["podman", "--runtime=runc", "--cgroup-manager=cgroupfs", "--events-backend=file"]
+        command += [f"--{part}={folder / part}" for part in ("root", "runroot", "tmpdir")]
+        command += [
+            "--storage-driver=vfs",
+            "system",
+            "service",
+            "--time=0",
+            f"unix://{folder}/sock",
+        ]
+        environment = {**os.environ, "CONTAINERS_CONF": f"{folder}/conf"}
+        with subprocess.Popen(command, env=environment) as process:
+            try:
+                until((folder / "sock").exists)
+                yield folder / "sock"
+            finally:
+                process.terminate()
+        # Podman sometimes leaves the /dev/shm of a removed container mounted.
+        for mount in mounts_of(folder):
+            subprocess.run(["umount", mount.split()[4]], check=False)

@@ -1,0 +1,47 @@
+"""Volumes on a node that uses Docker, whose engine may have other volumes too."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+from tests.integration.test_volumes import (
+    create,
+    keeps_its_rows,
+    loses_its_volume_when_it_is_removed,
+    volumes,
+)
+from tests.support.cluster import Clusters
+from tests.support.waiting import until
+
+
+def test_unrelated_engine_volumes_are_not_touched(clusters: Clusters, dockerd: Path) -> None:
+    def docker(*words: str) -> str:
+        command = ["docker", "-H", f"unix://{dockerd}", "volume", *words]
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+    docker("create", "theirs")
+    before = docker("ls", "-q")
+    cluster = clusters.up(1, 0, "docker")
+    create(cluster, "web", "--mount", "src=data,dst=/v")
+    create(cluster, "other", "--mount", "src=theirs,dst=/v")
+    assert volumes(cluster) == {("data", "manager-1")}
+    assert "volume is in use - [" in cluster.run("volume", "rm", "data").stderr
+    assert "no such volume: theirs" in cluster.run("volume", "rm", "theirs").stderr
+    cluster.do("service", "rm", "web", "other")
+    until(lambda: volumes(cluster, "--filter", "dangling=true"))
+    assert "data on manager-1" in cluster.do("volume", "prune", "-af")
+    assert docker("ls", "-q") == before
+    docker("rm", "theirs")
+
+
+def test_a_database_keeps_its_rows_on_an_engine(clusters: Clusters, tmp_path: Path) -> None:
+    cluster = clusters.up(1, 0, "docker")
+    cluster.do(
+        "swarm", "update", "--dispatcher-heartbeat=30s"
+    )  # A slow restart must keep the task.
+    keeps_its_rows(cluster, tmp_path)
+    cluster.do("local", "kill", "--daemon-only", "--all")
+    cluster.do("local", "start", "--all")
+    assert cluster.rows_of("db") == 5
+    loses_its_volume_when_it_is_removed(cluster)

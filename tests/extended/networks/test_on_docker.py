@@ -1,0 +1,38 @@
+"""The gate's network tests again, on nodes that use Docker."""
+
+from __future__ import annotations
+
+from tests.e2e.networks.test_isolation import (
+    test_forged_packets_reach_no_task,
+    test_internal_network_reaches_nothing_outside,
+    test_only_tasks_that_share_a_network_reach_each_other,
+)
+from tests.e2e.networks.test_reach import (
+    test_all_names_answer_by_tcp_udp_and_ping,
+    test_published_ports_balance_and_keep_client_address,
+)
+from tests.support.networks.lab import Lab
+from tests.support.networks.settings import runs_on
+
+__all__ = [
+    "test_all_names_answer_by_tcp_udp_and_ping",
+    "test_forged_packets_reach_no_task",
+    "test_internal_network_reaches_nothing_outside",
+    "test_only_tasks_that_share_a_network_reach_each_other",
+    "test_published_ports_balance_and_keep_client_address",
+]
+
+pytestmark = runs_on("docker")
+
+
+def test_docker_shows_addresses_and_adds_no_gateway_bridge(lab: Lab) -> None:
+    lab.swarmctl("network create -d overlay front")
+    lab.swarmctl("network create -d overlay --internal back")
+    lab.create_service("web", "--network front --network back")
+    (task,) = lab.wait_for_tasks("web", 1)
+
+    template = "{{range .NetworkSettings.Networks}}{{.IPAddress}} {{end}}"
+    shown = task.node.shell(f"docker inspect --format '{template}' {task.container_id}")
+    assert sorted(shown.split()) == sorted(task.address_by_network.values())
+    assert "docker_gwbridge" not in task.node.shell("docker network ls; ip link")
+    assert task.ask(lab.outside.address).client == task.node.address
