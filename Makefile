@@ -15,7 +15,7 @@ venv:  ## create .venv with this checkout and the tools for tests and checks
 	@"$$(./deploy/python)" deploy/environment.py --dev --venv $(VENV)
 
 .PHONY: test
-test:  ## run the default tests: [ARGS="tests/unit -k raft"]
+test:  ## run the quick tests, which need no root: [ARGS="tests/unit -k raft"]
 	@./tests/run $(ARGS)
 
 .PHONY: lint

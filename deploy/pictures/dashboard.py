@@ -31,7 +31,7 @@ REST_MS = 2500
 
 def main() -> None:
     with closing(Clusters()) as clusters, run_chromium() as browser, ExitStack() as stack:
-        cluster = clusters.up(runtime="auto")
+        cluster = clusters.up(runtime="auto", detects_failures=True)
         for name, replicas in REPLICAS.items():
             wanted = ("--replicas", str(replicas), "--reserve-cpu", "0.3", "--reserve-memory", "1G")
             cluster.do("service", "create", "--name", name, *wanted, "swarm/demo")

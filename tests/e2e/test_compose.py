@@ -56,7 +56,7 @@ class Project:
         return process
 
     def await_output(self, text: str) -> None:
-        until(lambda: text in (self.folder / "output").read_text(), 90, saying=text)
+        until(lambda: text in (self.folder / "output").read_text(), saying=text)
 
 
 @pytest.fixture

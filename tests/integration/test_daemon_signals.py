@@ -16,7 +16,7 @@ import pytest
 
 from tests.support.daemons import Daemon, Daemons
 from tests.support.needs import needs
-from tests.support.waiting import until
+from tests.support.waiting import WAIT_S, until
 
 
 class Systemd:
@@ -87,7 +87,7 @@ def test_systemd_is_notified_of_ready_reload_and_stop(daemons: Daemons, systemd:
 
     node.process.send_signal(signal.SIGTERM)
     systemd.hears("STOPPING=1")
-    assert node.process.wait(10) == 0
+    assert node.process.wait(WAIT_S) == 0
 
 
 @needs("root")

@@ -30,7 +30,7 @@ def node_of(cluster: Cluster, service: str) -> str:
 
 
 def test_database_stays_with_its_volume(clusters: Clusters, tmp_path: Path) -> None:
-    cluster = clusters.up(1, 4, "oci")
+    cluster = clusters.up(1, 4, "oci", detects_failures=True)
     file = tmp_path / "compose.yaml"
     file.write_text(BLOG)
 

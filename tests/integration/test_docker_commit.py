@@ -23,8 +23,6 @@ def test_commit_keeps_files_and_settings_but_no_mounts(
     cluster = clusters.up(1, 1, runtime_name)
     # The container runs on another node than the manager that answers.
     cluster.do("node", "update", "--availability=pause", "manager-1")
-    # A busy machine must not make the worker count as down.
-    cluster.do("swarm", "update", "--dispatcher-heartbeat=30s")
     docker = DockerCli(cluster.read_record().managers[0].docker_socket)
     docker.do("secret", "create", "key", "-", stdin="classified")
     flags = ("--name=web", "--secret=key", "--env=SLOT={{.Task.Slot}}", "--mount=dst=/data")

@@ -95,7 +95,7 @@ def test_init_and_recovery_store_the_spec_that_was_sent(daemons: Daemons) -> Non
 
 
 def test_worker_answers_for_its_own_containers(daemons: Daemons) -> None:
-    first, second = daemons.cluster(1, 1, heartbeat_period_ns=SLOW_HEARTBEAT_NS)
+    first, second = daemons.cluster(1, 1)
     manager, worker = DockerCli(first.docker_socket), DockerCli(second.docker_socket)
     limited = DockerCli(docker_socket_of(second.socket, Access.READ))
     program = ("swarm/demo", "sh", "-c", "echo out; echo err >&2; exec sleep 600")
@@ -182,7 +182,7 @@ def test_worker_on_oci_refuses_hostile_requests(daemons: Daemons) -> None:
     )
     second.join(created.worker_token, created.join_address)
     # `docker run` fails if no node can take the container within 10 s.
-    until(lambda: settled(first, 1, 2), 90, "both nodes are ready")
+    until(lambda: settled(first, 1, 2), saying="both nodes are ready")
     manager, worker = DockerCli(first.docker_socket), DockerCli(second.docker_socket)
     limited = DockerCli(docker_socket_of(second.socket, Access.READ))
     manager.do("run", "--detach", "--name=web", "swarm/demo", "sh", "-c", "echo out; sleep 600")
@@ -274,8 +274,6 @@ def test_socket_of_a_task_survives_a_restart_of_swarmd(
 ) -> None:
     cluster = clusters.up(1, 0, runtime_name)
     curl, nobody = ([], []) if runtime_name == "process" else (CURL_MOUNTS, ["--user=65534"])
-    # A slow restart must not mark the node as down, because that would replace the task.
-    cluster.do("swarm", "update", "--dispatcher-heartbeat=30s")
     cluster.do("service", "create", "--name=tool", SOCKET_MOUNT, *curl, "swarm/demo")
     cluster.do("service", "create", "--name=monitor", READ_MOUNT, *curl, *nobody, "swarm/demo")
     [tool], [monitor] = cluster.running("tool"), cluster.running("monitor")

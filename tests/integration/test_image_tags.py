@@ -76,7 +76,7 @@ def test_tag_that_is_pushed_again_is_deployed(
     docker.do(*update)
     docker.do(*deploy, "one")
     cluster.do(*deploy, "two")
-    until(lambda: all(versions(cluster, name, 1) == ["v2"] for name in services), 90)
+    until(lambda: all(versions(cluster, name, 1) == ["v2"] for name in services))
 
     # Replicas that start later run the deployed image, not the newest or a cached one.
     newest = push(tmp_path, "v3", image)
@@ -84,7 +84,7 @@ def test_tag_that_is_pushed_again_is_deployed(
     assert versions(cluster, "app", 4) == ["v2"] * 4
     assert len(set(cluster.running("app").values())) == 2
     cluster.do(*update)
-    until(lambda: versions(cluster, "app", 4) == ["v3"] * 4, 90)
+    until(lambda: versions(cluster, "app", 4) == ["v3"] * 4)
     docker.do(*update)
     assert image_of(docker, "app", "PreviousSpec") == newest
 

@@ -14,6 +14,7 @@ from swarm.manager.api.authorization import caller_of
 from swarm.node.local_socket import LocalSocket
 from swarm.security.certificates import Role
 from swarm.security.tls import local_server_credentials
+from tests.support.waiting import WAIT_S
 
 
 class SaysWho(DaemonServicer):
@@ -36,7 +37,7 @@ async def test_the_peers_uid_reaches_the_handler(tmp_path: Path, folder: str) ->
         credentials = grpc.local_channel_credentials(grpc.LocalConnectionType.UDS)
         async with grpc.aio.secure_channel(f"unix:{tmp_path}/s.sock", credentials) as channel:
             for _ in range(3):
-                answer = await Stub(channel).Info(api.InfoRequest(), timeout=10)
+                answer = await Stub(channel).Info(api.InfoRequest(), timeout=WAIT_S)
         assert answer.hostname == f"uid {os.getuid()}"
         assert len(answer.error) == 300_000
     finally:

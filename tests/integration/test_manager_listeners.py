@@ -63,6 +63,7 @@ from swarm.security.tls import (
     node_server_credentials,
 )
 from swarm.security.tokens import generate_token
+from tests.support.waiting import WAIT_S
 
 if TYPE_CHECKING:
     from swarm.api.v1.control_pb2_grpc import ControlAsyncStub
@@ -190,7 +191,7 @@ def asks(request: pytest.FixtureRequest) -> Asks:
 
 async def test_admin_can_use_control_api_and_is_recorded(manager: OneManager, asks: Asks) -> None:
     async with manager.admin("alice") as channel:
-        answer = await asks(channel).CreateService(a_service("web"), timeout=10)
+        answer = await asks(channel).CreateService(a_service("web"), timeout=WAIT_S)
     row = manager.store.revision_row(answer.service.service.id, 1)
     assert row is not None
     assert row.who == "admin alice"
@@ -207,7 +208,7 @@ async def test_socket_watch_ends_when_node_stops_managing(
     await asyncio.sleep(0.1)
     await manager.role.stop()
     with pytest.raises(Unavailable, match="manager"):
-        await asyncio.wait_for(waiting, 5)
+        await asyncio.wait_for(waiting, WAIT_S)
 
 
 async def test_joining_node_gets_new_address_of_only_manager(manager: OneManager) -> None:
@@ -417,7 +418,7 @@ async def test_calls_on_one_stream_get_separate_answers(manager: OneManager) -> 
         calls = CallStream(channel)
         leader: ControlAsyncStub = ControlStub(calls)  # type: ignore[arg-type]
         index = manager.role.manager.core.consensus.applied_index
-        asked = [leader.CreateService(a_service(f"s{n // 2}"), timeout=10) for n in range(200)]
+        asked = [leader.CreateService(a_service(f"s{n // 2}"), timeout=WAIT_S) for n in range(200)]
         answers = await asyncio.gather(*asked, return_exceptions=True)
         made = [a.service.spec.annotations.name for a in answers if not isinstance(a, Exception)]
         assert sorted(made) == sorted(f"s{n}" for n in range(100))

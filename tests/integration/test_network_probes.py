@@ -52,7 +52,7 @@ def test_request_is_open_until_the_server_answers(pid: int, family: int) -> None
             assert has_open_requests(pid)
             server.sendall(b"answer")
             client.recv(100)
-            until(lambda: not has_open_requests(pid), 3, "the connection is idle")
+            until(lambda: not has_open_requests(pid), saying="the connection is idle")
 
 
 def test_new_connection_gets_time_for_its_first_request(pid: int) -> None:
@@ -60,7 +60,7 @@ def test_new_connection_gets_time_for_its_first_request(pid: int) -> None:
         assert not has_open_requests(pid)
         with socket.create_connection(("127.0.0.1", 80)):
             assert has_open_requests(pid)
-            until(lambda: not has_open_requests(pid), 30, "the unused connection is idle")
+            until(lambda: not has_open_requests(pid), saying="the unused connection is idle")
 
 
 async def test_node_is_silent_only_while_it_does_not_answer(pid: int) -> None:

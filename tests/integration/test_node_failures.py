@@ -11,7 +11,7 @@ import grpc
 import pytest
 
 from swarm import api
-from tests.support.daemons import SLOW_HEARTBEAT_NS, Daemon, Daemons, leader_of, settled
+from tests.support.daemons import Daemon, Daemons, leader_of, settled
 from tests.support.needs import require
 from tests.support.waiting import until
 
@@ -44,7 +44,7 @@ def processes(nodes: list[Daemon]) -> dict[str, list[int]]:
 
 
 def test_cluster_recovers_after_all_nodes_are_killed(daemons: Daemons) -> None:
-    nodes = daemons.cluster(3, 1, heartbeat_period_ns=SLOW_HEARTBEAT_NS)
+    nodes = daemons.cluster(3, 1)
     nodes[0].create_service("web", 8)
     until(lambda: len(nodes[0].running()) == 8)
     tasks, before = nodes[0].running(), processes(nodes)
@@ -55,7 +55,7 @@ def test_cluster_recovers_after_all_nodes_are_killed(daemons: Daemons) -> None:
     for node in nodes:
         node.launch()
     leader = leader_of(nodes[:3])
-    until(lambda: settled(leader, 3, 4), 30)
+    until(lambda: settled(leader, 3, 4))
     until(lambda: leader.running() == tasks)
     # An agent that starts also runs a container to see whether its runtime works.
     until(lambda: processes(nodes) == before)
@@ -64,7 +64,7 @@ def test_cluster_recovers_after_all_nodes_are_killed(daemons: Daemons) -> None:
     for node in (leader, nodes[3]):
         node.kill()
         node.start()
-        until(lambda: settled(leader, 3, 4), 30)
+        until(lambda: settled(leader, 3, 4))
     until(lambda: leader.running() == tasks)
     assert processes(nodes) == before
 

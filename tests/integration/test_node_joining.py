@@ -88,7 +88,7 @@ def test_port_conflict_names_the_process_using_the_port(daemons: Daemons) -> Non
 
 
 def test_a_worker_leaves_is_removed_and_joins_again(daemons: Daemons) -> None:
-    manager, worker = daemons.cluster(1, 1)
+    manager, worker = daemons.cluster(1, 1, detects_failures=True)
     tokens = manager.tokens()
     assert "not down" in refused(manager.remove_node, "n2")
     worker.leave()
@@ -270,7 +270,7 @@ def test_kill_during_init_or_join_leaves_no_partial_state(daemons: Daemons, role
             node.leave(force=True)
             continue
         managers = 2 if role == "manager" else 1
-        until(lambda: settled(manager, managers, 2), 30)  # noqa: B023
+        until(lambda: settled(manager, managers, 2))  # noqa: B023
         if role == "manager":
             manager.set_role("n2", manager=False)
             until(lambda: node.info().role == api.NODE_ROLE_WORKER)

@@ -10,7 +10,6 @@ import pytest
 from swarm import api
 from swarm.security.certificates import validity_of
 from tests.support.daemons import (
-    SLOW_HEARTBEAT_NS,
     Daemon,
     Daemons,
     follower_of,
@@ -135,7 +134,7 @@ def test_streams_survive_certificate_renewal(
         "        return None\n"
         "sys.meta_path.insert(0, Patch())\n"
     )
-    first, second, worker = daemons.cluster(2, 1, heartbeat_period_ns=SLOW_HEARTBEAT_NS)
+    first, second, worker = daemons.cluster(2, 1)
     first.create_service("web", 3)
     until(lambda: len(first.running()) == 3)
     tasks = first.running()

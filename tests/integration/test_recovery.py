@@ -16,7 +16,7 @@ from swarm.api.v1.control_pb2_grpc import ControlStub
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel
 from tests.support.daemons import Daemon, Daemons, follower_of, leader_of
-from tests.support.waiting import until
+from tests.support.waiting import WAIT_S, until
 
 _CERTIFICATE_FILES = ("node.key", "node.crt", "root.crt")
 PASSPHRASE = "correct horse battery"
@@ -60,7 +60,7 @@ def states(manager: Daemon) -> dict[str, int]:
 def test_force_new_cluster_recovers_from_lost_quorum(
     daemons: Daemons,
 ) -> None:
-    *managers, worker = daemons.cluster(3, 1)
+    *managers, worker = daemons.cluster(3, 1, detects_failures=True)
     survivor = follower_of(managers)
     lost = [one for one in managers if one is not survivor]
     service = survivor.create_service("web", 8)
@@ -131,7 +131,7 @@ def test_force_new_cluster_recovers_from_lost_quorum(
 
 
 def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None:
-    manager, follower, worker = daemons.cluster(2, 1)
+    manager, follower, worker = daemons.cluster(2, 1, detects_failures=True)
     manager.create_service("web", 6)
     until(lambda: len(manager.running()) == 6)
     until(lambda: worker.task_processes())
@@ -198,10 +198,10 @@ def test_restore_creates_cluster_that_old_nodes_rejoin(daemons: Daemons) -> None
     assert restored.tokens().manager == tokens.manager
     # The worker has seen newer state than the backup has. When it reconnects, known tasks keep
     # running, unknown ones stop, and none runs twice.
-    until(lambda: states(restored)[worker.name] == api.NODE_STATE_READY, 30)
-    until(lambda: states(restored)[manager.name] == api.NODE_STATE_DOWN, 30)
-    until(lambda: len(restored.running()) == 6, 30)
-    until(lambda: set(processes([restored, worker])) == restored.running(), 30)
+    until(lambda: states(restored)[worker.name] == api.NODE_STATE_READY)
+    until(lambda: states(restored)[manager.name] == api.NODE_STATE_DOWN)
+    until(lambda: len(restored.running()) == 6)
+    until(lambda: set(processes([restored, worker])) == restored.running())
     assert not doomed & set(worker.task_processes())
     # A manager of the old cluster that comes back is told that it was superseded.
     follower.start()
@@ -242,7 +242,7 @@ def test_the_backup_method_is_for_users_and_not_for_nodes(daemons: Daemons) -> N
         async def backup(bundle: NodeBundle = bundle) -> None:
             async with manager_channel(f"{manager.address}:2378", bundle) as channel:
                 async for _ in ControlStub(channel).Backup(
-                    api.BackupRequest(passphrase=PASSPHRASE), timeout=10
+                    api.BackupRequest(passphrase=PASSPHRASE), timeout=WAIT_S
                 ):
                     raise AssertionError("it was answered")
 

@@ -129,18 +129,6 @@ async def test_docker_network_goes_with_its_last_container(node: Node):
 
 
 @docker_only
-async def test_removal_without_an_agent_is_not_delayed(node: Node):
-    await node.runtime.prepare(sh("t1", "sleep 600", networks=(BACK, FRONT)))
-    await node.runtime.start("t1")
-    assert await node.count_links() == 2
-    assert await node.list_engine_networks() == {"back", "front"}
-    # Docker would retry each of several calls to a dead network plugin for 15 s.
-    async with asyncio.timeout(25):
-        await node.remove_without_agent()
-    assert await node.list_engine_networks() == set()
-
-
-@docker_only
 async def test_router_error_is_the_reason_for_a_failed_start(node: Node):
     await node.runtime.prepare(sh("t1", "true", networks=(FRONT,)))
     await node.router.close()

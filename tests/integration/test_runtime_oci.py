@@ -36,6 +36,7 @@ from swarm.worker.runtime.port import (
 from swarm.worker.runtime.processes import ProcessId, wait_gone
 from tests.support.needs import OCI, needs, require
 from tests.support.task_runs import make_run
+from tests.support.waiting import WAIT_S
 
 pytestmark = needs(*OCI)
 
@@ -151,8 +152,8 @@ async def test_two_nodes_on_one_machine_have_different_subnets(
     runtime: OciRuntime, tmp_path: Path, identity: Identity
 ):
     other = OciRuntime(Identity(identity.cluster_id, "n2"), tmp_path / "other", nat=False)
-    await runtime.prepare(sh("t", "sleep 60"))
-    await other.prepare(sh("t", "sleep 60"))
+    await runtime.prepare(sh("t", "sleep 600"))
+    await other.prepare(sh("t", "sleep 600"))
     one, two = await runtime.start("t"), await other.start("t")
     assert one.address.rsplit(".", 1)[0] != two.address.rsplit(".", 1)[0]
     await other.remove("t")
@@ -244,7 +245,7 @@ async def test_isolation(runtime: OciRuntime):
 
 
 async def test_terminal_and_exec(runtime: OciRuntime):
-    await runtime.prepare(sh("t", "test -t 1 && echo tty; sleep 60", tty=True))
+    await runtime.prepare(sh("t", "test -t 1 && echo tty; sleep 600", tty=True))
     await runtime.start("t")
     assert await first_line(runtime, "t") == b"tty\r\n"
     process = await runtime.exec(
@@ -265,10 +266,10 @@ async def test_container_dies_when_its_monitor_is_killed(runtime: OciRuntime):
     assert monitor is not None
     assert process is not None
     os.kill(monitor.pid, signal.SIGKILL)
-    ended = await asyncio.wait_for(runtime.wait("t"), 10)
+    ended = await asyncio.wait_for(runtime.wait("t"), WAIT_S)
     assert ended.exit_code is None
     assert started.pid == process.process.pid
-    await asyncio.wait_for(wait_gone(process.process), 10)
+    await asyncio.wait_for(wait_gone(process.process), WAIT_S)
 
 
 async def test_container_is_listed_as_exited_after_power_loss(
@@ -279,7 +280,7 @@ async def test_container_is_listed_as_exited_after_power_loss(
     process = runtime.task_dir("t").read_started()
     assert process is not None
     assert await asyncio.to_thread(kill_node, tmp_path) == 1
-    await asyncio.wait_for(wait_gone(ProcessId(*process.process)), 10)
+    await asyncio.wait_for(wait_gone(ProcessId(*process.process)), WAIT_S)
     again = OciRuntime(identity, tmp_path / "oci", nat=False)
     (found,) = await again.list()
     assert found.state is ContainerState.EXITED

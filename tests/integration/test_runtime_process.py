@@ -35,6 +35,7 @@ from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, is_alive, wait_gone
 from tests.support.needs import needs, require
 from tests.support.task_runs import make_run
+from tests.support.waiting import WAIT_S
 
 
 def sh(task_id: str, script: str, **fields: object) -> TaskRun:
@@ -84,7 +85,7 @@ async def test_finished_task_has_exit_code_and_output(runtime: ProcessRuntime):
 
 
 async def test_names_labels_and_states_in_the_list(runtime: ProcessRuntime):
-    await runtime.prepare(sh("t1", "sleep 60", labels={"a": "b"}))
+    await runtime.prepare(sh("t1", "sleep 600", labels={"a": "b"}))
     await runtime.prepare(sh("t1", "exit 9"))  # Preparing a task again keeps its original command.
     (created,) = await runtime.list()
     assert (created.task_id, created.name, created.state) == (
@@ -121,7 +122,7 @@ async def test_stop_sends_the_stop_signal_then_kills(runtime: ProcessRuntime):
 async def test_leftover_processes_die_with_their_task(runtime: ProcessRuntime):
     await runtime.prepare(sh("t1", "setsid sleep 600 & echo $!; exit 0"))
     await runtime.start("t1")
-    assert (await asyncio.wait_for(runtime.wait("t1"), 10)).exit_code == 0
+    assert (await asyncio.wait_for(runtime.wait("t1"), WAIT_S)).exit_code == 0
     orphan = int((await output(runtime, "t1"))[0][1])
     assert _start_time(orphan) == 0
 
@@ -157,7 +158,7 @@ async def test_a_port_of_both_protocols_has_one_number(runtime: ProcessRuntime):
 async def test_given_ports_are_free_on_every_address(runtime: ProcessRuntime):
     with ExitStack() as held:
         listeners = [held.enter_context(socket.create_server(("127.0.0.2", 0))) for _ in range(200)]
-        await runtime.prepare(sh("t1", "sleep 60", ports=tuple(Port(n) for n in range(1, 201))))
+        await runtime.prepare(sh("t1", "sleep 600", ports=tuple(Port(n) for n in range(1, 201))))
         given = {endpoint.port for endpoint in (await runtime.start("t1")).endpoints.values()}
         assert len(given) == 200
         assert not given & {listener.getsockname()[1] for listener in listeners}
@@ -213,7 +214,7 @@ asyncio.run(main())
 """
     agent = await asyncio.create_subprocess_exec(sys.executable, "-c", script)
     assert await agent.wait() == -signal.SIGKILL
-    assert (await asyncio.wait_for(runtime.wait("short"), 10)).exit_code == 5
+    assert (await asyncio.wait_for(runtime.wait("short"), WAIT_S)).exit_code == 5
     assert await output(runtime, "short", follow=True) == [("stdout", b"up\n")]
     started = await runtime.start("long")
     assert started.pid
@@ -229,7 +230,7 @@ async def test_killed_monitor_gives_an_unknown_exit_code(runtime: ProcessRuntime
     monitor = task_dir(tmp_path, "t1").read_monitor()
     assert monitor is not None
     os.kill(monitor.pid, signal.SIGKILL)
-    ended = await asyncio.wait_for(runtime.wait("t1"), 10)
+    ended = await asyncio.wait_for(runtime.wait("t1"), WAIT_S)
     assert ended.exit_code is None
     assert "monitor process was killed" in ended.message
     for pid in (started.pid, child):
@@ -441,7 +442,7 @@ async def test_stdin_once_closes_when_last_client_detaches(
         if said == b"a\nb\n":
             break
     await second.close()
-    assert (await asyncio.wait_for(runtime.wait("t1"), 10)).exit_code == 5
+    assert (await asyncio.wait_for(runtime.wait("t1"), WAIT_S)).exit_code == 5
 
 
 async def test_task_emptied_by_power_loss_is_prepared_again(
@@ -487,7 +488,7 @@ async def test_killed_spawner_does_not_fail_a_start(runtime: ProcessRuntime, tmp
     while task_dir(tmp_path, "t2").read_launch() is None:  # noqa: ASYNC110 - then it is asked for
         await asyncio.sleep(0)
     os.kill(spawner, signal.SIGKILL)
-    assert (await asyncio.wait_for(starting, 10)).pid
+    assert (await asyncio.wait_for(starting, WAIT_S)).pid
 
 
 @pytest.fixture

@@ -22,8 +22,6 @@ def test_a_secret_is_in_memory_for_its_tasks_and_nowhere_else(
     clusters: Clusters, tmp_path: Path, runtime_name: str
 ) -> None:
     cluster = clusters.up(1, 1, runtime_name)
-    # Use a long heartbeat period, so that a slow agent restart doesn't mark the node as down.
-    cluster.do("swarm", "update", "--dispatcher-heartbeat", "10s")
     key = secrets.token_hex(32)
     (tmp_path / "key").write_text(key)
     (tmp_path / "motd").write_text(TEMPLATE)

@@ -34,6 +34,7 @@ from swarm.worker.database import Database, DatabaseError
 from swarm.worker.runtime.monitored.power_failure import kill_node
 from swarm.worker.runtime.port import HealthStatus, RuntimeFailed, RuntimeRefused
 from tests.support.fake_runtime import FakeRuntime
+from tests.support.waiting import WAIT_S
 
 CLUSTER = "c" * 25
 
@@ -145,7 +146,7 @@ class Dispatcher(DispatcherServicer):
         self.tasks[task_id].desired_state = desired
         self.change(tasks=[self.tasks[task_id]])
 
-    async def until(self, condition: Callable[[], object], seconds=20):
+    async def until(self, condition: Callable[[], object], seconds=WAIT_S):
         async with asyncio.timeout(seconds), self.changed:
             await self.changed.wait_for(condition)
 
@@ -181,14 +182,14 @@ class AgentProcess:
         self.process.stdin.write(json.dumps(line).encode() + b"\n")
 
     async def until_event(self, name, count=1):
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(WAIT_S):
             while sum(e["event"] == name for e in self.events) < count:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
         return next(e for e in self.events if e["event"] == name)
 
     async def end(self, how: Callable[[], None]):
         how()
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(WAIT_S):
             code = await self.process.wait()
             await self.reading
         self.process.stdin.close()
@@ -261,7 +262,7 @@ async def test_agent_accepts_ingress_table_of_100_000_tasks(dispatcher, agent):
     dispatcher.ingress = [api.IngressService(service_id="s9", backends=[backend] * 100_000)]
     await dispatcher.until(lambda: dispatcher.hellos)
     dispatcher.change(ingress=dispatcher.ingress)
-    dispatcher.run("t1", "exec sleep 60")
+    dispatcher.run("t1", "exec sleep 600")
     await dispatcher.until_state("t1", api.TASK_STATE_RUNNING)
     assert len(dispatcher.hellos) == 1
 
@@ -276,7 +277,7 @@ async def test_a_task_from_assignment_to_removal(dispatcher, agent, tmp_path):
     assert hello.description.engine.runtime == "process"
     assert dict(hello.description.engine.labels) == {"disk": "ssd"}
 
-    dispatcher.run("t1", "echo hello; echo world >&2; exec sleep 60")
+    dispatcher.run("t1", "echo hello; echo world >&2; exec sleep 600")
     status = await dispatcher.until_state("t1", api.TASK_STATE_RUNNING)
     if os.geteuid() == 0:  # Only root may raise a process's priority.
         assert os.getpriority(os.PRIO_PROCESS, agent.process.pid) < 0
@@ -296,7 +297,7 @@ async def test_a_task_from_assignment_to_removal(dispatcher, agent, tmp_path):
     assert status.container.exit_code == 143
     del dispatcher.tasks["t1"]
     dispatcher.change(removed_task_ids=["t1"])
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(WAIT_S):
         while list((tmp_path / "worker/runtime/process/tasks").iterdir()):  # noqa: ASYNC110
             await asyncio.sleep(0.02)
     await dispatcher.until(lambda: "heartbeat" in dispatcher.said)
@@ -329,7 +330,7 @@ async def test_killed_agent_adopts_tasks_without_restarting_them(dispatcher, age
 @pytest.mark.parametrize("how", ["stdin", "SIGTERM", "stop"])
 async def test_tasks_keep_running_when_the_agent_exits(dispatcher, agent, how):
     await dispatcher.until(lambda: dispatcher.hellos)
-    dispatcher.run("t1", "exec sleep 60")
+    dispatcher.run("t1", "exec sleep 600")
     status = await dispatcher.until_state("t1", api.TASK_STATE_RUNNING)
     ways = {
         "stdin": lambda: agent.process.stdin.close(),
@@ -344,7 +345,7 @@ async def test_tasks_keep_running_when_the_agent_exits(dispatcher, agent, how):
 
 async def test_stop_all_leaves_nothing(dispatcher, agent, tmp_path):
     await dispatcher.until(lambda: dispatcher.hellos)
-    dispatcher.run("t1", "exec sleep 60")
+    dispatcher.run("t1", "exec sleep 600")
     status = await dispatcher.until_state("t1", api.TASK_STATE_RUNNING)
     assert await agent.end(lambda: agent.say({"cmd": "stop_all"})) == 0
     assert agent.events[-1] == {"event": "stopped"}
@@ -376,7 +377,7 @@ async def test_a_published_port_leads_to_the_task(dispatcher, agent, tmp_path):
         writer.close()
         return answer
 
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(WAIT_S):
         while True:
             try:
                 answer = await get()
@@ -476,7 +477,7 @@ async def test_prepare_is_cancelled_when_task_is_shut_down(dispatcher, fake):
     await begun.wait()
     dispatcher.want("t1", api.TASK_STATE_SHUTDOWN)
     await dispatcher.until_state("t1", api.TASK_STATE_SHUTDOWN)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S):
         await ended.wait()
 
 
@@ -488,7 +489,7 @@ async def test_database_error_is_reported_and_retried(dispatcher, fake):
 
     fake.database.save = fail
     dispatcher.run("t1", "true")
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S):
         while not any("disk is full" in getattr(r, "message", "") for r in fake.reports):  # noqa: ASYNC110
             await asyncio.sleep(0.01)
     assert fake.calls == []

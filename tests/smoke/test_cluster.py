@@ -48,7 +48,7 @@ def test_update_replaces_all_tasks(cluster: Cluster) -> None:
 
 
 def test_service_survives_the_loss_of_the_leader(clusters: Clusters) -> None:
-    cluster = clusters.up(3, 0)
+    cluster = clusters.up(3, 0, detects_failures=True)
     cluster.do("service", "create", "--name=web", "--replicas=3", "swarm/demo")
     lost = cluster.leader()
 
@@ -67,9 +67,9 @@ def test_backup_brings_a_service_to_a_new_node(
     cluster.do("service", "create", "--detach", "--name=web", "--replicas=0", "swarm/demo")
     (tmp_path / "passphrase").write_text("correct horse battery")
     backup = (f"--passphrase-file={tmp_path}/passphrase", f"{tmp_path}/backup")
-    cluster.do("swarm", "backup", *backup)
+    cluster.do("cluster", "backup", *backup)
 
     new_node = ("--host", f"unix://{daemons.new().start().socket}")
-    cluster.do(*new_node, "swarm", "restore", *backup)
+    cluster.do(*new_node, "cluster", "restore", *backup)
 
     assert cluster.do(*new_node, "service", "ls", "--format={{.Name}}") == "web\n"

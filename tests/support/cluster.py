@@ -22,6 +22,7 @@ from swarm.client import Client
 from swarm.local import record
 from swarm.local.cluster import node_states
 from swarm.local.tasks import identity_of
+from tests.support.daemons import SLOW_HEARTBEAT_NS
 from tests.support.gate import count_daemons
 from tests.support.leftovers import (
     check_log,
@@ -199,15 +200,26 @@ class Clusters:
         return cluster
 
     def up(
-        self, managers: int = 3, workers: int = 2, runtime: str = "process", *flags: str
+        self,
+        managers: int = 3,
+        workers: int = 2,
+        runtime: str = "process",
+        *flags: str,
+        detects_failures: bool = False,
     ) -> Cluster:
-        require(*BY_RUNTIME[runtime])
+        """Start a cluster. Unless it `detects_failures`, a stalled node isn't declared down."""
+        require(*BY_RUNTIME.get(runtime, ()))
         count_daemons(managers + workers)
         cluster = self.folder()
         if runtime == "docker" and self._start_dockerd:
             cluster.docker_host = f"unix://{self._start_dockerd()}"
         counts = ("--managers", str(managers), "--workers", str(workers))
         cluster.do("local", "up", *counts, "--runtime", runtime, *flags)
+        if not detects_failures:
+            with cluster.connect() as client:
+                stored = client.cluster.get().cluster
+                stored.spec.heartbeat_period_ns = SLOW_HEARTBEAT_NS
+                client.cluster.update(stored.meta.version, stored.spec)
         return cluster
 
     def close(self) -> None:

@@ -30,7 +30,7 @@ from tests.support.waiting import until
 
 # This limit only catches hangs. A busy machine is slow to start or stop several daemons at once.
 PROCESS_TIMEOUT_S = 60.0
-# A test that restarts nodes sets this period, so that a slow restart doesn't replace their tasks.
+# With this period, a slow restart or a busy machine doesn't get a node declared down.
 SLOW_HEARTBEAT_NS = 30 * 10**9
 CALL_TIMEOUT_S = 20.0
 
@@ -270,11 +270,16 @@ class Daemons:
         self.all.append(one)
         return one
 
-    def cluster(self, managers: int, workers: int = 0, **fields: Any) -> list[Daemon]:
+    def cluster(
+        self, managers: int, workers: int = 0, *, detects_failures: bool = False, **fields: Any
+    ) -> list[Daemon]:
         """Start a cluster, wait until it is ready, and return its daemons, managers first.
 
-        `fields` are those of the InitRequest.
+        `fields` are those of the InitRequest. Unless the cluster `detects_failures`, a stalled node
+        isn't declared down.
         """
+        if not detects_failures:
+            fields["heartbeat_period_ns"] = SLOW_HEARTBEAT_NS
         found = [self.new() for _ in range(managers + workers)]
         for one in found:
             one.launch()

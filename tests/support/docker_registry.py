@@ -83,4 +83,4 @@ def versions(cluster: Cluster, service: str, replicas: int) -> list[str]:
         found = [line.split()[-1] for line in lines if any(task in line for task in tasks)]
         return found if len(found) == len(tasks) == replicas else []
 
-    return until(read, 60, f"{replicas} tasks of {service}")
+    return until(read, saying=f"{replicas} tasks of {service}")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 
 import pytest
@@ -47,15 +47,7 @@ def get_shared_cluster() -> Iterator[Callable[[str], Cluster]]:
     """Yield a function that returns a runtime's cluster, and starts it at the first call."""
     with closing(Clusters()) as made:
         made.check_logs = False  # The fixture `cluster` checks them after each test.
-
-        @cache
-        def get(runtime: str) -> Cluster:
-            started = made.up(1, 1, runtime)
-            # On a busy machine, no node may be declared down.
-            started.do("swarm", "update", "--dispatcher-heartbeat=30s")
-            return started
-
-        yield get
+        yield cache(partial(made.up, 1, 1))
 
 
 @pytest.fixture

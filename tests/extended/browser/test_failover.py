@@ -26,7 +26,7 @@ COUNT_TRAVELLING = """() => {
 @pytest.fixture(scope="module")
 def five_nodes():
     with closing(Clusters()) as clusters:
-        made = clusters.up(managers=3, workers=2)
+        made = clusters.up(managers=3, workers=2, detects_failures=True)
         made.do("service", "create", "--name", "web", "--replicas", "6", "swarm/demo")
         yield made
 

@@ -6,7 +6,7 @@ from tests.support.waiting import until
 
 
 def test_logs_that_are_not_complete_are_said_to_be_so(clusters: Clusters) -> None:
-    cluster = clusters.up(1, 1)
+    cluster = clusters.up(1, 1, detects_failures=True)
     docker = DockerCli(cluster.read_record().managers[0].docker_socket)
     options = ("--detach", "--no-resolve-image", "--name=apart", "--mode=global")
     docker.do("service", "create", *options, "swarm/demo")

@@ -37,9 +37,6 @@ def test_unrelated_engine_volumes_are_not_touched(clusters: Clusters, dockerd: P
 
 def test_a_database_keeps_its_rows_on_an_engine(clusters: Clusters, tmp_path: Path) -> None:
     cluster = clusters.up(1, 0, "docker")
-    cluster.do(
-        "swarm", "update", "--dispatcher-heartbeat=30s"
-    )  # A slow restart must keep the task.
     keeps_its_rows(cluster, tmp_path)
     cluster.do("local", "kill", "--daemon-only", "--all")
     cluster.do("local", "start", "--all")

@@ -17,7 +17,7 @@ from tests.support.waiting import until
 
 
 def test_a_frozen_leader_and_a_frozen_worker(daemons: Daemons) -> None:
-    *managers, worker = nodes = daemons.cluster(3, 1)
+    *managers, worker = nodes = daemons.cluster(3, 1, detects_failures=True)
     leader = leader_of(managers)
     others = [one for one in managers if one is not leader]
     leader.create_service("web", 8)
@@ -67,7 +67,7 @@ def leader_of_running(managers: list[Daemon]) -> int:
 
 
 def test_a_paused_leader_is_replaced_and_comes_back(clusters: Clusters) -> None:
-    cluster = clusters.up(3, 0)
+    cluster = clusters.up(3, 0, detects_failures=True)
     leader = cluster.leader()
     cluster.do("local", "pause", leader)
     assert cluster.nodes()[leader]["State"] == "paused"
@@ -80,7 +80,7 @@ def test_a_paused_leader_is_replaced_and_comes_back(clusters: Clusters) -> None:
 
 @needs("root", "nft")
 def test_silently_partitioned_leader_is_replaced(clusters: Clusters) -> None:
-    cluster = clusters.up(3, 0)
+    cluster = clusters.up(3, 0, detects_failures=True)
     leader = cluster.leader()
     cluster.do("local", "partition", leader)
 
@@ -108,7 +108,7 @@ TICKS = "i=0; while :; do i=$((i+1)); echo tick $i; sleep 0.1; done"
 
 
 def test_followed_logs_continue_after_leader_is_killed(daemons: Daemons) -> None:
-    nodes = daemons.cluster(3)
+    nodes = daemons.cluster(3, detects_failures=True)
     spec = service("ticks", TICKS)
     spec.replicated.replicas = 3
     leader = leader_of(nodes)
@@ -139,10 +139,10 @@ def test_followed_logs_continue_after_leader_is_killed(daemons: Daemons) -> None
         until(lambda: len(lines) == 3)
         leader.stop_hard()
         seen = {task: len(lines[task]) for task in on_survivors}
-        until(lambda: all(len(lines[task]) > seen[task] + 100 for task in on_survivors), 40)
+        until(lambda: all(len(lines[task]) > seen[task] + 100 for task in on_survivors))
         # The dead leader's task is rescheduled, and its replacement's log is followed
         # automatically.
-        until(lambda: len(lines) == 4, 40)
+        until(lambda: len(lines) == 4)
     finally:
         stream.cancel()
         thread.join()

@@ -44,16 +44,22 @@ def test_moved_manager_is_found_by_the_others(machines: list[Machine]) -> None:
         return said(machine, "node", "ls", "--format", "{{.ManagerStatus}}").split()
 
     first, second, moving = machines
-    until(lambda: all("Swarm:" in said(machine, "info") for machine in machines), 30, "they answer")
+    until(
+        lambda: all("Swarm:" in said(machine, "info") for machine in machines), saying="they answer"
+    )
     ask(first, "init")
     token = ask(first, "join-token", "--quiet", "manager").strip()
     for machine in (second, moving):
         ask(machine, "join", "--token", token, f"{first.address}:2377")
-    until(lambda: sorted(managers(first)) == ["Leader", "Reachable", "Reachable"], 30, "3 managers")
+    until(
+        lambda: sorted(managers(first)) == ["Leader", "Reachable", "Reachable"], saying="3 managers"
+    )
 
     moving.run("ip", "addr", "del", f"{moving.address}/24", "dev", "eth0")
-    until(lambda: "Unreachable" in managers(first), 30, "it is lost")
+    until(lambda: "Unreachable" in managers(first), saying="it is lost")
     moving.run("ip", "addr", "add", "10.77.0.99/24", "dev", "eth0")
-    until(lambda: sorted(managers(first)) == ["Leader", "Reachable", "Reachable"], 60, "it is back")
+    until(
+        lambda: sorted(managers(first)) == ["Leader", "Reachable", "Reachable"], saying="it is back"
+    )
     assert "10.77.0.99:2377" in ask(second, "node", "inspect", "three")
     assert ask(moving, "service", "create", "--quiet", "--replicas", "0", "--name", "web", "any")

@@ -58,9 +58,9 @@ def test_others_are_updated_while_a_service_is_in_quarantine(
         command = ["false"] if place == "restart policy" else []
         cluster.do("service", "create", "-d", "--name", bad, "swarm/demo", *command)
         if place == "updater":
-            until(lambda bad=bad: cluster.running(bad), 60)
+            until(lambda bad=bad: cluster.running(bad))
             cluster.do("service", "update", "-d", "--env-add", "A=1", bad)
-        until(lambda bad=bad: "quarantine" in replicas(cluster)[bad], 60, f"{bad} in quarantine")
+        until(lambda bad=bad: "quarantine" in replicas(cluster)[bad], saying=f"{bad} in quarantine")
         deploy_others(cluster, tmp_path, round_)
         until(lambda: are_updated(cluster), 120, "the others are updated")
 

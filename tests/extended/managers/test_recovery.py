@@ -88,7 +88,7 @@ def test_old_disk_does_not_revive_a_removed_member(daemons: Daemons) -> None:
 
     until(lambda: node.info().raft_id not in (0, old, newer))
     assert "this manager was removed from the cluster" in node.log()
-    until(lambda: settled(rest[0], 3, 3), 30)
+    until(lambda: settled(rest[0], 3, 3))
     leader = leader_of(managers)
     leader.create_service("web", 1)
     until(lambda: leader.running())

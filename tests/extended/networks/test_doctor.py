@@ -25,11 +25,11 @@ def patient() -> Iterator[Lab]:
         lab.create_service("web", "--mode global --network safe -p 8080:80")
         lab.create_service("alone", "--constraint node.hostname==n1")
         lab.wait_for_tasks("web", 3)
-        wait_until_healthy(lab)
+        wait_for_no_faults(lab)
         yield lab
 
 
-def wait_until_healthy(lab: Lab) -> None:
+def wait_for_no_faults(lab: Lab) -> None:
     until(lambda: not lab.client.networks.diagnose(), WAIT_S, "the doctor finds no fault")
 
 
@@ -46,7 +46,7 @@ def test_blocked_udp_port_is_found_and_opened(patient: Lab, port: int, traffic: 
     node = patient.nodes[1]
     node.shell(f"iptables -A INPUT -p udp --dport {port} -j DROP")
     node.shell(find_repair(patient, node, f"n1, n3 failed. {traffic} traffic on UDP port {port}"))
-    wait_until_healthy(patient)
+    wait_for_no_faults(patient)
 
 
 def test_forward_policy_of_nftables_is_found_and_opened(patient: Lab):
@@ -87,7 +87,7 @@ def test_deleted_task_interface_is_found_and_replaced(patient: Lab):
     task.run("ip link delete eth0")
     find_repair(patient, task.node, "A task of web has lost its network interface")
     task.kill()
-    wait_until_healthy(patient)
+    wait_for_no_faults(patient)
 
 
 def test_small_mtu_on_the_way_is_measured_and_adopted(patient: Lab):
@@ -97,4 +97,4 @@ def test_small_mtu_on_the_way_is_measured_and_adopted(patient: Lab):
     command = find_repair(patient, node, "Packets above 1400 bytes get lost")
     node.shell(command.removesuffix(" && systemctl restart swarmd"))
     node.signal_processes("swarm.worker.main", "TERM")  # The machine has no systemd.
-    wait_until_healthy(patient)
+    wait_for_no_faults(patient)

@@ -11,7 +11,7 @@ from tests.support.waiting import until
 
 
 def test_sigterm_exits_quickly_and_transfers_leadership(daemons: Daemons) -> None:
-    *managers, worker = nodes = daemons.cluster(3, 1)
+    *managers, worker = nodes = daemons.cluster(3, 1, detects_failures=True)
     managers[0].create_service("web", 4)
     until(lambda: len(managers[0].running()) == 4)
     tasks, before = managers[0].running(), processes(nodes)
@@ -56,7 +56,7 @@ def test_single_node_exits_quickly_on_sigterm(daemons: Daemons) -> None:
 
 
 def test_lost_quorum_is_reported_and_tasks_keep_running(daemons: Daemons) -> None:
-    managers = daemons.cluster(3)
+    managers = daemons.cluster(3, detects_failures=True)
     managers[0].create_service("web", 3)
     until(lambda: len(managers[0].running()) == 3)
     tasks, before = managers[0].running(), processes(managers)
