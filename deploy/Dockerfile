@@ -9,7 +9,7 @@ ARG BASE=docker.io/library/debian:bookworm-slim
 
 FROM ${BASE} AS build
 RUN apt-get update -qq && apt-get install -y -qq --no-install-recommends python3 python3-venv
-COPY pyproject.toml requirements.txt requirements-dev.txt README.md /src/
+COPY pyproject.toml requirements*.txt README.md /src/
 COPY deploy /src/deploy
 COPY swarm /src/swarm
 RUN python3 /src/deploy/environment.py --venv /opt/swarm

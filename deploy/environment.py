@@ -2,7 +2,8 @@
 
 Options:
 
-    --dev             install in editable mode, with the test and lint tools
+    --test            install in editable mode, with the packages that ./tests/run needs
+    --dev             like --test, and add the linters, the browser driver and the site builder
     --venv DIR        use DIR instead of .venv
     --wheelhouse DIR  install offline from a folder of wheels
     --root DIR        install under DIR, which will become another machine's root
@@ -24,6 +25,8 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
+# Each file includes all packages of the files before it.
+BASE, TEST, DEV = REQUIREMENTS = [ROOT / f"requirements{end}.txt" for end in ("", "-test", "-dev")]
 PIP = ("-m", "pip", "--disable-pip-version-check", "--no-input", "--quiet")
 
 
@@ -33,7 +36,8 @@ class SetupError(Exception):
 
 def main() -> int:
     parser = argparse.ArgumentParser()
-    parser.add_argument("--dev", action="store_true", help="with what tests and checks need")
+    parser.add_argument("--test", action="store_true", help="add the packages of ./tests/run")
+    parser.add_argument("--dev", action="store_true", help="add the tools of all tests and checks")
     parser.add_argument("--venv", type=Path, default=ROOT / ".venv", help="where to make it")
     parser.add_argument("--wheelhouse", type=Path, help="a folder of wheels to install from")
     parser.add_argument("--root", type=Path, help="put the environment below this folder")
@@ -45,7 +49,7 @@ def main() -> int:
         # The path must be absolute, because pip runs in the checkout.
         wheelhouse = given.wheelhouse.absolute() if given.wheelhouse is not None else None
         environment = Environment(folder, wheelhouse)
-        environment.make(dev=given.dev)
+        environment.make(DEV if given.dev else TEST if given.test else BASE)
         if given.root is not None:
             environment.move_to(given.venv)
     except KeyboardInterrupt:
@@ -65,35 +69,31 @@ class Environment:
         self.python = folder / "bin" / "python"
         self.stamp = folder / "swarm-stamp"
 
-    def make(self, *, dev: bool) -> None:
-        packages = hash_files([requirements(dev)])
-        source = "checkout" if dev else hash_files(source_files())
-        if not self.is_current(packages, source):
-            self.install(packages, source, dev=dev)
+    def make(self, requirements: Path) -> None:
+        if not self.is_current(requirements):
+            self.install(requirements)
         if self.stamp.read_text().split()[1] == "checkout":
             compile_checkout()
 
-    def install(self, packages: str, source: str, *, dev: bool) -> None:
+    def install(self, requirements: Path) -> None:
+        stamp = compute_stamp(requirements)
         if not self.is_usable():
             self.create()
         self.stamp.unlink(missing_ok=True)
-        print(f"Installing the packages of {requirements(dev).name} into {self.folder}", flush=True)
-        self.pip_install("--require-hashes", "--only-binary=:all:", "-r", str(requirements(dev)))
-        editable = ["--editable"] if dev else []
+        print(f"Installing the packages of {requirements.name} into {self.folder}", flush=True)
+        self.pip_install("--require-hashes", "--only-binary=:all:", "-r", str(requirements))
+        editable = [] if requirements == BASE else ["--editable"]
         self.pip_install(
             "--no-deps", "--no-build-isolation", "--force-reinstall", *editable, str(ROOT)
         )
-        self.stamp.write_text(f"{packages}\n{source}\n")
+        self.stamp.write_text(stamp)
 
-    def is_current(self, packages: str, source: str) -> bool:
-        """Return True if the environment is up to date. A development install also counts."""
+    def is_current(self, requirements: Path) -> bool:
+        """Return True if the environment is up to date with this file, or with a larger one."""
         if not self.stamp.exists() or not self.is_usable():
             return False
-        found_packages, found_source = self.stamp.read_text().split()
-        dev_packages = hash_files([requirements(dev=True)])
-        if (found_packages, found_source) == (dev_packages, "checkout"):
-            return True
-        return (found_packages, found_source) == (packages, source)
+        sufficient = REQUIREMENTS[REQUIREMENTS.index(requirements) :]
+        return self.stamp.read_text() in map(compute_stamp, sufficient)
 
     def is_usable(self) -> bool:
         """Return True if the environment has pip and the same Python version as this script."""
@@ -148,8 +148,10 @@ def compile_checkout() -> None:
     compileall.compile_dir(ROOT / "swarm", quiet=2)
 
 
-def requirements(dev: bool) -> Path:
-    return ROOT / ("requirements-dev.txt" if dev else "requirements.txt")
+def compute_stamp(requirements: Path) -> str:
+    """Return two lines that identify the packages and the installed source code."""
+    source = hash_files(source_files()) if requirements == BASE else "checkout"
+    return f"{hash_files([requirements])}\n{source}\n"
 
 
 def source_files() -> list[Path]:
