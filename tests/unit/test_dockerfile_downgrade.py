@@ -1,40 +1,16 @@
 """Tests for rewriting newer Dockerfile syntax. A real shell runs the rewritten commands."""
 
-import subprocess
-
 import pytest
 
 from swarm.build.dockerfile import DockerfileError, base_images, parse
 from swarm.build.downgrade import downgrade
+from tests.support.heredocs import HEREDOCS, run_heredoc
 
 
-@pytest.mark.parametrize("shell", [["sh"], ["bash"], ["busybox", "sh"]], ids=" ".join)
-@pytest.mark.parametrize(
-    ("written", "output"),
-    [
-        ("<<EOF\necho a\n\n# comment\necho b \\\n  c\nEOF", "a\nb c\n"),
-        (
-            "<<EOF\nprintf '%s|' \"it's\" '\\c\\0101' '1' `echo 2` $((1<<2)) ü\nEOF",
-            "it's|\\c\\0101|1|2|4|ü|",
-        ),
-        ("<<EOF\r\necho windows\r\nEOF\r", "windows\n"),
-        ("<<EOF\nfalse\necho goes on\nEOF", "goes on\n"),
-        ("<<EOF\ncat\necho stdin is not the script\nEOF", "stdin is not the script\n"),
-        ("<<EOF\ncat <<IN\n  EOF\nIN\nEOF", "  EOF\n"),
-        ("<<-'EOF'\n\techo 'a\n\tb'\n\tEOF", "a\nb\n"),
-        ("<<EOT sh\necho from stdin\nEOT", "from stdin\n"),
-        ('X=1; cat <<a.txt; \\\n cat <<"B"\n$X\na.txt\n$X\nB', "1\n$X\n"),
-        ("<<EOF\n#!/usr/bin/env cat\n\nEOF", "#!/usr/bin/env cat\n\n"),
-        ('echo "not a <<marker here"', "not a <<marker here\n"),
-    ],
-)
+@pytest.mark.parametrize("shell", ["sh", "bash"])
+@pytest.mark.parametrize(("written", "output"), HEREDOCS)
 def test_heredoc_runs_as_it_does_with_buildkit(shell, written, output):
-    _, run = parse(downgrade(f"FROM a\nRUN {written}\n", {}).text)
-    assert not run.heredocs
-    done = subprocess.run(
-        [*shell, "-c", run.rest], input="", capture_output=True, text=True, check=True
-    )
-    assert done.stdout == output
+    assert run_heredoc([shell], written) == output
 
 
 def test_instructions_keep_their_lines_and_other_flags():

@@ -11,7 +11,7 @@ import pytest
 from swarm.certificates import orders
 from swarm.certificates.lease import LeaseObserver
 from swarm.certificates.orders import Certificate, Plan, Progress
-from tests.unit.certificates.simulation import InvariantError, World, require
+from tests.support.certificate_simulation import InvariantError, World, require
 
 SEEDS = range(50)
 DOMAINS = {"a.example", "b.example", "c.example"}

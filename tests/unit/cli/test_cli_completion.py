@@ -1,9 +1,8 @@
-"""Tests for tab completion in real shells, against a fake manager."""
+"""Tests for tab completion in bash, against a fake manager."""
 
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -20,7 +19,6 @@ COMP_CWORD=$(($# - 1))
 _swarmctl_completion swarmctl
 printf '%s\\n' "${COMPREPLY[@]}"
 """
-FISH = 'swarmctl completion fish | source; complete -C "$argv"'
 
 
 @pytest.fixture(autouse=True)
@@ -30,8 +28,6 @@ def shells_find_swarmctl(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def run(*words: str) -> list[str]:
-    if shutil.which(words[0]) is None:
-        pytest.skip(f"{words[0]} is not installed")
     done = subprocess.run(words, capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stderr) == (0, ""), done.stderr
     return done.stdout.split()
@@ -80,16 +76,6 @@ def test_bash_completes_volumes(manager_class, request, monkeypatch) -> None:
     monkeypatch.setattr(manager_class, "ListVolumes", lambda *_: answer, raising=False)
     request.getfixturevalue("manager")
     assert bash("volume", "rm", "") == ["data", "rows"]
-
-
-def test_fish(manager, swarmctl) -> None:
-    create(swarmctl, "web")
-    assert run("fish", "--no-config", "-c", FISH, "swarmctl service ps w") == ["web"]
-
-
-def test_zsh_accepts_the_script() -> None:
-    load = 'autoload -U compinit; compinit -u -D; eval "$(swarmctl completion zsh)"'
-    assert run("zsh", "-f", "-c", f"{load}; echo $_comps[swarmctl]") == ["_swarmctl_completion"]
 
 
 def test_completion_is_silent_without_a_daemon(monkeypatch: pytest.MonkeyPatch, tmp_path) -> None:

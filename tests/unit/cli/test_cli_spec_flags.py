@@ -2,7 +2,6 @@
 
 import json
 from operator import attrgetter
-from pathlib import Path
 from typing import Any
 
 import click
@@ -26,6 +25,7 @@ from swarm.cli.service.values import (
     updated_capabilities,
 )
 from swarm.model.docker.service import ports_to_json, service_spec_to_json
+from tests.support.paths import ROOT
 
 
 def flags_of(command: click.Command, *words: str) -> dict[str, Any]:
@@ -240,7 +240,7 @@ def test_every_flag_reaches_the_spec_that_docker_makes() -> None:
         --cap-drop ALL --sysctl net.x=1 --ulimit nofile=10:20 --log-driver json-file
         --log-opt max-size=1m --endpoint-mode vip
     """
-    captured = Path(__file__).parents[1] / "model" / "docker" / "engine" / "service_full.json"
+    captured = ROOT / "tests/unit/model/docker/engine/service_full.json"
     expected = json.loads(captured.read_text())["Spec"]
     assert created(*words.split(), "--entrypoint", "sh -c") == expected
 

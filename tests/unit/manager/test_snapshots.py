@@ -23,11 +23,6 @@ GROUP = api.ConfState(voters=[1, 2, 3], learners=[4])
 CHUNKS = [b"first " * 10_000, b"", b"x", os.urandom(300_000)]
 
 
-@pytest.fixture(scope="module")
-def encrypter() -> Encrypter:
-    return Encrypter(generate_key())
-
-
 @pytest.fixture
 def snapshots(tmp_path: Path, encrypter: Encrypter) -> Snapshots:
     return Snapshots(tmp_path / "snapshots", encrypter)

@@ -15,11 +15,6 @@ from swarm.security.errors import WrongKeyError
 SEGMENT = 64 << 10
 
 
-@pytest.fixture(scope="module")
-def encrypter() -> Encrypter:
-    return Encrypter(generate_key())
-
-
 @pytest.fixture
 def opened(tmp_path: Path, encrypter: Encrypter) -> Iterator[Wal]:
     wal, _, _ = Wal.open(tmp_path / "wal", encrypter, segment_bytes=SEGMENT)

@@ -15,14 +15,9 @@ from swarm.daemon.disk import CorruptFileError, Disk, FatalDiskError, NoSpaceErr
 from swarm.manager import wal as wal_module
 from swarm.manager.wal import Wal
 from swarm.manager.wal_records import encode_record
-from swarm.security.encryption import Encrypter, generate_key
+from swarm.security.encryption import Encrypter
 
 SEGMENT = 16 << 10
-
-
-@pytest.fixture(scope="module")
-def encrypter() -> Encrypter:
-    return Encrypter(generate_key())
 
 
 def entry(index: int, size: int = 40) -> api.Entry:

@@ -1,11 +1,7 @@
 """Tests for parsing and resolving listen and advertise addresses."""
 
-import os
 import resource
-import shutil
 import socket
-import subprocess
-import sys
 from collections.abc import Iterable
 
 import pytest
@@ -101,22 +97,3 @@ def test_address_stays_local_without_free_descriptors() -> None:
         finally:
             resource.setrlimit(resource.RLIMIT_NOFILE, before)
     assert found
-
-
-@pytest.mark.skipif(os.geteuid() != 0 or shutil.which("ip") is None, reason="root and namespaces")
-@pytest.mark.parametrize(("port", "found"), [("task", "127.0.0.1"), ("wire", "172.30.0.1")])
-def test_container_bridge_address_is_not_advertised(port: str, found: str) -> None:
-    """A container bridge has an address even while the machine's real network is down."""
-    script = f"""
-        mount -t sysfs sysfs /sys
-        ip link set lo up; ip link add br9 type bridge; ip addr add 172.30.0.1/24 dev br9
-        ip link add task type veth peer name eth9
-        ip link add link eth9 name wire type macvlan mode passthru
-        ip link set {port} master br9; ip link set br9 up
-        exec {sys.executable} -c 'from swarm.node.addresses import resolve_addresses
-print(resolve_addresses("0.0.0.0:2377", "").advertise_host)'
-    """
-    done = subprocess.run(
-        ["unshare", "--net", "--mount", "sh", "-c", script], capture_output=True, text=True
-    )
-    assert done.stdout.strip() == found, done.stderr

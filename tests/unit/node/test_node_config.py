@@ -58,6 +58,8 @@ def test_state_folder_conflict_gets_a_one_line_error() -> None:
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "socket").touch()
         words = ["--state-dir", folder, "--socket", f"{folder}/sock"]
+        # At the default level, an ordinary user also gets a log line about the CPU priority.
+        words += ["--log-level", "warning"]
         program = [sys.executable, "-m", "swarm.node.main", *words]
         done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=120)
     assert done.returncode == 1

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-import os
 import sqlite3
 import stat
-import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -63,50 +60,6 @@ def test_a_newer_format_is_refused(tmp_path):
     connection.close()
     with pytest.raises(DatabaseError, match="newer"):
         Database(path)
-
-
-@pytest.fixture
-def tiny_disk(tmp_path: Path) -> Iterator[Path]:
-    if os.geteuid() != 0:
-        pytest.skip("mounting a tmpfs needs root")
-    folder = tmp_path / "tiny"
-    folder.mkdir()
-    mount = ["mount", "-t", "tmpfs", "-o", "size=512k", "none", str(folder)]
-    subprocess.run(mount, check=True)
-    yield folder
-    subprocess.run(["umount", str(folder)], check=True)
-
-
-def fill(path: Path) -> None:
-    with path.open("wb", buffering=0) as handle:
-        try:
-            while True:
-                handle.write(b"\0" * 256)
-        except OSError:
-            pass
-
-
-def test_full_disk_is_not_reported_as_damage(tiny_disk: Path) -> None:
-    path = tiny_disk / "agent.db"
-    database = Database(path)
-    database.save([Row("task", "a", b"1")], [])
-    filler = tiny_disk / "filler"
-    fill(filler)
-    with pytest.raises(DatabaseError, match=r"the disk is full\)\. Free some space\.$") as raised:
-        database.save([Row("task", "b", b"2" * 100_000)], [])
-    assert str(path) in str(raised.value)
-    database.close()
-    # Opening an existing database and creating a new one fail with the same message.
-    fill(filler.with_name("more"))
-    for one in (path, tiny_disk / "new" / "agent.db"):
-        with pytest.raises(DatabaseError, match="the disk is full") as raised:
-            Database(one)
-        assert "move it away" not in str(raised.value)
-    for one in (filler, filler.with_name("more")):
-        one.unlink(missing_ok=True)
-    again = Database(path)
-    assert again.load() == [Row("task", "a", b"1")]
-    again.close()
 
 
 def test_file_in_place_of_the_folder_is_reported(tmp_path: Path) -> None:

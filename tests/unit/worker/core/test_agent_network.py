@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING
-
 import pytest
 
 from swarm import api
@@ -14,9 +11,6 @@ from swarm.worker.core.network.facts import DNS_ADDRESS, Element, Forward
 from swarm.worker.core.network.router_sync import REPAIR_PERIOD_S, RETRY_MAX_S
 from swarm.worker.core.network.state_machine import LEAVING_AFTER_END_S
 from swarm.worker.runtime.port import TaskNetwork
-
-if TYPE_CHECKING:
-    from conftest import World
 
 HERE, THERE = "10.0.1.11", "10.0.1.22"
 
@@ -30,7 +24,7 @@ def make_node(number: int) -> api.PeerNode:
     return api.PeerNode(node_id=f"node{number}", number=number, data_path=path)
 
 
-def publish_tasks(world: World, *addresses: str) -> None:
+def publish_tasks(world, *addresses: str) -> None:
     """Publish UDP port 53 with ready tasks at these addresses. Only HERE is on the agent's node."""
     service = api.IngressService(service_id="web")
     service.ports.add(protocol=api.PROTOCOL_UDP, published_port=53, target_port=53)
@@ -44,15 +38,15 @@ def publish_tasks(world: World, *addresses: str) -> None:
     world.settle()
 
 
-def list_elements(world: World, name: str) -> list[Element]:
+def list_elements(world, name: str) -> list[Element]:
     return [fact for fact in world.kernel if isinstance(fact, Element) and fact.map == name]
 
 
-def find_balanced(world: World) -> set[str | int]:
+def find_balanced(world) -> set[str | int]:
     return {element.value[0] for element in list_elements(world, "port_slots")}
 
 
-def restart_agent(world: World, *, manager_up: bool) -> None:
+def restart_agent(world, *, manager_up: bool) -> None:
     world.crash()
     world.done.clear()
     world.held.clear()
@@ -62,7 +56,7 @@ def restart_agent(world: World, *, manager_up: bool) -> None:
 
 
 @pytest.fixture
-def node(new_world: Callable[[int], World]) -> World:
+def node(new_world):
     """Return a node with a router. A service runs task t1 here, and another task on node 2."""
     world = new_world(1)
     world.manager.nodes = [make_node(1), make_node(2)]
@@ -81,7 +75,7 @@ def node(new_world: Callable[[int], World]) -> World:
     return world
 
 
-def test_router_gets_its_number_before_routes_to_peers(new_world: Callable[[int], World]) -> None:
+def test_router_gets_its_number_before_routes_to_peers(new_world) -> None:
     world = new_world(1)
     world.manager.nodes = [make_node(1), make_node(2)]
     world.data_path = make_node(1).data_path
@@ -94,7 +88,7 @@ def test_router_gets_its_number_before_routes_to_peers(new_world: Callable[[int]
     assert any(isinstance(fact, Forward) for fact in world.kernel)
 
 
-def test_task_is_created_only_after_its_facts(node: World) -> None:
+def test_task_is_created_only_after_its_facts(node) -> None:
     node.held.add(effects.ChangeRouter)
     node.assign("t2", addresses=on_front("10.0.1.12"))
     node.pass_time(1)
@@ -105,7 +99,7 @@ def test_task_is_created_only_after_its_facts(node: World) -> None:
     assert run.container.dns.nameservers == [DNS_ADDRESS]
 
 
-def test_only_task_without_networks_reports_a_local_address(node: World) -> None:
+def test_only_task_without_networks_reports_a_local_address(node) -> None:
     node.assign("t2")
     node.pass_time(1)
     assert node.status("t1").state == api.TASK_STATE_RUNNING
@@ -113,7 +107,7 @@ def test_only_task_without_networks_reports_a_local_address(node: World) -> None
     assert node.status("t2").container.local_address == "10.213.0.2"
 
 
-def test_task_waits_for_the_services_on_its_network(node: World) -> None:
+def test_task_waits_for_the_services_on_its_network(node) -> None:
     spec = api.ServiceSpec()
     spec.task.networks.add(network_id="n1")
     task = node.assign("t2", spec, addresses=on_front("10.0.1.12"))
@@ -126,7 +120,7 @@ def test_task_waits_for_the_services_on_its_network(node: World) -> None:
     assert node.of(effects.Start)
 
 
-def test_compose_task_knows_its_own_numbered_name(node: World) -> None:
+def test_compose_task_knows_its_own_numbered_name(node) -> None:
     labels = {COMPOSE_LABEL: "true", STACK_LABEL: "shop"}
     spec = api.ServiceSpec(annotations={"name": "shop_web", "labels": labels}, replicated={})
     node.assign("t2", spec)
@@ -134,7 +128,7 @@ def test_compose_task_knows_its_own_numbered_name(node: World) -> None:
     assert "shop-web-1" in node.of(effects.SetLocalTask)[0].own_names
 
 
-def test_task_waits_while_the_kernel_rejects_its_facts(node: World) -> None:
+def test_task_waits_while_the_kernel_rejects_its_facts(node) -> None:
     node.kernel_rejects = lambda _: True
     node.assign("t2")
     node.pass_time(60)
@@ -146,7 +140,7 @@ def test_task_waits_while_the_kernel_rejects_its_facts(node: World) -> None:
     assert node.status("t2").state == api.TASK_STATE_RUNNING
 
 
-def test_step_that_always_fails_delays_nothing_else(node: World) -> None:
+def test_step_that_always_fails_delays_nothing_else(node) -> None:
     node.kernel_rejects = lambda fact: isinstance(fact, Forward)
     node.manager.nodes.append(make_node(3))
     node.send_complete()
@@ -157,13 +151,13 @@ def test_step_that_always_fails_delays_nothing_else(node: World) -> None:
     assert find_balanced(node) == {HERE}
 
 
-def test_task_with_an_address_is_rejected_without_a_router(world: World) -> None:
+def test_task_with_an_address_is_rejected_without_a_router(world) -> None:
     world.assign("t1", addresses=on_front(HERE))
     world.pass_time(1)
     assert world.status("t1").state == api.TASK_STATE_REJECTED
 
 
-def test_local_addresses_differ_and_survive_a_restart(node: World) -> None:
+def test_local_addresses_differ_and_survive_a_restart(node) -> None:
     # These two ids have the same CRC-32, so the search for an address starts at the same place.
     node.assign("plumless")
     node.assign("buckeroo")
@@ -176,7 +170,7 @@ def test_local_addresses_differ_and_survive_a_restart(node: World) -> None:
     assert not node.of(effects.ChangeRouter)
 
 
-def test_adopted_task_keeps_its_name_servers(node: World) -> None:
+def test_adopted_task_keeps_its_name_servers(node) -> None:
     spec = api.ServiceSpec()
     spec.task.container.dns.nameservers.append("10.9.9.9")
     node.assign("t2", spec)
@@ -187,7 +181,7 @@ def test_adopted_task_keeps_its_name_servers(node: World) -> None:
     assert before in node.of(effects.SetLocalTask)
 
 
-def test_host_port_is_redirected_only_once_it_is_bound(node: World) -> None:
+def test_host_port_is_redirected_only_once_it_is_bound(node) -> None:
     spec = api.ServiceSpec()
     spec.endpoint.ports.add(target_port=80, published_port=81, publish_mode=api.PUBLISH_MODE_HOST)
     node.held.add(effects.OpenPorts)
@@ -198,7 +192,7 @@ def test_host_port_is_redirected_only_once_it_is_bound(node: World) -> None:
     assert Element("published", ("tcp", 81)) in node.kernel
 
 
-def test_task_is_stopped_after_leaving_and_going_quiet(node: World) -> None:
+def test_task_is_stopped_after_leaving_and_going_quiet(node) -> None:
     node.held |= {effects.ChangeRouter, effects.WaitUntilQuiet}
     node.want("t1", api.TASK_STATE_SHUTDOWN)
     node.pass_time(0.15)
@@ -213,14 +207,14 @@ def test_task_is_stopped_after_leaving_and_going_quiet(node: World) -> None:
     assert node.of(effects.Stop)
 
 
-def test_task_stops_although_the_router_fails(node: World) -> None:
+def test_task_stops_although_the_router_fails(node) -> None:
     node.kernel_rejects = lambda _: True
     node.want("t1", api.TASK_STATE_SHUTDOWN)
     node.pass_time(1)
     assert node.ended("t1")
 
 
-def test_crashed_task_is_avoided_without_a_manager(node: World) -> None:
+def test_crashed_task_is_avoided_without_a_manager(node) -> None:
     restart_agent(node, manager_up=False)
     node.exit("t1", 1)
     node.pass_time(LEAVING_AFTER_END_S - 0.1)
@@ -230,14 +224,14 @@ def test_crashed_task_is_avoided_without_a_manager(node: World) -> None:
     assert find_balanced(node) == {THERE}
 
 
-def test_reused_address_gets_connections_immediately(node: World) -> None:
+def test_reused_address_gets_connections_immediately(node) -> None:
     node.exit("t1", 1)
     node.assign("t2", addresses=on_front(HERE))
     node.settle()
     assert not list_elements(node, "leaving")
 
 
-def test_silent_node_is_avoided_until_it_answers(node: World) -> None:
+def test_silent_node_is_avoided_until_it_answers(node) -> None:
     restart_agent(node, manager_up=False)
     assert node.of(effects.WatchPeers) == [effects.WatchPeers([2])]
     node.give(events.PeersSilent({2}))
@@ -250,7 +244,7 @@ def test_silent_node_is_avoided_until_it_answers(node: World) -> None:
     assert find_balanced(node) == {HERE, THERE}
 
 
-def test_udp_flows_are_forgotten_when_the_first_task_comes(node: World) -> None:
+def test_udp_flows_are_forgotten_when_the_first_task_comes(node) -> None:
     publish_tasks(node)
     node.done.clear()
     publish_tasks(node, THERE)
@@ -259,7 +253,7 @@ def test_udp_flows_are_forgotten_when_the_first_task_comes(node: World) -> None:
 
 @pytest.mark.parametrize("manager_up", [True, False])
 @pytest.mark.parametrize("database", ["current", "outdated", "lost"])
-def test_restart_performs_no_step(node: World, database: str, manager_up: bool) -> None:
+def test_restart_performs_no_step(node, database: str, manager_up: bool) -> None:
     node.assign("on-local")
     node.pass_time(1)
     if database == "outdated":
@@ -273,13 +267,13 @@ def test_restart_performs_no_step(node: World, database: str, manager_up: bool) 
     assert not node.of(effects.ChangeRouter)
 
 
-def test_empty_router_is_filled_without_a_manager(node: World) -> None:
+def test_empty_router_is_filled_without_a_manager(node) -> None:
     before, node.kernel = node.kernel, set()
     restart_agent(node, manager_up=False)
     assert node.kernel == before
 
 
-def test_orphaned_facts_are_removed_once_a_manager_answers(node: World) -> None:
+def test_orphaned_facts_are_removed_once_a_manager_answers(node) -> None:
     node.kernel.add(Element("leaving", ("10.0.1.99",)))
     restart_agent(node, manager_up=False)
     assert list_elements(node, "leaving")
@@ -288,7 +282,7 @@ def test_orphaned_facts_are_removed_once_a_manager_answers(node: World) -> None:
     assert not list_elements(node, "leaving")
 
 
-def test_damage_is_repaired_on_notice_and_periodically(node: World) -> None:
+def test_damage_is_repaired_on_notice_and_periodically(node) -> None:
     before, node.kernel = node.kernel, set()
     node.give(events.RouterDisturbed())
     node.settle()

@@ -19,6 +19,7 @@ from swarm.worker.network.ports import NodePorts, PortError
 from swarm.worker.network.proxy_commands import Flush
 from swarm.worker.network.task_ports import READY
 from swarm.worker.runtime.port import Endpoint, Port
+from tests.support.inline_proxy import InlineProxy
 
 LOOPBACK = "127.0.0.1"
 
@@ -92,6 +93,11 @@ class Node:
 
     async def close(self):
         await self.ports.close()
+
+
+@pytest.fixture
+def inline_proxy(monkeypatch):
+    monkeypatch.setattr(ports, "ProxyProcess", InlineProxy)
 
 
 @pytest.fixture

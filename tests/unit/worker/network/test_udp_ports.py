@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import socket
-import struct
-from collections.abc import AsyncIterator, Mapping, Sequence
 
 import pytest
 
@@ -13,111 +11,13 @@ from swarm import api
 from swarm.daemon.sockets import datagrams
 from swarm.worker.core.effects import TaskPort
 from swarm.worker.network.port_holder import holder_of
-from swarm.worker.network.ports import NodePorts, PortError
+from swarm.worker.network.ports import PortError
 from swarm.worker.network.task_ports import READY
 from swarm.worker.runtime.port import Endpoint, Port
+from tests.support import udp
+from tests.support.udp import ANY, LOOPBACK, TARGET, Node, free_port, published
 
-ANY, LOOPBACK = "0.0.0.0", "127.0.0.1"
-TARGET = Port(53, "udp")
-
-
-class Program(asyncio.DatagramProtocol):
-    """A UDP server that replies with its name followed by the request."""
-
-    def __init__(self, name: str) -> None:
-        self._name = name
-
-    async def start(self) -> Program:
-        loop = asyncio.get_running_loop()
-        self.transport, _ = await loop.create_datagram_endpoint(
-            lambda: self, local_addr=(LOOPBACK, 0)
-        )
-        self.endpoint = Endpoint(*self.transport.get_extra_info("sockname"))
-        return self
-
-    def close(self) -> None:
-        self.transport.close()
-
-    def datagram_received(self, data: bytes, client: object) -> None:
-        self.transport.sendto(f"{self._name} {data.decode()}".encode(), client)
-
-
-class Node:
-    def __init__(self) -> None:
-        self.warnings: list[str] = []
-        self.ports = NodePorts("n1", ANY, LOOPBACK, self.warnings.append)
-        self._open: list[Program | Client] = []
-
-    async def program(self, name: str) -> Program:
-        program = await Program(name).start()
-        self._open.append(program)
-        return program
-
-    def client(self, host: str, port: int) -> Client:
-        client = Client(host, port)
-        self._open.append(client)
-        return client
-
-    async def close(self) -> None:
-        await self.ports.close()
-        for each in self._open:
-            each.close()
-
-    async def run(self, task_id: str, program: Program) -> list[api.PortEndpoint]:
-        return await self.ports.open_task(task_id, [TaskPort(TARGET, program.endpoint)])
-
-    def publish(self, port: int, backends: Mapping[str, Sequence[api.PortEndpoint]]) -> None:
-        self.ports.update_services([published("s", port, backends)], complete=False)
-
-
-def published(
-    service_id: str, port: int, backends: Mapping[str, Sequence[api.PortEndpoint]]
-) -> api.IngressService:
-    ports = [api.PortConfig(target_port=53, published_port=port, protocol=api.PROTOCOL_UDP)]
-    tasks = [api.IngressBackend(task_id=key, endpoints=ends) for key, ends in backends.items()]
-    return api.IngressService(service_id=service_id, ports=ports, backends=tasks)
-
-
-class Client:
-    """A UDP client that, like a resolver, only accepts replies from the address it queried."""
-
-    def __init__(self, host: str, port: int) -> None:
-        self.sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-        self.sock.connect((host, port))
-
-    def close(self) -> None:
-        self.sock.close()
-
-    async def ask(self, text: str) -> str:
-        """Send a request until a reply arrives, because datagrams can be lost.
-
-        Skip replies to earlier requests, which arrive twice if the first reply was only late.
-        """
-        loop = asyncio.get_running_loop()
-        for _ in range(50):
-            self.sock.send(text.encode())
-            try:
-                async with asyncio.timeout(0.2):
-                    reply = ""
-                    while not reply.endswith(f" {text}"):
-                        reply = (await loop.sock_recv(self.sock, 65_535)).decode()
-                    return reply
-            except TimeoutError:
-                pass
-        raise AssertionError("nobody answers")
-
-
-@pytest.fixture
-async def node(inline_proxy: None) -> AsyncIterator[Node]:
-    made = Node()
-    yield made
-    await made.close()
-
-
-def free_port() -> int:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-        sock.bind((ANY, 0))
-        return int(sock.getsockname()[1])
+node = udp.node
 
 
 async def test_a_client_stays_with_its_task_and_others_get_the_next(node: Node) -> None:
@@ -180,37 +80,6 @@ async def test_clients_of_silent_task_move_to_another(
     silent.close()
 
 
-async def test_client_keeps_its_task_after_an_mtu_error(node: Node) -> None:
-    """On a path with a small MTU, such as a VPN, routers report datagrams as too large."""
-    ends = {name: await node.run(name, await node.program(name)) for name in "ab"}
-    port = free_port()
-    node.publish(port, ends)
-    client = node.client(LOOPBACK, port)
-    name = (await client.ask("1")).split()[0]
-    (relay,) = node.ports._proxy.ingress._listeners.values()
-    assert isinstance(relay, datagrams.DatagramRelay)
-    (flow,) = relay._flows.values()
-    say_too_large(flow.sock)
-    assert await client.ask("2") == f"{name} 2"
-
-
-def say_too_large(sock: socket.socket) -> None:
-    """Send an ICMP "fragmentation needed" error to this socket."""
-    (own, own_port), (peer, peer_port) = sock.getsockname(), sock.getpeername()
-    addresses = socket.inet_aton(own) + socket.inet_aton(peer)
-    sent = struct.pack("!BBHHHBBH", 0x45, 0, 28, 0, 0, 64, socket.IPPROTO_UDP, 0) + addresses
-    sent += struct.pack("!HHHH", own_port, peer_port, 8, 0)
-    # The reported MTU is so large that it doesn't affect this machine's routes.
-    words = struct.unpack("!18H", struct.pack("!BBHHH", 3, 4, 0, 0, 65_535) + sent)
-    checksum = 0xFFFF - (sum(words) % 0xFFFF)
-    try:
-        router = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_ICMP)
-    except PermissionError:
-        pytest.skip("only root may speak as a router")
-    with router:
-        router.sendto(struct.pack("!BBHHH", 3, 4, checksum, 0, 65_535) + sent, (own, 0))
-
-
 async def test_silent_clients_are_forgotten_the_oldest_first(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -259,25 +128,3 @@ async def test_a_port_in_host_mode_is_free_once_its_task_has_ended(node: Node) -
             assert not await node.ports.open_task("t2", [udp])
             assert not closing.done()
             closing.cancel()
-
-
-async def test_ipv6_reply_comes_from_the_requested_address(node: Node) -> None:
-    try:
-        sock = datagrams.bind_datagrams("::", 0)
-    except OSError:
-        pytest.skip("this machine has no IPv6")
-    program = await node.program("a")
-    relay = datagrams.DatagramRelay(
-        sock,
-        lambda _: program.endpoint,
-        lambda *_: None,
-        lambda _: datagrams.bind_datagrams(LOOPBACK, 0),
-    )
-    with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as client:
-        client.connect(("::1", sock.getsockname()[1]))
-        client.send(b"1")
-        async with asyncio.timeout(5):
-            answer = await asyncio.get_running_loop().sock_recv(client, 100)
-    assert answer == b"a 1"
-    assert struct.calcsize("=16si") <= 20
-    relay.close()

@@ -11,7 +11,6 @@ import subprocess
 import sys
 from contextlib import aclosing
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -25,49 +24,8 @@ from swarm.worker.runtime.monitored.task_dir import TaskDir
 from swarm.worker.runtime.port import LogQuery, RuntimeFailed
 from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, wait_gone
+from tests.support.paths import ROOT
 from tests.support.task_runs import make_run
-
-ROOT = Path(__file__).parents[4]
-
-
-async def test_killing_monitor_during_start_kills_task(tmp_path: Path) -> None:
-    ended: list[str] = []
-
-    async def end_leftovers(task: TaskDir) -> None:
-        ended.append(task.task_id)
-
-    fifo = tmp_path / "says"
-    os.mkfifo(fifo)
-
-    def launch(_: TaskDir) -> dict[str, Any]:
-        """Return launch settings for a fake OCI runtime that reports its PID and then hangs."""
-        return {
-            "kind": "oci",
-            "argv": ["/bin/sh", "-c", f"echo $$ > {fifo}; exec sleep 60"],
-            "env": ["PATH=/usr/bin:/bin"],
-            "tty": False,
-            "open_stdin": False,
-        }
-
-    tasks = ProcessRuntime(tmp_path)
-    tasks._end_leftovers = end_leftovers
-    task = tasks.task_dir("t1")
-    task.path.mkdir(parents=True)
-    task.write_run({})
-    tasks._launch_record = launch
-    starting = asyncio.create_task(tasks.start_monitor("t1"))
-    pid = int(await asyncio.to_thread(fifo.read_text))
-    program = ProcessId(pid, start_time(pid))
-    found = task.read_monitor()
-    assert found is not None
-    os.kill(found.pid, signal.SIGKILL)
-    with pytest.raises(
-        RuntimeFailed, match="The task's monitor process was killed before the task started"
-    ):
-        await starting
-    assert ended == ["t1"]
-    await asyncio.wait_for(wait_gone(program), 10)
-    await tasks.close()
 
 
 async def test_late_monitor_does_not_start_cancelled_task(
@@ -145,38 +103,6 @@ async def test_a_task_that_was_not_started_is_removed_from_a_full_disk(
         assert TaskDir(tmp_path / "tasks" / "t2").forbid_start()
     await runtime.remove("t2")
     assert await runtime.list() == []
-
-
-async def test_agent_exits_despite_a_slow_task_start(tmp_path: Path) -> None:
-
-    fifo = tmp_path / "says"
-    os.mkfifo(fifo)
-
-    def launch(_: TaskDir) -> dict[str, Any]:
-        return {
-            "kind": "oci",
-            "argv": ["/bin/sh", "-c", f"echo on > {fifo}; exec sleep 60"],
-            "env": ["PATH=/usr/bin:/bin"],
-            "tty": False,
-            "open_stdin": False,
-        }
-
-    tasks = ProcessRuntime(tmp_path)
-    task = tasks.task_dir("t1")
-    task.path.mkdir(parents=True)
-    task.write_run({})
-    tasks._launch_record = launch
-    starting = asyncio.create_task(tasks.start_monitor("t1"))
-    await asyncio.to_thread(fifo.read_text)
-    starting.cancel()
-    await asyncio.gather(starting, return_exceptions=True)
-    found = task.read_monitor()
-    assert found is not None
-    try:
-        async with asyncio.timeout(5):
-            await tasks.close()
-    finally:
-        os.kill(found.pid, signal.SIGKILL)
 
 
 async def test_task_stops_gracefully_on_machine_shutdown(tmp_path: Path) -> None:

@@ -60,11 +60,3 @@ def test_file_for_another_user_requires_root(files: TaskFiles) -> None:
             files.write("t1", (TaskFile("/run/secrets/a", b"", uid=os.geteuid() + 1),))
     finally:
         os.seteuid(own)
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root may give files away")
-def test_owners_are_honoured(files: TaskFiles) -> None:
-    (laid,) = files.write("t1", (TaskFile("/run/secrets/a", b"", uid=5, gid=6),))
-    found = laid.path.stat()
-    files.remove("t1")
-    assert (found.st_uid, found.st_gid) == (5, 6)

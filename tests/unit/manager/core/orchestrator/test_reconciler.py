@@ -3,13 +3,13 @@
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 from swarm import api
 from swarm.manager.core.raft import Role, Status
 from swarm.manager.core.raft.progress import Progress, ProgressState
 from swarm.manager.core.reconciler import Reconciler
 from swarm.manager.core.store import RandomIds, Store
+from tests.support.paths import ROOT
 
 
 def test_without_a_cluster_there_is_nothing_to_do():
@@ -100,11 +100,8 @@ def test_a_promotion_and_a_demotion_go_through_the_reconciler(cluster):
 
 
 STORY = """
-import importlib.util, sys
-spec = importlib.util.spec_from_file_location("story", sys.argv[1])
-module = importlib.util.module_from_spec(spec)
-spec.loader.exec_module(module)
-cluster = module.SmallCluster()
+from tests.support.small_cluster import SmallCluster
+cluster = SmallCluster()
 for name in "abcd":
     cluster.add_node(name)
 cluster.create_service("web", cluster.spec(9))
@@ -119,10 +116,10 @@ for task in cluster.store.tasks():
 
 
 def test_decisions_do_not_depend_on_hash_seed():
-    harness = str(Path(__file__).with_name("conftest.py"))
     told = [
         subprocess.run(
-            [sys.executable, "-c", STORY, harness],
+            [sys.executable, "-c", STORY],
+            cwd=ROOT,
             env={**os.environ, "PYTHONHASHSEED": seed},
             capture_output=True,
             text=True,

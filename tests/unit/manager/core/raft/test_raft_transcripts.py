@@ -45,8 +45,9 @@ from swarm.api import (
 from swarm.manager.core.raft import Config, MemoryStorage, RawNode, Ready
 from swarm.manager.core.raft.config import ReadOnlyOption
 from swarm.manager.core.raft.errors import RaftError
+from tests.support.paths import ROOT
 
-STORIES = Path(__file__).parents[3] / "transcripts"
+STORIES = ROOT / "tests/unit/transcripts"
 REGENERATE = bool(os.environ.get("SWARM_REGENERATE"))
 PROMISES = {MessageType.MSG_APP_RESP, MessageType.MSG_VOTE_RESP, MessageType.MSG_PRE_VOTE_RESP}
 

@@ -28,11 +28,6 @@ def image(digest: str, *names: str) -> api.Image:
     )
 
 
-@pytest.fixture
-def store() -> Store:
-    return Store(check_mutation=True)
-
-
 def commit(store: Store, transaction: api.Transaction) -> None:
     applied = store.apply(store.store_version + 1, 1, api.LogPayload(transactions=[transaction]))
     assert [result.code for result in applied.results] == [api.RESULT_OK]

@@ -6,17 +6,12 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.cluster_events import events_of
-from swarm.manager.core.store import RandomIds, Store
+from swarm.manager.core.store import RandomIds
 from swarm.manager.core.validate import InvalidRequest, networks, objects, service
 from swarm.model.networks import fill_settings
 from swarm.model.stacks import RUN_LABEL
 
 IDS = RandomIds(random.Random(1).getrandbits)
-
-
-@pytest.fixture
-def store():
-    return Store(check_mutation=True)
 
 
 def apply(store, *transactions):

@@ -2,9 +2,6 @@
 
 import asyncio
 
-import pytest
-
-from swarm.worker.network import ports
 from swarm.worker.network.proxy_main import Proxy
 
 
@@ -28,8 +25,3 @@ class InlineProxy(Proxy):
     async def close(self):
         await asyncio.gather(*self._running)
         await super().close()
-
-
-@pytest.fixture
-def inline_proxy(monkeypatch):
-    monkeypatch.setattr(ports, "ProxyProcess", InlineProxy)

@@ -7,8 +7,6 @@ import gzip
 import hashlib
 import io
 import os
-import subprocess
-import sys
 import tarfile
 import tempfile
 import threading
@@ -41,25 +39,23 @@ from swarm.worker.images.serving import ImageServer
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from tests.support.disks import mount_tmpfs
 from tests.support.fake_runtime import FakeRuntime
+from tests.support.needs import needs
+from tests.support.waiting import WAIT_S
 
 MIB = 1 << 20
 _NOBODY = 65534
 DIGEST = "sha256:" + "d" * 64
 
-pytestmark = pytest.mark.skipif(
-    sys.platform != "linux" or os.geteuid() != 0, reason="mounts, as root"
-)
+pytestmark = needs("root")
 
 
 @pytest.fixture
 def small(tmp_path: Path) -> Iterator[Path]:
     """Mount a 40 MiB file system, of which the image store keeps a tenth free."""
-    disk = tmp_path / "small"
-    disk.mkdir()
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=40m", "tmpfs", disk], check=True)
-    yield disk / "images"
-    subprocess.run(["umount", disk], check=True)
+    with mount_tmpfs(tmp_path / "small", "40m") as disk:
+        yield disk / "images"
 
 
 @pytest.fixture
@@ -88,17 +84,17 @@ async def test_build_cleanup_does_not_block_the_event_loop(
     store: ImageStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """If cleanup blocked heartbeats for five seconds, the node's tasks would be rescheduled."""
-    lives = threading.Event()
+    lives, loop = threading.Event(), asyncio.get_running_loop()
     waited: list[bool] = []
     remove = os.rmdir
 
     def rmdir(path: Any, **options: Any) -> None:
         if str(path).endswith("context"):
-            waited.append(lives.wait(2))
+            loop.call_soon_threadsafe(lives.set)
+            waited.append(lives.wait(WAIT_S))
         remove(path, **options)
 
     monkeypatch.setattr(os, "rmdir", rmdir)
-    asyncio.get_running_loop().call_later(0.05, lives.set)
     async with store.scratch_dir() as folder:
         (folder / "context").mkdir()
     assert waited == [True]

@@ -1,0 +1,50 @@
+"""The agent's database on a full disk."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from swarm.worker.core.events import Row
+from swarm.worker.database import Database, DatabaseError
+from tests.support.disks import mount_tmpfs
+
+
+@pytest.fixture
+def tiny_disk(tmp_path: Path) -> Iterator[Path]:
+    with mount_tmpfs(tmp_path / "tiny", "512k") as disk:
+        yield disk
+
+
+def fill(path: Path) -> None:
+    with path.open("wb", buffering=0) as handle:
+        try:
+            while True:
+                handle.write(b"\0" * 256)
+        except OSError:
+            pass
+
+
+def test_full_disk_is_not_reported_as_damage(tiny_disk: Path) -> None:
+    path = tiny_disk / "agent.db"
+    database = Database(path)
+    database.save([Row("task", "a", b"1")], [])
+    filler = tiny_disk / "filler"
+    fill(filler)
+    with pytest.raises(DatabaseError, match=r"the disk is full\)\. Free some space\.$") as raised:
+        database.save([Row("task", "b", b"2" * 100_000)], [])
+    assert str(path) in str(raised.value)
+    database.close()
+    # Opening an existing database and creating a new one fail with the same message.
+    fill(filler.with_name("more"))
+    for one in (path, tiny_disk / "new" / "agent.db"):
+        with pytest.raises(DatabaseError, match="the disk is full") as raised:
+            Database(one)
+        assert "move it away" not in str(raised.value)
+    for one in (filler, filler.with_name("more")):
+        one.unlink(missing_ok=True)
+    again = Database(path)
+    assert again.load() == [Row("task", "a", b"1")]
+    again.close()
