@@ -19,7 +19,7 @@ SWARMCTL = Path(sys.executable).with_name("swarmctl")
 class Manager(ControlServicer):
     def ListServices(self, request, context):
         response = api.ListServicesResponse()
-        response.services.add().service.spec.annotations.name = "web"
+        response.services.add().spec.annotations.name = "web"
         return response
 
 

@@ -10,6 +10,7 @@ import grpc.aio
 import pytest
 
 from swarm.daemon.keepalive import CHANNEL_KEEPALIVE, SERVER_KEEPALIVE
+from tests.support.waiting import WAIT_S
 
 
 async def test_both_ends_detect_a_hung_connection() -> None:
@@ -50,8 +51,8 @@ async def test_both_ends_detect_a_hung_connection() -> None:
             assert await call.read() == b"here"
             hangs.set()
             with pytest.raises(grpc.aio.AioRpcError):
-                await asyncio.wait_for(call.read(), 10)
-            await asyncio.wait_for(left.wait(), 10)
+                await asyncio.wait_for(call.read(), WAIT_S)
+            await asyncio.wait_for(left.wait(), WAIT_S)
     finally:
         between.close()
         for cable in cables:

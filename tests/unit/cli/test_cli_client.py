@@ -30,6 +30,7 @@ from swarm.security.certificates import (
     issue_node_certificate,
     node_id_of,
 )
+from tests.support.waiting import WAIT_S
 
 
 def spec(name: str = "web", replicas: int = 1) -> api.ServiceSpec:
@@ -428,7 +429,7 @@ def test_held_back_line_survives_a_reconnect(
             has_resumed.set()
 
     def watch_tasks(_client, _service_id):
-        assert has_resumed.wait(60)
+        assert has_resumed.wait(WAIT_S)
         task = api.Task(status=api.TaskStatus(state=api.TASK_STATE_COMPLETE))
         task.status.container.exit_code = 0
         yield task

@@ -14,6 +14,7 @@ from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup, LazyCommand, was_given
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.run import Translate, run
+from tests.support.waiting import WAIT_S
 
 SEEN: list[dict[str, Any]] = []
 
@@ -360,7 +361,7 @@ def test_a_closed_pipe_ends_quietly() -> None:
     process.stdout.close()
     assert process.stderr.read() == b""
     process.stderr.close()
-    assert process.wait(30) == 1
+    assert process.wait(WAIT_S) == 1
 
 
 @pytest.mark.parametrize(

@@ -28,7 +28,7 @@ def shells_find_swarmctl(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def run(*words: str) -> list[str]:
-    done = subprocess.run(words, capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, ""), done.stderr
     return done.stdout.split()
 

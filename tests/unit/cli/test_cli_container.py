@@ -21,6 +21,7 @@ from swarm.client import Client
 from swarm.client.endpoints import parse_endpoints
 from swarm.model.containers import Container
 from swarm.model.stacks import RUN_LABEL
+from tests.support.waiting import WAIT_S
 
 FLAGS = {
     "name": "one", "env": ["A=1", "A=2"], "publish": [parse_publish("8080:80")],
@@ -127,7 +128,7 @@ def test_run_ends_when_nobody_reads_its_output(manager, cluster) -> None:
         assert process.stdout is not None
         process.stdout.close()
         try:
-            assert process.wait(20) == 1
+            assert process.wait(WAIT_S) == 1
         finally:
             process.kill()
         assert process.stderr is not None
@@ -383,7 +384,7 @@ def holds_back_a_line(manager_class, monkeypatch) -> None:
             yield api.ServiceLogsResponse(lines=[held])
 
     def watch_tasks(_client, _service_id):
-        assert is_printed.wait(20)
+        assert is_printed.wait(WAIT_S)
         yield api.Task(status=api.TaskStatus(state=api.TASK_STATE_COMPLETE))
 
     monkeypatch.setattr(manager_class, "ServiceLogs", service_logs)

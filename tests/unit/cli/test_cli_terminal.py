@@ -12,6 +12,7 @@ import pytest
 from swarm.cli.framework.errors import CliError
 from swarm.cli.output import terminal
 from swarm.cli.output.terminal import DetachKeys
+from tests.support.waiting import WAIT_S
 
 
 def test_only_detach_keys_are_filtered_from_input() -> None:
@@ -49,7 +50,7 @@ def test_terminal_is_restored_on_every_exit(ending: signal.Signals | None) -> No
             os.write(ours, b"\x03")
         else:
             process.send_signal(ending)
-        process.wait(10)
+        process.wait(WAIT_S)
     assert process.returncode == (1 if ending is None else -ending)
     assert termios.tcgetattr(theirs) == before
     os.close(ours)

@@ -15,6 +15,7 @@ from swarm.api.v1 import control_pb2
 from swarm.api.v1.control_pb2_grpc import ControlServicer, add_ControlServicer_to_server
 from swarm.client.channels import CallError, StatusCode, Stub, hpack, http2
 from swarm.client.channels.light import LightChannel
+from tests.support.waiting import WAIT_S
 
 CONTROL = control_pb2.DESCRIPTOR.services_by_name["Control"]
 SETTINGS = bytes.fromhex("000000 04 00 00000000")
@@ -122,7 +123,7 @@ def test_abandoned_stream_is_cancelled_at_the_server(server, control) -> None:
     following = logs(control, [1], follow=True)
     next(following)
     del following
-    assert server.call_ended.wait(60)
+    assert server.call_ended.wait(WAIT_S)
     assert echo(control, "still connected") == "still connected"
 
 

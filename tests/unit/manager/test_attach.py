@@ -6,14 +6,14 @@ import asyncio
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
+import pytest
+
 from swarm import api
 from swarm.manager.api import attach
 from swarm.manager.api.attach import AttachMethods
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator
-
-    import pytest
 
 
 class Broker:
@@ -30,6 +30,7 @@ class Broker:
             self.given_up = True
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_a_task_that_was_rejected_ends_the_call_with_its_reason(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

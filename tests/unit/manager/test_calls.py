@@ -21,6 +21,7 @@ from swarm.manager.api.calls import CallStream, ControlWithCalls
 from swarm.manager.api.forwarding import Forwarding
 from swarm.manager.api.interceptor import Interceptor
 from swarm.manager.manager import Unavailable
+from tests.support.waiting import WAIT_S
 
 
 async def check_nothing(context: object, method: str) -> None:
@@ -90,7 +91,7 @@ def get(reference: str = "web") -> api.GetServiceRequest:
 
 
 async def codes_of(calls: list[Awaitable[object]]) -> list[grpc.StatusCode]:
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(WAIT_S):
         answers = await asyncio.gather(*calls, return_exceptions=True)
     return [
         a.code() if isinstance(a, grpc.aio.AioRpcError) else grpc.StatusCode.OK for a in answers
@@ -157,9 +158,11 @@ async def test_thousands_of_calls_block_neither_event_loop(serve: Serve) -> None
 async def test_timed_out_call_is_cancelled_on_the_manager(serve: Serve) -> None:
     leader = Leader()
     address = await serve(ControlWithCalls(leader, check_nothing))
-    async with grpc.aio.insecure_channel(address) as channel, asyncio.timeout(20):
+    async with grpc.aio.insecure_channel(address) as channel, asyncio.timeout(WAIT_S):
         calls = CallStream(channel)
-        late = ControlStub(calls).GetService(get("never"), timeout=0.2)  # type: ignore[arg-type]
+        stub = ControlStub(calls)  # type: ignore[arg-type]
+        await stub.GetService(get())  # On an open stream, a call is sent before it can time out.
+        late = stub.GetService(get("never"), timeout=0.2)
         assert await codes_of([late]) == [grpc.StatusCode.DEADLINE_EXCEEDED]
         await leader.given_up.wait()
         await calls.close()
@@ -167,7 +170,7 @@ async def test_timed_out_call_is_cancelled_on_the_manager(serve: Serve) -> None:
 
 async def test_a_message_that_can_not_be_read_ends_the_stream(serve: Serve) -> None:
     address = await serve(ControlWithCalls(Leader(), check_nothing))
-    async with grpc.aio.insecure_channel(address) as channel, asyncio.timeout(20):
+    async with grpc.aio.insecure_channel(address) as channel, asyncio.timeout(WAIT_S):
         stream: Any = channel.stream_stream("/swarm.api.v1.Control/Calls")()
         await stream.write(b"\xff")
         assert await stream.code() is grpc.StatusCode.INTERNAL
@@ -218,7 +221,7 @@ async def test_abandoned_calls_are_not_sent_to_resumed_manager() -> None:
     channel = Hung()
     calls = CallStream(cast("grpc.aio.Channel", channel))
     leader = ControlStub(calls)  # type: ignore[arg-type]
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(WAIT_S):
         first = asyncio.ensure_future(leader.GetService(get()))
         await channel.is_asked.wait()
         late = leader.GetService(get(), timeout=0.01)
@@ -267,7 +270,7 @@ class Follower:
             auth_context=lambda: {"transport_security_type": [b"local"]},
             peer=lambda: "unix:",
             invocation_metadata=tuple,
-            time_remaining=lambda: 20.0,
+            time_remaining=lambda: 10 * WAIT_S,
         )
         return await self.forwarding.on_leader(
             cast("Any", user), get(reference), cast("Any", None), "GetService"
@@ -280,7 +283,7 @@ async def test_hung_leader_is_dropped_on_simultaneous_election(
     follower = Follower(await serve(ControlWithCalls(Leader(), check_nothing)))
     follower.core.leader = 3
     asking = asyncio.create_task(follower.ask("never"))
-    async with asyncio.timeout(4):  # shorter than the timeout of a forwarded call
+    async with asyncio.timeout(WAIT_S):  # shorter than the timeout of a forwarded call
         assert [await follower.leaders.get() for _ in range(2)] == [3, 2]
     asking.cancel()
     await asyncio.gather(asking, return_exceptions=True)
@@ -289,7 +292,7 @@ async def test_hung_leader_is_dropped_on_simultaneous_election(
 
 async def test_one_connection_is_left_after_a_certificate_was_renewed(serve: Serve) -> None:
     follower = Follower(await serve(ControlWithCalls(Leader(), check_nothing)))
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(WAIT_S):
         await follower.ask()
         follower.forwarding.reconnect()
         await asyncio.gather(*(follower.ask() for _ in range(5)))

@@ -9,6 +9,7 @@ import grpc.aio
 from swarm.manager.core import events as ev
 from swarm.manager.core.store.objects import UnknownOperation
 from swarm.manager.manager import Manager
+from tests.support.waiting import WAIT_S
 
 
 async def test_log_of_newer_swarmd_is_not_an_internal_error() -> None:
@@ -24,5 +25,5 @@ async def test_log_of_newer_swarmd_is_not_an_internal_error() -> None:
         cast("Any", core), nothing, "", grpc.aio.insecure_channel, nothing, said.set_result
     )
     manager.submit(ev.Tick())
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S):
         assert await said == "log entry 7: update swarmd on this node"

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
 import grpc.aio
+import pytest
 
 from swarm import api
 from swarm.api.v1.image_pb2_grpc import (
@@ -19,14 +20,14 @@ from swarm.manager import image_nodes
 from swarm.manager.agents import Agents
 from swarm.manager.api import images as servicer
 from swarm.manager.image_nodes import ImageNodes
+from tests.support.waiting import WAIT_S
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-    import pytest
 
-
+@pytest.mark.usefixtures("virtual_time")
 async def test_prune_reaches_all_nodes_after_user_stops_waiting(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -80,7 +81,7 @@ async def test_image_is_shown_while_local_agent_is_stuck(
     monkeypatch.setattr(methods, "read", lambda _: asyncio.sleep(0))
     monkeypatch.setattr(methods, "image_nodes", SimpleNamespace(local_agent=own))
     try:
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(WAIT_S):
             answer = await methods.GetImage(api.GetImageRequest(reference="web"), cast("Any", None))
     finally:
         await server.stop(0)

@@ -18,6 +18,7 @@ from swarm.manager.manager import AgentSession, Manager
 from swarm.model.tasks import is_terminal
 from swarm.worker.logs import send_logs
 from swarm.worker.runtime import port
+from tests.support.waiting import WAIT_S
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -64,7 +65,7 @@ async def test_slow_reader_gets_all_lines_with_bounded_buffer(
 
     answering = asyncio.create_task(agent())
     got: list[api.LogBatch] = []
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S):
         async for batch in broker.read_local(["t1", "t2"], api.LogOptions(tail=-1)):
             got.append(batch)
             await asyncio.sleep(0)
@@ -124,7 +125,7 @@ async def test_quiet_task_loses_no_lines_while_reader_lags(
     began_ns = time.time_ns()
     batches = cast("Any", broker.read_local(["busy", "quiet"], api.LogOptions(follow=True, tail=0)))
     reading = asyncio.ensure_future(anext(batches))
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S):
         first = await session.outgoing.get()
         assert first is not None
         line = api.LogLine(task_id="busy", timestamp_ns=time.time_ns(), data=bytes(1000))
@@ -170,7 +171,7 @@ async def read_across_a_pause(
         batches = broker.read_local(["t1"], api.LogOptions(tail=-1))
         return [line.data async for batch in batches for line in batch.lines]
 
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(WAIT_S):
         reading = asyncio.create_task(read())
         asked = await next_subscription()
         await send(api.LogBatch(subscription_id=asked.id, lines=sent))
@@ -220,7 +221,7 @@ async def test_node_lost_while_reader_lags_is_reported(
             session, api.LogBatch(subscription_id=asked.log_subscription.id, lines=[line])
         )
     broker.session_closed(session)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S):
         got = [await reading] + [batch async for batch in batches]
     assert got[-1].error == "the connection to node n1 was lost"
 
@@ -241,7 +242,7 @@ async def test_lagging_manager_catches_up_before_task_lookup() -> None:
     servicer = ManagersApi(cast("Manager", manager), broker, cast("Any", None))
     batches = cast("Any", servicer.Logs(api.LogSubscription(task_ids=["t1"]), cast("Any", None)))
     reading = asyncio.ensure_future(anext(batches, None))
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S):
         asked = await session.outgoing.get()
         assert asked is not None
         assert asked.log_subscription.task_ids == ["t1"]
@@ -279,7 +280,7 @@ async def test_closing_the_reader_ends_all_remote_reads(
     batches = broker.read_logs([begun, placed], api.LogOptions())
     await anext(batches)
     await asyncio.sleep(0.01)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S):
         await batches.aclose()
     assert sorted(ended) == ["m1", "m2", "m3"]
 
@@ -310,7 +311,7 @@ async def test_follow_finds_new_tasks_without_lookup_per_line(
 
     monkeypatch.setattr(broker, "_read_remote", endless)
     batches = broker.follow_logs(tasks_now, api.LogOptions(), lambda: False)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S):
         for _ in range(100):
             await anext(batches)
         assert looked == 1
@@ -340,7 +341,7 @@ async def test_follow_delivers_all_lines_before_it_ends(monkeypatch: pytest.Monk
 
     monkeypatch.setattr(broker, "_read_remote", last_lines)
     options = api.LogOptions(follow=True, tail=-1)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S):
         batches = broker.follow_logs(lambda: [task], options, lambda: is_terminal(task))
         assert [line.timestamp_ns async for batch in batches for line in batch.lines] == [1, 2]
 
@@ -366,7 +367,7 @@ async def test_follow_from_now_shows_no_old_lines_after_failover(
     )
     await anext(batches)
     following = asyncio.ensure_future(anext(batches))
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S):
         assert (await asked.get()).tail == 0
         assert (await asked.get()).since_ns >= began_ns
     following.cancel()
@@ -394,7 +395,7 @@ async def test_silent_task_does_not_make_busy_task_resend(
     tasks = [api.Task(id=task_id, status=accepted) for task_id in wrote]
     batches = broker.follow_logs(lambda: tasks, api.LogOptions(follow=True, tail=-1), lambda: False)
     following = asyncio.ensure_future(_all_of(batches))
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S):
         assert set((await asked.get())[0]) == set(wrote)
         again = [await asked.get(), await asked.get()]
     following.cancel()
@@ -420,7 +421,7 @@ async def test_held_back_line_survives_a_lost_agent(monkeypatch: pytest.MonkeyPa
     task = api.Task(id="t1", status=api.TaskStatus(state=api.TASK_STATE_RUNNING))
     batches = broker.follow_logs(lambda: [task], api.LogOptions(follow=True), lambda: False)
     received: list[api.LogLine] = []
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(WAIT_S):
         while newer not in received:
             received += (await anext(batches)).lines
     await batches.aclose()

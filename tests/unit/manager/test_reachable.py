@@ -5,11 +5,13 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import grpc.aio
+import pytest
 
 from swarm.manager.core.consensus import Timing
 from swarm.manager.manager import Manager
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_manager_with_a_recent_message_is_reachable() -> None:
     """Raft marks peers as inactive at each quorum check, and replies can take several ticks."""
     ticked = asyncio.Event()

@@ -18,6 +18,7 @@ from swarm.manager.manager import Manager
 from swarm.manager.raft_disk import RaftDisk
 from swarm.manager.snapshots import SnapshotWriter
 from swarm.manager.transport import RAFT_ID_METADATA
+from tests.support.waiting import WAIT_S
 
 
 async def chunks() -> AsyncIterator[api.SnapshotChunk]:
@@ -43,7 +44,7 @@ async def test_discarded_snapshot_closes_after_pending_write(
 
     def write(_: SnapshotWriter, __: bytes) -> None:
         writing.set()
-        go_on.wait(10)
+        go_on.wait(WAIT_S)
         done.append("written")
 
     def noted(writer: SnapshotWriter) -> None:
@@ -59,7 +60,7 @@ async def test_discarded_snapshot_closes_after_pending_write(
     call = asyncio.ensure_future(
         cast("Any", servicer.SendSnapshot(chunks(), cast("Context", context)))
     )
-    await asyncio.to_thread(writing.wait, 10)
+    await asyncio.to_thread(writing.wait, WAIT_S)
     call.cancel()
     await asyncio.gather(call, return_exceptions=True)
     go_on.set()

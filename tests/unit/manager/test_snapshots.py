@@ -3,6 +3,7 @@
 import errno
 import io
 import os
+import random
 import zlib
 from collections.abc import Iterator
 from pathlib import Path
@@ -20,7 +21,7 @@ from swarm.security.encryption import Encrypter, generate_key
 from swarm.security.errors import WrongKeyError
 
 GROUP = api.ConfState(voters=[1, 2, 3], learners=[4])
-CHUNKS = [b"first " * 10_000, b"", b"x", os.urandom(300_000)]
+CHUNKS = [b"first " * 10_000, b"", b"x", random.Random(0).randbytes(300_000)]
 
 
 @pytest.fixture

@@ -13,6 +13,7 @@ import pytest
 from swarm import api
 from swarm.api.v1.raft_pb2_grpc import RaftServicer, add_RaftServicer_to_server
 from swarm.manager.transport import Outbox, Transport, next_pause_s
+from tests.support.waiting import WAIT_S
 
 
 class Peer(RaftServicer):
@@ -71,7 +72,7 @@ async def test_snapshot_transfer_survives_certificate_renewal(
     peer: tuple[Peer, str], transport: Transport
 ) -> None:
     other, _ = peer
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(WAIT_S):
         await other.streams.get()
         sending = asyncio.create_task(transport.send_snapshot(api.Message(to=2), iter([b"rows"])))
         await other.snapshot_begins.wait()
@@ -109,7 +110,7 @@ async def test_close_finishes_while_a_peer_rejects_the_stream(turns: int) -> Non
     transport.set_members([api.Member(raft_id=2, address="peer")])
     for _ in range(turns):
         await asyncio.sleep(0)
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S):
         await transport.close()
 
 

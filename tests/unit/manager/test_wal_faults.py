@@ -3,6 +3,7 @@
 import errno
 import io
 import os
+import random
 import resource
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -21,7 +22,7 @@ SEGMENT = 16 << 10
 
 
 def entry(index: int, size: int = 40) -> api.Entry:
-    return api.Entry(term=1, index=index, data=os.urandom(size))
+    return api.Entry(term=1, index=index, data=random.randbytes(size))
 
 
 def write_log(folder: Path, encrypter: Encrypter, sizes: list[int]) -> list[tuple[Path, int, int]]:

@@ -3,6 +3,7 @@
 import asyncio
 import errno
 import sys
+import time
 from pathlib import Path
 from typing import Any
 
@@ -10,8 +11,10 @@ import pytest
 
 from swarm.node import agent_process
 from swarm.node.agent_process import AgentProcess
+from tests.support.waiting import WAIT_S
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_agent_that_fails_to_spawn_is_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -43,7 +46,7 @@ if not (state / "mended").exists():
     sys.exit(1)
 for line in sys.stdin:
     if json.loads(line)["cmd"] == "stop_all":
-        print(json.dumps({"event": "stopping", "task_id": "t1", "within_s": 20}), flush=True)
+        print(json.dumps({"event": "stopping", "task_id": "t1", "within_s": 600}), flush=True)
         time.sleep(float((state / "task").read_text()))
         (state / "task").unlink()
         print(json.dumps({"event": "stopped"}), flush=True)
@@ -71,7 +74,7 @@ async def test_leave_stops_tasks_even_if_agent_is_down(tmp_path: Path) -> None:
     (tmp_path / "task").write_text("0")
     agent = AgentProcess({"state_dir": str(tmp_path)}, lambda _: None)
     agent.start()
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(WAIT_S):
         await _begun(tmp_path)
         await asyncio.sleep(0.1)
         (tmp_path / "mended").touch()
@@ -83,14 +86,17 @@ async def test_leave_stops_tasks_even_if_agent_is_down(tmp_path: Path) -> None:
 async def test_leave_gives_tasks_their_grace_period(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(agent_process, "_STOP_TASKS_MARGIN_S", 1.0)
-    (tmp_path / "task").write_text("1.5")
+    (tmp_path / "task").write_text("0.2")
     (tmp_path / "mended").touch()
     agent = AgentProcess({"state_dir": str(tmp_path)}, lambda _: None)
+
+    def skip_margin_once_task_is_stopping() -> float:
+        return time.monotonic() + 2 * agent_process._STOP_TASKS_MARGIN_S * len(agent._tasks_end_at)
+
     agent.start()
-    async with asyncio.timeout(20):
-        await _begun(tmp_path)
-        await agent.stop(stop_tasks=True)
+    await _begun(tmp_path)
+    monkeypatch.setattr(asyncio.get_running_loop(), "time", skip_margin_once_task_is_stopping)
+    await agent.stop(stop_tasks=True)
     assert not (tmp_path / "task").exists()
 
 
@@ -101,7 +107,7 @@ state = Path(json.loads(sys.stdin.readline())["state_dir"])
 for within_s in (600, 0):
     print(json.dumps({"event": "stopping", "task_id": "t1", "within_s": within_s}), flush=True)
 print(json.dumps({"event": "said"}), flush=True)
-time.sleep(60)
+time.sleep(600)
 """
 
 
@@ -119,6 +125,6 @@ async def test_leave_does_not_wait_for_finished_tasks(
 
     agent = AgentProcess({"state_dir": str(tmp_path)}, hear)
     agent.start()
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(WAIT_S):
         await said.wait()
         await agent.stop(stop_tasks=True)

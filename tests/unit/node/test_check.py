@@ -13,6 +13,7 @@ import pytest
 
 from swarm.node import check
 from swarm.node.check import Severity
+from tests.support.waiting import WAIT_S
 
 GIB = 1 << 30
 
@@ -66,7 +67,7 @@ def test_control_groups_of_both_versions(tmp_path: Path) -> None:
 
 def run_check(*flags: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "swarm.node.main", "--runtime", "process", *flags, "check"]
-    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=WAIT_S)
 
 
 def test_port_in_use_is_reported_with_its_holder(tmp_path: Path) -> None:

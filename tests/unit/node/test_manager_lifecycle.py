@@ -22,6 +22,8 @@ from swarm.node.node import Node
 from swarm.node.state import StoredState
 from swarm.security.encryption import open_encrypter
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 
 class Role:
     stopped = False

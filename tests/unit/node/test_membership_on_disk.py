@@ -26,6 +26,7 @@ from swarm.security.certificates import (
 )
 from swarm.security.key_lock import generate_unlock_key
 from swarm.security.node_keys import NodeBundle
+from tests.support.waiting import WAIT_S
 
 
 @pytest.fixture
@@ -141,16 +142,18 @@ async def test_slow_cleanup_on_leave_does_not_block_the_loop(
     config: NodeConfig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Deleting images may take longer than systemd's watchdog period."""
-    lives = threading.Event()
+    lives, loop = threading.Event(), asyncio.get_running_loop()
     waited: list[bool] = []
+
+    def wait_for_loop(_: StateFolder) -> None:
+        loop.call_soon_threadsafe(lives.set)
+        waited.append(lives.wait(WAIT_S))
+
     node = Node(config)
     monkeypatch.setattr(node, "_start_agent", lambda: None)
     await node.start()
-    monkeypatch.setattr(StateFolder, "forget_all", lambda _: waited.append(lives.wait(2)))
-    leaving = asyncio.create_task(node.leave(force=False))
-    await asyncio.sleep(0.1)
-    lives.set()
-    await leaving
+    monkeypatch.setattr(StateFolder, "forget_all", wait_for_loop)
+    await node.leave(force=False)
     assert all(waited)
     assert not node.identity.exists
     await node.stop()

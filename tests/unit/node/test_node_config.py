@@ -9,6 +9,7 @@ import pytest
 
 from swarm.node.config import ConfigError, load_config
 from swarm.security.tokens import generate_token
+from tests.support.waiting import WAIT_S
 
 
 def test_flags_win_over_environment_over_file(tmp_path: Path) -> None:
@@ -61,7 +62,7 @@ def test_state_folder_conflict_gets_a_one_line_error() -> None:
         # At the default level, an ordinary user also gets a log line about the CPU priority.
         words += ["--log-level", "warning"]
         program = [sys.executable, "-m", "swarm.node.main", *words]
-        done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=120)
+        done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=WAIT_S)
     assert done.returncode == 1
     assert done.stderr == f"swarmd: {folder}/socket: File exists\n"
 
@@ -81,7 +82,7 @@ def test_state_folder_conflict_gets_a_one_line_error() -> None:
 )
 def test_swarmd_refuses_a_bad_flag_in_one_line_with_125(words: list[str], said: str) -> None:
     program = [sys.executable, "-m", "swarm.node.main", *words]
-    done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=120)
+    done = subprocess.run(program, capture_output=True, text=True, check=False, timeout=WAIT_S)
     assert done.returncode == 125
     (line,) = done.stderr.splitlines()
     assert line.startswith("swarmd: ")

@@ -26,6 +26,8 @@ from swarm.security.certificates import (
 from swarm.security.key_lock import generate_unlock_key
 from swarm.security.node_keys import NodeBundle
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 ROOT = create_root("c1", now=datetime.now(UTC))
 KEYS = create_request()
 

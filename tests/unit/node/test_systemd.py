@@ -10,6 +10,7 @@ import pytest
 
 from swarm.node.config import load_config, reload_config
 from swarm.node.systemd import Supervisor
+from tests.support.waiting import WAIT_S
 
 
 @pytest.fixture
@@ -25,7 +26,7 @@ def environment_of(systemd: socket.socket, **more: str) -> dict[str, str]:
 
 
 async def heard(systemd: socket.socket) -> list[str]:
-    text = await asyncio.wait_for(asyncio.get_running_loop().sock_recv(systemd, 4096), 5)
+    text = await asyncio.wait_for(asyncio.get_running_loop().sock_recv(systemd, 4096), WAIT_S)
     return text.decode().split("\n")
 
 

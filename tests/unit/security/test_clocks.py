@@ -17,6 +17,7 @@ from swarm.security.certificates import (
     issue_node_certificate,
     node_id_of,
 )
+from tests.support.waiting import WAIT_S
 
 NOW = datetime.now(UTC)
 ROOT = create_root("c1", now=NOW - timedelta(days=400))
@@ -55,7 +56,7 @@ def failure_at(target: str, pair: KeyPair) -> str:
         grpc.secure_channel(target, credentials, options=options) as channel,
         pytest.raises(grpc.RpcError) as caught,
     ):
-        channel.unary_unary("/a/b")(b"", timeout=10)
+        channel.unary_unary("/a/b")(b"", timeout=WAIT_S)
     return str(caught.value.details())
 
 

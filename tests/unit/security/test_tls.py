@@ -18,6 +18,7 @@ from swarm.security.certificates import Role
 from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle
 from swarm.security.roles import Caller, caller_from_auth_context
+from tests.support.waiting import WAIT_S
 
 NOW = datetime.now(UTC)
 
@@ -71,7 +72,7 @@ async def serving(
 async def ask(channel: grpc.aio.Channel) -> bytes:
     async with channel:
         answer = await join_pb2_grpc.JoinStub(channel).GetRootCertificate(
-            join_pb2.RootCertificateRequest(), timeout=10
+            join_pb2.RootCertificateRequest(), timeout=WAIT_S
         )
         return answer.certificate_pem
 
@@ -163,17 +164,17 @@ async def test_a_renewed_certificate_is_shown_to_the_next_client(
     async with serving(service, tls.node_server_credentials(lambda: current)) as port:
         open_channel = tls.manager_channel(f"127.0.0.1:{port}", bundle(root, "m2"))
         stub = join_pb2_grpc.JoinStub(open_channel)
-        await stub.GetRootCertificate(join_pb2.RootCertificateRequest(), timeout=10)
+        await stub.GetRootCertificate(join_pb2.RootCertificateRequest(), timeout=WAIT_S)
         current = bundle(root, "m1")
         shown = await _presented(port)
         assert shown.split() == current.certificate_pem.split()
         # The existing connection survives the renewal.
-        await stub.GetRootCertificate(join_pb2.RootCertificateRequest(), timeout=10)
+        await stub.GetRootCertificate(join_pb2.RootCertificateRequest(), timeout=WAIT_S)
         await open_channel.close()
 
 
 async def _presented(port: int) -> bytes:
-    return await asyncio.to_thread(tls.presented_certificate, "127.0.0.1", port, timeout=10)
+    return await asyncio.to_thread(tls.presented_certificate, "127.0.0.1", port, timeout=WAIT_S)
 
 
 async def test_listener_reloads_only_a_changed_certificate(
@@ -196,7 +197,7 @@ async def test_listener_reloads_only_a_changed_certificate(
     ) -> tuple[ssl.SSLSession | None, bool | None]:
         """Connect, and return the TLS session and whether it was resumed."""
         with (
-            socket.create_connection(("127.0.0.1", port), timeout=10) as connection,
+            socket.create_connection(("127.0.0.1", port), timeout=WAIT_S) as connection,
             context.wrap_socket(connection, session=session) as secured,
         ):
             return secured.session, secured.session_reused
@@ -269,7 +270,7 @@ def listening() -> Callable[[], int]:
 def test_closed_port_gets_a_clear_error(listening: Callable[[], int]) -> None:
     port = listening()
     with pytest.raises(SecurityError, match=f"127.0.0.1:{port} can't be reached .*refused"):
-        tls.presented_certificate("127.0.0.1", port, timeout=5)
+        tls.presented_certificate("127.0.0.1", port, timeout=WAIT_S)
 
 
 def test_silent_listener_times_out() -> None:

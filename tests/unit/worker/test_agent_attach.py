@@ -18,6 +18,7 @@ from swarm.daemon.keepalive import CHANNEL_KEEPALIVE
 from swarm.worker.attach import Call, attach
 from swarm.worker.runtime.port import Attachment, LogLine
 from tests.support.fake_runtime import FakeRuntime
+from tests.support.waiting import WAIT_S
 
 
 class Loud:
@@ -64,7 +65,7 @@ async def test_detach_during_output_is_no_runtime_error() -> None:
         faults.append(error)
         return ""
 
-    await asyncio.wait_for(attach(Runtime(), REQUEST, cast("Call", Left()), words), 5)
+    await asyncio.wait_for(attach(Runtime(), REQUEST, cast("Call", Left()), words), WAIT_S)
     assert not faults
 
 
@@ -104,10 +105,10 @@ async def test_task_does_not_wait_for_vanished_manager() -> None:
         async with grpc.aio.insecure_channel(target, options=sooner) as channel:
             call = DispatcherStub(channel).Attach()
             attached = asyncio.create_task(attach(Runtime(), REQUEST, call, str))
-            await asyncio.wait_for(shown.wait(), 5)
+            await asyncio.wait_for(shown.wait(), WAIT_S)
             between.close()
             gone.set()
-            await asyncio.wait_for(attached, 10)
+            await asyncio.wait_for(attached, WAIT_S)
     finally:
         for cable in cables:
             cable.cancel()

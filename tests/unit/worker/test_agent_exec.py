@@ -21,6 +21,8 @@ from swarm.worker.runtime.port import (
 from tests.support.fake_runtime import FakeRuntime, FakeTask
 from tests.support.task_runs import make_run
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 REQUEST = api.AttachRequest(id="a1", task_id="t1", exec=api.ExecCommand(command=["ls"], tty=True))
 SIZE = api.AttachInput(size=api.TerminalSize(rows=33, columns=99))
 

@@ -24,6 +24,7 @@ from swarm.worker.network.ports import NodePorts
 from swarm.worker.runtime.port import Attachment, LogLine, RuntimeRefused, TaskRun
 from tests.support.fake_runtime import FakeRuntime
 from tests.support.task_runs import make_run
+from tests.support.waiting import WAIT_S
 
 
 class Core:
@@ -66,7 +67,9 @@ async def test_prepare_cancelled_before_start_reports_failure(tmp_path: Path) ->
     agent = an_agent(core, tmp_path, FakeRuntime())
     agent.deliver(events.Wake())
     assert await core.heard.get() == events.Wake()
-    assert await asyncio.wait_for(core.heard.get(), 5) == events.PrepareFailed("t1", "cancelled")
+    assert await asyncio.wait_for(core.heard.get(), WAIT_S) == events.PrepareFailed(
+        "t1", "cancelled"
+    )
     await agent.close()
 
 
@@ -83,7 +86,7 @@ async def test_effects_after_a_failing_effect_still_run(
     agent = an_agent(core, tmp_path, FakeRuntime())
     agent.deliver(events.Wake())
     assert await core.heard.get() == events.Wake()
-    assert await asyncio.wait_for(core.heard.get(), 5) == events.Saved(1)
+    assert await asyncio.wait_for(core.heard.get(), WAIT_S) == events.Saved(1)
     await agent.close()
 
 
@@ -95,7 +98,7 @@ async def test_agent_reports_grace_period_of_a_stopping_task(tmp_path: Path) -> 
     agent.deliver(events.Wake())
     assert reports == [Stopping("t1", 600.0)]
     assert await core.heard.get() == events.Wake()
-    assert await asyncio.wait_for(core.heard.get(), 5) == events.Stopped("t1")
+    assert await asyncio.wait_for(core.heard.get(), WAIT_S) == events.Stopped("t1")
     assert reports[1:] == [Stopping("t1", 0)]
     await agent.close()
 
@@ -117,7 +120,7 @@ async def test_locally_damaged_image_does_not_reject_task(tmp_path: Path, damage
     agent.deliver(events.Wake())
     assert await core.heard.get() == events.Wake()
     failed = events.PrepareFailed("t1", "a layer cannot be unpacked", refused=not damaged)
-    assert await asyncio.wait_for(core.heard.get(), 5) == failed
+    assert await asyncio.wait_for(core.heard.get(), WAIT_S) == failed
     await agent.close()
 
 
@@ -162,10 +165,10 @@ async def test_client_can_detach_while_stdin_is_blocked(tmp_path: Path) -> None:
     agent = an_agent(core, tmp_path, Runtime())
     try:
         agent.deliver(events.Wake())
-        await asyncio.wait_for(typing.wait(), 5)
+        await asyncio.wait_for(typing.wait(), WAIT_S)
         core.effects.append(effects.Detach("a1"))
         agent.deliver(events.Wake())
-        await asyncio.wait_for(let_go.wait(), 5)
+        await asyncio.wait_for(let_go.wait(), WAIT_S)
     finally:
         await agent.close()
         await server.stop(0)

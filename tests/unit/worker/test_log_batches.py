@@ -86,6 +86,7 @@ async def test_line_without_end_is_sent_in_parts_between_letters(runtime):
     assert max(len(line.data) for line in lines) <= LINE_BYTES_MAX
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_unfinished_line_is_shown_while_its_task_runs(runtime, monkeypatch):
     monkeypatch.setattr(logs, "UNFINISHED_S", 0.01)
     shown = asyncio.Queue()
@@ -113,6 +114,7 @@ async def test_empty_log_sends_no_batches(runtime):
 @pytest.mark.parametrize(
     ("size", "most"), [(1, LINES_WAITING + BATCH_LINES), (2**20, BYTES_WAITING >> 20)]
 )
+@pytest.mark.usefixtures("virtual_time")
 async def test_reading_pauses_while_the_receiver_is_blocked(runtime, size, most):
     produced = 0
 

@@ -18,6 +18,7 @@ from swarm.api.v1.dispatcher_pb2_grpc import (
 )
 from swarm.worker.core.events import Event, SessionClosed
 from swarm.worker.session import ManagerStreams
+from tests.support.waiting import WAIT_S
 
 
 class _Refusing(DispatcherServicer):
@@ -49,10 +50,10 @@ async def test_stream_ended_by_the_manager_leaves_nothing(
     try:
         streams.connect(1, address)
         streams.send(1, api.AgentMessage())
-        event = await asyncio.wait_for(closed.get(), 10)
+        event = await asyncio.wait_for(closed.get(), WAIT_S)
         assert isinstance(event, SessionClosed)
         if waiting := _waiting_for_messages():
-            await asyncio.wait(waiting, timeout=2)
+            await asyncio.wait(waiting, timeout=WAIT_S)
         assert _waiting_for_messages() == []
     finally:
         await streams.close(0)

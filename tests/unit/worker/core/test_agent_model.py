@@ -159,13 +159,13 @@ def check_end(world, chance):
     }
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60)
 @given(random=st.randoms(use_true_random=False), steps=st.integers(10, 200))
 def test_random_run_without_failures_converges(new_world, random, steps):
     run(new_world, random, steps, failures=False)
 
 
-@settings(max_examples=60, deadline=None)
+@settings(max_examples=60)
 @given(random=st.randoms(use_true_random=False), steps=st.integers(10, 200))
 def test_random_run_with_failures_ends_consistent(new_world, random, steps):
     run(new_world, random, steps, failures=True)

@@ -17,6 +17,7 @@ from swarm.worker.images.buildah import BuildahBuilder
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.port import RuntimeRefused
 from swarm.worker.runtime.processes import ProcessId, wait_gone
+from tests.support.waiting import WAIT_S
 
 
 @pytest.fixture
@@ -40,12 +41,12 @@ def pretend(monkeypatch: pytest.MonkeyPatch, folder: Path, script: str) -> Build
 async def test_cancelled_build_kills_its_processes(
     tmp_path: Path, context: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    builder = pretend(monkeypatch, tmp_path, "sleep 60 & echo $!; wait")
+    builder = pretend(monkeypatch, tmp_path, "sleep 600 & echo $!; wait")
     lines = builder.build(api.BuildSettings(), context, tmp_path / "result")
     pid = int(await anext(lines))
     program = ProcessId(pid, start_time(pid))
     try:
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(WAIT_S):
             await lines.aclose()
             await wait_gone(program)
     finally:

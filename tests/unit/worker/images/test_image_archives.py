@@ -19,6 +19,7 @@ from swarm.worker.images.layout import ImageDamaged, Layout
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.port import RuntimeRefused
+from tests.support.waiting import WAIT_S
 
 ENTRIES = [Entry("etc"), Entry("etc/x", b"content", mode=0o644)]
 
@@ -269,11 +270,11 @@ async def test_cancelled_change_holds_the_lock_until_it_ends(tmp_path: Path) -> 
 
     def first() -> None:
         begun.set()
-        gate.wait(10)
+        gate.wait(WAIT_S)
         order.append("first")
 
     broken_off = asyncio.create_task(layout.run_locked(first))
-    await asyncio.to_thread(begun.wait, 10)
+    await asyncio.to_thread(begun.wait, WAIT_S)
     broken_off.cancel()
     second = asyncio.create_task(layout.run_locked(lambda: order.append("second")))
     await asyncio.sleep(0)

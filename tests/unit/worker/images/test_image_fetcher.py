@@ -8,6 +8,7 @@ import hashlib
 import io
 import json
 import os
+import random
 import tarfile
 import threading
 from collections import Counter
@@ -42,6 +43,7 @@ from swarm.worker.images.serving import ImageServer
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.port import RuntimeFailed
 from tests.support.fake_runtime import FakeRuntime
+from tests.support.waiting import WAIT_S
 
 NO_MANIFEST = b"no JSON"
 NOBODYS = "sha256:" + "d" * 64
@@ -159,6 +161,7 @@ def peers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Peers:
     return Peers(tmp_path, monkeypatch)
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_no_task_waits_for_a_manager_that_is_gone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -212,14 +215,14 @@ async def test_fetch_retries_on_full_disk_do_not_flood_the_log(
 async def test_shared_layer_is_fetched_once_without_blocking(peers: Peers, tmp_path: Path) -> None:
     await peers.start()
     try:
-        shared = os.urandom(5 << 20)
-        one = await peers.load(tmp_path, "one", shared=shared, own=os.urandom(2 << 20))
-        two = await peers.load(tmp_path, "two", shared=shared, own=os.urandom(2 << 20))
+        shared = random.randbytes(5 << 20)
+        one = await peers.load(tmp_path, "one", shared=shared, own=random.randbytes(2 << 20))
+        two = await peers.load(tmp_path, "two", shared=shared, own=random.randbytes(2 << 20))
         blobs = {b.digest.partition(":")[2]: b for i in (one, two) for b in peers.images[i].blobs}
         nobodys = api.Image(id=NOBODYS, blobs=[api.ImageBlob(digest=NOBODYS, size_bytes=5)])
         peers.images[NOBODYS] = nobodys
         missing = asyncio.create_task(peers.fetcher.ensure_image(NOBODYS))
-        async with asyncio.timeout(8), asyncio.TaskGroup() as group:
+        async with asyncio.timeout(WAIT_S), asyncio.TaskGroup() as group:
             for image in (one, two, two):
                 group.create_task(peers.fetcher.ensure_image(image))
         assert not missing.done()
@@ -239,15 +242,15 @@ async def test_peer_with_certificate_but_no_ticket_is_rejected(
 ) -> None:
     await peers.start()
     try:
-        image = await peers.load(tmp_path, "one", own=os.urandom(2 << 20))
+        image = await peers.load(tmp_path, "one", own=random.randbytes(2 << 20))
         good, peers.ticket = peers.ticket, b""
         fetching = asyncio.create_task(peers.fetcher.ensure_image(image))
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(WAIT_S):
             refusal = await peers.refused.get()
         assert refusal == "a manager's ticket for this cluster is missing"
         assert not peers.reads
         peers.ticket = good  # The manager's next response carries a valid ticket.
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(WAIT_S):
             await fetching
         assert peers.ours.pinned_digests() == [image]
     finally:
@@ -263,7 +266,7 @@ async def test_watch_reports_pieces_that_arrive_mid_response(tmp_path: Path) -> 
     peer = serving._Peer(store, everybody)
     blob = f"sha256:{hashlib.sha256(NO_MANIFEST).hexdigest()}"
     answers = aiter(peer.WatchPieces(api.WatchPiecesRequest(blobs=[blob]), None))  # pyright: ignore
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_S):
         # A peer without pieces still answers immediately, so that downloaders don't wait for it.
         assert not (await anext(answers)).here
         store.layout.write_blob(io.BytesIO(NO_MANIFEST))
@@ -275,15 +278,15 @@ async def test_watch_reports_pieces_that_arrive_mid_response(tmp_path: Path) -> 
 async def test_interrupted_fetch_resumes(peers: Peers, tmp_path: Path) -> None:
     await peers.start()
     try:
-        image = await peers.load(tmp_path, "one", own=os.urandom(40 << 20))
+        image = await peers.load(tmp_path, "one", own=random.randbytes(40 << 20))
         first = asyncio.create_task(peers.fetcher.ensure_image(image))
-        async with asyncio.timeout(10), peers.ours.news:
+        async with asyncio.timeout(WAIT_S), peers.ours.news:
             await peers.ours.news.wait_for(
                 lambda: any(len(partial.here) >= 10 for partial in peers.ours.partial.values())
             )
         first.cancel()
         await asyncio.gather(first, return_exceptions=True)
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(WAIT_S):
             await peers.fetcher.ensure_image(image)
         assert peers.ours.pinned_digests() == [image]
         # The config and manifest add one piece each. Pieces in flight at the interruption are sent
@@ -308,13 +311,13 @@ async def test_full_disk_keeps_already_downloaded_pieces(
             return written
 
     try:
-        image = await peers.load(tmp_path, "one", own=os.urandom(3 << 20))
+        image = await peers.load(tmp_path, "one", own=random.randbytes(3 << 20))
         with monkeypatch.context() as patched:
             patched.setattr(os, "pwrite", until_full)
             with pytest.raises(RuntimeFailed, match="No space left"):
-                await asyncio.wait_for(peers.fetcher.ensure_image(image), 10)
+                await asyncio.wait_for(peers.fetcher.ensure_image(image), WAIT_S)
         assert list((tmp_path / "ours" / "partial").iterdir())
-        await asyncio.wait_for(peers.fetcher.ensure_image(image), 10)
+        await asyncio.wait_for(peers.fetcher.ensure_image(image), WAIT_S)
     finally:
         await peers.stop()
 
@@ -333,25 +336,25 @@ async def test_fetch_succeeds_after_last_moment_cancel(
             adopt(layout, digest)
         elif calls.count(digest) == 1:
             reached.set()
-            go_on.wait(5)
+            go_on.wait(WAIT_S)
             adopt(layout, digest)
             done.set()
         else:
             go_on.set()
-            done.wait(5)
+            done.wait(WAIT_S)
             adopt(layout, digest)
 
     monkeypatch.setattr(Layout, "adopt_partial", adopt_slowly)
     try:
-        image = await peers.load(tmp_path, "one", own=os.urandom(3 << 20))
+        image = await peers.load(tmp_path, "one", own=random.randbytes(3 << 20))
         largest = max(peers.images[image].blobs, key=lambda blob: blob.size_bytes).digest
         given_up = asyncio.create_task(peers.fetcher.ensure_image(image))
-        assert await asyncio.to_thread(reached.wait, 5)
+        assert await asyncio.to_thread(reached.wait, WAIT_S)
         given_up.cancel()
         wanted = asyncio.create_task(peers.fetcher.ensure_image(image))
         await asyncio.sleep(0.3)
         go_on.set()
-        await asyncio.wait_for(wanted, 10)
+        await asyncio.wait_for(wanted, WAIT_S)
     finally:
         await peers.stop()
 
@@ -393,7 +396,7 @@ async def test_only_damaged_parts_of_an_image_are_fetched_again(
 ) -> None:
     await peers.start()
     try:
-        image = await peers.load(tmp_path, "one", own=os.urandom(5 << 20))
+        image = await peers.load(tmp_path, "one", own=random.randbytes(5 << 20))
         await peers.fetcher.ensure_image(image)
         needed = peers.ours.layout.needed_blobs(peers.ours.get_descriptor(image))
         assert not await peers.ours.evict_damaged(needed)
@@ -411,12 +414,12 @@ async def test_only_damaged_parts_of_an_image_are_fetched_again(
 async def test_peer_stops_advertising_damaged_image(peers: Peers, tmp_path: Path) -> None:
     await peers.start()
     try:
-        image = await peers.load(tmp_path, "one", own=os.urandom(5 << 20))
+        image = await peers.load(tmp_path, "one", own=random.randbytes(5 << 20))
         damage(peers.theirs, max(peers.images[image].blobs, key=lambda b: b.size_bytes).digest)
         lost = asyncio.Event()
         peers.theirs.changed = lost.set
         fetching = asyncio.create_task(peers.fetcher.ensure_image(image))
-        await asyncio.wait_for(lost.wait(), 10)
+        await asyncio.wait_for(lost.wait(), WAIT_S)
         assert peers.theirs.pinned_digests() == []
         fetching.cancel()
         await asyncio.gather(fetching, return_exceptions=True)
@@ -429,13 +432,13 @@ async def test_piece_list_emptied_by_power_loss_is_fetched_again(
 ) -> None:
     await peers.start()
     try:
-        image = await peers.load(tmp_path, "one", own=os.urandom(5 << 20))
+        image = await peers.load(tmp_path, "one", own=random.randbytes(5 << 20))
         blob = max(peers.images[image].blobs, key=lambda b: b.size_bytes).digest
         partial = peers.ours.layout.partial_path(blob)
         partial.parent.mkdir(parents=True)
         partial.touch()
         peers.ours.layout.write_piece_list(blob, b"")
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(WAIT_S):
             await peers.fetcher.ensure_image(image)
         assert peers.ours.pinned_digests() == [image]
     finally:
@@ -448,7 +451,7 @@ async def test_damaged_piece_list_of_intact_image_is_rebuilt(peers: Peers, tmp_p
         image = await peers.load(tmp_path, "one", own=b"small")
         for blob in peers.images[image].blobs:
             peers.theirs.layout.write_piece_list(blob.digest, b"nonsense")
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(WAIT_S):
             await peers.fetcher.ensure_image(image)
         assert peers.theirs.pinned_digests() == [image]
     finally:

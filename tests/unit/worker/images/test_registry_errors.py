@@ -12,6 +12,7 @@ from swarm.worker.images import registry
 from swarm.worker.images.registry import pull, pull_error
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 from tests.support.fake_runtime import FakeRuntime
+from tests.support.waiting import WAIT_S
 
 READING = "initializing source docker://r/x:1: reading manifest 1 in r/x: "
 
@@ -60,12 +61,12 @@ async def test_pull_that_fills_disk_is_aborted_and_cleaned_up(
     program.parent.mkdir()
     folder.mkdir()
     # Like skopeo, this fake writes layers to its temporary directory without checking their size.
-    program.write_text('#!/bin/sh\n[ "$1" = --tmpdir ] && echo layer > "$2/blob"\nexec sleep 60\n')
+    program.write_text('#!/bin/sh\n[ "$1" = --tmpdir ] && echo layer > "$2/blob"\nexec sleep 600\n')
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{program.parent}:{os.environ['PATH']}")
     monkeypatch.setattr(
         registry, "room_bytes", lambda _: 0 if (folder / "blob").exists() else 1 << 30
     )
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(WAIT_S):
         with pytest.raises(RuntimeFailed, match="doesn't fit on this node's disk"):
             await pull(FakeRuntime(), "r/x:1", "", folder / "archive.tar")

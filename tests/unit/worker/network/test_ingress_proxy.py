@@ -5,13 +5,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import random
 import signal
 import socket
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import pytest
 
 from swarm import api
+from swarm.daemon.sockets import relay
+from swarm.daemon.sockets.listener import allow_many_connections
 from swarm.worker.core.effects import TaskPort
 from swarm.worker.network import ports, proxy, proxy_process, task_ports
 from swarm.worker.network.ingress import Published
@@ -20,6 +24,7 @@ from swarm.worker.network.proxy_commands import Flush
 from swarm.worker.network.task_ports import READY
 from swarm.worker.runtime.port import Endpoint, Port
 from tests.support.inline_proxy import InlineProxy
+from tests.support.waiting import WAIT_S
 
 LOOPBACK = "127.0.0.1"
 
@@ -101,7 +106,13 @@ def inline_proxy(monkeypatch):
 
 
 @pytest.fixture
-async def nodes(inline_proxy):
+def nodes(virtual_time, real_time_nodes, monkeypatch):
+    monkeypatch.setattr(relay, "time", SimpleNamespace(monotonic=virtual_time))
+    return real_time_nodes
+
+
+@pytest.fixture
+async def real_time_nodes(inline_proxy):
     made = [Node(), Node()]
     yield made
     for node in made:
@@ -165,7 +176,7 @@ async def test_connection_is_reset_if_there_is_no_task(nodes, monkeypatch):
 async def test_no_client_waits_until_each_of_many_tasks_has_failed(nodes, monkeypatch):
     """On a partitioned node, every connection attempt takes a second to time out."""
     monkeypatch.setattr(proxy, "WAIT_FOR_TASK_S", 0.1)
-    monkeypatch.setattr(proxy, "GIVE_UP_S", 0.2)
+    monkeypatch.setattr(proxy, "GIVE_UP_S", 0.19)
     here, _ = nodes
     asked = []
 
@@ -211,7 +222,7 @@ async def test_service_change_does_not_touch_other_ports(nodes, monkeypatch):
 
 async def test_large_two_way_transfer_keeps_half_close(nodes):
     here, there = nodes
-    data = os.urandom(8 << 20)
+    data = random.randbytes(8 << 20)
     async with serving(echo) as endpoint:
         published = free_port()
         here.publish(published, {"b": await there.run_task("b", endpoint)})
@@ -252,15 +263,16 @@ async def test_a_slow_reader_slows_the_sender_down(nodes):
         sock.close()
 
 
-async def test_thousand_concurrent_connections_are_served(nodes, monkeypatch):
-    """The timeouts are raised so that the test also passes on a slow machine."""
+async def test_thousand_concurrent_connections_are_served(real_time_nodes, monkeypatch):
+    """If a listen queue overflows, the kernel retries in real time. So the timeouts are raised."""
+    allow_many_connections()
     for module, name in (
         (proxy, "CONNECT_TIMEOUT_S"),
         (proxy, "WAIT_FOR_TASK_S"),
         (task_ports, "CONNECT_TIMEOUT_S"),
     ):
-        monkeypatch.setattr(module, name, 60.0)
-    here, there = nodes
+        monkeypatch.setattr(module, name, WAIT_S)
+    here, there = real_time_nodes
     async with serving(echo) as endpoint:
         published = free_port()
         here.publish(published, {"b": await there.run_task("b", endpoint)})
@@ -440,6 +452,7 @@ async def test_node_without_router_uses_port_of_tasks_node(nodes):
 @pytest.fixture
 async def real_node(monkeypatch):
     """Yield a node with a real proxy process. `children` receives each process that it starts."""
+    monkeypatch.setattr(ports, "REPLY_TIMEOUT_S", WAIT_S)
     node, start = Node(), asyncio.create_subprocess_exec
     node.children = asyncio.Queue()
 
@@ -462,7 +475,7 @@ async def test_proxy_process_runs_only_while_ports_exist(real_node, monkeypatch)
         assert await ask(port) == "a", "a client waits while the process starts"
     real_node.ports.update_services([], complete=True)
     await real_node.ports.close_task("a", 0, cut=True)
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(WAIT_S):
         await (await real_node.children.get()).wait()
     with pytest.raises(ConnectionRefusedError):
         await ask(port)
@@ -472,7 +485,7 @@ async def test_proxy_process_runs_only_while_ports_exist(real_node, monkeypatch)
 async def test_frozen_proxy_delays_no_task_and_loses_no_client(real_node, monkeypatch):
     monkeypatch.setattr(ports, "REPLY_TIMEOUT_S", 0.05)
     monkeypatch.setattr(proxy_process, "RESTART_DELAY_S", 0)
-    async with serving(names_itself("a")) as endpoint, asyncio.timeout(60):
+    async with serving(names_itself("a")) as endpoint, asyncio.timeout(WAIT_S):
         port = free_port()
         real_node.publish(port, {})
         child = await real_node.children.get()

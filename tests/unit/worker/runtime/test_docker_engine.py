@@ -13,6 +13,7 @@ from swarm.worker.runtime.docker import runtime as driver
 from swarm.worker.runtime.docker.runtime import DockerRuntime
 from swarm.worker.runtime.port import Identity, RuntimeFailed
 from tests.support.task_runs import make_run
+from tests.support.waiting import WAIT_S
 
 
 class Engine:
@@ -115,7 +116,7 @@ async def test_waiting_on_tasks_does_not_block_other_calls(
         await runtime.prepare(make_run(name, name, "image"))
         await runtime.start(name)
     waits = [asyncio.create_task(runtime.wait(name)) for name in names]
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(WAIT_S):
         await engine.all_wait.wait()
         assert await runtime.list() == []
     for wait in waits:

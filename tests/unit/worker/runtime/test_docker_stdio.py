@@ -11,6 +11,7 @@ from typing import Any, cast
 import pytest
 
 from swarm.worker.runtime.docker import stdio
+from tests.support.waiting import WAIT_S
 
 
 async def test_close_detaches_despite_unread_input(
@@ -35,7 +36,7 @@ async def test_close_detaches_despite_unread_input(
     attachment = stdio.DockerAttachment(cast("Any", None), stream, tty=False, stdin=True)
     try:
         await attachment.close()
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(WAIT_S):
             with suppress(OSError):
                 await writer.wait_closed()
         assert writer.transport.get_write_buffer_size() == 0

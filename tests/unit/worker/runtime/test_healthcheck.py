@@ -7,6 +7,8 @@ import os
 import time
 from pathlib import Path
 
+import pytest
+
 from swarm import api
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.monitored.healthcheck import (
@@ -18,6 +20,7 @@ from swarm.worker.runtime.monitored.healthcheck import (
 from swarm.worker.runtime.monitored.subprocess_exec import SubprocessExec, run_check
 from swarm.worker.runtime.port import Exit, HealthStatus
 from swarm.worker.runtime.processes import ProcessId, wait_gone
+from tests.support.waiting import WAIT_S
 
 S = 1_000_000_000
 IMAGE = api.HealthCheck(test=("CMD", "probe"), interval_ns=7 * S, retries=9)
@@ -79,8 +82,9 @@ def test_after_the_start_period_failures_count():
     assert state.status is HealthStatus.UNHEALTHY
 
 
-async def test_slow_check_from_start_period_does_not_count():
+async def test_slow_check_from_start_period_does_not_count(virtual_time, monkeypatch):
     """A check that begins in the start period doesn't count, even if it fails afterwards."""
+    monkeypatch.setattr(time, "time_ns", lambda: int(virtual_time() * S))
     checks = 0
 
     async def slow(_: tuple[str, ...]) -> tuple[int, bytes]:
@@ -105,7 +109,7 @@ async def test_slow_check_from_start_period_does_not_count():
 
 async def test_hung_check_is_killed_with_its_children(tmp_path: Path):
     """Children of the check are killed too, even if they run in their own session."""
-    script = f"setsid sh -c 'echo $$ > {tmp_path}/pid; exec sleep 60' & wait"
+    script = f"setsid sh -c 'echo $$ > {tmp_path}/pid; exec sleep 600' & wait"
     fifo = tmp_path / "pid"
     os.mkfifo(fifo)
     process = await SubprocessExec.start(
@@ -115,11 +119,12 @@ async def test_hung_check_is_killed_with_its_children(tmp_path: Path):
     pid = int(await asyncio.to_thread(fifo.read_text))
     began = ProcessId(pid, start_time(pid))
     checking.cancel()
-    await asyncio.wait({checking}, timeout=10)
+    await asyncio.wait({checking}, timeout=WAIT_S)
     assert checking.done()
-    await asyncio.wait_for(wait_gone(began), 10)
+    await asyncio.wait_for(wait_gone(began), WAIT_S)
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_adopted_task_is_checked_immediately():
     """Waiting another interval after an agent restart would keep traffic away from the task."""
 

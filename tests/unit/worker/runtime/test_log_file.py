@@ -134,6 +134,7 @@ async def test_tail_over_many_blocks_and_unfinished_line(tmp_path: Path):
     assert [line.data for line in await read(tmp_path / "log", 1)] == [b"line 2000"]
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_follow_passes_through_rotation_and_ends(tmp_path: Path):
     log = Log(str(tmp_path / "log"), 120, 50)
     ended = False

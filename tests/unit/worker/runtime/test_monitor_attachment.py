@@ -11,6 +11,7 @@ import pytest
 from swarm.worker.runtime.monitor import frames
 from swarm.worker.runtime.monitored import attachment as monitor_attachment
 from swarm.worker.runtime.monitored.attachment import MonitorAttachment
+from tests.support.waiting import WAIT_S
 
 
 async def test_client_can_detach_with_unread_input(
@@ -30,7 +31,7 @@ async def test_client_can_detach_with_unread_input(
     with suppress(TimeoutError):
         await asyncio.wait_for(attachment.write(bytes(10 << 20)), 0.1)
     try:
-        await asyncio.wait_for(attachment.close(), 5)
+        await asyncio.wait_for(attachment.close(), WAIT_S)
     finally:
         over.set()
         server.close()

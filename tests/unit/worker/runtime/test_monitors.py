@@ -26,6 +26,7 @@ from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, wait_gone
 from tests.support.paths import ROOT
 from tests.support.task_runs import make_run
+from tests.support.waiting import WAIT_S
 
 
 async def test_late_monitor_does_not_start_cancelled_task(
@@ -54,7 +55,7 @@ async def test_removal_waits_for_a_starting_monitor(tmp_path: Path) -> None:
         removing = asyncio.create_task(runtime.remove("t1"))
         done, _ = await asyncio.wait({removing}, timeout=0.2)
         assert not done
-    await asyncio.wait_for(removing, 10)
+    await asyncio.wait_for(removing, WAIT_S)
     assert not task.exists()
 
 
@@ -62,10 +63,13 @@ async def test_children_die_if_monitor_dies_before_reporting(
     tmp_path: Path,
 ) -> None:
     runtime = ProcessRuntime(tmp_path)
-    script = "sleep 60 & echo $!; wait"
+    script = "sleep 600 & echo $!; wait"
     await runtime.prepare(make_run("t1", "t1", "", command=("sh", "-c", script)))
     await runtime.start("t1")
-    async with asyncio.timeout(10), aclosing(runtime.logs("t1", LogQuery(follow=True))) as lines:
+    async with (
+        asyncio.timeout(WAIT_S),
+        aclosing(runtime.logs("t1", LogQuery(follow=True))) as lines,
+    ):
         pid = int((await anext(lines)).data)
     began = ProcessId(pid, start_time(pid))
     task = TaskDir(tmp_path / "tasks" / "t1")
@@ -75,7 +79,7 @@ async def test_children_die_if_monitor_dies_before_reporting(
     os.kill(found.pid, signal.SIGKILL)
     await wait_gone(found)
     await runtime.remove("t1")
-    await asyncio.wait_for(wait_gone(began), 10)
+    await asyncio.wait_for(wait_gone(began), WAIT_S)
     await runtime.close()
 
 
@@ -111,13 +115,16 @@ async def test_task_stops_gracefully_on_machine_shutdown(tmp_path: Path) -> None
     script = "trap 'sleep 0.3; echo bye; exit 7' TERM; echo up; while :; do sleep 0.1; done"
     await runtime.prepare(make_run("t1", "t1", "", command=("sh", "-c", script)))
     started = await runtime.start("t1")
-    async with asyncio.timeout(10), aclosing(runtime.logs("t1", LogQuery(follow=True))) as lines:
+    async with (
+        asyncio.timeout(WAIT_S),
+        aclosing(runtime.logs("t1", LogQuery(follow=True))) as lines,
+    ):
         assert (await anext(lines)).data == b"up\n"
     found = TaskDir(tmp_path / "tasks" / "t1").read_monitor()
     assert found is not None
     os.kill(found.pid, signal.SIGTERM)
     os.kill(started.pid, signal.SIGTERM)
-    assert (await asyncio.wait_for(runtime.wait("t1"), 10)).exit_code == 7
+    assert (await asyncio.wait_for(runtime.wait("t1"), WAIT_S)).exit_code == 7
     assert [line.data async for line in runtime.logs("t1", LogQuery())] == [b"up\n", b"bye\n"]
     await runtime.remove("t1")
     await runtime.close()
@@ -125,10 +132,13 @@ async def test_task_stops_gracefully_on_machine_shutdown(tmp_path: Path) -> None
 
 async def test_long_line_without_end_is_in_the_log(tmp_path: Path) -> None:
     runtime = ProcessRuntime(tmp_path)
-    script = "head -c 20000 /dev/zero | tr '\\0' x; exec sleep 60"
+    script = "head -c 20000 /dev/zero | tr '\\0' x; exec sleep 600"
     await runtime.prepare(make_run("t1", "t1", "", command=("sh", "-c", script)))
     await runtime.start("t1")
-    async with asyncio.timeout(10), aclosing(runtime.logs("t1", LogQuery(follow=True))) as lines:
+    async with (
+        asyncio.timeout(WAIT_S),
+        aclosing(runtime.logs("t1", LogQuery(follow=True))) as lines,
+    ):
         assert (await anext(lines)).data == b"x" * 20000
     await runtime.remove("t1")
     await runtime.close()
@@ -169,7 +179,7 @@ async def test_stop_error_explains_that_the_task_changed_user(
         raise PermissionError(errno.EPERM, "Operation not permitted")
 
     runtime = ProcessRuntime(tmp_path)
-    await runtime.prepare(make_run("t1", "t1", "", command=("sleep", "60")))
+    await runtime.prepare(make_run("t1", "t1", "", command=("sleep", "600")))
     await runtime.start("t1")
     before = open_files()
     with monkeypatch.context() as patched:

@@ -6,12 +6,15 @@ import asyncio
 import os
 import signal
 from collections.abc import AsyncGenerator
+from contextlib import suppress
+from pathlib import Path
 from typing import cast
 
 import pytest
 
 from swarm.worker.runtime.monitored.subprocess_exec import SubprocessExec
 from swarm.worker.runtime.port import LogLine
+from tests.support.waiting import WAIT_S
 
 
 async def started(*argv: str, tty: bool = False, control: bool = True) -> SubprocessExec:
@@ -29,7 +32,7 @@ async def test_relayed_terminal_is_raw_from_the_start() -> None:
 
 async def test_input_is_not_written_to_reused_descriptor() -> None:
     """A closed terminal's descriptor may be reused for another file, such as the database."""
-    process = await started("sleep", "60", tty=True)
+    process = await started("sleep", "600", tty=True)
     terminal = process._terminal  # pyright: ignore[reportPrivateUsage]
     typing = asyncio.create_task(process.write(b"typed\n" * 100_000))
     await asyncio.sleep(0.2)  # Give the write time to fill the terminal's buffer.
@@ -68,7 +71,7 @@ async def test_closed_reader_does_not_unregister_reused_fd() -> None:
         await output.aclose()
         await asyncio.sleep(0.01)
         os.write(writing, b"for another")
-        async with asyncio.timeout(3):
+        async with asyncio.timeout(WAIT_S):
             await heard.wait()
     finally:
         loop.remove_reader(terminal)
@@ -84,12 +87,12 @@ async def test_closing_terminal_ends_command_of_other_user(
     def refuse(_pid: int, _number: int) -> None:
         raise PermissionError
 
-    process = await started("sh", "-c", "echo up; sleep 60; echo on", tty=True)
+    process = await started("sh", "-c", "echo up; sleep 600; echo on", tty=True)
     assert (await anext(aiter(process.output()))).data == b"up\r\n"
     monkeypatch.setattr(os, "kill", refuse)
     monkeypatch.setattr(os, "killpg", refuse)
     await process.resize(33, 99)
-    async with asyncio.timeout(3):
+    async with asyncio.timeout(WAIT_S):
         await process.close()
     assert process.has_ended
 
@@ -104,12 +107,15 @@ async def test_command_does_not_inherit_ignored_sigpipe() -> None:
         assert not ignored & 1 << signal.SIGPIPE - 1, tty
 
 
-async def test_exit_does_not_wait_for_a_child_that_holds_stdin() -> None:
-    script = "exec 3<&0; sleep 5 >/dev/null 2>&1 & exec >&- 2>&-; sleep 0.1; exit 4"
+async def test_exit_does_not_wait_for_a_child_that_holds_stdin(tmp_path: Path) -> None:
+    child = f"sleep 600 >/dev/null 2>&1 & echo $! > {tmp_path}/pid"
+    script = f"exec 3<&0; {child}; exec >&- 2>&-; sleep 0.1; exit 4"
     process = await started("sh", "-c", script)
     typing = asyncio.create_task(process.write(bytes(1_000_000)))
-    async with asyncio.timeout(3):
+    async with asyncio.timeout(WAIT_S):
         assert [line async for line in process.output()] == []
         assert await process.wait() == 4
         typing.cancel()
         await process.close()
+    with suppress(ProcessLookupError):
+        os.kill(int((tmp_path / "pid").read_text()), signal.SIGKILL)

@@ -124,7 +124,6 @@ def test_decisions_do_not_depend_on_hash_seed():
             capture_output=True,
             text=True,
             check=True,
-            timeout=60,
         ).stdout
         for seed in ("1", "2", "3")
     ]

@@ -209,7 +209,6 @@ def test_invariants_hold_under_random_events(new_cluster, monkeypatch, slice_):
     chance.TestCase.settings = settings(
         max_examples=25,
         stateful_step_count=25,
-        deadline=None,
         suppress_health_check=list(HealthCheck),
     )
     chance.TestCase("runTest").runTest()

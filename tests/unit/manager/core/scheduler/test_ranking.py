@@ -178,7 +178,7 @@ SPECS = st.builds(
 )
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=150)
 @given(NODES, SPECS, SPECS, st.lists(st.integers(0, 7), max_size=12), st.integers(0, 30))
 def test_ranking_matches_the_reference_scheduler(nodes, web, other, taken, count):
     def fresh():
@@ -194,7 +194,7 @@ def test_ranking_matches_the_reference_scheduler(nodes, web, other, taken, count
     assert Counter(fast) == Counter(slow)
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=100)
 @given(NODES, SPECS, st.integers(1, 40))
 def test_filters_hold_and_reservations_are_never_exceeded(nodes, web, count):
     rows = [node_of(f"n{number}", **node) for number, node in enumerate(nodes)]
@@ -232,7 +232,7 @@ SPREAD_SPECS = st.builds(
 )
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=200)
 @given(NODES, SPREAD_SPECS, SPREAD_SPECS, STEPS)
 def test_cached_ranking_matches_the_reference_scheduler(nodes, web, other, steps):
     rows = [node_of(f"n{number}", **node) for number, node in enumerate(nodes)]
@@ -264,7 +264,7 @@ def test_cached_ranking_matches_the_reference_scheduler(nodes, web, other, steps
             on = {task: node_id for task, node_id in on.items() if node_id != f"n{what}"}
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=100)
 @given(
     st.lists(st.tuples(st.sampled_from("ns"), st.sampled_from("123")), min_size=1, max_size=9),
     st.integers(1, 40),

@@ -400,7 +400,5 @@ def is_unsettled(
     return not (len(live) == len(slots) == spec.replicated.replicas and same)
 
 
-StoreMachine.TestCase.settings = settings(
-    max_examples=40, stateful_step_count=30, deadline=None, derandomize=True
-)
+StoreMachine.TestCase.settings = settings(max_examples=40, stateful_step_count=30)
 TestStore = StoreMachine.TestCase

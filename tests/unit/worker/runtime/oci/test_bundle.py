@@ -22,6 +22,7 @@ from swarm.worker.runtime.oci.network import ContainerNetwork
 from swarm.worker.runtime.oci.volume_mounts import VolumeMounts
 from swarm.worker.runtime.port import Identity
 from tests.support.task_runs import make_run
+from tests.support.waiting import WAIT_S
 
 IMAGE: Mapping[str, Any] = {"Cmd": ["/run"]}
 RUN = make_run(
@@ -107,19 +108,19 @@ def test_two_concurrent_tasks_both_find_the_volume_filled(
 
     def slow(source: str, target: str) -> None:
         begun.set()
-        go_on.wait(10)
+        go_on.wait(WAIT_S)
         copy(source, target)
 
     monkeypatch.setattr(root, "_copy_file", slow)
     around = [surroundings(tmp_path, name) for name in ("t1", "t2")]
     with ThreadPoolExecutor(2) as threads:
         first = threads.submit(write_bundle, RUN, around[0])
-        assert begun.wait(10)
+        assert begun.wait(WAIT_S)
         second = threads.submit(write_bundle, RUN, around[1])
         threading.Timer(0.2, go_on.set).start()
-        second.result(10)
+        second.result(WAIT_S)
         found = names(tmp_path / "volumes" / "things")
-        first.result(10)
+        first.result(WAIT_S)
     assert found == ["a", "b", "c"]
 
 

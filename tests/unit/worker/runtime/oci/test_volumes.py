@@ -13,6 +13,7 @@ from swarm import api
 from swarm.node.state import StateFolder
 from swarm.worker.runtime.oci.volumes import OciVolumes
 from swarm.worker.runtime.port import RuntimeRefused
+from tests.support.waiting import WAIT_S
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -95,7 +96,7 @@ async def test_volume_disappears_before_slow_deletion_finishes(
 
     def slow(folder: Path) -> None:
         begun.set()
-        go_on.wait(10)
+        go_on.wait(WAIT_S)
         delete(folder)
 
     delete = shutil.rmtree
@@ -103,7 +104,7 @@ async def test_volume_disappears_before_slow_deletion_finishes(
     volumes = OciVolumes(tmp_path, "c", dict)
     made(volumes, mount("a"), mount("b"))
     removing = [asyncio.create_task(volumes.remove(name)) for name in ("a", "b")]
-    await asyncio.to_thread(begun.wait, 10)
+    await asyncio.to_thread(begun.wait, WAIT_S)
     assert await volumes.list() == []
     for one in removing:
         one.cancel()  # Simulate a timeout of the manager's request.
