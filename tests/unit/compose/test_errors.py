@@ -72,7 +72,7 @@ def test_yaml_anchor_bomb(files):
 
 
 def test_too_deep_nesting_is_rejected(files):
-    assert files.refused("a: " + "[" * 20_000) == "compose.yml: values are nested too deeply"
+    assert files.refused("a:\n" + "- " * 20_000) == "compose.yml: values are nested too deeply"
 
 
 def test_service_of_an_inactive_profile(files):

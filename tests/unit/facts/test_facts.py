@@ -6,7 +6,7 @@ if its difference disappears from docs/reference/differences.md.
 
 from __future__ import annotations
 
-import ast
+import re
 from functools import cache
 
 import pytest
@@ -291,12 +291,8 @@ DIFFERENT: dict[str, str] = {
 
 @cache
 def names_of_tests() -> frozenset[str]:
-    names: set[str] = set()
-    for file in TESTS.rglob("test_*.py"):
-        for node in ast.walk(ast.parse(file.read_text())):
-            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                names.add(node.name)
-    return frozenset(names)
+    text = "\n".join(file.read_text() for file in TESTS.rglob("test_*.py"))
+    return frozenset(re.findall(r"^ *(?:async )?def (\w+)", text, re.MULTILINE))
 
 
 @pytest.mark.parametrize("fact", list(SHOWN))

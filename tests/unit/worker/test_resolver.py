@@ -12,11 +12,16 @@ from swarm import api
 from swarm.model.login import Login
 from swarm.worker.images import resolver
 from swarm.worker.images.resolver import Resolver
+from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from tests.support.registry import Registry, serve_registry
 
 
 @pytest.fixture
 def registry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    async def write_image_without_busybox(archive: Path, name: str) -> None:
+        write_archive(archive, name, [Entry("etc")], {})
+
+    monkeypatch.setattr("tests.support.registry.write_demo_image", write_image_without_busybox)
     monkeypatch.setattr(Registry, "tokens", True)
     monkeypatch.setattr(resolver, "_CONNECT_S", 60.0)
     with serve_registry(tmp_path / "served") as address:

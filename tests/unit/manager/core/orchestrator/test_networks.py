@@ -295,13 +295,13 @@ def test_task_that_loses_a_race_for_an_address_waits(routed):
     assert routed.pending(web) == FULL
 
 
-@pytest.mark.parametrize("rounds", [2, pytest.param(100, marks=pytest.mark.long)])
-def test_tasks_that_came_and_went_hold_no_address(routed, rounds):
-    create_network(routed, "back", subnet="10.9.0.0/25")
+@pytest.mark.parametrize(("prefix", "replicas", "rounds"), [(25, 100, 2), (29, 4, 100)])
+def test_tasks_that_came_and_went_hold_no_address(routed, prefix, replicas, rounds):
+    create_network(routed, "back", subnet=f"10.9.0.0/{prefix}")
     web = create_service(routed, "web", "back", 0, DNSRR)
     for _ in range(rounds):
-        routed.scale(web, 100)
-        assert len(routed.store.addresses.holders_by_ip) == 100
+        routed.scale(web, replicas)
+        assert len(routed.store.addresses.holders_by_ip) == replicas
         routed.scale(web, 0)
         routed.obey()
     assert routed.store.addresses.holders_by_ip == {}
