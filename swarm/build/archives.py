@@ -21,6 +21,7 @@ _DAMAGED = (
     OverflowError,
     RecursionError,
 )
+_PADDING_BYTES_MAX = 1 << 20  # tar pads to 10 KiB by default
 
 
 class UnusableArchive(Exception):  # noqa: N818
@@ -45,6 +46,8 @@ def unpack(archive: IO[bytes], folder: Path) -> None:
         trusting = {}
     with open_archive(archive) as tar:
         tar.extractall(folder, members=checked_members(tar), **trusting)  # noqa: S202 - members are checked
+        # gzip compares its checksum only at the end of the stream, which follows tar's padding.
+        tar.fileobj.read(_PADDING_BYTES_MAX)
 
 
 @contextmanager

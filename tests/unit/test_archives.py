@@ -9,6 +9,7 @@ import lzma
 import random
 import tarfile
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,15 +17,20 @@ import pytest
 from swarm.build.archives import UnusableArchive, unpack
 
 
-@pytest.mark.parametrize("pack", [gzip.compress, bz2.compress, lzma.compress])
+# At its lowest level, bz2 splits this archive into five blocks, so the first one stays intact.
+@pytest.mark.parametrize(
+    "pack",
+    [gzip.compress, partial(bz2.compress, compresslevel=1), partial(lzma.compress, preset=0)],
+    ids=["gzip", "bz2", "xz"],
+)
 def test_damaged_archive_raises_a_known_error(
     pack: Callable[[bytes], bytes], tmp_path: Path
 ) -> None:
     archive = io.BytesIO()
     with tarfile.open(fileobj=archive, mode="w") as tar:
         info = tarfile.TarInfo("a")
-        info.size = 3_000_000
-        text = random.Random(1).randbytes(1_000_000).hex()
+        info.size = 450_000
+        text = random.Random(1).randbytes(150_000).hex()
         tar.addfile(info, io.BytesIO((text + text).encode()))
     whole = pack(archive.getvalue())
     unpack(io.BytesIO(whole), tmp_path / "whole")
