@@ -3,6 +3,7 @@
 import io
 import json
 from pathlib import Path
+from types import SimpleNamespace
 
 import grpc
 import pytest
@@ -254,7 +255,9 @@ def test_down_removes_volumes_after_tasks_are_gone(
     }
     for method, answer in answers.items():
         monkeypatch.setattr(manager_class, method, answer, raising=False)
-    monkeypatch.setattr(compose_down, "_CONTAINERS_GONE_S", 0.3)
+    pauses = []
+    clock = SimpleNamespace(monotonic=lambda: sum(pauses), sleep=pauses.append)
+    monkeypatch.setattr(compose_down, "time", clock)
     request.getfixturevalue("shop")
     ended = swarmctl("compose", "down", "-v")
     assert ended.out == "Removing volume shop_rows\nRemoving volume shop_shared\n"

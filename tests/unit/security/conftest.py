@@ -1,4 +1,4 @@
-"""Fixtures for certificates that the cluster's authority never issues."""
+"""A cluster's root certificate, and certificates that its authority never issues."""
 
 from collections.abc import Callable
 from datetime import datetime
@@ -7,6 +7,12 @@ import pytest
 from cryptography import x509
 
 from swarm.security import certificates
+
+
+@pytest.fixture(scope="module")
+def root(request: pytest.FixtureRequest) -> certificates.KeyPair:
+    """Return the root of the cluster c1, created at the test module's `NOW`."""
+    return certificates.create_root("c1", now=request.module.NOW)
 
 
 @pytest.fixture

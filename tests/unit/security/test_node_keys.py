@@ -17,11 +17,6 @@ from swarm.security.node_keys import NodeBundle, NodeKeys
 NOW = datetime(2026, 11, 23, tzinfo=UTC)
 
 
-@pytest.fixture(scope="module")
-def root() -> certificates.KeyPair:
-    return certificates.create_root("c1", now=NOW)
-
-
 def bundle(root: certificates.KeyPair, request: certificates.Request | None = None) -> NodeBundle:
     request = request or certificates.create_request()
     certificate = certificates.issue_node_certificate(

@@ -16,11 +16,6 @@ ALLOWED = {
 }
 
 
-@pytest.fixture(scope="module")
-def root() -> certificates.KeyPair:
-    return certificates.create_root("c1", now=NOW)
-
-
 def test_caller_is_identified_by_its_certificate(root: certificates.KeyPair) -> None:
     csr = certificates.create_request().csr_pem
     worker = certificates.issue_node_certificate(

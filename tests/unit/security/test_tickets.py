@@ -30,11 +30,6 @@ def a_node(root: KeyPair, role: Role, cluster: str = "c1") -> NodeBundle:
     return NodeBundle(request.key_pem, certificate, root.certificate_pem)
 
 
-@pytest.fixture(scope="module")
-def root() -> KeyPair:
-    return create_root("c1", now=NOW)
-
-
 @pytest.fixture
 def check(root: KeyPair) -> TicketCheck:
     return TicketCheck("c1", lambda: root.certificate_pem)

@@ -42,11 +42,6 @@ class Service(join_pb2_grpc.JoinServicer):
         return join_pb2.RootCertificateResponse(certificate_pem=self.root_pem)
 
 
-@pytest.fixture(scope="module")
-def root() -> certificates.KeyPair:
-    return certificates.create_root("c1", now=NOW)
-
-
 def bundle(root: certificates.KeyPair, node_id: str, role: Role = Role.MANAGER) -> NodeBundle:
     request = certificates.create_request()
     certificate = certificates.issue_node_certificate(
