@@ -7,7 +7,7 @@ import faulthandler
 import random
 import signal
 import sys
-from collections.abc import Callable, Generator
+from collections.abc import AsyncIterator, Callable, Generator
 
 import pytest
 from hypothesis.internal.conjecture import providers
@@ -40,10 +40,10 @@ def pytest_unconfigure() -> None:
 
 
 @pytest.fixture
-async def virtual_time(monkeypatch: pytest.MonkeyPatch) -> Callable[[], float]:
+async def virtual_time() -> AsyncIterator[Callable[[], float]]:
     """Stop the event loop's clock, and jump to the next timer whenever the loop is idle.
 
-    Return the clock. It waits for `asyncio.to_thread` and for loopback sockets, but not for gRPC or
+    Yield the clock. It waits for `asyncio.to_thread` and for loopback sockets, but not for gRPC or
     for other processes.
     """
     loop = asyncio.get_running_loop()
@@ -65,7 +65,9 @@ async def virtual_time(monkeypatch: pytest.MonkeyPatch) -> Callable[[], float]:
         threads.append(run_in_executor(*arguments))
         return threads[-1]
 
-    monkeypatch.setattr(loop, "time", lambda: now)
-    monkeypatch.setattr(loop, "run_in_executor", run_thread)
-    monkeypatch.setattr(loop._selector, "select", select_or_jump)
-    return loop.time
+    # The loop needs the real clock back before it waits for its threads to exit.
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(loop, "time", lambda: now)
+        patch.setattr(loop, "run_in_executor", run_thread)
+        patch.setattr(loop._selector, "select", select_or_jump)
+        yield loop.time
