@@ -283,7 +283,9 @@ class Images(_Calls):
         return self._connection.follow(lambda s: s.control.SaveImage, request, resume=False)
 
     def load(self, chunks: Iterator[api.LoadImageRequest]) -> api.LoadImageResponse:
-        return self._connection.call_once(lambda s: s.control.LoadImage(chunks, _LOAD_TIMEOUT_S))
+        return self._connection.call_once(
+            lambda s: s.control.LoadImage(chunks, _LOAD_TIMEOUT_S), current=True
+        )
 
     def build(self, chunks: Iterator[api.BuildImageRequest]) -> Iterator[api.ImageProgress]:
         return self._connection.exchange(lambda s: s.control.BuildImage, chunks)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 from swarm.api.v1 import control_pb2, daemon_pb2
 from swarm.client.channels import CallError, Channel, StatusCode, Stub
 from swarm.client.channels.light import LightChannel
-from swarm.client.endpoints import Certificates, Endpoint
+from swarm.client.endpoints import SYSTEM_SOCKET, Certificates, Endpoint
 from swarm.client.errors import (
     AmbiguousError,
     InUseError,
@@ -171,8 +171,8 @@ class Connection:
         method: Callable[[Stubs], BidirectionalCall[Request, Response]],
         requests: Iterator[Request],
     ) -> Iterator[Response]:
-        """Open a bidirectional stream to the current manager, without retries."""
-        index = self._current
+        """Open a bidirectional stream to a manager that answers, without retries."""
+        index = self._find_manager()
         try:
             yield from method(self._get_stubs(index))(requests)
         except CallError as error:
@@ -183,15 +183,21 @@ class Connection:
     def call_once(self, call: Callable[[Stubs], Response], *, current: bool = False) -> Response:
         """Run `call` once against the first endpoint, without retries.
 
-        If `current` is True, use the endpoint that the connection is currently using instead.
+        If `current` is True, use a manager that answers instead.
         """
-        index = self._current if current else 0
+        index = self._find_manager() if current else 0
         try:
             return call(self._get_stubs(index))
         except CallError as error:
             if _is_unreachable(error):
                 raise self._connection_error([self.endpoints[index]], error) from error
             raise from_rpc_error(error) from error
+
+    def _find_manager(self) -> int:
+        """Return the index of an endpoint that answers, for a call that can't be repeated."""
+        if len(self.endpoints) > 1 and not self._answered:
+            self.call(lambda stubs: stubs.daemon.Info, daemon_pb2.InfoRequest())
+        return self._current
 
     def follow(
         self,
@@ -311,8 +317,10 @@ class Connection:
             )
         if unusable is not None:
             hint = unusable.message
-        elif endpoints[0].is_unix:
+        elif endpoints[0].target == f"unix:{SYSTEM_SOCKET}":
             hint = "Start it with `systemctl start swarmd`, or choose another cluster with -H."
+        elif endpoints[0].is_unix:
+            hint = "Start swarmd there. In a local cluster, run `swarmctl local start --all`."
         else:
             hint = "Check the address, and that swarmd is running there."
         return SwarmError(f"Cannot connect to swarmd at {names}. {hint}")

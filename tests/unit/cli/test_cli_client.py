@@ -253,8 +253,18 @@ def test_connection_error_lists_all_hosts(client_of, sockets: Path) -> None:
         list_services(client)
     assert error.value.message == (
         f"Cannot connect to swarmd at {hosts[0]}, {hosts[1]}. "
-        "Start it with `systemctl start swarmd`, or choose another cluster with -H."
+        "Start swarmd there. In a local cluster, run `swarmctl local start --all`."
     )
+
+
+@pytest.mark.parametrize("upload", ["build", "load"])
+def test_upload_skips_a_manager_that_is_down(client_of, start, sockets: Path, upload: str) -> None:
+    # The fake manager has no images, so its answer is that it doesn't know the call.
+    with (
+        client_of(f"unix://{sockets}/none", start().host) as client,
+        pytest.raises(SwarmError, match="doesn't support this request"),
+    ):
+        list(getattr(client.images, upload)(iter([])))
 
 
 def test_the_first_manager_is_down(client_of, start, sockets: Path, cluster) -> None:
