@@ -1,13 +1,21 @@
 """The drivers available for `--runtime`. See docs/contributing/add-a-runtime-driver.md."""
 
-# Driver classes keyed by name, in the order that `--runtime auto` tries them. They are imported
-# lazily, because Docker's HTTP client alone would double the agent's import time.
+DEMO_RUNTIME = "demo"
+PROCESS_RUNTIME = "process"
+
+# Driver classes keyed by name. They are imported lazily, because Docker's HTTP client alone would
+# double the agent's import time.
 DRIVERS = {
     "docker": "swarm.worker.runtime.docker.runtime:DockerRuntime",
     "oci": "swarm.worker.runtime.oci.runtime:OciRuntime",
-    "process": "swarm.worker.runtime.process.runtime:ProcessRuntime",
+    DEMO_RUNTIME: "swarm.worker.runtime.process.demo:DemoRuntime",
+    PROCESS_RUNTIME: "swarm.worker.runtime.process.runtime:ProcessRuntime",
 }
+# `--runtime auto` tries these in order. The process runtime runs commands directly on the machine,
+# so users have to ask for it.
+AUTOMATIC_DRIVERS = tuple(name for name in DRIVERS if name != PROCESS_RUNTIME)
+CONTAINERS_HINT = "Start Docker, or use sudo, and then start the nodes again."
 
 RUNTIMES = ("auto", *DRIVERS)
 _QUOTED = [f'"{name}"' for name in RUNTIMES]
-RUNTIME_HELP = f"Run containers with {', '.join(_QUOTED[:-1])} or {_QUOTED[-1]}"
+RUNTIME_HELP = f"Run tasks with {', '.join(_QUOTED[:-1])} or {_QUOTED[-1]}"

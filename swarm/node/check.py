@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 
 from swarm.daemon.sockets.unix_path import is_listening
-from swarm.model.runtimes import DRIVERS
+from swarm.model.runtimes import AUTOMATIC_DRIVERS
 from swarm.node.addresses import resolve_addresses
 from swarm.node.config import NodeConfig
 from swarm.node.errors import AddressError, ListenError
@@ -91,7 +91,7 @@ def _check_user() -> Finding:
     return _warning(
         "user",
         "You are not root. Run swarmd and this check as root, or allow this user to use "
-        "Docker or Podman. Otherwise tasks run as plain processes, without isolation.",
+        "Docker or Podman. Otherwise this node can't run containers.",
     )
 
 
@@ -102,7 +102,7 @@ def _check_kernel() -> Iterator[Finding]:
         yield _lacks_module("overlay", "images can't be unpacked in layers")
     if os.geteuid() != 0 or shutil.which("ip") is None:
         return
-    for kind in ("veth", "bridge"):
+    for kind in ("veth", "bridge", "vxlan"):
         if has_link_type(kind):
             yield _ok("kernel", f"network links of type {kind}")
         else:
@@ -115,8 +115,7 @@ def _check_nftables(nft: str | None) -> Finding:
         return _ok("kernel", "nftables")
     return _warning(
         "kernel",
-        "nft is not installed. Without it, runc containers can't reach other machines, and "
-        "services can't find each other by name. Install nftables.",
+        "nft is not installed, so this node can't run tasks that need a network. Install nftables.",
     )
 
 
@@ -247,7 +246,7 @@ def _check_runtimes(wanted: str, state_dir: Path) -> Iterator[Finding]:
     """
     folder = state_dir if os.access(state_dir, os.W_OK) else None
     works: list[str] = []
-    for name in DRIVERS if wanted == "auto" else (wanted,):
+    for name in AUTOMATIC_DRIVERS if wanted == "auto" else (wanted,):
         version, reason = asyncio.run(_probe_runtime(name, folder))
         if reason:
             yield _ok("runtime", f"{name} is not available: {reason}")
@@ -263,8 +262,7 @@ def _check_runtimes(wanted: str, state_dir: Path) -> Iterator[Finding]:
     elif not any(driver_class(name).capabilities.runs_containers for name in works):
         yield _warning(
             "runtime",
-            "Tasks would run as plain processes, without isolation. Install Docker, Podman "
-            "or runc.",
+            "This node can't run containers. Install Docker, Podman or runc.",
         )
 
 

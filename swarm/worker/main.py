@@ -39,6 +39,7 @@ from swarm.model.docker.access import Access
 from swarm.model.generic_resources import parse_generic_resources
 from swarm.model.limits import FROM_NODE
 from swarm.model.message_limits import clamp_message
+from swarm.model.runtimes import PROCESS_RUNTIME
 from swarm.security.certificates import Role
 from swarm.security.errors import SecurityError
 from swarm.security.node_keys import NodeBundle
@@ -53,7 +54,7 @@ from swarm.worker.images.layout import Layout
 from swarm.worker.images.node import NodeImages
 from swarm.worker.local_control import LocalControl
 from swarm.worker.network.doctor import Doctor
-from swarm.worker.network.node import open_router
+from swarm.worker.network.node import choose_fallback, open_router
 from swarm.worker.network.router import Router, remove_router
 from swarm.worker.runtime.port import Identity, Runtime, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import Choice, choose_runtime, explain_choice
@@ -100,6 +101,11 @@ class Config:
     serves_metrics: bool = False
     parallel_starts: int = 4
     log_level: str = "info"
+
+    @property
+    def is_local(self) -> bool:
+        """True for a node of `swarmctl local`."""
+        return bool(self.localhost_lock)
 
     @classmethod
     def parse(cls, text: str) -> Config:
@@ -164,7 +170,7 @@ class Process:
         self._images: NodeImages | None = None
         self._identity = Identity(config.cluster_id, config.node_id)
         self._router: Router | None = None
-        self._no_router_reason = ""
+        self._path_without_router = api.DataPath()
         self._has_left_cluster = False
 
     async def run(self, stdin: asyncio.StreamReader) -> None:
@@ -184,6 +190,7 @@ class Process:
             RuntimeConfig(
                 state / "runtime",
                 self._identity,
+                is_local=self._config.is_local,
                 layout=layout,
                 serves_metrics=self._config.serves_metrics,
             ),
@@ -206,8 +213,11 @@ class Process:
             self._router = await open_router(self._identity, runtime, host, config.listen_host)
             stack.push_async_callback(self._router.close)
         except OSError as error:
-            self._no_router_reason = str(error)
-            if runtime.capabilities.runs_containers:
+            fallback = choose_fallback(runtime.capabilities, error, is_local=config.is_local)
+            path = self._path_without_router = api.DataPath(lacks=str(error), fallback=fallback)
+            if fallback == api.NETWORK_FALLBACK_ENGINE_NETWORKS:
+                path.lacks = f"the node uses Docker's own networks, because {error}"
+            elif runtime.capabilities.runs_containers:
                 self._on_notice(effects.Warn(f"This node can't have networks: {error}"))
 
     async def _run_agent(
@@ -311,7 +321,7 @@ class Process:
         if self._images is not None:
             description.images.CopyFrom(self._images.reported)
         description.data_path.CopyFrom(
-            self._router.data_path if self._router else api.DataPath(lacks=self._no_router_reason)
+            self._router.data_path if self._router else self._path_without_router
         )
         # Truncate oversized values silently, because `describe_node` has already warned about them.
         clamp_message(description, FROM_NODE)
@@ -395,7 +405,7 @@ def _runtime_reason(asked_for: str, choice: Choice) -> str:
         return "this node already has tasks in it"
     if asked_for == "auto":
         return explain_choice(choice) or "the first choice"
-    if not choice.runtime.capabilities.runs_containers:
+    if choice.runtime.name == PROCESS_RUNTIME:
         return "chosen with --runtime, tasks run as plain processes, without isolation"
     return "chosen with --runtime"
 

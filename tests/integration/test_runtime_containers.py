@@ -8,6 +8,7 @@ import dataclasses
 import itertools
 import json
 import os
+import socket
 import tarfile
 import time
 from collections.abc import AsyncIterator
@@ -78,7 +79,7 @@ class Node:
         directory = self._directory / (cluster or "own")
         if self.kind == "docker":
             return DockerRuntime(identity, str(self._socket), directory)
-        return OciRuntime(identity, directory, nat=False)
+        return OciRuntime(identity, directory)
 
 
 @pytest.fixture(params=["docker", "oci"])
@@ -363,14 +364,20 @@ async def test_signals_reach_only_a_running_container(runtime: Runtime):
 
 
 async def test_demo_answers_concurrently_at_its_endpoint(runtime: Runtime):
-    run = make_run(
-        "t1", "web.1.t1", "swarm/demo", env=("PORT=81", "SWARM_SLOT=4"), ports=(Port(81),)
-    )
+    number = 81
+    fields = {}
+    if runtime.name == "oci":
+        # Without a router, a task of this runtime can be reached only on the machine's network.
+        with socket.create_server(("", 0)) as free:
+            number = free.getsockname()[1]
+        fields = {"predefined_network": "host"}
+    env = (f"PORT={number}", "SWARM_SLOT=4")
+    run = make_run("t1", "web.1.t1", "swarm/demo", env=env, ports=(Port(number),), **fields)
     await runtime.prepare(run)
     started = await runtime.start("t1")
-    assert b"demo listens on port 81" in await first_line(runtime, "t1")
-    host, port = started.endpoints[Port(81)]
-    assert host == started.address
+    assert b"demo listens on port %d" % number in await first_line(runtime, "t1")
+    host, port = started.endpoints[Port(number)]
+    assert host == (started.address or "127.0.0.1")
     pages = await asyncio.gather(*(fetch(host, port) for _ in range(10)))
     assert all(b"slot: 4\n" in page for page in pages)
     await runtime.stop("t1", grace_s=ENDLESS_GRACE_S)

@@ -6,21 +6,18 @@ import asyncio
 import contextlib
 import os
 import signal
-import subprocess
-import sys
 import threading
 from pathlib import Path
 
 import pytest
 
 from swarm import api
+from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.builtin_images.probe import PROGRAMS, build_elf
 from swarm.worker.runtime.monitored.power_failure import kill_node
-from swarm.worker.runtime.namespaces import NETNS_DIRECTORY
 from swarm.worker.runtime.oci import bundle
-from swarm.worker.runtime.oci.bridge import Bridge
 from swarm.worker.runtime.oci.root import mount_file_system, unmount
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import (
@@ -52,7 +49,7 @@ def identity() -> Identity:
 
 @pytest.fixture
 async def runtime(tmp_path: Path, identity: Identity):
-    runtime = OciRuntime(identity, tmp_path / "oci", nat=False)
+    runtime = OciRuntime(identity, tmp_path / "oci")
     yield runtime
     for found in await runtime.list():
         await runtime.remove(found.task_id)
@@ -61,16 +58,14 @@ async def runtime(tmp_path: Path, identity: Identity):
 
 
 def traces(identity: Identity, folder: Path) -> list[str]:
-    """List this node's bridge, links, namespaces, cgroups, mounts and secrets to detect leaks."""
-    bridge = Bridge(identity, nat=False).name
-    secrets = f"swarm-{bridge.removeprefix('sw')}*"
-    links = subprocess.run(["ip", "-o", "link"], capture_output=True, text=True, check=True).stdout
+    """List this node's namespaces, cgroups, mounts and secrets to detect leaks."""
+    mark = router_mark(identity.cluster_id, identity.node_id)
+    secrets = f"swarm-{mark}*"
     mounts = Path("/proc/self/mountinfo").read_text()
-    lines = [line for line in links.splitlines() if bridge in line]
-    lines += [line for line in mounts.splitlines() if str(folder) in line]
+    lines = [line for line in mounts.splitlines() if str(folder) in line]
     # Other tests remove cgroups meanwhile. os.walk skips a folder that is gone, but glob raises.
-    lines += [group for group, _, _ in os.walk("/sys/fs/cgroup") if bridge in group]
-    places = {"/run/netns": f"{bridge}*", "/run": secrets, "/dev/shm": secrets}
+    lines += [group for group, _, _ in os.walk("/sys/fs/cgroup") if mark in group]
+    places = {"/run/netns": f"task-{mark}*", "/run": secrets, "/dev/shm": secrets}
     for place, pattern in places.items():
         lines += map(str, Path(place).glob(pattern))
     return lines
@@ -88,129 +83,12 @@ async def first_line(runtime: OciRuntime, task_id: str) -> bytes:
     raise AssertionError("the task wrote nothing")
 
 
-async def test_tasks_have_a_network_of_their_own_and_reach_each_other(runtime: OciRuntime):
-    server = make_run("s", "s", DEMO_REFERENCE, env=("PORT=80",), ports=(Port(80),))
-    await runtime.prepare(server)
-    started = await runtime.start("s")
-    assert b"listens" in await first_line(runtime, "s")
-    script = f"ip -o link | wc -l; wget -qO- http://{started.address}/healthz"
-    await runtime.prepare(sh("c", script))
-    client = await runtime.start("c")
-    assert (await runtime.wait("c")).exit_code == 0
-    assert await output(runtime, "c") == "2\nok\n"
-    assert client.address != started.address
-    assert await asyncio.to_thread(os.path.exists, started.netns)
-
-
-NAT_SCRIPT = """
-import asyncio, subprocess, sys
-from pathlib import Path
-from swarm.worker.runtime.oci.runtime import OciRuntime
-from swarm.worker.runtime.port import Identity, LogQuery, TaskRun
-from swarm import api
-def run(*command):
-    return subprocess.run(command, capture_output=True, text=True).stdout
-async def main():
-    run("ip", "link", "set", "lo", "up")
-    run("ip", "addr", "add", "192.0.2.1/32", "dev", "lo")
-    runtime = OciRuntime(Identity(sys.argv[2], "n1"), Path(sys.argv[1]))
-    async def answer(reader, writer):
-        writer.write(b"reached")
-        writer.close()
-    server = await asyncio.start_server(answer, "192.0.2.1", 8080)
-    script = "nc -w 5 192.0.2.1 8080 < /dev/null"
-    spec = api.ContainerSpec(image="swarm/demo", args=("sh", "-c", script))
-    await runtime.prepare(TaskRun("t", "t", spec))
-    print(run("nft", "list", "ruleset"), Path("/proc/sys/net/ipv4/ip_forward").read_text())
-    await runtime.start("t")
+async def test_task_without_networks_has_only_loopback(runtime: OciRuntime):
+    await runtime.prepare(sh("t", "ip -o link | wc -l", ports=(Port(80),)))
+    started = await runtime.start("t")
     await runtime.wait("t")
-    print([line.data async for line in runtime.logs("t", LogQuery())])
-    await runtime.remove("t")
-    await runtime.close()
-    print("left:", run("nft", "list", "ruleset"))
-asyncio.run(main())
-"""
-
-
-async def test_nat_comes_and_goes_with_the_bridge(tmp_path: Path, identity: Identity):
-    """The test runs in its own network namespace, because NAT rules affect the whole machine."""
-    require("nft")
-    command = ["unshare", "-n", sys.executable, "-c", NAT_SCRIPT, str(tmp_path / "nat")]
-    process = await asyncio.create_subprocess_exec(
-        *command, identity.cluster_id, stdout=subprocess.PIPE
-    )
-    out, _ = await process.communicate()
-    before, _, after = out.decode().partition("left:")
-    assert process.returncode == 0
-    assert "masquerade" in before
-    assert " 1\n" in before
-    assert "reached" in before
-    assert "masquerade" not in after
-
-
-async def test_two_nodes_on_one_machine_have_different_subnets(
-    runtime: OciRuntime, tmp_path: Path, identity: Identity
-):
-    other = OciRuntime(Identity(identity.cluster_id, "n2"), tmp_path / "other", nat=False)
-    await runtime.prepare(sh("t", "sleep 600"))
-    await other.prepare(sh("t", "sleep 600"))
-    one, two = await runtime.start("t"), await other.start("t")
-    assert one.address.rsplit(".", 1)[0] != two.address.rsplit(".", 1)[0]
-    await other.remove("t")
-    assert runtime.is_running("t")
-    await other.close()
-
-
-@pytest.fixture
-async def node(identity: Identity):
-    node = Bridge(identity, nat=False)
-    yield node
-    prefix = node.netns_name("")
-    for name in await asyncio.to_thread(os.listdir, NETNS_DIRECTORY):
-        if name.startswith(prefix):
-            await node.detach(name.removeprefix(prefix))
-
-
-async def test_reused_address_is_reachable_immediately(
-    node: Bridge, monkeypatch: pytest.MonkeyPatch
-):
-    # With only five addresses, one is soon reused.
-    monkeypatch.setattr("swarm.worker.runtime.oci.bridge.PREFIX_LENGTH", 29)
-    await node.attach("other")
-    address = await node.attach("old")
-    await assert_reached(address)
-    await node.detach("old")
-    while await node.attach("new") != address:
-        await node.detach("new")
-    await assert_reached(address)
-
-
-async def assert_reached(address: str) -> None:
-    # A stale ARP entry lasts over five seconds, so it would cause a timeout here.
-    async with asyncio.timeout(4):
-        with pytest.raises(ConnectionRefusedError):
-            await asyncio.open_connection(address, 8000)
-
-
-@pytest.mark.parametrize("is_old", [False, True])
-async def test_bridge_keeps_its_mac_address_when_a_port_leaves(node: Bridge, is_old: bool):
-    if is_old:  # Older versions created the bridge without a fixed MAC address.
-        options = f"{node.name} type bridge"
-        await asyncio.to_thread(subprocess.run, f"ip link add {options}".split(), check=True)
-        subnet = f"ip addr add 198.51.100.1/24 dev {node.name}"
-        await asyncio.to_thread(subprocess.run, subnet.split(), check=True)
-    mac_address = Path(f"/sys/class/net/{node.name}/address")
-    seen: list[str] = []
-    for change in (node.attach("a"), node.attach("b"), node.detach("a")):
-        await change
-        seen.append(await asyncio.to_thread(mac_address.read_text))
-    assert len(set(seen)) == 1
-
-
-async def test_namespace_of_killed_agent_releases_its_address(node: Bridge, identity: Identity):
-    address = await Bridge(identity, nat=False).attach("half-made")
-    assert await node.attach("new") == address
-    assert not await asyncio.to_thread(os.path.exists, node.netns_path("half-made"))
+    assert await output(runtime, "t") == "1\n"
+    assert not started.endpoints
 
 
 async def test_volumes_are_kept_filled_and_shared(runtime: OciRuntime):
@@ -280,8 +158,8 @@ async def test_container_is_listed_as_exited_after_power_loss(
     process = runtime.task_dir("t").read_started()
     assert process is not None
     assert await asyncio.to_thread(kill_node, tmp_path) == 1
-    await asyncio.wait_for(wait_gone(ProcessId(*process.process)), WAIT_S)
-    again = OciRuntime(identity, tmp_path / "oci", nat=False)
+    await asyncio.wait_for(wait_gone(ProcessId(*process.process)), 10)
+    again = OciRuntime(identity, tmp_path / "oci")
     (found,) = await again.list()
     assert found.state is ContainerState.EXITED
     await again.remove("t")

@@ -13,13 +13,13 @@ from swarm.worker.runtime.select import choose_runtime
 
 
 def config(tmp_path: Path, **fields: str) -> RuntimeConfig:
-    return RuntimeConfig(tmp_path, Identity("c", "n"), nat=False, **fields)
+    return RuntimeConfig(tmp_path, Identity("c", "n"), **fields)
 
 
 async def test_auto_skips_runtimes_that_do_not_work(tmp_path: Path):
     nothing = {"docker_host": str(tmp_path / "none.sock"), "oci_runtime": "no-such-runtime"}
     choice = await choose_runtime("auto", config(tmp_path, **nothing))
-    assert choice.runtime.name == "process"
+    assert choice.runtime.name == "demo"
     assert [reason.partition(":")[0] for reason in choice.reasons] == ["docker", "oci"]
     assert "none.sock" in choice.reasons[0]
     assert "no-such-runtime" in choice.reasons[1] or "root" in choice.reasons[1]
@@ -35,8 +35,8 @@ async def test_auto_prefers_docker(tmp_path: Path, dockerd: Path):
 async def test_auto_stays_with_the_runtime_that_has_tasks(tmp_path: Path):
     """A different runtime would report the running tasks as lost."""
     engineless = config(tmp_path, docker_host=str(tmp_path / "none.sock"))
-    choice = await choose_runtime("auto", engineless, with_tasks="process")
-    assert (choice.runtime.name, choice.stays) == ("process", True)
+    choice = await choose_runtime("auto", engineless, with_tasks="demo")
+    assert (choice.runtime.name, choice.stays) == ("demo", True)
     await choice.runtime.close()
     with pytest.raises(RuntimeFailed, match=r"docker: .*none\.sock.* This node still has tasks"):
         await choose_runtime("auto", engineless, with_tasks="docker")
@@ -49,7 +49,7 @@ async def test_chosen_runtime_that_does_not_work_is_an_error(tmp_path: Path):
 
 
 async def test_unknown_runtime_error_lists_known_runtimes(tmp_path: Path):
-    with pytest.raises(RuntimeFailed, match="auto, docker, oci, process"):
+    with pytest.raises(RuntimeFailed, match="auto, docker, oci, demo, process"):
         await choose_runtime("rocket", config(tmp_path))
 
 

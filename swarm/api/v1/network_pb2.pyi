@@ -20,6 +20,38 @@ else:
 
 DESCRIPTOR: _descriptor.FileDescriptor
 
+class _NetworkFallback:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _NetworkFallbackEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_NetworkFallback.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    NETWORK_FALLBACK_SKIP_DEFAULT: _NetworkFallback.ValueType  # 0
+    """The node runs tasks without networks, and leaves out a stack's undeclared `default`. This is
+    for nodes that no package can give a router, such as those without root.
+    """
+    NETWORK_FALLBACK_DEFAULT_BRIDGE: _NetworkFallback.ValueType  # 1
+    """The node runs only tasks without networks, on its container engine's default bridge."""
+    NETWORK_FALLBACK_ENGINE_NETWORKS: _NetworkFallback.ValueType  # 2
+    """All nodes share one container engine, whose own networks stand in for the cluster's."""
+    NETWORK_FALLBACK_NONE: _NetworkFallback.ValueType  # 3
+    """The node runs only tasks on the networks "host" and "none"."""
+
+class NetworkFallback(_NetworkFallback, metaclass=_NetworkFallbackEnumTypeWrapper):
+    """How a node without a router connects its tasks. Tasks that it can't connect wait for another node."""
+
+NETWORK_FALLBACK_SKIP_DEFAULT: NetworkFallback.ValueType  # 0
+"""The node runs tasks without networks, and leaves out a stack's undeclared `default`. This is
+for nodes that no package can give a router, such as those without root.
+"""
+NETWORK_FALLBACK_DEFAULT_BRIDGE: NetworkFallback.ValueType  # 1
+"""The node runs only tasks without networks, on its container engine's default bridge."""
+NETWORK_FALLBACK_ENGINE_NETWORKS: NetworkFallback.ValueType  # 2
+"""All nodes share one container engine, whose own networks stand in for the cluster's."""
+NETWORK_FALLBACK_NONE: NetworkFallback.ValueType  # 3
+"""The node runs only tasks on the networks "host" and "none"."""
+Global___NetworkFallback: _TypeAlias = NetworkFallback  # noqa: Y015
+
 class _PathSymptom:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -245,6 +277,7 @@ class NetworkReference(_message.Message):
     FIXED_ADDRESS_FIELD_NUMBER: _builtins.int
     LINKS_FIELD_NUMBER: _builtins.int
     DRIVER_OPTIONS_FIELD_NUMBER: _builtins.int
+    INTERNAL_FIELD_NUMBER: _builtins.int
     network_id: _builtins.str
     """A request may give an id, a prefix of one, or a name. Managers store the full id. The
     predefined networks have the ids "host" and "none".
@@ -253,7 +286,7 @@ class NetworkReference(_message.Message):
     """Managers fill in the name, so that it can be shown without a lookup."""
     implicit: _builtins.bool
     """The user didn't ask for this network: it is a stack's undeclared `default`. A node that can't
-    have networks runs the task without it.
+    have networks may run the task without it. See NetworkFallback.
     """
     encrypted: _builtins.bool
     """Managers copy this from the network, so that a spec alone tells which nodes can run it."""
@@ -261,6 +294,8 @@ class NetworkReference(_message.Message):
     """The IPv4 address, such as "10.0.1.31", that the service's only task gets on this network. If
     empty, the scheduler chooses one.
     """
+    internal: _builtins.bool
+    """Managers copy this from the network, for nodes that create it in their container engine."""
     @_builtins.property
     def aliases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """More names by which other tasks on this network find the service."""
@@ -288,10 +323,11 @@ class NetworkReference(_message.Message):
         fixed_address: _builtins.str = ...,
         links: _abc.Iterable[_builtins.str] | None = ...,
         driver_options: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        internal: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["aliases", b"aliases", "driver_options", b"driver_options", "encrypted", b"encrypted", "fixed_address", b"fixed_address", "implicit", b"implicit", "links", b"links", "network_id", b"network_id", "network_name", b"network_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["aliases", b"aliases", "driver_options", b"driver_options", "encrypted", b"encrypted", "fixed_address", b"fixed_address", "implicit", b"implicit", "internal", b"internal", "links", b"links", "network_id", b"network_id", "network_name", b"network_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -336,6 +372,7 @@ class DataPath(_message.Message):
     WIREGUARD_KEY_FIELD_NUMBER: _builtins.int
     MACHINE_FIELD_NUMBER: _builtins.int
     LACKS_FIELD_NUMBER: _builtins.int
+    FALLBACK_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     """The IP address and UDP port at which the node receives VXLAN packets."""
     port: _builtins.int
@@ -347,6 +384,8 @@ class DataPath(_message.Message):
     """Nodes in the same network namespace of the same machine report the same value."""
     lacks: _builtins.str
     """Why the node can't have networks. It can have them if this is empty and `address` is set."""
+    fallback: Global___NetworkFallback.ValueType
+    """This applies only if `lacks` is set."""
     def __init__(
         self,
         *,
@@ -356,10 +395,11 @@ class DataPath(_message.Message):
         wireguard_key: _builtins.bytes = ...,
         machine: _builtins.str = ...,
         lacks: _builtins.str = ...,
+        fallback: Global___NetworkFallback.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "lacks", b"lacks", "machine", b"machine", "mtu", b"mtu", "port", b"port", "wireguard_key", b"wireguard_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "fallback", b"fallback", "lacks", b"lacks", "machine", b"machine", "mtu", b"mtu", "port", b"port", "wireguard_key", b"wireguard_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

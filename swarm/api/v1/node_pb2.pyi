@@ -171,7 +171,7 @@ class EngineDescription(_message.Message):
     ALLOWED_FIELD_NUMBER: _builtins.int
     engine_version: _builtins.str
     runtime: _builtins.str
-    """The runtime in use: docker, oci or process."""
+    """The runtime in use: docker, oci, demo or process."""
     runtime_reason: _builtins.str
     """Explains why the preferred runtimes were not available."""
     @_builtins.property

@@ -12,6 +12,7 @@ import queue
 import sys
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple
@@ -30,6 +31,8 @@ from swarm.model.units import NS_PER_SECOND, format_duration, truncate_id
 
 DEFAULT_TIMEOUT_S = 300.0
 _POLL_S = 2.0
+# One rejection doesn't end the wait, because the next task may get a better node.
+_REJECTIONS_MAX = 3
 _IN_PROGRESS = (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_ROLLBACK_STARTED)
 _ROLLBACK_STATES = (
     api.UPDATE_STATE_ROLLBACK_STARTED,
@@ -49,6 +52,7 @@ class Convergence(NamedTuple):
     `failure` is the latest error from a replica that isn't running. `ended` says why the service
     will never converge, for example because its update was paused. Both may be empty.
     `port_faults` name the nodes that can't listen on one of the service's ports.
+    `rejected` holds the tasks of the current spec that their nodes refused to run.
     """
 
     view: ServiceView
@@ -56,6 +60,28 @@ class Convergence(NamedTuple):
     failure: str = ""
     ended: str = ""
     port_faults: Sequence[str] = ()
+    rejected: Sequence[api.Task] = ()
+
+
+class RejectionCounter:
+    """Counts how often each replica is rejected while a command waits."""
+
+    def __init__(self) -> None:
+        self._counted_ids: set[str] | None = None
+        self._count_by_slot = Counter[SlotKey]()
+
+    def find_repeated(self, rejected: Sequence[api.Task]) -> str:
+        """Count the new tasks, and return the error of a replica that is rejected too often."""
+        if self._counted_ids is None:
+            # Earlier rejections don't count, because the user may have removed their cause.
+            self._counted_ids = {task.id for task in rejected}
+        for task in rejected:
+            if task.id not in self._counted_ids:
+                self._counted_ids.add(task.id)
+                self._count_by_slot[slot_key(task)] += 1
+                if self._count_by_slot[slot_key(task)] >= _REJECTIONS_MAX:
+                    return task.status.err
+        return ""
 
 
 def check_convergence(
@@ -74,7 +100,30 @@ def check_convergence(
     """
     all_tasks = list(tasks)
     if is_job(service.spec):
-        return _check_job(service, all_tasks)
+        seen = _check_job(service, all_tasks)
+    else:
+        seen = _check_service(service, all_tasks, left_as_is, rollback_requested=rollback_requested)
+    name = service.service.name
+    if service.no_network and not (seen.converged and seen.view.running):
+        ended = (
+            f"Service {name} can't start, because {service.no_network}. Its tasks wait until a "
+            "node can run them."
+        )
+        return seen._replace(converged=False, ended=ended)
+    if service.service.update.state in _IN_PROGRESS:
+        return seen  # The update's failure action decides about rejected tasks.
+    revision = service.service.task_revision
+    rejected = [t for t in all_tasks if t.status.state == api.TASK_STATE_REJECTED]
+    return seen._replace(rejected=[task for task in rejected if task.revision == revision])
+
+
+def _check_service(
+    service: api.ServiceView,
+    all_tasks: Sequence[api.Task],
+    left_as_is: Collection[str],
+    *,
+    rollback_requested: bool,
+) -> Convergence:
     wanted = [task for task in all_tasks if is_desired_running(task)]
     is_global = service.spec.HasField("global_service")
     newest = service.service.task_revision
@@ -316,7 +365,8 @@ def wait_for_service(
     Return False if the user presses Ctrl-C, which doesn't cancel the change.
 
     Raise CliError if the service is removed, its update is paused, it rolls back without
-    `rollback_requested`, or `timeout_s` expires. Outside a terminal, a default timeout applies.
+    `rollback_requested`, no node can run it, or `timeout_s` expires. Outside a terminal, a default
+    timeout applies.
     """
     import shutil
 
@@ -359,6 +409,7 @@ def _poll_service(
     timeout_s: float | None,
 ) -> Convergence:
     started = time.monotonic()
+    rejections = RejectionCounter()
     while True:
         seen = read()
         progress.update(seen.view)
@@ -366,6 +417,11 @@ def _poll_service(
             raise CliError(seen.ended)
         if seen.converged:
             return seen
+        if error := rejections.find_repeated(seen.rejected):
+            raise CliError(
+                f"Service {name} can't start: {error.rstrip('.')}. It keeps trying until you "
+                f"update it or run `swarmctl service rm {name}`."
+            )
         waited = time.monotonic() - started
         if timeout_s is not None and waited >= timeout_s:
             raise CliError(timeout_message(name, seen, timeout_s))

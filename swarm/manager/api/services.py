@@ -11,6 +11,7 @@ from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.explain import describe_port_faults, why_no_node
 from swarm.manager.core.store import Ids, redacted
 from swarm.manager.core.validate import resolve, service
+from swarm.manager.core.validate.node_support import warn_of_waiting, why_no_network
 from swarm.manager.core.validate.service_spec import warnings_about
 from swarm.model.login import restrict_to_registry
 from swarm.model.modes import is_per_node
@@ -32,7 +33,8 @@ class ServiceMethods(ControlRequests):
             return transaction
 
         created = self._current_view(await self.create_object(request.request_id, build))
-        return api.CreateServiceResponse(service=created, warnings=warnings_about(request.spec))
+        warnings = warnings_about(request.spec) + warn_of_waiting(self.store, created.spec)
+        return api.CreateServiceResponse(service=created, warnings=warnings)
 
     async def GetService(
         self, request: api.GetServiceRequest, context: Context
@@ -45,6 +47,8 @@ class ServiceMethods(ControlRequests):
             nodes, demand = list(store.nodes()), demand_of(answer.service.spec)
             # Explaining why a service can't be scheduled may scan every node, so do it in a thread.
             answer.service.no_node = await asyncio.to_thread(why_no_node, nodes, demand)
+        if answer.service.no_node:
+            answer.service.no_network = why_no_network(store, answer.service.spec)
         if found.ports:
             faults = await asyncio.to_thread(describe_port_faults, list(store.nodes()), found.id)
             answer.service.port_faults.extend(faults)
@@ -88,9 +92,9 @@ class ServiceMethods(ControlRequests):
 
         await self.commit(request.request_id, build)
         warnings = [] if request.rollback else warnings_about(request.spec)
-        return api.UpdateServiceResponse(
-            service=self._current_view(request.service_id), warnings=warnings
-        )
+        updated = self._current_view(request.service_id)
+        warnings += warn_of_waiting(self.store, updated.spec)
+        return api.UpdateServiceResponse(service=updated, warnings=warnings)
 
     @on_leader
     async def RemoveService(

@@ -7,6 +7,7 @@ from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.requests import RequestIds
 from swarm.manager.core.validate import stack
+from swarm.manager.core.validate.node_support import warn_of_missing_names, warn_of_waiting
 from swarm.manager.core.validate.service_spec import warnings_about
 from swarm.model.login import restrict_to_registry
 
@@ -54,8 +55,9 @@ class StackMethods(ControlRequests):
         warnings = [
             f"service {spec.annotations.name}: {warning}"
             for spec in request.services
-            for warning in warnings_about(spec)
+            for warning in warnings_about(spec) + warn_of_waiting(self.store, spec)
         ]
+        warnings += warn_of_missing_names(self.store, request.services)
         return api.DeployStackResponse(
             changes=changes or self._current_services(request.name), warnings=warnings
         )

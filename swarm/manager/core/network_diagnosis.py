@@ -44,6 +44,8 @@ def _explain_silence(node: api.Node) -> api.NetworkFault:
     path = node.description.data_path
     if node.status.state != api.NODE_STATE_READY:
         return api.NetworkFault(problem="The node is down.", command="systemctl start swarmd")
+    if path.fallback == api.NETWORK_FALLBACK_ENGINE_NETWORKS:
+        return api.NetworkFault(problem="The node uses Docker's own networks, which aren't tested.")
     if not has_networks(path):
         reason = path.lacks.rstrip(".") or "its version of swarmd is too old"
         return api.NetworkFault(problem=f"The node can't have networks: {reason}.")

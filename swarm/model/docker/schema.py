@@ -165,11 +165,19 @@ LAYOUTS: Mapping[type[Message], tuple[str | Field | Constant, ...]] = {
 HIDDEN_FIELDS: Mapping[type[Message], tuple[str, ...]] = {
     api.ServiceSpec: ("depends_on", "aliases", "remove_after_ns", "unstarted", "explicit_defaults"),
     api.ContainerSpec: ("attach_first", "health_is_advisory"),
-    api.NetworkReference: ("network_name", "implicit", "encrypted", "fixed_address", "links"),
+    api.NetworkReference: (
+        "network_name",
+        "implicit",
+        "encrypted",
+        "internal",
+        "fixed_address",
+        "links",
+    ),
     api.NodeSpec: ("drain",),
     api.NodeDescription: ("images", "volumes", "port_faults"),
     api.EngineDescription: ("runtime", "runtime_reason"),
     api.NodeStatus: ("changed_at_ns",),
+    api.DataPath: ("fallback",),
     api.ManagerView: ("learner",),
 }
 

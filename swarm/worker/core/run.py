@@ -8,9 +8,19 @@ from typing import Literal
 
 from swarm import api
 from swarm.model import container_values, defaults
-from swarm.model.containers import container_id_of_task, is_container, swarm_labels
+from swarm.model.containers import (
+    compose_container_name,
+    container_id_of_task,
+    is_container,
+    swarm_labels,
+)
 from swarm.model.host_access import missing_access, needed_access
-from swarm.model.networks import LOCALHOST, ingress_ports, predefined_network_of
+from swarm.model.networks import (
+    LOCALHOST,
+    ingress_ports,
+    overlay_networks_of,
+    predefined_network_of,
+)
 from swarm.model.placeholders import Values, expand_container, placeholder_values
 from swarm.model.reference import is_demo
 from swarm.worker.core.network.facts import DNS_ADDRESS
@@ -47,6 +57,8 @@ class NodeFacts:
     has_router: bool = False
     # The kinds of host access that `swarmd --allow` permits, such as "privileged".
     allowed: tuple[str, ...] = ()
+    # This says how the node connects its tasks if it has no router.
+    fallback: api.NetworkFallback.ValueType = api.NETWORK_FALLBACK_SKIP_DEFAULT
 
 
 def task_name(task: api.Task) -> str:
@@ -107,7 +119,10 @@ def task_run(
     Raise RuntimeRefused if a template can't be expanded or yields an invalid value, if a secret or
     config is missing, or if the node has lost its router since the task was assigned.
     """
-    if task.addresses and not networks:
+    has_no_link = node.fallback == api.NETWORK_FALLBACK_NONE and not predefined_network_of(
+        spec.task
+    )
+    if (task.addresses or has_no_link) and not networks:
         raise RuntimeRefused(
             "This node can no longer connect tasks to networks. `swarmctl node inspect` says why.",
             "networks",
@@ -139,8 +154,23 @@ def task_run(
         registry_auth=dependencies.logins.get(task.service_id, ""),
         slot=None if _is_job(spec) else task.slot,
         networks=networks,
+        engine_networks=_engine_networks(task, spec, node),
         predefined_network=predefined_network_of(spec.task),
     )
+
+
+def _engine_networks(
+    task: api.Task, spec: api.ServiceSpec, node: NodeFacts
+) -> tuple[api.NetworkReference, ...]:
+    """Return the task's networks in the engine, with the names that a router's DNS would serve."""
+    if node.fallback != api.NETWORK_FALLBACK_ENGINE_NETWORKS:
+        return ()
+    networks = tuple(map(deepcopy, overlay_networks_of(spec.task)))
+    for network in networks:
+        names = [task.service_name, *network.aliases]
+        names += [*(f"tasks.{name}" for name in names), compose_container_name(spec, task.slot)]
+        network.aliases[:] = dict.fromkeys(filter(None, names))
+    return networks
 
 
 def _is_job(spec: api.ServiceSpec) -> bool:

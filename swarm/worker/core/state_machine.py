@@ -209,6 +209,7 @@ class AgentCore:
             description.platform.os,
             self._network.has_router,
             tuple(description.engine.allowed),
+            description.data_path.fallback,
         )
         for machine in self._tasks.values():
             machine.node = self._facts

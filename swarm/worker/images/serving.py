@@ -26,6 +26,7 @@ from swarm.api.v1.volume_pb2_grpc import add_VolumeNodeServicer_to_server
 from swarm.daemon.keepalive import SERVER_KEEPALIVE
 from swarm.model.networks import join_host_port
 from swarm.model.reference import full_name, is_demo, parse, short_name
+from swarm.model.runtimes import CONTAINERS_HINT, DEMO_RUNTIME
 from swarm.security.certificates import Role
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle
@@ -393,6 +394,10 @@ def builder_of(runtime: Runtime, folder: Path) -> Builder:
     """Return this node's image builder, or raise RuntimeFailed if it has none."""
     if engine := image_engine(runtime):
         return engine
+    if runtime.name == DEMO_RUNTIME:
+        raise RuntimeFailed(
+            f"This node can't build images, because it has no container runtime. {CONTAINERS_HINT}"
+        )
     if shutil.which("buildah") is not None and os.geteuid() == 0:
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         return BuildahBuilder(folder)

@@ -9,13 +9,15 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from swarm import api
+from swarm.model.runtimes import CONTAINERS_HINT
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.names import NameTable
 from swarm.worker.network.kernel.open_requests import has_open_requests
 from swarm.worker.network.peers import PeerWatcher
 from swarm.worker.network.ports import NodePorts, PortError
-from swarm.worker.network.router import Router, RouterError
-from swarm.worker.runtime.port import Identity, Runtime
+from swarm.worker.network.router import Router, RouterForbidden
+from swarm.worker.runtime.port import Capabilities, Identity, Runtime
 
 if TYPE_CHECKING:
     from swarm.worker.network.dns_server import DnsServer
@@ -34,12 +36,27 @@ async def open_router(
     Raise RouterError if this node doesn't support container networking.
     """
     if not runtime.capabilities.runs_containers:
-        raise RouterError(f"the {runtime.name} runtime can't connect tasks to networks")
+        raise RouterForbidden(
+            f"the {runtime.name} runtime has no networks. {CONTAINERS_HINT.rstrip('.')}"
+        )
     router = await Router.open(identity, data_path_host, listen_host)
     if lacks := await runtime.use_router(router):
         await router.remove()
-        raise RouterError(lacks)
+        raise RouterForbidden(lacks)
     return router
+
+
+def choose_fallback(
+    capabilities: Capabilities, error: OSError, *, is_local: bool
+) -> api.NetworkFallback.ValueType:
+    """Decide how a node connects its tasks after `open_router` has failed with `error`."""
+    if not capabilities.runs_containers:
+        return api.NETWORK_FALLBACK_SKIP_DEFAULT
+    if not capabilities.has_engine:
+        return api.NETWORK_FALLBACK_NONE
+    if not isinstance(error, RouterForbidden):
+        return api.NETWORK_FALLBACK_DEFAULT_BRIDGE
+    return api.NETWORK_FALLBACK_ENGINE_NETWORKS if is_local else api.NETWORK_FALLBACK_SKIP_DEFAULT
 
 
 class NodeNetwork:

@@ -36,6 +36,10 @@ class RouterError(OSError):
     """The kernel refused to set up or change the router."""
 
 
+class RouterForbidden(RouterError):  # noqa: N818 - it reads like RuntimeRefused
+    """The node can't have a router with its rights and runtime, whatever is installed."""
+
+
 class Router:
     """A handle to the network namespace that routes tasks' traffic and outlives the agent.
 
@@ -200,7 +204,7 @@ def _check_capabilities() -> None:
     (effective,) = re.findall(r"CapEff:\s*(\w+)", Path("/proc/self/status").read_text())
     for name, bit in _BIT_BY_CAPABILITY.items():
         if not int(effective, 16) & (1 << bit):
-            raise OSError(f"swarmd runs without the capability {name}")
+            raise RouterForbidden(f"swarmd runs without the capability {name}. Start it as root")
 
 
 def _name_router(identity: Identity) -> RouterNames:
@@ -212,5 +216,7 @@ async def _run_on(
 ) -> T:
     try:
         return await asyncio.get_running_loop().run_in_executor(thread, work, *arguments)
+    except RouterError:
+        raise
     except OSError as error:
         raise RouterError(str(error).removeprefix(f"[Errno {error.errno}] ")) from error

@@ -84,18 +84,13 @@ async def create_link(
 
 
 async def run_ip(commands: list[str], *options: str) -> None:
-    await run_tool("ip", *options, "-batch", "-", stdin="\n".join(commands) + "\n")
-
-
-async def run_tool(*command: str, stdin: str = "") -> str:
     try:
         process = await asyncio.create_subprocess_exec(
-            *command, stdin=PIPE if stdin else DEVNULL, stdout=PIPE, stderr=PIPE
+            "ip", *options, "-batch", "-", stdin=PIPE, stdout=DEVNULL, stderr=PIPE
         )
     except FileNotFoundError:
-        raise RuntimeFailed(f"{command[0]} is not installed. Install iproute2.") from None
-    out, err = await process.communicate(stdin.encode() if stdin else None)
+        raise RuntimeFailed("ip is not installed. Install iproute2.") from None
+    _, err = await process.communicate("".join(f"{line}\n" for line in commands).encode())
     if process.returncode != 0:
         said = " ".join(err.decode(errors="replace").split())
-        raise RuntimeFailed(f"{command[0]} {command[1]}: {said or process.returncode}")
-    return out.decode()
+        raise RuntimeFailed(f"ip: {said or process.returncode}")

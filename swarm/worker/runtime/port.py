@@ -10,6 +10,7 @@ Timestamps are Unix nanoseconds (`*_ns`), and timeouts are seconds (`*_s`).
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from copy import deepcopy
@@ -149,8 +150,11 @@ class TaskRun:
     # is None, the volumes are removed with the task.
     slot: int | None = None
     # The networks that the task joins through the node's router. If this is empty and the task
-    # doesn't use "host" or "none" networking, it joins the runtime's default bridge.
+    # doesn't use "host" or "none" networking, it joins the engine's default bridge, if any.
     networks: tuple[TaskNetwork, ...] = ()
+    # The networks that the task joins in the container engine instead. Their aliases hold all of
+    # the task's names.
+    engine_networks: tuple[api.NetworkReference, ...] = ()
     # With "host", the task shares the machine's network. With "none", it has only loopback.
     predefined_network: str = ""
 
@@ -440,12 +444,12 @@ class RuntimeConfig:
     # Each runtime driver keeps its state in a subdirectory named after the driver.
     state_dir: Path
     identity: Identity
-    # The path or URL of Docker's socket. The default is $DOCKER_HOST or a standard socket.
-    docker_host: str = ""
+    # The path or URL of Docker's socket. If this is empty, the standard sockets are tried.
+    docker_host: str = field(default_factory=lambda: os.environ.get("DOCKER_HOST", ""))
     # The OCI runtime program. The default is runc or crun, whichever works.
     oci_runtime: str = ""
-    # NAT lets containers on the oci runtime's fallback bridge reach other machines.
-    nat: bool = True
+    # True for a node of `swarmctl local`. All nodes of such a cluster share one engine.
+    is_local: bool = False
     layout: Layout | None = None
     # If this is False, a driver skips work that only the node's metrics need.
     serves_metrics: bool = False
@@ -565,6 +569,12 @@ class Runtime(Protocol):
     async def contents(self, task_id: str) -> Contents:  # noqa: ARG002 - overrides use it
         """Return an object that accesses a prepared task's files and lists its processes."""
         raise RuntimeRefused(f"The {self.name} runtime can't copy files or list processes.")
+
+    async def purge(self) -> None:
+        """Remove the data that a local cluster has left outside its state folder.
+
+        The tasks of all its nodes must have been removed.
+        """
 
     async def close(self) -> None:
         """Close the driver's sockets and helper processes, but leave containers running."""

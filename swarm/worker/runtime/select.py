@@ -5,7 +5,8 @@ from __future__ import annotations
 import pkgutil
 from dataclasses import dataclass
 
-from swarm.model.runtimes import DRIVERS, RUNTIMES
+from swarm.model.reference import DEMO_NAME
+from swarm.model.runtimes import AUTOMATIC_DRIVERS, DRIVERS, RUNTIMES
 from swarm.worker.runtime.port import Runtime, RuntimeConfig, RuntimeFailed
 
 
@@ -31,7 +32,7 @@ def explain_choice(choice: Choice) -> str:
         return ""
     why = " and ".join(reason.partition(": ")[2].rstrip(".") for reason in choice.reasons)
     if not choice.runtime.capabilities.runs_containers:
-        return f"{why}, so tasks run as plain processes, without isolation"
+        return f"{why}, so only the built-in image {DEMO_NAME} can run"
     program = choice.version.partition(" ")[0] or choice.runtime.name
     return f"{why}, so {program} runs the containers"
 
@@ -46,8 +47,8 @@ async def choose_runtime(name: str, config: RuntimeConfig, with_tasks: str = "")
     if name not in RUNTIMES:
         raise RuntimeFailed(f'Unknown runtime "{name}". Use one of {", ".join(RUNTIMES)}.')
     reasons: list[str] = []
-    stays = name == "auto" and with_tasks in DRIVERS
-    for candidate in (with_tasks,) if stays else DRIVERS if name == "auto" else (name,):
+    stays = name == "auto" and with_tasks in AUTOMATIC_DRIVERS
+    for candidate in (with_tasks,) if stays else AUTOMATIC_DRIVERS if name == "auto" else (name,):
         runtime = driver_class(candidate).from_config(config)
         try:
             return Choice(runtime, reasons, await runtime.probe(), stays)

@@ -1,4 +1,4 @@
-"""Nodes that can't have a router say why, and still serve published ports."""
+"""Nodes that can't have a router say why, and still pass on the traffic of published ports."""
 
 from __future__ import annotations
 
@@ -47,7 +47,8 @@ def test_limited_nodes_say_why_and_serve_ports(runtime: str) -> None:
     with start_lab(runtime, managers=1, workers=3, start_node=start_limited_node) as lab:
         lab.swarmctl("network create --driver overlay front")
         lab.create_service("web", "--mode global -p 8080:80 -p 8080:80/udp")
-        tasks = lab.wait_for_tasks("web", 4)
+        # Docker has a default bridge. On oci, only the node with a router can connect a task.
+        tasks = lab.wait_for_tasks("web", 4 if runtime == "docker" else 1)
         for udp in (False, True):
             wait_until_balanced(list_published(lab), tasks, udp=udp)
         for node in lab.nodes[1:]:
@@ -55,6 +56,6 @@ def test_limited_nodes_say_why_and_serve_ports(runtime: str) -> None:
             assert reason in node.read_log()
             assert reason in lab.swarmctl(f"node inspect --pretty {name}")
             lab.create_service(name, f"--network front --constraint node.hostname=={name}")
-            assert "network" in wait_for_pending_reason(lab, name)
+            assert reason in wait_for_pending_reason(lab, name)
             assert reason in lab.swarmctl(f"explain service {name}")
             check_log(name, node.read_log())

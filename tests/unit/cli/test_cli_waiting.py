@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.cli.service.wait import check_convergence
+from swarm.cli.service.wait import RejectionCounter, check_convergence
 
 RUNNING = api.TASK_STATE_RUNNING
 SHUTDOWN = api.TASK_STATE_SHUTDOWN
@@ -345,3 +345,23 @@ def test_held_task_shows_previous_task_stopping() -> None:
     held = task(1, api.TASK_STATE_READY, api.TASK_STATE_READY, revision=2)
     (slot,) = check_convergence(view(1, revision=2), [old, held]).view.slots
     assert slot.error == "waiting for the previous task to stop"
+
+
+@pytest.mark.parametrize("replicas", [1, None])
+def test_wait_ends_if_no_node_has_a_network(replicas) -> None:
+    service = view(replicas)
+    service.no_node, service.no_network = "no suitable node", "n1 has no nftables"
+    seen = check_convergence(service, [])
+    assert not seen.converged
+    assert "can't start, because n1 has no nftables" in seen.ended
+
+
+def test_wait_ends_after_three_new_rejections_of_a_replica() -> None:
+    rejected = [task(1, api.TASK_STATE_REJECTED, SHUTDOWN, node=node) for node in "abcdef"]
+    rejected[-1].status.err = "no such image"
+    counter = RejectionCounter()
+    errors = [
+        counter.find_repeated(check_convergence(view(1), rejected[:count]).rejected)
+        for count in (3, 4, 5, 5, 6)
+    ]
+    assert errors == ["", "", "", "", "no such image"]

@@ -91,5 +91,5 @@ def test_suitable_machine_passes(tmp_path: Path) -> None:
     done = run_check(*flags, "--listen-addr", f"127.83.{os.getpid() % 250}.1")
     assert done.returncode == 0
     assert "process works" in done.stdout
-    assert "Tasks would run as plain processes" in done.stdout
+    assert "This node can't run containers" in done.stdout
     assert not list(tmp_path.iterdir())

@@ -9,7 +9,9 @@ from swarm import api
 from swarm.manager.core.data_paths import why_no_networks
 from swarm.manager.core.scheduler.constraint import Constraint, label_key, matches, parse_all
 from swarm.model.host_access import missing_access, needed_access
+from swarm.model.isolation import find_container_need
 from swarm.model.networks import ingress_ports, overlay_networks_of, predefined_network_of
+from swarm.model.runtimes import DEMO_RUNTIME
 from swarm.model.volumes import is_disk_file_system, is_named_volume
 
 # Maps Go's architecture names to those of `uname`. Images and nodes may use either.
@@ -44,15 +46,25 @@ class Demand:
     networks: tuple[api.NetworkReference, ...] = field(default=(), hash=False)
     # True if the task's ports are published over an overlay network. Placement isn't affected.
     publishes: bool = field(default=False, compare=False)
+    # False if the task is on the network "host" or "none", which every node can provide.
+    needs_link: bool = False
+    # The part of the task that needs a container runtime, such as "commands".
+    container_need: str = ""
+
+    def runtime_obstacle(self, node: api.Node) -> str:
+        """Return why the node's runtime can't run the task, or "" if it can."""
+        if self.container_need and node.description.engine.runtime == DEMO_RUNTIME:
+            return f"can't run {self.container_need}, because it has no container runtime"
+        return ""
 
     def network_obstacle(self, node: api.Node) -> str:
         """Return why the task can't join its networks on this node, or "" if it can."""
         for network in self.networks:
-            lacks = "" if network.implicit else why_no_networks(node)
-            if not lacks and network.encrypted and not node.description.data_path.wireguard_key:
-                lacks = "the network is encrypted, and the node has no WireGuard"
-            if lacks:
-                return f"can't join network {network.network_name}: {lacks}"
+            if reason := _why_not_joinable(network, node):
+                return f"can't join network {network.network_name or network.network_id}: {reason}"
+        path = node.description.data_path
+        if self.needs_link and path.lacks and path.fallback == api.NETWORK_FALLBACK_NONE:
+            return f"can't give containers a network: {path.lacks}"
         return ""
 
     def allows_node(self, node: api.Node) -> bool:
@@ -85,6 +97,19 @@ class Demand:
 NO_DEMAND = Demand()
 
 
+def _why_not_joinable(network: api.NetworkReference, node: api.Node) -> str:
+    path = node.description.data_path
+    if path.lacks and path.fallback == api.NETWORK_FALLBACK_ENGINE_NETWORKS:
+        # Encryption isn't needed, because the packets never leave the machine.
+        return f"a fixed address needs a router, but {path.lacks}" if network.fixed_address else ""
+    may_skip = network.implicit and path.fallback == api.NETWORK_FALLBACK_SKIP_DEFAULT
+    if not may_skip and (reason := why_no_networks(node)):
+        return reason
+    if network.encrypted and not path.wireguard_key:
+        return "the network is encrypted, and the node has no WireGuard"
+    return ""
+
+
 def demand_of(spec: api.ServiceSpec | None) -> Demand:
     """Return a spec's scheduling requirements, which are empty if `spec` is None."""
     if spec is None:
@@ -104,6 +129,8 @@ def demand_of(spec: api.ServiceSpec | None) -> Demand:
         ),
         networks=tuple(overlay_networks_of(spec.task)),
         publishes=bool(ingress_ports(spec.endpoint.ports)) and not predefined_network_of(spec.task),
+        needs_link=not predefined_network_of(spec.task),
+        container_need=find_container_need(spec.task),
         volumes=tuple(
             dict.fromkeys(
                 mount.source for mount in spec.task.container.mounts if _is_data_on_node(mount)

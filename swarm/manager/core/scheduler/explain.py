@@ -28,6 +28,7 @@ _SUMMARIES = {
     Reason.CONSTRAINTS: "scheduling constraints not satisfied on {}",
     Reason.HOST_ACCESS: "host access not allowed on {}",
     Reason.PLATFORM: "unsupported platform on {}",
+    Reason.RUNTIME: "no container runtime on {}",
     Reason.NETWORK: "network not available on {}",
     Reason.HOST_PORT: "host-mode port already in use on {}",
     Reason.MAX_REPLICAS: "max replicas per node limit exceed",
@@ -78,7 +79,18 @@ def advice_for(view: View, nodes: NodeSet, task: api.Task, reasons: Collection[R
     affinity = volume_affinity.affinity_of(view, nodes, task)
     if affinity is not None and not volume_affinity.may_go_elsewhere(nodes, task, affinity):
         return _volume_advice(view, affinity)
-    return _start_first_advice(view, nodes, task)
+    return _start_first_advice(view, nodes, task) or _name_lack(view, nodes, task, reasons)
+
+
+def _name_lack(view: View, nodes: NodeSet, task: api.Task, reasons: Collection[Reason]) -> str:
+    """Say why a node that would otherwise take the task has no network for it."""
+    if Reason.NETWORK not in reasons:
+        return ""
+    demand = nodes.demand(view, task.service_id, task.revision)
+    for info in nodes:
+        if info.is_limited and first_rejection(info, task.service_id, demand) is Reason.NETWORK:
+            return info.node.description.data_path.lacks
+    return ""
 
 
 def address_shortage(view: View, nodes: NodeSet, task: api.Task) -> str:
@@ -177,6 +189,8 @@ def explain_rejection(info: NodeInfo, service_id: str, demand: Demand) -> str | 
             return f"runs swarmd without `--allow {demand.access_missing_on(info.node)}`"
         case Reason.PLATFORM:
             return _explain_platform(info.node, demand)
+        case Reason.RUNTIME:
+            return demand.runtime_obstacle(info.node)
         case Reason.NETWORK:
             return demand.network_obstacle(info.node)
         case Reason.HOST_PORT:

@@ -21,11 +21,12 @@ class Reason(IntEnum):
     CONSTRAINTS = 2
     HOST_ACCESS = 3
     PLATFORM = 4
-    NETWORK = 5
-    HOST_PORT = 6
-    MAX_REPLICAS = 7
+    RUNTIME = 5
+    NETWORK = 6
+    HOST_PORT = 7
+    MAX_REPLICAS = 8
     # An earlier task that uses the same volume is still shutting down on the node.
-    STILL_STOPPING = 8
+    STILL_STOPPING = 9
 
 
 # These reasons for rejecting a node may go away when one of its tasks ends.
@@ -46,7 +47,9 @@ def first_rejection(info: NodeInfo, service_id: str, demand: Demand) -> Reason |
         return Reason.HOST_ACCESS
     if not demand.runs_on_platform(info.node):
         return Reason.PLATFORM
-    if demand.networks and demand.network_obstacle(info.node):
+    if demand.runtime_obstacle(info.node):
+        return Reason.RUNTIME
+    if demand.network_obstacle(info.node):
         return Reason.NETWORK
     if _lacks_port(info, demand):
         return Reason.HOST_PORT
@@ -69,8 +72,15 @@ def is_eligible(info: NodeInfo, demand: Demand) -> bool:
         info.available
         and demand.allows_node(info.node)
         and demand.runs_on_platform(info.node)
-        and not (demand.networks and demand.network_obstacle(info.node))
+        and supports_task(info, demand)
     )
+
+
+def supports_task(info: NodeInfo, demand: Demand) -> bool:
+    """Return True if the node has the runtime and the networks that the task needs."""
+    if not (demand.networks or info.is_limited):
+        return True
+    return not (demand.runtime_obstacle(info.node) or demand.network_obstacle(info.node))
 
 
 def has_room(info: NodeInfo, service_id: str, demand: Demand) -> bool:

@@ -20,6 +20,7 @@ from swarm.manager.core.scheduler.demand import (
 from swarm.manager.core.scheduler.volumes import VolumeIndex
 from swarm.manager.core.store import View
 from swarm.model.networks import addresses_overlap
+from swarm.model.runtimes import DEMO_RUNTIME
 from swarm.model.units import NS_PER_SECOND
 
 # Avoid a node once a service revision has recently failed on it this many times. Otherwise one
@@ -67,6 +68,8 @@ class NodeInfo:
     # The cluster-wide index of which node holds which volume. All nodes share one instance.
     volumes: VolumeIndex = field(default_factory=VolumeIndex)
     available: bool = False
+    # True if the node has no router or no container runtime.
+    is_limited: bool = False
     free_nano_cpus: int = 0
     free_memory_bytes: int = 0
     free_generic: dict[str, int] = field(default_factory=dict[str, int])
@@ -92,6 +95,10 @@ class NodeInfo:
             _add_count(self.free_generic, kind, amount)
         self.node = node
         self.available = is_available(node)
+        description = node.description
+        self.is_limited = (
+            bool(description.data_path.lacks) or description.engine.runtime == DEMO_RUNTIME
+        )
 
     @property
     def is_overcommitted(self) -> bool:

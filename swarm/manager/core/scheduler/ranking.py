@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from swarm.manager.core.scheduler.demand import Demand, spread_value
-from swarm.manager.core.scheduler.filters import has_room, is_eligible
+from swarm.manager.core.scheduler.filters import has_room, is_eligible, supports_task
 from swarm.manager.core.scheduler.nodes import Claim, NodeInfo, NodeSet, RevisionKey
 
 # The cached rankings hold at most this many nodes in total, which takes about 80 MB.
@@ -129,7 +129,7 @@ class Ranking:
             if info.available
             and not demand.access_missing_on(info.node)
             and demand.runs_on_platform(info.node)
-            and not (demand.networks and demand.network_obstacle(info.node))
+            and supports_task(info, demand)
         ]
         self._suitable = {info.number for info in suitable}
         self._root.set_ranks(

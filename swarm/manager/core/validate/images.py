@@ -14,6 +14,7 @@ from swarm.model.manifests import INDEX_TYPES, MANIFEST_TYPE
 from swarm.model.messages import copy_with
 from swarm.model.reference import InvalidReference, Reference, is_demo, parse
 from swarm.model.rejections import IMAGE_CONFLICT
+from swarm.model.runtimes import DEMO_RUNTIME, PROCESS_RUNTIME
 
 _SHORTEST_ID = 4
 _SHA256 = "sha256:"
@@ -69,7 +70,7 @@ def resolve_locally(view: View, text: str, node_id: str) -> api.ResolvedImage | 
     """Resolve an image reference from the cluster's own state.
 
     Return None if a registry must be queried. Return an empty result if there is nothing to
-    resolve, because this is the demo image or node `node_id` uses the process runtime. Raise
+    resolve, because this is the demo image or node `node_id` can't run containers. Raise
     InvalidRequest if the reference is invalid.
     """
     digest = _parse_reference(text).digest
@@ -80,7 +81,8 @@ def resolve_locally(view: View, text: str, node_id: str) -> api.ResolvedImage | 
         error = "It has not been pushed to the cluster."
         return api.ResolvedImage(failure=api.RESOLVE_FAILURE_MISSING, error=error)
     node = view.node(node_id)
-    runs_processes = node is not None and node.description.engine.runtime == "process"
+    runtime = node.description.engine.runtime if node is not None else ""
+    runs_processes = runtime in (DEMO_RUNTIME, PROCESS_RUNTIME)
     return api.ResolvedImage() if is_demo(text) or runs_processes else None
 
 

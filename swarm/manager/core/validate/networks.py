@@ -88,7 +88,7 @@ def resolve_references(view: View, spec: api.ServiceSpec) -> None:
     for reference in spec.task.networks:
         network = find_network(view, reference.network_id or reference.network_name)
         reference.network_id, reference.network_name = network.id, network.spec.annotations.name
-        reference.encrypted = network.spec.encrypted
+        reference.encrypted, reference.internal = network.spec.encrypted, network.spec.internal
         if network.id in joined:
             raise InvalidRequest(f"service is already attached to network {reference.network_name}")
         joined.add(network.id)

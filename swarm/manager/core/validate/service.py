@@ -18,6 +18,7 @@ from swarm.manager.core.upgrade import is_upgrading
 from swarm.manager.core.validate import (
     images,
     networks,
+    node_support,
     objects,
     secret_config_references,
     service_spec,
@@ -171,6 +172,8 @@ def normalize_spec(
     networks.resolve_references(view, spec)
     volumes.apply_definitions(view, spec.task.container)
     service_spec.check(spec)
+    if old_spec is None or spec.task != old_spec.task:
+        node_support.check_runtime(view, spec)
     if is_upgrading(view):
         _check_older_nodes_obey(spec)
     images.pin_digest(view, spec.task.container)

@@ -31,7 +31,7 @@ def load_library() -> ctypes.CDLL:
     try:
         library = ctypes.CDLL("libnftables.so.1")
     except OSError:
-        raise OSError("the package `nftables` is not installed") from None
+        raise OSError("nftables is not installed. Install it and restart swarmd") from None
     library.nft_ctx_new.restype = ctypes.c_void_p
     library.nft_ctx_get_output_buffer.restype = ctypes.c_char_p
     library.nft_ctx_get_error_buffer.restype = ctypes.c_char_p

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
+import sys
 import tempfile
 from pathlib import Path
 
@@ -17,7 +18,13 @@ from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.port import Images, RuntimeFailed
 
 DEMO_REFERENCE = "swarm/demo:latest"
-BUSYBOX_PATHS = ("/bin/busybox", "/usr/bin/busybox", "/sbin/busybox")
+# The quickstart puts a busybox into the virtual environment if it may not install packages.
+BUSYBOX_PATHS = (
+    "/bin/busybox",
+    "/usr/bin/busybox",
+    "/sbin/busybox",
+    f"{sys.prefix}/libexec/busybox",
+)
 ELF_INTERPRETER = 3  # A program with a PT_INTERP header is dynamically linked.
 
 # Start httpd in the background, and wait for its port to open before printing the startup message.

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, aclosing
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
 from pathlib import Path
 from typing import Any, cast
 
@@ -17,6 +17,7 @@ from swarm.worker.images.builders import ImageEngine
 from swarm.worker.images.layout import COPY_BYTES
 from swarm.worker.images.registry import decode_login
 from swarm.worker.runtime.docker import errors
+from swarm.worker.runtime.docker.added_images import AddedImages
 from swarm.worker.runtime.docker.build import DockerBuild
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
@@ -24,11 +25,13 @@ from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 class DockerImages(ImageEngine):
     """A client for Docker's image store and builder.
 
-    We never prune Docker's images, because other programs may need them.
+    We never prune Docker's images, because other programs may need them. If `added` is given, it
+    records the images that are loaded or built.
     """
 
-    def __init__(self, docker: Docker) -> None:
+    def __init__(self, docker: Docker, added: AddedImages | None = None) -> None:
         self._docker = docker
+        self._added = added
 
     async def has(self, reference: str) -> bool:
         async with errors.engine_errors(f'look for image "{reference}"'):
@@ -41,6 +44,24 @@ class DockerImages(ImageEngine):
         return True
 
     async def load(self, archive: Path) -> list[str]:
+        async with self._record_added() as references:
+            references += await self._load_archive(archive)
+        return references
+
+    @asynccontextmanager
+    async def _record_added(self) -> AsyncGenerator[list[str]]:
+        """Yield a list, and record the images that the block has put into it."""
+        references: list[str] = []
+        if self._added is None:
+            yield references
+            return
+        async with errors.engine_errors("list images"):
+            existing_ids = await self._added.list_existing()
+        yield references
+        async with errors.engine_errors("inspect an image"):
+            await self._added.record(references, existing_ids)
+
+    async def _load_archive(self, archive: Path) -> list[str]:
         references: list[str] = []
         try:
             # aiodocker has no type annotations for `import_image`.
@@ -107,7 +128,8 @@ class DockerImages(ImageEngine):
         self, settings: api.BuildSettings, context: Path, result: Path
     ) -> AsyncIterator[str]:
         build = DockerBuild(self._docker, self, settings, context)
-        async with aclosing(build.run()) as output:
+        async with self._record_added() as references, aclosing(build.run()) as output:
             async for text in output:
                 yield text
+            references.append(build.image_id)
         await self.save(build.image_id, result)

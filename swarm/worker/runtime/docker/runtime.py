@@ -24,8 +24,10 @@ from swarm.worker.runtime import port
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, ensure_probe_image, run_probe
 from swarm.worker.runtime.docker import state
+from swarm.worker.runtime.docker.added_images import AddedImages
 from swarm.worker.runtime.docker.container_config import container_config
 from swarm.worker.runtime.docker.contents import DockerContents
+from swarm.worker.runtime.docker.engine_networks import EngineNetworks
 from swarm.worker.runtime.docker.errors import (
     CONNECTION_STATUS,
     describe_error,
@@ -53,17 +55,25 @@ HOLD_S = 10.0
 class DockerRuntime(port.Runtime):
     """A runtime driver that talks to the Docker Engine over its socket.
 
-    `host` is a path or URL. If it is empty, $DOCKER_HOST or a standard socket is used. `scratch` is
+    `host` is a path or URL. If it is empty, a standard socket is used. `scratch` is
     a directory for the driver's own files. `counts_checks` counts every health check for the
-    metrics, which takes one request to Docker for each check.
+    metrics, which takes one request to Docker for each check. `is_local` is explained in
+    `RuntimeConfig`.
     """
 
     name = "docker"
     capabilities = port.Capabilities(runs_containers=True, has_engine=True)
 
     def __init__(
-        self, identity: port.Identity, host: str, scratch: Path, *, counts_checks: bool = False
+        self,
+        identity: port.Identity,
+        host: str,
+        scratch: Path,
+        *,
+        counts_checks: bool = False,
+        is_local: bool = False,
     ) -> None:
+        self._is_local = is_local
         self._counts_checks = counts_checks
         self._identity = identity
         self._host = host
@@ -71,6 +81,7 @@ class DockerRuntime(port.Runtime):
         self._files = TaskFiles(identity.cluster_id, identity.node_id)
         self._client: Docker | None = None
         self._networks = DockerNetworks(lambda: self._docker, identity, scratch / "endpoints")
+        self._engine_networks = EngineNetworks(lambda: self._docker, identity.cluster_id)
         self._container_ids: dict[str, str] = {}
         self._started: dict[str, port.Started] = {}
         # Maps a task ID to the start times of its latest health checks, which are already counted.
@@ -85,7 +96,11 @@ class DockerRuntime(port.Runtime):
     def from_config(cls, config: port.RuntimeConfig) -> Self:
         scratch = config.state_dir / cls.name
         return cls(
-            config.identity, config.docker_host, scratch, counts_checks=config.serves_metrics
+            config.identity,
+            config.docker_host,
+            scratch,
+            counts_checks=config.serves_metrics,
+            is_local=config.is_local,
         )
 
     @property
@@ -102,7 +117,11 @@ class DockerRuntime(port.Runtime):
 
     @property
     def images(self) -> DockerImages:
-        return DockerImages(self._docker)
+        return DockerImages(self._docker, self._added_images if self._is_local else None)
+
+    @property
+    def _added_images(self) -> AddedImages:
+        return AddedImages(self._docker, self._scratch / "added-images")
 
     @property
     def volumes(self) -> DockerVolumes:
@@ -163,8 +182,12 @@ class DockerRuntime(port.Runtime):
         mounts = container_mounts(run, shown.get("Config") or {}, node=str(self._scratch))
         run = run.with_mounts(mounts)
         config = container_config(run, self._identity, files, image)
-        names = volume_names(mounts)
         await self._networks.create_networks(run, config)
+        async with self._engine_networks.provide(run, config):
+            await self._create_container(run, config)
+        return volume_names(mounts)
+
+    async def _create_container(self, run: port.TaskRun, config: dict[str, Any]) -> None:
         try:
             container = await self._docker.containers.create(config, name=run.name)
         except DockerError as error:
@@ -172,11 +195,14 @@ class DockerRuntime(port.Runtime):
             if error.status != 409 and "name is already in use" not in describe_error(error):
                 raise
             await self._adopt_container(run)
-            return names
+            return
         self._container_ids[run.task_id] = container.id
         self._unstarted[run.task_id] = run.container.attach_first
-        await self._networks.connect_container(run, container.id)
-        return names
+        await self._connect_container(run, container.id)
+
+    async def _connect_container(self, run: port.TaskRun, container_id: str) -> None:
+        await self._networks.connect_container(run, container_id)
+        await self._engine_networks.connect_container(run, container_id)
 
     async def _adopt_container(self, run: port.TaskRun) -> None:
         """Reuse the container that has the task's name. Fail if it isn't this task's."""
@@ -191,7 +217,7 @@ class DockerRuntime(port.Runtime):
             raise port.RuntimeFailed(f'Another container already has the name "{run.name}".')
         self._container_ids[run.task_id] = found["Id"]
         if found["State"]["Status"] == "created":
-            await self._networks.connect_container(run, found["Id"])
+            await self._connect_container(run, found["Id"])
 
     async def start(self, task_id: str) -> port.Started:
         container = await self._get_container(task_id)
@@ -329,6 +355,8 @@ class DockerRuntime(port.Runtime):
                 else:
                     break
             await self._networks.release_task(task_id)
+            if self._is_local:
+                await self._engine_networks.remove_unused()
         self._container_ids.pop(task_id, None)
         self._started.pop(task_id, None)
         self._counted_checks.pop(task_id, None)
@@ -461,6 +489,15 @@ class DockerRuntime(port.Runtime):
     async def contents(self, task_id: str) -> port.Contents:
         return DockerContents(self._docker, (await self._get_container(task_id)).id)
 
+    async def purge(self) -> None:
+        for volume in await self.volumes.list():
+            # A container that the user has started in Docker may still use the volume.
+            with suppress(port.RuntimeRefused):
+                await self.volumes.remove(volume.name)
+        async with engine_errors("remove the cluster's networks and images"):
+            await self._engine_networks.remove_unused()
+            await self._added_images.remove_all()
+
     async def close(self) -> None:
         for task_id in list(self._held):
             await self._release_held(task_id)
@@ -516,7 +553,6 @@ class DockerRuntime(port.Runtime):
 
 def engine_url(host: str) -> str:
     """Return the URL of Docker's socket, or raise RuntimeFailed if none is found."""
-    host = host or os.environ.get("DOCKER_HOST", "")
     if host:
         return f"unix://{host}" if host.startswith("/") else host
     own = os.environ.get("XDG_RUNTIME_DIR", "")

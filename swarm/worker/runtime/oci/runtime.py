@@ -16,6 +16,7 @@ from swarm import api
 from swarm.model.docker.codec import from_json
 from swarm.model.docker.json_values import ApiError
 from swarm.model.reference import is_demo
+from swarm.worker.core.network.facts import router_mark
 from swarm.worker.images.layout import Layout, StoredImage
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, ensure_probe_image, run_probe
@@ -74,7 +75,6 @@ class OciRuntime(MonitoredRuntime):
         state_dir: Path,
         program: str = "",
         *,
-        nat: bool = True,
         layout: Layout | None = None,
     ) -> None:
         self._directory = state_dir
@@ -88,26 +88,16 @@ class OciRuntime(MonitoredRuntime):
         )
         self._volume_mounts = VolumeMounts(identity)
         self._kept_roots = KeptRoots(state_dir / "roots")
-        self._network = OciNetworks(identity, nat=nat)
+        self._network = OciNetworks(identity)
+        self._mark = router_mark(identity.cluster_id, identity.node_id)
         self._files = TaskFiles(identity.cluster_id, identity.node_id)
         self._preparing: dict[str, asyncio.Lock] = {}
         self._demo = asyncio.Lock()
-        runs = {task.task_id: task.read_run() or {} for task in self.task_dirs()}
-        bridge = self._network.bridge
-        bridge.restore_addresses(
-            {
-                task_id: run["address"]
-                for task_id, run in runs.items()
-                if run and self._netns_of(task_id, run) == bridge.netns_path(task_id)
-            }
-        )
 
     @classmethod
     def from_config(cls, config: RuntimeConfig) -> Self:
         state_dir = config.state_dir / cls.name
-        return cls(
-            config.identity, state_dir, config.oci_runtime, nat=config.nat, layout=config.layout
-        )
+        return cls(config.identity, state_dir, config.oci_runtime, layout=config.layout)
 
     @property
     def images(self) -> OciImages:
@@ -218,7 +208,7 @@ class OciRuntime(MonitoredRuntime):
             raise start_failure(str(error)) from None
         run = task.read_run() or {}
         address: str = run["address"]
-        netns = self._netns_of(task_id, run)
+        netns: str = run["netns"]
         host = address if netns else LOOPBACK
         return Started(
             container_id=task_id,
@@ -233,10 +223,6 @@ class OciRuntime(MonitoredRuntime):
             netns=netns,
             command=run.get("command", ()),
         )
-
-    def _netns_of(self, task_id: str, run: dict[str, Any]) -> str:
-        # Older versions of swarmd didn't record a task's namespace, as all tasks used the bridge.
-        return run.get("netns", self._network.bridge.netns_path(task_id))
 
     def _launch_record(self, task: TaskDir) -> dict[str, Any]:
         run = task.read_run() or {}
@@ -296,7 +282,7 @@ class OciRuntime(MonitoredRuntime):
         await process.wait()
 
     def _cgroup_path(self, task_id: str) -> str:
-        return cgroup.group_path(self._network.bridge.netns_name(task_id))
+        return cgroup.group_path(f"sw{self._mark}-{task_id}")
 
     def _layers_in_use(self) -> set[str]:
         runs = [task.read_run() or {} for task in self.task_dirs()]
@@ -347,10 +333,6 @@ class OciRuntime(MonitoredRuntime):
         )
         listed, _ = await process.communicate()
         return json.loads(listed or "[]") or []
-
-    async def close(self) -> None:
-        await super().close()
-        await self._network.bridge.close()
 
 
 def _run_record(run: TaskRun, image: dict[str, Any]) -> dict[str, Any]:

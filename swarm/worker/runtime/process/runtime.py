@@ -1,7 +1,7 @@
 """The process runtime, which runs each task as a plain process without isolation.
 
-It is meant for tests and for laptops without root. Settings that need isolation, such as mounts,
-limits or a hostname, are rejected.
+It ignores a task's image and runs its command on the machine, so it is used only with
+`--runtime process`. Settings that need isolation, such as mounts or limits, are rejected.
 
 A task gets a free port in `$PORT_<target>` for each published port, and the first of them also in
 `$PORT`. Its secrets and configs are in-memory files in `$SECRETS_DIR` and `$CONFIGS_DIR`.
@@ -25,9 +25,10 @@ from typing import Any, NamedTuple, Self, TypedDict
 
 from swarm import api
 from swarm.model.file_target import CONFIGS_FOLDER, SECRETS_FOLDER
+from swarm.model.isolation import find_isolation_setting
 from swarm.model.networks import NONE
 from swarm.model.reference import is_demo
-from swarm.model.security_options import format_security_options
+from swarm.model.runtimes import PROCESS_RUNTIME
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, run_probe
 from swarm.worker.runtime.measured import measure_processes
 from swarm.worker.runtime.monitored.contents import LocalContents
@@ -77,7 +78,7 @@ class _ExecContext(TypedDict):
 class ProcessRuntime(MonitoredRuntime):
     """A runtime driver that runs plain processes and keeps their state under `state_dir`."""
 
-    name = "process"
+    name = PROCESS_RUNTIME
 
     def __init__(self, state_dir: Path) -> None:
         directory = state_dir / "tasks"
@@ -248,38 +249,13 @@ def _run_record(run: TaskRun) -> dict[str, Any]:
 
 
 def _refuse_isolation(run: TaskRun) -> None:
-    resources, limits = run.resources, run.resources.limits
-    asked = {
-        "mounts": run.container.mounts,
-        "read_only": run.container.read_only,
-        "hostname": run.container.hostname,
-        "hosts": run.container.hosts,
-        "networks": run.networks or run.predefined_network == NONE,
-        "dns": run.container.dns.ListFields(),
-        "limits.cpu": limits.nano_cpus,
-        "limits.memory": limits.memory_bytes,
-        "limits.pids": resources.pids_limit,
-        "limits.swap": resources.HasField("swap_bytes") or resources.HasField("memory_swappiness"),
-        "sysctls": run.container.sysctls,
-        "groups": run.container.groups,
-        "cap_add": run.container.capability_add,
-        "cap_drop": run.container.capability_drop,
-        "privileged": run.container.privileged,
-        "devices": run.container.devices,
-        "gpus": run.container.device_requests,
-        "security_opt": any(map(_restricts, format_security_options(run.container.privileges))),
-    }
-    for field, value in asked.items():
-        if value:
-            raise RuntimeRefused(
-                f"This node can't set {field}, because it runs plain processes only. Use a "
-                "node with Docker or runc.",
-                field,
-            )
-
-
-def _restricts(security_option: str) -> bool:
-    return not security_option.endswith(("=unconfined", "=disable"))
+    has_networks = bool(run.networks) or run.predefined_network == NONE
+    if setting := find_isolation_setting(run.container, run.resources, has_networks=has_networks):
+        raise RuntimeRefused(
+            f"This node can't set {setting}, because it runs plain processes only. Use a "
+            "node with Docker or runc.",
+            setting,
+        )
 
 
 def _file_name(file: TaskFile) -> str:

@@ -248,3 +248,18 @@ def test_template_with_an_invalid_result_is_rejected(container, error):
     with pytest.raises(RuntimeRefused) as refused:
         task_run(a_task(), spec, NODE)
     assert str(refused.value) == error
+
+
+def test_engine_network_gets_all_names_of_the_service():
+    spec = api.ServiceSpec(task={"networks": [{"network_id": "n1", "aliases": ["www"]}]})
+    assert task_run(a_task(), spec, NODE).engine_networks == ()
+    node = NodeFacts("node1", fallback=api.NETWORK_FALLBACK_ENGINE_NETWORKS)
+    (network,) = task_run(a_task(), spec, node).engine_networks
+    assert network.aliases == ["web", "www", "tasks.web", "tasks.www"]
+
+
+def test_node_that_cannot_connect_a_task_refuses_it():
+    node = NodeFacts("node1", fallback=api.NETWORK_FALLBACK_NONE)
+    task_run(a_task(), api.ServiceSpec(task={"networks": [{"network_id": "none"}]}), node)
+    with pytest.raises(RuntimeRefused, match="can no longer connect"):
+        task_run(a_task(), api.ServiceSpec(), node)

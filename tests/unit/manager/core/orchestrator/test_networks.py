@@ -343,12 +343,39 @@ def test_virtual_ip_on_ingress_lasts_as_long_as_the_port(routed):
 
 
 def test_node_without_networks_runs_only_implicit_members(routed):
-    report_path(routed, "a", lacks="nftables is missing")
+    report_path(routed, "a", lacks="swarmd isn't root")
     create_network(routed, "back")
     assert routed.spread(create_service(routed, "db", "back", None)) == {"b": 1, "c": 1}
     assert routed.spread(create_service(routed, "api", "back", 4)) == {"b": 2, "c": 2}
     web = create_service(routed, "web", "back", 3, implicit=True)
     assert {t.node_id: len(t.addresses) for t in routed.tasks(web)} == {"a": 0, "b": 1, "c": 1}
+
+
+@pytest.mark.parametrize(
+    ("fallback", "on", "reference", "runs"),
+    [
+        ("NONE", "", {}, False),
+        ("NONE", "none", {}, True),
+        ("DEFAULT_BRIDGE", "", {}, True),
+        ("DEFAULT_BRIDGE", "back", {"implicit": True}, False),
+        ("ENGINE_NETWORKS", "back", {}, True),
+        ("ENGINE_NETWORKS", "back", {"fixed_address": "10.0.9.9"}, False),
+    ],
+)
+def test_task_waits_unless_the_fallback_connects_it(routed, fallback, on, reference, runs):
+    create_network(routed, "back", subnet="10.0.9.0/24")
+    for name in "abc":
+        report_path(routed, name, lacks="no nftables", fallback=f"NETWORK_FALLBACK_{fallback}")
+    web = create_service(routed, "web", on, **reference)
+    waiting = "no suitable node (network not available on 3 nodes): no nftables"
+    assert routed.pending(web) == ("" if runs else waiting)
+    report_path(routed, "b")
+    assert routed.pending(web) == ""
+
+
+def test_demo_node_gets_no_task_that_needs_a_container(routed):
+    routed.change_node("a", lambda node: setattr(node.description.engine, "runtime", "demo"))
+    assert routed.spread(create_service(routed, "web", "", 4)) == {"b": 2, "c": 2}
 
 
 def test_encrypted_task_waits_for_a_node_with_wireguard(routed):

@@ -1,0 +1,64 @@
+"""Tell users immediately if none of the cluster's nodes can run a service.
+
+Each check stops at the first node that can, which is almost always the first node.
+"""
+
+from collections import Counter
+from collections.abc import Iterable
+
+from swarm import api
+from swarm.manager.core.scheduler.demand import demand_of
+from swarm.manager.core.store import View
+from swarm.manager.core.validate.errors import ErrorCode, InvalidRequest
+from swarm.model.isolation import find_container_need
+from swarm.model.runtimes import CONTAINERS_HINT, DEMO_RUNTIME
+
+
+def check_runtime(view: View, spec: api.ServiceSpec) -> None:
+    """Raise InvalidRequest if the service needs a container and no node can run containers."""
+    nodes = view.nodes()
+    if not nodes or any(node.description.engine.runtime != DEMO_RUNTIME for node in nodes):
+        return
+    if need := find_container_need(spec.task):
+        raise InvalidRequest(
+            f"This cluster can't run {need}, because no node has a container runtime. "
+            f"{CONTAINERS_HINT}",
+            ErrorCode.FAILED_PRECONDITION,
+        )
+
+
+def why_no_network(view: View, spec: api.ServiceSpec) -> str:
+    """Return why no node can give the service's tasks a network, or "" if a node can."""
+    first = _find_node_if_none_routes(view)
+    if first is None:
+        return ""
+    demand = demand_of(spec)
+    if not all(map(demand.network_obstacle, view.nodes())):
+        return ""
+    return f"{first.description.hostname} {demand.network_obstacle(first)}"
+
+
+def warn_of_waiting(view: View, spec: api.ServiceSpec) -> list[str]:
+    """Return a warning if the service's tasks have to wait for a node with networks."""
+    reason = why_no_network(view, spec)
+    return [f"No node can run the tasks, so they wait. {reason}."] if reason else []
+
+
+def warn_of_missing_names(view: View, specs: Iterable[api.ServiceSpec]) -> list[str]:
+    """Return a warning if a stack's services would run without their shared default network."""
+    members = Counter(n.network_id for spec in specs for n in spec.task.networks if n.implicit)
+    first = _find_node_if_none_routes(view)
+    if first is None or max(members.values(), default=0) < 2:
+        return []
+    path = first.description.data_path
+    if path.fallback != api.NETWORK_FALLBACK_SKIP_DEFAULT:
+        return []
+    return [f"The services can't find each other by name, because {path.lacks}."]
+
+
+def _find_node_if_none_routes(view: View) -> api.Node | None:
+    """Return any node if all nodes have reported that they have no router."""
+    nodes = view.nodes()
+    if all(node.description.data_path.lacks for node in nodes):
+        return next(iter(nodes), None)
+    return None

@@ -1,0 +1,42 @@
+"""The demo runtime, which a node falls back to if it can't run containers.
+
+It runs our own stand-in for the demo image as a plain process. It never runs a user's command,
+because that command was written for a container and would act on the user's own files.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from swarm.model.isolation import find_foreign_code
+from swarm.model.runtimes import CONTAINERS_HINT, DEMO_RUNTIME
+from swarm.worker.runtime.port import Contents, ExecOptions, ExecProcess, RuntimeRefused, TaskRun
+from swarm.worker.runtime.process.runtime import ProcessRuntime
+
+
+class DemoRuntime(ProcessRuntime):
+    name = DEMO_RUNTIME
+
+    async def probe(self) -> str:
+        # The process runtime's test task is a command, which this runtime would refuse.
+        return ""
+
+    async def prepare(self, run: TaskRun) -> Sequence[str]:
+        if code := find_foreign_code(run.container):
+            raise _refuse(f"run {code}")
+        return await super().prepare(run)
+
+    async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:  # noqa: ARG002
+        raise _refuse("run commands")
+
+    async def exec_detached(self, task_id: str, options: ExecOptions) -> None:  # noqa: ARG002
+        raise _refuse("run commands")
+
+    async def contents(self, task_id: str) -> Contents:  # noqa: ARG002
+        raise _refuse("copy files or list processes")
+
+
+def _refuse(action: str) -> RuntimeRefused:
+    return RuntimeRefused(
+        f"This node can't {action}, because it has no container runtime. {CONTAINERS_HINT}"
+    )

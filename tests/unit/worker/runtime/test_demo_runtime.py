@@ -1,0 +1,30 @@
+"""The demo runtime never runs a user's command on the machine."""
+
+from pathlib import Path
+
+import pytest
+
+from swarm.worker.runtime.port import ExecOptions, RuntimeRefused
+from swarm.worker.runtime.process.demo import DemoRuntime
+from tests.support.task_runs import make_run
+
+
+@pytest.mark.parametrize(
+    ("image", "fields"),
+    [
+        ("alpine", {"args": ["true"]}),
+        ("swarm/demo", {"command": ["true"]}),
+        ("swarm/demo", {"health_check": {"test": ["CMD", "true"]}}),
+    ],
+)
+async def test_task_with_a_command_is_refused(tmp_path: Path, image: str, fields: dict):
+    with pytest.raises(RuntimeRefused, match=r"no container runtime.*sudo"):
+        await DemoRuntime(tmp_path).prepare(make_run("t", "t", image, **fields))
+
+
+async def test_exec_and_copy_are_refused(tmp_path: Path):
+    runtime, options = DemoRuntime(tmp_path), ExecOptions(("true",))
+    calls = runtime.exec("t", options), runtime.exec_detached("t", options), runtime.contents("t")
+    for call in calls:
+        with pytest.raises(RuntimeRefused, match="no container runtime"):
+            await call
