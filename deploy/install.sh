@@ -119,43 +119,8 @@ folder() {
     say "Created $1 with mode $2"
 }
 
-# Debian's package `busybox` is linked dynamically and can't run in an empty image.
-has_static_busybox() {
-    command -v busybox >/dev/null && ! ldd "$(command -v busybox)" >/dev/null 2>&1
-}
-
-# The image swarm/demo needs a static busybox. Networks need nft and ip, and wg if they are encrypted.
-# Without Docker and Podman, runc runs containers, skopeo pulls images and buildah builds them.
 install_packages() {
-    [ $packages = yes ] || return 0
-    wanted=""
-    command -v nft >/dev/null || wanted=" nftables"
-    command -v ip >/dev/null || wanted="$wanted iproute"
-    command -v wg >/dev/null || wanted="$wanted wireguard-tools"
-    has_static_busybox || wanted="$wanted busybox"
-    if ! command -v docker >/dev/null && ! command -v podman >/dev/null; then
-        command -v runc >/dev/null || command -v crun >/dev/null || wanted="$wanted runc"
-        command -v skopeo >/dev/null || wanted="$wanted skopeo"
-        command -v buildah >/dev/null || wanted="$wanted buildah"
-    fi
-    if command -v apt-get >/dev/null; then
-        [ -n "$venv" ] || "$here/python" >/dev/null 2>&1 || wanted="$wanted python3-venv"
-        wanted=$(printf %s "$wanted" | sed 's/iproute/iproute2/; s/busybox/busybox-static/')
-        [ -z "$wanted" ] && return
-        say "Installing$wanted with apt-get"
-        export DEBIAN_FRONTEND=noninteractive
-        # shellcheck disable=SC2086
-        apt-get install -y -qq --no-install-recommends $wanted >/dev/null 2>&1 ||
-            { apt-get update -qq && apt-get install -y -qq --no-install-recommends $wanted >/dev/null; }
-    elif command -v dnf >/dev/null; then
-        [ -n "$venv" ] || "$here/python" >/dev/null 2>&1 || wanted="$wanted python3"
-        [ -z "$wanted" ] && return
-        say "Installing$wanted with dnf"
-        # shellcheck disable=SC2086
-        dnf install -y -q $wanted
-    elif [ -n "$wanted" ]; then
-        say "Install these packages yourself. Their names may differ here:$wanted"
-    fi
+    [ $packages = no ] || "$here/packages" ${venv:+--no-python}
 }
 
 make_environment() {

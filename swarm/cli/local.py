@@ -250,6 +250,11 @@ def _as_cli_errors() -> Generator[None]:
         yield
     except LocalError as error:
         raise CliError(str(error)) from error
+    except PermissionError as error:
+        raise CliError(
+            f"Permission denied for {error.filename}. If you created the cluster with sudo, use "
+            "sudo for this command too."
+        ) from error
 
 
 @contextmanager

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import os
+import re
 import shutil
 import signal
 import tempfile
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -17,6 +19,7 @@ from swarm.local import addresses, members, partition, processes, record, tasks
 from swarm.local.errors import LocalError
 from swarm.local.record import MANAGER, WORKER, LocalCluster, LocalNode
 from swarm.model.docker.access import Access
+from swarm.model.runtimes import PROCESS_RUNTIME
 from swarm.node.addresses import METRICS_PORT
 from swarm.worker.runtime.monitored import power_failure
 from swarm.worker.runtime.oci.root import unmount_below
@@ -30,6 +33,7 @@ _READY_TIMEOUT_S = 90.0
 _SOCKET_BYTES_MAX = 100
 _SOCKET = "swarmd.sock"
 _PROBE = "probe"
+_LOCAL_DOCKER_SOCKET = re.compile(rf"unix://.*/{MANAGER}-\d+\W[^/]*docker[^/]*")
 _SHARED = (
     "All nodes share the address 127.0.0.1, because this machine has no others to give "
     "them. A published port works on one node only, and `partition` doesn't work."
@@ -96,18 +100,11 @@ def _start_cluster(
     finally:
         claim.release()
     members.wait_ready(cluster, [node.name for node in cluster.nodes], _READY_TIMEOUT_S)
+    if reason := members.find_network_fault(cluster):
+        say(f"The nodes can't run tasks that need a network, because {reason}.")
     cluster = replace(cluster, complete=True)
     record.save(cluster)
     return cluster
-
-
-def runtime_works(folder: Path, runtime: str) -> bool:
-    """Return True if the runtime can run a test container on this machine."""
-    try:
-        _probe_runtime(folder, runtime)
-    except RuntimeFailed:
-        return False
-    return True
 
 
 def _choose_runtime(folder: Path, runtime: str, say: Say) -> str:
@@ -118,15 +115,21 @@ def _choose_runtime(folder: Path, runtime: str, say: Say) -> str:
         raise LocalError(str(error)) from error
     if why := explain_choice(choice):
         say(f"{' '.join(why.split())}.")
+    if runtime == PROCESS_RUNTIME:
+        say("Tasks ignore their image, and run their command on this machine without isolation.")
     return choice.runtime.name
 
 
 def _probe_runtime(folder: Path, runtime: str) -> Choice:
     async def probe() -> Choice:
-        choice = await choose_runtime(
-            runtime, RuntimeConfig(folder / _PROBE, _probe_identity(folder))
+        config = RuntimeConfig(
+            folder / _PROBE, _probe_identity(folder), _engine_host(), is_local=True
         )
-        await choice.runtime.close()
+        choice = await choose_runtime(runtime, config)
+        try:
+            await choice.runtime.purge()
+        finally:
+            await choice.runtime.close()
         return choice
 
     try:
@@ -162,7 +165,7 @@ def _plan_cluster(
         claim.block,
         tuple(nodes),
         sockets=str(sockets) if sockets else "",
-        docker_host=_engine_host(folder),
+        docker_host=_engine_host(),
     )
 
 
@@ -177,13 +180,10 @@ def _with_metrics(cluster: LocalCluster) -> LocalCluster:
     return replace(cluster, nodes=tuple(nodes))
 
 
-def _engine_host(folder: Path) -> str:
-    """Return $DOCKER_HOST, or "" if it points to a manager's socket in `folder`.
-
-    Such a value was set by `swarmctl local env` for an earlier cluster. It isn't a Docker engine.
-    """
+def _engine_host() -> str:
+    """Return $DOCKER_HOST, or "" if `swarmctl local env` has pointed it to a local cluster."""
     host = os.environ.get("DOCKER_HOST", "")
-    return "" if host.startswith(f"unix://{folder}/{MANAGER}-") else host
+    return "" if _LOCAL_DOCKER_SOCKET.fullmatch(host) else host
 
 
 def _socket_folder(folder: Path) -> Path | None:
@@ -198,20 +198,23 @@ def _count(number: int, role: str) -> str:
     return f"{number} {role}{'' if number == 1 else 's'}"
 
 
-def kill(cluster: LocalCluster, names: Sequence[str], *, daemon_only: bool) -> None:
+def kill(cluster: LocalCluster, names: Sequence[str], *, daemon_only: bool) -> float:
     """Simulate a power failure by killing the nodes' daemons, agents and tasks.
 
-    With `daemon_only`, the tasks keep running. Raise LocalError if a node isn't running.
+    With `daemon_only`, the tasks keep running. Return the monotonic time at which the daemons
+    were gone. Raise LocalError if a node isn't running.
     """
     nodes = [cluster.node(name) for name in names]
     families = [_running_family(node) for node in nodes]
     processes.kill_all({process for family in families for process in family})
+    killed_at = time.monotonic()
     if not daemon_only:
         for node in nodes:
             try:
                 tasks.cut_power(node, cluster.docker_host)
             except RuntimeFailed as error:
                 raise LocalError(str(error)) from error
+    return killed_at
 
 
 def pause(cluster: LocalCluster, names: Sequence[str]) -> None:
@@ -303,10 +306,18 @@ def _remove_unfinished(folder: Path) -> None:
             f"There is already a local cluster in {folder}. Remove it with `swarmctl local "
             f"down --dir {folder}`, or choose another --dir."
         )
-    _remove_everything(folder)
+    _remove_cluster(folder)
 
 
 def _remove_everything(folder: Path) -> None:
+    """Remove the cluster and its lock, and the folder itself if it is then empty."""
+    _remove_cluster(folder)
+    (folder / record.LOCK).unlink(missing_ok=True)
+    with suppress(OSError):
+        folder.rmdir()
+
+
+def _remove_cluster(folder: Path) -> None:
     cluster = record.load(folder) if record.exists(folder) else None
     nodes = cluster.nodes if cluster else ()
     places: dict[Path, Identity | None] = {folder / _PROBE: _probe_identity(folder)}
@@ -317,7 +328,8 @@ def _remove_everything(folder: Path) -> None:
         for node in nodes:
             places[node.runtime_dir] = tasks.identity_of(node.state_dir)
             power_failure.kill_node(node.runtime_dir)
-        problems = tasks.remove_all(places, cluster.docker_host if cluster else "")
+        docker_host = cluster.docker_host if cluster else _engine_host()
+        problems = tasks.remove_all(places, docker_host) or tasks.purge_all(places, docker_host)
     if problems:
         raise LocalError(
             f"Some tasks could not be removed: {'; '.join(problems)}. Fix that, then run "
@@ -325,7 +337,7 @@ def _remove_everything(folder: Path) -> None:
         )
     if cluster and cluster.sockets:
         shutil.rmtree(cluster.sockets, ignore_errors=True)
-    _remove_folder(folder, [folder / _PROBE, *(node.state_dir for node in nodes)])
+    _remove_files(folder, [folder / _PROBE, *(node.state_dir for node in nodes)])
 
 
 def _kill_daemons(cluster: LocalCluster) -> None:
@@ -333,16 +345,13 @@ def _kill_daemons(cluster: LocalCluster) -> None:
     processes.kill_all(doomed | processes.find_orphans(cluster.folder))
 
 
-def _remove_folder(folder: Path, made: Sequence[Path]) -> None:
-    """Delete the cluster's files, and the folder itself if it is then empty."""
+def _remove_files(folder: Path, made: Sequence[Path]) -> None:
     for path in made:
         # A killed build leaves its containers' root filesystems mounted.
         unmount_below(path)
         shutil.rmtree(path, ignore_errors=True)
-    for name in (record.LOCALHOST_LOCK, record.FILE, record.LOCK):
+    for name in (record.LOCALHOST_LOCK, record.FILE):
         (folder / name).unlink(missing_ok=True)
-    with suppress(OSError):
-        folder.rmdir()
 
 
 class _ignore_sigint:  # noqa: N801 - reads as a statement where it is used

@@ -130,9 +130,8 @@ class _Failover:
         return found[0] if found else busy[0]
 
     def _cut_power(self, node: LocalNode) -> float:
-        """Kill a node, and return the monotonic time once its processes have exited."""
-        clusters.kill(self._stage.cluster, [node.name], daemon_only=False)
-        return time.monotonic()
+        """Kill a node, and return the monotonic time at which its daemon was gone."""
+        return clusters.kill(self._stage.cluster, [node.name], daemon_only=False)
 
     def _show_recovery(self, lost: LocalNode, moment: float) -> None:
         self._stage.wait_running(SERVICE, _REPLICAS, without=[lost.name])

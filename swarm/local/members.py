@@ -112,6 +112,14 @@ def wait_ready(cluster: LocalCluster, names: Collection[str], timeout_s: float) 
     raise LocalError(f"not ready within {timeout_s:g} s: {problem}")
 
 
+def find_network_fault(cluster: LocalCluster) -> str:
+    """Return why the nodes lack a router that they could have had, or "" if they don't."""
+    faulty = (api.NETWORK_FALLBACK_NONE, api.NETWORK_FALLBACK_DEFAULT_BRIDGE)
+    with connect(cluster) as client:
+        paths = [view.node.description.data_path for view in client.nodes.list()]
+    return next((path.lacks for path in paths if path.fallback in faulty), "")
+
+
 def find_leader(cluster: LocalCluster, client: Client) -> LocalNode | None:
     """Return the leader, or None if there is none. Raise SwarmError without a quorum."""
     nodes = client.nodes.list()

@@ -1,4 +1,4 @@
-"""The quickstart demo, which starts a cluster, runs a service and kills the leader.
+"""The quickstart demo, which starts a cluster, runs a service, and kills and restarts the leader.
 
 deploy/quickstart runs it as `python -m swarm.local.quickstart --dir DIR`.
 """
@@ -8,9 +8,7 @@ from __future__ import annotations
 import argparse
 import os
 import shlex
-import shutil
 import signal
-import subprocess
 import sys
 import time
 from pathlib import Path
@@ -24,13 +22,13 @@ from swarm.local.errors import LocalError
 from swarm.local.record import LocalCluster
 from swarm.local.stage import Stage, port_flag
 from swarm.model.reference import DEMO_NAME
-from swarm.model.runtimes import RUNTIME_HELP
+from swarm.model.runtimes import DEMO_RUNTIME, RUNTIME_HELP
 from swarm.worker.runtime.builtin_images.demo import has_static_busybox
-from swarm.worker.runtime.select import driver_class
 
 SERVICE = "web"
-BUSYBOX = "busybox-static"
-_APT = ("apt-get", "-y", "-qq", "-o", "Dpkg::Use-Pty=0")
+_WITHOUT_CONTAINERS = f"""\
+This cluster has no containers. It runs only {DEMO_NAME}, and has no volumes, networks or builds.
+`sudo ./deploy/quickstart` installs what is missing and gives you all of them."""
 _REPLICAS = 3
 _MANAGERS, _WORKERS = 3, 2
 
@@ -47,6 +45,12 @@ def main() -> int:
     except KeyboardInterrupt:
         _say("Interrupted. The unfinished cluster was removed.")
         return 130
+    except PermissionError as error:
+        sys.stderr.write(
+            f"quickstart: Permission denied for {error.filename}. If you ran the quickstart with "
+            "sudo before, use sudo again.\n"
+        )
+        return 1
     except (LocalError, SwarmError, OSError) as error:
         message = error.message if isinstance(error, SwarmError) else str(error)
         sys.stderr.write(f"quickstart: {message}\n")
@@ -56,10 +60,8 @@ def main() -> int:
 
 def _run_quickstart(folder: Path, runtime: str) -> None:
     clusters.clear(folder)
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    chosen = _best_runtime(folder) if runtime == "auto" else runtime
     try:
-        cluster = clusters.up(folder, _MANAGERS, _WORKERS, chosen, _say)
+        cluster = clusters.up(folder, _MANAGERS, _WORKERS, _choose_runtime(runtime), _say)
         with members.connect(cluster) as client:
             url = _run_demo(Stage(cluster, client, _say))
         dashboard_link = processes.start_dashboard(cluster)
@@ -69,59 +71,13 @@ def _run_quickstart(folder: Path, runtime: str) -> None:
     _print_next_steps(cluster, url, dashboard_link)
 
 
-def _best_runtime(folder: Path) -> str:
-    """Choose the runtime for the demo, first installing missing packages if possible."""
-    missing = _missing_for_containers()
-    if missing and clusters.runtime_works(folder, "docker"):
-        missing = [name for name in missing if name == BUSYBOX]
-    if missing:
-        _install_packages(missing)
-    if not has_static_busybox():
-        _say(
-            "Containers can't run the demo image without a static busybox. Install "
-            f"{BUSYBOX} to use them."
-        )
-        return "process"
-    return "auto"
-
-
-def _missing_for_containers() -> list[str]:
-    """Return the missing packages that the OCI runtime needs to run the demo image."""
-    missing: list[str] = []
-    if not (shutil.which("runc") or shutil.which("crun")):
-        missing.append("runc")
-    if shutil.which("ip") is None:
-        missing.append("iproute2")
-    if not has_static_busybox():
-        missing.append(BUSYBOX)
-    return missing
-
-
-def _install_packages(packages: list[str]) -> None:
-    """Install packages if running as root on a system with apt-get."""
-    if os.geteuid() != 0 or shutil.which("apt-get") is None:
-        return
-    _say(f"Installing with apt-get: {', '.join(packages)}")
-    wanted = ("install", "--no-install-recommends", *packages)
-    if not (_run_apt(*wanted) or (_run_apt("update") and _run_apt(*wanted))):
-        _say("The installation failed. Continuing without these packages.")
-
-
-def _run_apt(*words: str) -> bool:
-    done = subprocess.run(
-        [*_APT, *words],
-        env={**os.environ, "DEBIAN_FRONTEND": "noninteractive"},
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        check=False,
-    )
-    return done.returncode == 0
+def _choose_runtime(wanted: str) -> str:
+    """Return `wanted`, or the demo runtime if containers couldn't run the demo image."""
+    return DEMO_RUNTIME if wanted == "auto" and not has_static_busybox() else wanted
 
 
 def _run_demo(stage: Stage) -> str:
     """Run the demo and return the URL at which its service can be reached."""
-    if not driver_class(stage.cluster.runtime).capabilities.runs_containers:
-        _say("No container runtime works here, so tasks are plain processes without isolation.")
     stage.swarmctl("node", "ls")
     flag = port_flag(stage.cluster)
     stage.swarmctl(
@@ -137,12 +93,15 @@ def _kill_leader(stage: Stage, port: int) -> str:
     leader = stage.wait_for_leader()
     _say("")
     _say(f"{leader.name} is the leader. Now it is killed, with its agent and its tasks.")
-    clusters.kill(stage.cluster, [leader.name], daemon_only=False)
-    moment = time.monotonic()
+    moment = clusters.kill(stage.cluster, [leader.name], daemon_only=False)
     successor = stage.wait_for_leader(besides=leader.name)
     _say(f"{successor.name} is the new leader after {(time.monotonic() - moment) * 1000:.0f} ms.")
     url = f"http://{successor.host}:{port}/"
     _show_running(stage, url, [leader.name])
+    _say("")
+    _say(f"Now {leader.name} is started again.")
+    clusters.start(stage.cluster, [leader.name])
+    stage.swarmctl("node", "ls")
     return url
 
 
@@ -158,14 +117,14 @@ def _show_running(stage: Stage, url: str, without: list[str]) -> None:
 def _print_next_steps(cluster: LocalCluster, url: str, dashboard_link: str) -> None:
     swarmctl = _display_path(Path(sys.executable).parent / "swarmctl")
     option = f"--dir {_display_path(cluster.folder)}"
-    lost = next(state.node.name for state in clusters.node_states(cluster) if not state.pid)
+    as_root = " in a root shell (`sudo -s`)" if "SUDO_USER" in os.environ else ""
     _say(f"""
 The cluster is left running, with {SERVICE} at {url}
 
-Three commands to try:
-    curl {url}
-    {swarmctl} local start {option} {lost}
-    eval "$({swarmctl} local env {option})"; {swarmctl} service scale {SERVICE}=5
+Commands to try{as_root}:
+    eval "$({swarmctl} local env {option})"
+    {swarmctl} service scale {SERVICE}=5
+    {swarmctl} service ps {SERVICE}
 
 To remove it:
     {swarmctl} local down {option}
@@ -173,6 +132,8 @@ To remove it:
 The link below works once. For a new one, run the `eval` above and then `{swarmctl} ui`.
 Watch the cluster in your browser:
     {dashboard_link}""")
+    if cluster.runtime == DEMO_RUNTIME:
+        _say(f"\n{_WITHOUT_CONTAINERS}")
 
 
 def _display_path(path: Path) -> str:

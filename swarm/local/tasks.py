@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import sys
 from collections.abc import Mapping
 from pathlib import Path
@@ -50,6 +51,25 @@ def remove_all(places: Mapping[Path, Identity | None], docker_host: str) -> list
         return await asyncio.gather(*(_remove_in(*place, docker_host) for place in places.items()))
 
     return [problem for problems in asyncio.run(remove()) for problem in problems]
+
+
+def purge_all(places: Mapping[Path, Identity | None], docker_host: str) -> list[str]:
+    """Remove the volumes, networks and images that a local cluster has left in Docker.
+
+    Return an error message for each removal that failed.
+    """
+
+    async def purge(runtime: Runtime) -> str:
+        try:
+            await runtime.purge()
+        except RuntimeFailed as error:
+            return str(error)
+        finally:
+            await runtime.close()
+        return ""
+
+    runtimes = (each for place in places.items() for each in _used_runtimes(*place, docker_host))
+    return [problem for runtime in runtimes if (problem := asyncio.run(purge(runtime)))]
 
 
 def _remove_router(identity: Identity | None) -> list[str]:
@@ -99,7 +119,10 @@ def identity_of(state_dir: Path) -> Identity | None:
 
 
 def main(state_dir: Path) -> int:
-    problems = remove_all({state_dir / "worker" / "runtime": identity_of(state_dir)}, "")
+    problems = remove_all(
+        {state_dir / "worker" / "runtime": identity_of(state_dir)},
+        os.environ.get("DOCKER_HOST", ""),
+    )
     for problem in problems:
         sys.stderr.write(f"a task could not be removed: {problem}")
     return 1 if problems else 0

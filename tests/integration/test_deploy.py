@@ -149,20 +149,22 @@ def test_install_ignores_umask_and_swarm_host(tmp_path: Path) -> None:
 def test_package_install_does_not_consume_token_on_stdin(tmp_path: Path) -> None:
     """The join token arrives on stdin, so apt-get must not be allowed to consume it."""
     script = (ROOT / "deploy/install.sh").read_text()
-    function = script[script.index("has_static_busybox() {") : script.index("make_environment() {")]
+    function = script[script.index("install_packages() {") : script.index("make_environment() {")]
     call = next(line for line in script.splitlines() if line.startswith("install_packages "))
     (tmp_path / "apt-get").write_text('#!/bin/sh\necho "$@" >>asked\ncat >>asked\n')
     (tmp_path / "apt-get").chmod(0o755)
-    for name in ("cat", "sed", "sh"):
+    for name in ("cat", "dirname", "sh"):
         (tmp_path / name).symlink_to(f"/bin/{name}")
-    setting = "set -eu; packages=yes venv=/there; say() { :; }"
+    setting = f"set -eu; packages=yes venv=/there here={ROOT}/deploy"
     command = ["/bin/sh", "-c", f"{setting}\n{function}\n{call}\ncat"]
     done = subprocess.run(
         command, cwd=tmp_path, env={"PATH": str(tmp_path)}, input=b"token", stdout=subprocess.PIPE
     )
-    assert (done.returncode, done.stdout) == (0, b"token")
+    assert (done.returncode, done.stdout.splitlines()[-1]) == (0, b"token")
     (asked,) = (tmp_path / "asked").read_text().splitlines()
-    assert asked.endswith(" nftables iproute2 wireguard-tools busybox-static runc skopeo buildah")
+    # The other packages are left out on a machine that runs Docker.
+    assert " nftables iproute2 wireguard-tools busybox-static" in asked
+    assert asked.endswith((" busybox-static", " runc skopeo buildah tini"))
 
 
 def test_venv_does_not_overwrite_another_directory(tmp_path: Path) -> None:
