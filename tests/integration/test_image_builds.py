@@ -7,7 +7,7 @@ import gzip
 import hashlib
 import os
 import tarfile
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
@@ -27,7 +27,6 @@ from swarm.worker.runtime.docker.images import DockerImages
 from swarm.worker.runtime.docker.runtime import DockerRuntime
 from swarm.worker.runtime.port import Identity, RuntimeFailed, RuntimeRefused
 from tests.support.needs import OCI, needs
-from tests.support.registry import serve_registry
 
 pytestmark = needs(*OCI, "buildah")
 
@@ -223,12 +222,6 @@ async def test_each_stage_is_built_for_its_own_platform(
     assert image.architecture == "s390x"
     assert files(store, image)["file"][5] == digest_of("content")
     assert files(store, image)["compiled"][5] == digest_of("linux/s390x\n")
-
-
-@pytest.fixture
-def registry(tmp_path: Path) -> Iterator[str]:
-    with serve_registry(tmp_path / "served") as address:
-        yield address
 
 
 async def test_private_base_is_pulled_with_the_login(

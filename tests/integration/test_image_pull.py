@@ -6,7 +6,6 @@ import base64
 import hashlib
 import json
 import tarfile
-from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -32,16 +31,10 @@ from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import Identity, RuntimeFailed, RuntimeRefused
 from tests.support.fake_runtime import FakeRuntime
 from tests.support.needs import needs
-from tests.support.registry import Registry, serve_registry
+from tests.support.registry import Registry
 from tests.support.task_runs import make_run
 
 pytestmark = needs("skopeo")
-
-
-@pytest.fixture
-def registry(tmp_path: Path) -> Iterator[str]:
-    with serve_registry(tmp_path / "served") as address:
-        yield address
 
 
 async def test_pull_stores_images_and_explains_failures(registry: str, tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 Acknowledged writes must survive, and tasks must keep running.
 """
 
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,7 +11,7 @@ import pytest
 
 from swarm import api
 from tests.support.daemons import Daemon, Daemons, leader_of, settled
-from tests.support.needs import require
+from tests.support.disks import mount_tmpfs
 from tests.support.waiting import until
 
 
@@ -72,19 +71,10 @@ def test_cluster_recovers_after_all_nodes_are_killed(daemons: Daemons) -> None:
 @pytest.fixture
 def small_disk(daemons: Daemons) -> Iterator[Path]:
     """Mount a file system that is barely large enough for a manager's Raft log."""
-    require("root")
-    folder = daemons.folder / "small"
-    folder.mkdir()
-    done = subprocess.run(
-        ["mount", "-t", "tmpfs", "-o", "size=160m", "none", str(folder)],
-        capture_output=True,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr
-    yield folder
-    for one in daemons.all:
-        one.stop_hard()
-    subprocess.run(["umount", str(folder)], check=True)
+    with mount_tmpfs(daemons.folder / "small", "160m") as folder:
+        yield folder
+        for one in daemons.all:
+            one.stop_hard()
 
 
 def test_a_full_disk_loses_nothing(daemons: Daemons, small_disk: Path) -> None:

@@ -6,7 +6,6 @@ import base64
 import io
 import json
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -14,7 +13,7 @@ import pytest
 from swarm.cli.main import main
 from swarm.client.registry_logins import RegistryLogins, registry_auth
 from swarm.model.reference import server_of
-from tests.support.registry import Registry, serve_registry
+from tests.support.registry import Registry
 
 # A fake Docker credential helper that stores one login in a file and records its arguments.
 HELPER = """#!/bin/sh
@@ -27,12 +26,6 @@ get) cat "$kept" 2>/dev/null || { echo "credentials not found in native keychain
 erase) rm -f "$kept" ;;
 esac
 """
-
-
-@pytest.fixture
-def registry(tmp_path: Path) -> Iterator[str]:
-    with serve_registry(tmp_path / "served") as address:
-        yield address
 
 
 @pytest.fixture

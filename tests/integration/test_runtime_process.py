@@ -8,9 +8,7 @@ import os
 import pwd
 import signal
 import socket
-import subprocess
 import sys
-from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -33,7 +31,8 @@ from swarm.worker.runtime.port import (
 )
 from swarm.worker.runtime.process.runtime import ProcessRuntime
 from swarm.worker.runtime.processes import ProcessId, is_alive, wait_gone
-from tests.support.needs import needs, require
+from tests.support.disks import mount_tmpfs
+from tests.support.needs import needs
 from tests.support.task_runs import make_run
 from tests.support.waiting import WAIT_S
 
@@ -491,25 +490,6 @@ async def test_killed_spawner_does_not_fail_a_start(runtime: ProcessRuntime, tmp
     assert (await asyncio.wait_for(starting, WAIT_S)).pid
 
 
-@pytest.fixture
-def small_disk(tmp_path: Path) -> Iterator[Path]:
-    require("root")
-    disk = tmp_path / "disk"
-    disk.mkdir()
-    subprocess.run(("mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", str(disk)), check=True)
-    yield disk
-    subprocess.run(("umount", "--lazy", str(disk)), check=True)
-
-
-async def test_a_task_that_has_filled_the_disk_has_an_exit_code(small_disk: Path):
-    runtime = ProcessRuntime(small_disk)
-    await runtime.prepare(sh("t1", "cat /dev/zero > zeros; echo full; exit 3"))
-    await runtime.start("t1")
-    assert (await runtime.wait("t1")).exit_code == 3
-    await runtime.remove("t1")
-    await runtime.close()
-
-
 async def test_task_exit_does_not_wait_for_a_slow_reader(runtime: ProcessRuntime):
     size = 400_000
     await runtime.prepare(sh("t1", f"read x; head -c {size} /dev/zero", open_stdin=True))
@@ -541,3 +521,13 @@ async def test_stdin_of_detached_task_stays_open(runtime: ProcessRuntime):
     await second.write(b"b\n")
     assert (await runtime.wait("t1")).exit_code == 6
     await second.close()
+
+
+async def test_a_task_that_has_filled_the_disk_has_an_exit_code(tmp_path: Path):
+    with mount_tmpfs(tmp_path / "disk", "1m") as disk:
+        runtime = ProcessRuntime(disk)
+        await runtime.prepare(sh("t1", "cat /dev/zero > zeros; echo full; exit 3"))
+        await runtime.start("t1")
+        assert (await runtime.wait("t1")).exit_code == 3
+        await runtime.remove("t1")
+        await runtime.close()

@@ -1,4 +1,4 @@
-"""The fixtures that start real daemons on loopback. tests/conftest.py loads them for all tests.
+"""The fixtures that start real servers on loopback. tests/conftest.py loads them for all tests.
 
 A test that breaks nothing uses `cluster`. A test that kills or freezes a node starts its own with
 `clusters`. A test of swarmd's own start, join or restart uses `daemons`.
@@ -19,6 +19,7 @@ from tests.support.daemons import Daemons
 from tests.support.docker_cli import DockerCli
 from tests.support.engine import Engine
 from tests.support.leftovers import check_new_logs
+from tests.support.registry import serve_registry
 
 
 @pytest.fixture(scope="session")
@@ -81,3 +82,10 @@ def sdk(cluster: Cluster) -> Iterator[Client]:
     """Yield an SDK client for the shared cluster."""
     with cluster.connect() as connected:
         yield connected
+
+
+@pytest.fixture
+def registry(tmp_path: Path) -> Iterator[str]:
+    """Serve a small image registry, and yield its address."""
+    with serve_registry(tmp_path / "served") as address:
+        yield address

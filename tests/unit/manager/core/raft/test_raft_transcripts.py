@@ -1,4 +1,4 @@
-"""Runs the Raft scenarios in tests/transcripts/*.txt and compares their output line by line.
+"""Runs the Raft scenarios in tests/unit/transcripts and compares their output line by line.
 
 Each block of a transcript has a command, optional input, `----` and the expected output.
 `SWARM_REGENERATE=1 pytest <this file>` rewrites the output. Review the diff before you commit it.
