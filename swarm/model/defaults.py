@@ -1,4 +1,4 @@
-"""The default values of a service spec, which are the same as Docker Swarm's.
+"""The default values for specs and for scheduling, which are the same as Docker Swarm's.
 
 Source: swarmkit api/defaults/service.go.
 """
@@ -17,6 +17,10 @@ UPDATE_PARALLELISM = 1
 FILE_MODE = 0o444  # By default, secrets and configs are world-readable inside the container.
 TMPFS_MODE = 0o1777
 LOG_DRIVER = "json-file"
+
+# The scheduler avoids a node once a service revision has recently failed on it this many times.
+# Otherwise one broken node would attract every retry (moby/swarmkit#1552).
+NODE_FAILURES_MAX = 5
 
 
 def with_defaults(spec: api.ServiceSpec) -> api.ServiceSpec:

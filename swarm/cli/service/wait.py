@@ -23,6 +23,7 @@ from swarm import api
 from swarm.cli.framework.errors import CliError
 from swarm.cli.output.progress import ServiceProgress, ServiceView, SlotView
 from swarm.client import Client, NotFoundError, SwarmError
+from swarm.model import defaults
 from swarm.model.docker.enum_names import TASK_STATE
 from swarm.model.modes import desired_tasks, is_job
 from swarm.model.restart import furthest_per_slot, should_restart
@@ -31,8 +32,6 @@ from swarm.model.units import NS_PER_SECOND, format_duration, truncate_id
 
 DEFAULT_TIMEOUT_S = 300.0
 _POLL_S = 2.0
-# One rejection doesn't end the wait, because the next task may get a better node.
-_REJECTIONS_MAX = 3
 _IN_PROGRESS = (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_ROLLBACK_STARTED)
 _ROLLBACK_STATES = (
     api.UPDATE_STATE_ROLLBACK_STARTED,
@@ -64,11 +63,14 @@ class Convergence(NamedTuple):
 
 
 class RejectionCounter:
-    """Counts how often each replica is rejected while a command waits."""
+    """Counts how often each node rejects each replica while a command waits.
+
+    The scheduler returns to a node that has failed too often only if it has no better node.
+    """
 
     def __init__(self) -> None:
         self._counted_ids: set[str] | None = None
-        self._count_by_slot = Counter[SlotKey]()
+        self._count_by_place = Counter[tuple[SlotKey, str]]()
 
     def find_repeated(self, rejected: Sequence[api.Task]) -> str:
         """Count the new tasks, and return the error of a replica that is rejected too often."""
@@ -78,8 +80,9 @@ class RejectionCounter:
         for task in rejected:
             if task.id not in self._counted_ids:
                 self._counted_ids.add(task.id)
-                self._count_by_slot[slot_key(task)] += 1
-                if self._count_by_slot[slot_key(task)] >= _REJECTIONS_MAX:
+                place = (slot_key(task), task.node_id)
+                self._count_by_place[place] += 1
+                if self._count_by_place[place] > defaults.NODE_FAILURES_MAX:
                     return task.status.err
         return ""
 

@@ -356,12 +356,14 @@ def test_wait_ends_if_no_node_has_a_network(replicas) -> None:
     assert "can't start, because n1 has no nftables" in seen.ended
 
 
-def test_wait_ends_after_three_new_rejections_of_a_replica() -> None:
-    rejected = [task(1, api.TASK_STATE_REJECTED, SHUTDOWN, node=node) for node in "abcdef"]
-    rejected[-1].status.err = "no such image"
+def test_wait_ends_once_scheduler_returns_to_a_rejecting_node() -> None:
+    """The first two rejections are older than the command. Then each node fails five times."""
+    rejected = [task(1, api.TASK_STATE_REJECTED, SHUTDOWN, node=node) for node in "aaaaaaabbbbba"]
+    for number, one in enumerate(rejected):
+        one.id, one.status.err = f"t{number}", "no such image"
     counter = RejectionCounter()
     errors = [
         counter.find_repeated(check_convergence(view(1), rejected[:count]).rejected)
-        for count in (3, 4, 5, 5, 6)
+        for count in (2, 7, 12, 12, 13)
     ]
     assert errors == ["", "", "", "", "no such image"]

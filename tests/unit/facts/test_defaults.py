@@ -7,6 +7,7 @@ from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.scheduler import nodes
 from swarm.manager.core.validate import secrets_configs
 from swarm.manager.core.validate.cluster import spec_with_defaults
+from swarm.model import defaults
 from swarm.model.defaults import RESTART_DELAY_NS, STOP_GRACE_PERIOD_NS
 from swarm.security import certificates
 
@@ -56,7 +57,7 @@ def test_services():
 
 
 def test_node_failure_limit_is_five_in_five_minutes():
-    assert (nodes.FAILURES_MAX, nodes.FAILURE_WINDOW_NS) == (5, 300 * SECOND)
+    assert (defaults.NODE_FAILURES_MAX, nodes.FAILURE_WINDOW_NS) == (5, 300 * SECOND)
 
 
 def test_ports_and_names():

@@ -19,13 +19,12 @@ from swarm.manager.core.scheduler.demand import (
 )
 from swarm.manager.core.scheduler.volumes import VolumeIndex
 from swarm.manager.core.store import View
+from swarm.model import defaults
 from swarm.model.networks import addresses_overlap
 from swarm.model.runtimes import DEMO_RUNTIME
 from swarm.model.units import NS_PER_SECOND
 
-# Avoid a node once a service revision has recently failed on it this many times. Otherwise one
-# broken node would attract every retry (moby/swarmkit#1552).
-FAILURES_MAX = 5
+# Only failures in this recent period count towards avoiding a node.
 FAILURE_WINDOW_NS = 5 * 60 * NS_PER_SECOND
 
 # The scheduler remembers this many recent node changes, plus four for each node in the cluster.
@@ -164,7 +163,7 @@ class NodeInfo:
 
     def record_failure(self, key: RevisionKey, at_ns: int) -> None:
         """Record that a task of the given service revision failed on this node."""
-        times = self.failures.setdefault(key, deque(maxlen=FAILURES_MAX))
+        times = self.failures.setdefault(key, deque(maxlen=defaults.NODE_FAILURES_MAX))
         times.append(at_ns)
         for other, their in list(self.failures.items()):
             if their[-1] < at_ns - FAILURE_WINDOW_NS:
@@ -175,7 +174,7 @@ class NodeInfo:
         times = self.failures.get(key)
         return (
             times is not None
-            and len(times) == FAILURES_MAX
+            and len(times) == defaults.NODE_FAILURES_MAX
             and min(times) > now_ns - FAILURE_WINDOW_NS
         )
 
