@@ -7,10 +7,13 @@ because that command was written for a container and would act on the user's own
 from __future__ import annotations
 
 from collections.abc import Sequence
+from copy import deepcopy
+from dataclasses import replace
 
 from swarm.model.isolation import find_foreign_code
 from swarm.model.runtimes import CONTAINERS_HINT, DEMO_RUNTIME
 from swarm.worker.runtime.port import Contents, ExecOptions, ExecProcess, RuntimeRefused, TaskRun
+from swarm.worker.runtime.process.demo_server import INERT_PREFIX
 from swarm.worker.runtime.process.runtime import ProcessRuntime
 
 
@@ -24,7 +27,10 @@ class DemoRuntime(ProcessRuntime):
     async def prepare(self, run: TaskRun) -> Sequence[str]:
         if code := find_foreign_code(run.container):
             raise _refuse(f"run {code}")
-        return await super().prepare(run)
+        # Variables such as LD_PRELOAD would make our server load foreign code.
+        container = deepcopy(run.container)
+        container.env[:] = [INERT_PREFIX + variable for variable in container.env]
+        return await super().prepare(replace(run, container=container))
 
     async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:  # noqa: ARG002
         raise _refuse("run commands")

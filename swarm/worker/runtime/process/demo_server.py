@@ -8,10 +8,13 @@ import socket
 import threading
 from types import FrameType
 
+# The demo runtime adds this to the names of a task's variables, so that they can't affect Python.
+INERT_PREFIX = "SWARM_DEMO_"
+
 
 def render_page() -> bytes:
     """Return the response body, which lists the task's identity and environment."""
-    env = os.environ
+    env = {name.removeprefix(INERT_PREFIX): value for name, value in os.environ.items()}
     lines = [
         f"service: {env.get('SWARM_SERVICE', '')}",
         f"slot: {env.get('SWARM_SLOT', '')}",

@@ -1,11 +1,13 @@
 """The demo runtime never runs a user's command on the machine."""
 
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from swarm.worker.runtime.port import ExecOptions, RuntimeRefused
 from swarm.worker.runtime.process.demo import DemoRuntime
+from swarm.worker.runtime.process.demo_server import render_page
 from tests.support.task_runs import make_run
 
 
@@ -28,3 +30,13 @@ async def test_exec_and_copy_are_refused(tmp_path: Path):
     for call in calls:
         with pytest.raises(RuntimeRefused, match="no container runtime"):
             await call
+
+
+async def test_variables_are_shown_but_do_not_reach_the_loader(tmp_path: Path):
+    runtime = DemoRuntime(tmp_path)
+    await runtime.prepare(make_run("t", "t", "swarm/demo", env=["LD_PRELOAD=./evil.so"]))
+
+    variables = dict(item.split("=", 1) for item in runtime.task_dir("t").read_run()["env"])
+    assert "LD_PRELOAD" not in variables
+    with mock.patch.dict("os.environ", variables):
+        assert b"\nLD_PRELOAD=./evil.so\n" in render_page()
