@@ -40,6 +40,8 @@ async def test_auto_stays_with_the_runtime_that_has_tasks(tmp_path: Path):
     await choice.runtime.close()
     with pytest.raises(RuntimeFailed, match=r"docker: .*none\.sock.* This node still has tasks"):
         await choose_runtime("auto", engineless, with_tasks="docker")
+    with pytest.raises(RuntimeFailed, match="Start it with `--runtime process`"):
+        await choose_runtime("auto", engineless, with_tasks="process")
 
 
 async def test_chosen_runtime_that_does_not_work_is_an_error(tmp_path: Path):

@@ -47,7 +47,12 @@ async def choose_runtime(name: str, config: RuntimeConfig, with_tasks: str = "")
     if name not in RUNTIMES:
         raise RuntimeFailed(f'Unknown runtime "{name}". Use one of {", ".join(RUNTIMES)}.')
     reasons: list[str] = []
-    stays = name == "auto" and with_tasks in AUTOMATIC_DRIVERS
+    stays = name == "auto" and with_tasks in DRIVERS
+    if stays and with_tasks not in AUTOMATIC_DRIVERS:
+        raise RuntimeFailed(
+            f"This node still has tasks in the {with_tasks} runtime. Start it with `--runtime "
+            f"{with_tasks}`, and drain it before you change its runtime."
+        )
     for candidate in (with_tasks,) if stays else AUTOMATIC_DRIVERS if name == "auto" else (name,):
         runtime = driver_class(candidate).from_config(config)
         try:
