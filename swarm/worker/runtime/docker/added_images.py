@@ -11,7 +11,7 @@ from aiodocker import Docker, DockerError
 
 
 class AddedImages:
-    """A file with one tag or image ID on each line. Docker client errors propagate."""
+    """A file with an image's tag and ID on each line. Docker client errors propagate."""
 
     def __init__(self, docker: Docker, path: Path) -> None:
         self._docker = docker
@@ -25,14 +25,22 @@ class AddedImages:
         for reference in references:
             image_id = (await self._docker.images.inspect(reference))["Id"]
             if image_id not in existing_ids:
-                await asyncio.to_thread(self._append, f"{reference}\n{image_id}\n")
+                await asyncio.to_thread(self._append, f"{reference} {image_id}\n")
 
     async def remove_all(self) -> None:
-        """Remove the recorded images, newest first. Keep those that a container still uses."""
+        """Remove the recorded images, newest first.
+
+        Keep those that a container still uses, and tags that the user has given to another image.
+        """
         with suppress(FileNotFoundError):
-            for reference in reversed((await asyncio.to_thread(self._path.read_text)).split()):
+            lines = (await asyncio.to_thread(self._path.read_text)).splitlines()
+            for reference, image_id in map(str.split, reversed(lines)):
                 with suppress(DockerError):
-                    await self._docker.images.delete(reference)
+                    if (await self._docker.images.inspect(reference))["Id"] == image_id:
+                        await self._docker.images.delete(reference)
+                with suppress(DockerError):
+                    if not (await self._docker.images.inspect(image_id))["RepoTags"]:
+                        await self._docker.images.delete(image_id)
 
     def _append(self, text: str) -> None:
         self._path.parent.mkdir(parents=True, exist_ok=True)

@@ -58,6 +58,8 @@ class EngineNetworks:
 
     async def remove_unused(self) -> None:
         """Remove the networks that have no container, not even a stopped one."""
+        if not await self._list_networks():
+            return  # Nodes with routers have no such networks, and needn't wait for each other.
         docker = self._docker()
         async with self._lock():
             for name in await self._list_networks():
