@@ -4,7 +4,7 @@ Each check stops at the first node that can, which is almost always the first no
 """
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from swarm import api
 from swarm.manager.core.scheduler.demand import demand_of
@@ -16,8 +16,7 @@ from swarm.model.runtimes import CONTAINERS_HINT, DEMO_RUNTIME
 
 def check_runtime(view: View, spec: api.ServiceSpec) -> None:
     """Raise InvalidRequest if the service needs a container and no node can run containers."""
-    nodes = view.nodes()
-    if not nodes or any(node.description.engine.runtime != DEMO_RUNTIME for node in nodes):
+    if not _find_node_if_all(view, lambda node: node.description.engine.runtime == DEMO_RUNTIME):
         return
     if need := find_container_need(spec.task):
         raise InvalidRequest(
@@ -57,8 +56,13 @@ def warn_of_missing_names(view: View, specs: Iterable[api.ServiceSpec]) -> list[
 
 
 def _find_node_if_none_routes(view: View) -> api.Node | None:
-    """Return any node if all nodes have reported that they have no router."""
-    nodes = view.nodes()
-    if all(node.description.data_path.lacks for node in nodes):
+    return _find_node_if_all(view, lambda node: bool(node.description.data_path.lacks))
+
+
+def _find_node_if_all(view: View, condition: Callable[[api.Node], bool]) -> api.Node | None:
+    """Return any node if all nodes meet the condition."""
+    # The few managers are tested first, because listing all nodes of a draft copies them.
+    managers = filter(None, (view.node(member.node_id) for member in view.members()))
+    if all(map(condition, managers)) and all(map(condition, nodes := view.nodes())):
         return next(iter(nodes), None)
     return None
