@@ -23,6 +23,7 @@ def test_run_passes_streams_and_exit_code_and_removes(docker: DockerCli) -> None
 
 
 def test_container_keeps_its_files_from_create_to_rm(docker: DockerCli, tmp_path: Path) -> None:
+    started_at = time.time()
     script = "echo ran >> /log; cat /log; hostname >&2"
     container_id = docker.do("create", "--name=once", "swarm/demo", "sh", "-c", script)
     assert docker.lines("ps", "-a", "--format={{.Image}} {{.State}}") == ["swarm/demo created"]
@@ -38,7 +39,11 @@ def test_container_keeps_its_files_from_create_to_rm(docker: DockerCli, tmp_path
     docker.do("cp", "twice:/log", str(tmp_path / "back"))
     assert (tmp_path / "back").read_text() == "copied\nran\nran\n"
     assert container_id in docker.do("system", "prune", "--force", "--volumes")
-    past = ("--since=1", f"--until={time.time():.9f}", f"--filter=container={container_id}")
+    past = (
+        f"--since={started_at:.9f}",
+        f"--until={time.time():.9f}",
+        f"--filter=container={container_id}",
+    )
     actions = docker.lines("events", *past, "--format={{.Action}}")
     assert actions == ["create", "start", "die", "rename", "start", "die", "destroy"]
     assert not docker.lines("events", *past[:2], "--filter=type=service")

@@ -13,7 +13,6 @@ from tests.support.daemons import (
     Daemon,
     Daemons,
     follower_of,
-    leader_of,
     settled,
 )
 from tests.support.waiting import until
@@ -67,30 +66,6 @@ def test_promoted_demoted_and_promoted_again(daemons: Daemons) -> None:
     node.start()
     until(lambda: is_worker(node))
     until(lambda: settled(first, 2, 3))
-
-
-def test_the_leader_is_demoted_and_its_tasks_stay(daemons: Daemons) -> None:
-    managers = daemons.cluster(3)
-    leader = leader_of(managers)
-    leader.create_service("web", 6)
-    until(lambda: len(leader.running()) == 6)
-    tasks, processes = leader.running(), leader.task_processes()
-    assert processes
-    leader.set_role(leader.name, manager=False)
-    others = [one for one in managers if one is not leader]
-    until(lambda: is_worker(leader))
-    until(lambda: settled(others[0], 2, 3))
-    assert leader_of(others) in others
-    assert others[0].running() == tasks
-    assert leader.task_processes() == processes
-    # Demote the new leader too, which leaves a single manager.
-    leader = leader_of(others)
-    leader.set_role(leader.name, manager=False)
-    (last,) = (one for one in others if one is not leader)
-    until(lambda: is_worker(leader))
-    until(lambda: settled(last, 1, 3))
-    assert last.running() == tasks
-    assert "last manager" in refused(last.set_role, last.name, manager=False)
 
 
 def test_manager_without_log_needs_new_raft_id(daemons: Daemons) -> None:

@@ -17,6 +17,7 @@ RETRIED = ("tests/smoke/test_cluster.py", "tests/integration/", "tests/e2e/")
 RETRIED_MAX = 3
 
 _DAEMONS = "daemons started"
+_SHARED_TEARDOWN = ("teardown", "shared")
 _started_daemons = 0
 
 
@@ -38,6 +39,14 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if config.option.reverse_files:
         items.sort(key=lambda item: item.path, reverse=True)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None]:
+    """Note that shared fixtures may end with this test. Any of their tests can cause a failure."""
+    if nextitem is None or nextitem.path != item.path:
+        item.user_properties.append(_SHARED_TEARDOWN)
+    return (yield)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -81,6 +90,7 @@ def pytest_sessionfinish(session: pytest.Session) -> Generator[None]:
         session.exitstatus == pytest.ExitCode.TESTS_FAILED
         and 0 < len(failed) <= RETRIED_MAX
         and all(name.startswith(RETRIED) and "::" in name for name in failed)
+        and not any(_SHARED_TEARDOWN in map(tuple, report.user_properties) for report in reports)
         and all(_passes_alone(config, name) for name in failed)
     ):
         for name in failed:

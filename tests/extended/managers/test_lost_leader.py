@@ -1,4 +1,4 @@
-"""A real leader is frozen, cut off or killed, in more ways than the gate tries."""
+"""A real leader is frozen, cut off, killed or demoted, in more ways than the gate tries."""
 
 import secrets
 import subprocess
@@ -10,8 +10,14 @@ from swarm import api
 from swarm.local import record
 from tests.integration.test_node_failures import processes, service_names
 from tests.integration.test_node_logs import create, service
+from tests.integration.test_node_roles import is_worker, refused
 from tests.support.cluster import Clusters
-from tests.support.daemons import Daemon, Daemons, leader_of, settled
+from tests.support.daemons import (
+    Daemon,
+    Daemons,
+    leader_of,
+    settled,
+)
 from tests.support.needs import needs
 from tests.support.waiting import until
 
@@ -148,3 +154,27 @@ def test_followed_logs_continue_after_leader_is_killed(daemons: Daemons) -> None
         thread.join()
     for task in on_survivors:
         assert lines[task] == list(range(1, len(lines[task]) + 1)), "none lost, none twice"
+
+
+def test_the_leader_is_demoted_and_its_tasks_stay(daemons: Daemons) -> None:
+    managers = daemons.cluster(3, detects_failures=True)
+    leader = leader_of(managers)
+    leader.create_service("web", 6)
+    until(lambda: len(leader.running()) == 6)
+    tasks, processes = leader.running(), leader.task_processes()
+    assert processes
+    leader.set_role(leader.name, manager=False)
+    others = [one for one in managers if one is not leader]
+    until(lambda: is_worker(leader))
+    until(lambda: settled(others[0], 2, 3))
+    assert leader_of(others) in others
+    assert others[0].running() == tasks
+    assert leader.task_processes() == processes
+    # Demote the new leader too, which leaves a single manager.
+    leader = leader_of(others)
+    leader.set_role(leader.name, manager=False)
+    (last,) = (one for one in others if one is not leader)
+    until(lambda: is_worker(leader))
+    until(lambda: settled(last, 1, 3))
+    assert last.running() == tasks
+    assert "last manager" in refused(last.set_role, last.name, manager=False)

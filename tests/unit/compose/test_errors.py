@@ -71,8 +71,9 @@ def test_yaml_anchor_bomb(files):
     )
 
 
-def test_too_deep_nesting_is_rejected(files):
-    assert files.refused("a:\n" + "- " * 20_000) == "compose.yml: values are nested too deeply"
+@pytest.mark.parametrize("text", ["a: " + "[" * 600, "a:\n" + "- " * 20_000], ids=["flow", "block"])
+def test_too_deep_nesting_is_rejected(files, text):
+    assert files.refused(text) == "compose.yml: values are nested too deeply"
 
 
 def test_service_of_an_inactive_profile(files):

@@ -1,0 +1,68 @@
+"""The gate's second try forgives only a few tests with real processes, and says so."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.paths import ROOT
+
+FAILS_ONCE = """
+import pathlib, pytest
+
+@pytest.mark.xdist_group("group")
+@pytest.mark.parametrize("name", "{names}")
+def test_once(name):
+    existed = pathlib.Path(name).exists()
+    pathlib.Path(name).touch()
+    assert existed
+"""
+FAILS_ALWAYS = "def test_always(): assert False"
+LEAKS_INTO_SHARED_FIXTURE = """
+import pytest
+
+pytestmark = pytest.mark.xdist_group("group")
+
+@pytest.fixture(scope="session")
+def leftovers():
+    yield (found := [])
+    assert not found
+
+def test_guilty(leftovers): leftovers.append("process")
+def test_innocent(leftovers): pass
+"""
+IS_SKIPPED = "import pytest\ndef test_skipped(): pytest.skip()"
+
+
+def run_gate(folder: Path, tier: str, source: str) -> subprocess.CompletedProcess[str]:
+    (folder / "pytest.ini").touch()
+    (folder / "tests" / tier).mkdir(parents=True)
+    (folder / "tests" / tier / "test_it.py").write_text(source)
+    (folder / "conftest.py").write_text("pytest_plugins = ['tests.support.gate']")
+    command = [sys.executable, "-m", "pytest", "--second-try", "-n1", "--dist=loadgroup"]
+    environment = {**os.environ, "CI": "true", "PYTHONPATH": str(ROOT)}
+    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True)
+
+
+def test_second_try_passes_and_names_the_flaky_test(tmp_path: Path) -> None:
+    done = run_gate(tmp_path, "e2e", FAILS_ONCE.format(names="a"))
+    assert done.returncode == 0, done.stdout
+    assert "FLAKY tests/e2e/test_it.py::test_once[a]\n" in done.stdout
+
+
+@pytest.mark.parametrize(
+    ("tier", "source"),
+    [
+        pytest.param("unit", FAILS_ONCE.format(names="a"), id="unit"),
+        pytest.param("e2e", FAILS_ONCE.format(names="abcd"), id="too many"),
+        pytest.param("e2e", FAILS_ALWAYS, id="twice"),
+        pytest.param("e2e", LEAKS_INTO_SHARED_FIXTURE, id="shared fixture"),
+        pytest.param("e2e", IS_SKIPPED, id="skipped"),
+    ],
+)
+def test_other_failures_fail_the_gate(tmp_path: Path, tier: str, source: str) -> None:
+    done = run_gate(tmp_path, tier, source)
+    assert done.returncode == pytest.ExitCode.TESTS_FAILED, done.stdout
+    assert "FLAKY" not in done.stdout
