@@ -14,7 +14,10 @@ DRIVERS = {
 # `--runtime auto` tries these in order. The process runtime runs commands directly on the machine,
 # so users have to ask for it.
 AUTOMATIC_DRIVERS = tuple(name for name in DRIVERS if name != PROCESS_RUNTIME)
-CONTAINERS_HINT = "Start Docker, or use sudo, and then create the cluster again."
+# A cluster keeps its runtime, so restarting its nodes doesn't help.
+CONTAINERS_HINT = (
+    "Start Docker or use sudo, and create the cluster again, for example with `deploy/quickstart`."
+)
 
 RUNTIMES = ("auto", *DRIVERS)
 _QUOTED = [f'"{name}"' for name in RUNTIMES]
