@@ -90,7 +90,26 @@ def up(
 @_dir_option
 def down(folder: str | None) -> None:
     with _as_cli_errors(), _sigterm_interrupts():
+        variables = _find_variables_pointing_to(_cluster_dir(folder))
         clusters.down(_cluster_dir(folder))
+    if variables:
+        click.echo(
+            f"This shell still points to the removed cluster. Run: unset {' '.join(variables)}",
+            err=True,
+        )
+
+
+def _find_variables_pointing_to(folder: Path) -> list[str]:
+    """Return the names of the variables that `local env` has set for the cluster in `folder`."""
+    try:
+        cluster = record.load(folder)
+    except LocalError:
+        return []  # `down` reports or removes a missing or broken record.
+    names = ["SWARM_HOST"] if os.environ.get("SWARM_HOST") == ",".join(cluster.hosts) else []
+    docker_hosts = [f"unix://{manager.docker_socket}" for manager in cluster.managers]
+    if os.environ.get("DOCKER_HOST") in docker_hosts:
+        names += ["DOCKER_HOST", "DOCKER_BUILDKIT"]
+    return names
 
 
 @local.command("ps", aliases=("ls",), help="List the nodes of the test cluster")
@@ -122,6 +141,7 @@ def env(folder: str | None) -> None:
     with _as_cli_errors():
         cluster = _load_cluster(folder)
     click.echo(f"export SWARM_HOST={shlex.quote(','.join(cluster.hosts))}")
+    click.echo(f"export SWARM_LOCAL_DIR={shlex.quote(str(cluster.folder))}")
     # Docker's clients take only one address, so choose a manager that is running.
     manager = next(filter(processes.find_daemon, cluster.managers), cluster.managers[0])
     click.echo(f"export DOCKER_HOST={shlex.quote(f'unix://{manager.docker_socket}')}")
