@@ -56,6 +56,7 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
+[ -d "${venv:-/}" ] || fail "$venv doesn't exist. Create it with deploy/environment.py --venv $venv"
 root=${root%/}
 if [ -n "$root" ]; then
     start=no packages=no
@@ -63,7 +64,6 @@ elif [ "$(id -u)" != 0 ]; then
     fail "Run this as root, or install into another folder with --root DIR."
 fi
 [ -z "$mode" ] || [ $start = yes ] || fail "--$mode can't be used with --no-start or --root." 125
-[ -d "${venv:-/}" ] || fail "$venv doesn't exist. Create it with deploy/environment.py --venv $venv"
 # The path must be absolute, because the symlinks and the unit file contain it.
 [ -z "$venv" ] || venv=$(cd "$venv" && pwd)
 if [ -n "$root" ]; then
@@ -139,8 +139,8 @@ make_user() {
     put /usr/local/lib/sysusers.d/swarm.conf 0644 <"$here/systemd/swarm.sysusers"
     grep -qs '^swarm:' "$root/etc/group" && return
     say "Creating the user and group swarm"
+    mkdir -p "$root/etc"
     if command -v systemd-sysusers >/dev/null; then
-        mkdir -p "$root/etc"
         systemd-sysusers --root="${root:-/}" "$root/usr/local/lib/sysusers.d/swarm.conf"
     else
         useradd ${root:+--prefix "$root"} --system --user-group --no-create-home --home-dir / \

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.needs import find_program
+from tests.support.needs import find_program, needs
 from tests.support.paths import ROOT
 
 VENV = Path(sys.prefix)
@@ -48,6 +48,7 @@ def test_all_shell_scripts_are_clean() -> None:
     assert [path.name for path in found if not os.access(path, os.X_OK)] == []
 
 
+@needs("systemd-sysusers")
 def test_install_verify_and_uninstall_in_a_scratch_root(tmp_path: Path) -> None:
     root = tmp_path / "root"
     install = (ROOT / "deploy/install.sh", "--root", root, "--venv", VENV)
@@ -81,6 +82,7 @@ def test_install_verify_and_uninstall_in_a_scratch_root(tmp_path: Path) -> None:
     assert not (root / "var/lib/swarm").exists()
 
 
+@needs("systemd-sysusers")
 def test_install_rewrites_and_reports_a_changed_unit(tmp_path: Path) -> None:
     """A changed unit file must be reported, so that the installer restarts swarmd."""
     install = (ROOT / "deploy/install.sh", "--root", tmp_path, "--venv", VENV)
@@ -93,6 +95,7 @@ def test_install_rewrites_and_reports_a_changed_unit(tmp_path: Path) -> None:
     assert unit.read_text() == before
 
 
+@needs("systemd-sysusers")
 def test_venv_path_can_be_relative(tmp_path: Path) -> None:
     install = (ROOT / "deploy/install.sh", "--root", tmp_path, "--venv", VENV.name)
     run(*install, cwd=VENV.parent)
@@ -130,6 +133,7 @@ def test_editable_checkout_is_compiled_despite_the_setting(tmp_path: Path) -> No
     assert list(tmp_path.glob("swarm/__pycache__/version.*.pyc"))
 
 
+@needs("systemd-sysusers")
 def test_install_ignores_umask_and_swarm_host(tmp_path: Path) -> None:
     """The install must work with a strict umask and with SWARM_HOST pointing elsewhere."""
     python = tmp_path / "venv/bin/python"

@@ -134,7 +134,8 @@ def test_two_nodes_may_have_one_name(daemons: Daemons) -> None:
 
 
 def one_line(said: str) -> str:
-    (line,) = said.strip().splitlines()
+    # Without root, swarmd first logs that it can't raise its CPU priority.
+    (line,) = (line for line in said.strip().splitlines() if "CPU priority" not in line)
     assert line.startswith("swarmd: ")
     return line
 

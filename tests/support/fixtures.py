@@ -19,6 +19,7 @@ from tests.support.daemons import Daemons
 from tests.support.docker_cli import DockerCli
 from tests.support.engine import Engine
 from tests.support.leftovers import check_new_logs
+from tests.support.needs import require
 from tests.support.registry import serve_registry
 
 
@@ -87,5 +88,6 @@ def sdk(cluster: Cluster) -> Iterator[Client]:
 @pytest.fixture
 def registry(tmp_path: Path) -> Iterator[str]:
     """Serve a small image registry, and yield its address."""
+    require("busybox")
     with serve_registry(tmp_path / "served") as address:
         yield address

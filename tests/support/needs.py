@@ -80,6 +80,7 @@ NEEDS = {
     "shellcheck": Need("shellcheck"),
     "skopeo": Need("skopeo"),
     "systemd-analyze": Need("systemd"),
+    "systemd-sysusers": Need("systemd"),
     "tini": Need("tini"),
     "unshare": Need("util-linux"),
     "vagrant": Need("vagrant vagrant-libvirt"),
