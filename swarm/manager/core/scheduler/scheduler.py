@@ -234,7 +234,7 @@ class Scheduler:
         if blocked is not None:
             blocked.tasks.update(waiting)
             waiting = blocked.tasks
-        tasks = self._pop_waiting(draft, waiting, most)
+        tasks = self._pop_waiting(draft, key, waiting, most)
         if not tasks:
             return []
         node_ids = self._choose_nodes(draft, key, tasks, now_ns)
@@ -250,16 +250,27 @@ class Scheduler:
             self._queue[key] = waiting
         return placed
 
-    def _pop_waiting(self, draft: Draft, ids: OrderedDict[str, None], most: int) -> list[api.Task]:
+    def _pop_waiting(
+        self, draft: Draft, key: GroupKey, ids: OrderedDict[str, None], most: int
+    ) -> list[api.Task]:
         tasks: list[api.Task] = []
         while ids and len(tasks) < most:
             task_id, _ = ids.popitem(last=False)
             task = draft.task(task_id)
-            if task is not None and needs_node(task):
-                tasks.append(task)
-            else:
+            if task is None or not needs_node(task):
                 self._group_of.pop(task_id, None)
+            elif not key.slot and self._is_newly_bound(task):
+                self._enqueue_task(task, draft)
+            else:
+                tasks.append(task)
         return tasks
+
+    def _is_newly_bound(self, task: api.Task) -> bool:
+        """Return True if a node has reported the replica's anonymous volume while the task waited.
+
+        The task must then leave its group, whose tasks can run anywhere.
+        """
+        return bool(task.slot and self.nodes.volumes.nodes_of_slot((task.service_id, task.slot)))
 
     def _choose_nodes(
         self, draft: Draft, key: GroupKey, tasks: Sequence[api.Task], now_ns: int

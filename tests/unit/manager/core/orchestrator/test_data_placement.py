@@ -237,6 +237,19 @@ def test_anonymous_volume_stays_with_its_slot(cluster) -> None:
     assert f"volume {ANONYMOUS[:12]} is on {home}" in cluster.pending("db")
 
 
+def test_waiting_task_follows_a_volume_reported_later(cluster) -> None:
+    placement = api.Placement(constraints=["node.labels.disk==ssd"])
+    cluster.create_service("db", cluster.spec(1, placement=placement))
+    cluster.obey()
+    report(cluster, "a", [api.NodeVolume(name=ANONYMOUS, service_id="db", slot=1)])
+    cluster.change_node("b", lambda row: row.spec.annotations.labels.update(disk="ssd"))
+    cluster.obey()
+    assert not cluster.running("db")
+    cluster.change_node("a", lambda row: row.spec.annotations.labels.update(disk="ssd"))
+    cluster.obey()
+    assert node_of(cluster, "db") == "a"
+
+
 def test_update_keeps_a_task_with_its_volume(cluster) -> None:
     home = start(cluster, "db", with_volume(cluster))
     have(cluster, home)
