@@ -88,8 +88,8 @@ def reconcile_slot(
             tasks = slots.tasks_of(ctx, key)
         # Never delete a job's completed task, because it is the only record of the completion.
         history = [t for t in tasks if not (is_job(spec) and jobs.is_complete(service, [t]))]
-        # Don't delete old tasks that the restart and update logic still needs.
-        kept = [slots.current_task(ctx, tasks)]
+        # Don't delete old tasks that restarts, updates and the scheduler still need.
+        kept = [slots.current_task(ctx, tasks), slots.newest_assigned(tasks)]
         if update_status.in_progress(service):
             kept.append(last_update_task(service, tasks))
             if spec.task.restart.condition != api.RESTART_CONDITION_ANY:

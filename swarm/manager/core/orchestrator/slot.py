@@ -60,6 +60,11 @@ def newest_desired(tasks: Sequence[api.Task]) -> api.Task | None:
     return next((task for task in reversed(tasks) if is_desired_running(task)), None)
 
 
+def newest_assigned(tasks: Sequence[api.Task]) -> api.Task | None:
+    """Return the newest task that was sent to an agent. Its node has the replica's data."""
+    return next((task for task in reversed(tasks) if not never_assigned(task)), None)
+
+
 def current_task(ctx: PassContext, tasks: Sequence[api.Task]) -> api.Task | None:
     """Return the replica's active task, or its last task if it has stopped for good.
 

@@ -7,6 +7,7 @@ import pytest
 from swarm import api
 
 ANONYMOUS = "3f" * 32
+ACTIVE, PAUSE = api.NODE_AVAILABILITY_ACTIVE, api.NODE_AVAILABILITY_PAUSE
 
 
 def with_volume(cluster, source: str = "data", replicas: int | None = 1, **task) -> api.ServiceSpec:
@@ -153,6 +154,19 @@ def test_replicas_created_together_are_spread(cluster) -> None:
     before = {task.slot: task.node_id for task in cluster.running("web")}
     crash(cluster, "web")
     assert {task.slot: task.node_id for task in cluster.running("web")} == before
+
+
+def test_waiting_replica_finds_its_volume_without_history(cluster) -> None:
+    cluster.keep_tasks(1)
+    home = start(cluster, "db", with_volume(cluster))
+    have(cluster, "abc")
+    cluster.change_node(home, lambda row: setattr(row.spec, "availability", PAUSE))
+    crash(cluster, "db")
+    cluster.pass_time(10)
+    assert not cluster.running("db")
+    cluster.change_node(home, lambda row: setattr(row.spec, "availability", ACTIVE))
+    cluster.obey()
+    assert node_of(cluster, "db") == home
 
 
 def test_added_replica_joins_the_volume(cluster) -> None:
