@@ -1,15 +1,17 @@
-"""The simulator's command-line interface, used by `make sim` and `make sim-replay`."""
+"""The simulator's command-line interface, used by `make sim`, `sim-replay` and `hunt`."""
 
 from __future__ import annotations
 
 import argparse
 import logging
 import sys
+from collections.abc import Collection
+from functools import partial
 from typing import NoReturn
 
 from swarm.simulation import runner
 from swarm.simulation.mutants import MUTANTS
-from swarm.simulation.scenario import EVERY_FAULT
+from swarm.simulation.scenario import FAULTS, WORKLOADS
 
 
 class _Parser(argparse.ArgumentParser):
@@ -23,9 +25,16 @@ def main() -> int:
     # The simulator causes failures on purpose, so log messages about them are only noise.
     logging.disable()
     options = _parse_options()
+    setup = runner.Setup(options.mutant, options.faults, options.workloads)
     if options.replay is not None:
-        return runner.replay(options.replay, options.mutant, options.faults)
-    return runner.run(options.first, options.seeds, options.mutant, options.faults, options.jobs)
+        return runner.replay(setup, options.replay)
+    seeds = range(options.first, options.first + options.seeds)
+    if options.hunt is not None:
+        # Only a hunt needs coverage.py, which `make sim` doesn't install.
+        from swarm.simulation.hunt import hunt
+
+        return hunt(setup, seeds, options.jobs, options.hunt)
+    return runner.run(setup, seeds, options.jobs)
 
 
 def _parse_options() -> argparse.Namespace:
@@ -44,11 +53,17 @@ def _parse_options() -> argparse.Namespace:
     parser.add_argument(
         "--mutant", type=_parse_mutant, default="", help=f"one of {', '.join(MUTANTS)}"
     )
+    for noun, known in (("fault", FAULTS), ("workload", WORKLOADS)):
+        parser.add_argument(
+            f"--{noun}s",
+            type=partial(_parse_names, noun, known),
+            help=f"use exactly these, separated by commas: none, {', '.join(known)}",
+        )
     parser.add_argument(
-        "--faults",
-        type=_parse_faults,
-        default=list(EVERY_FAULT),
-        help=f"only these, separated by commas; of {', '.join(EVERY_FAULT)}",
+        "--hunt",
+        type=_parse_count,
+        metavar="MINUTES",
+        help="stop after this time, and list the branches that no seed reached",
     )
     return parser.parse_args()
 
@@ -72,13 +87,11 @@ def _parse_mutant(text: str) -> str:
     return text
 
 
-def _parse_faults(text: str) -> list[str]:
-    names = [name for name in text.split(",") if name]
-    unknown = [name for name in names if name not in EVERY_FAULT]
-    if unknown:
-        raise argparse.ArgumentTypeError(
-            f"unknown fault {unknown[0]}: one of {', '.join(EVERY_FAULT)}"
-        )
+def _parse_names(noun: str, known: Collection[str], text: str) -> tuple[str, ...]:
+    names = tuple(name for name in text.split(",") if name not in ("", "none"))
+    for name in names:
+        if name not in known:
+            raise argparse.ArgumentTypeError(f"unknown {noun} {name}: one of {', '.join(known)}")
     return names
 
 

@@ -129,6 +129,9 @@ class AgentHost(Restartable):
         # The proxy's routes are keyed by service ID, and its listening ports by task ID.
         self.ingress: dict[str, api.IngressService] = {}
         self.listening: dict[str, list[api.PortEndpoint]] = {}
+        self.is_disk_full = False
+        # The probability that a call to the container runtime fails and has no effect.
+        self.runtime_error_rate = 0.0
         self._streams: dict[int, AgentStream] = {}
         self._wake_at: float | None = None
         # The version of the most recent task assignments applied by this agent process.
@@ -275,6 +278,10 @@ class AgentHost(Restartable):
 
     def _perform_effect(self, effect: effects.Effect) -> None:
         containers = self.containers
+        is_failing = self.runtime_error_rate and self._rng.random() < self.runtime_error_rate
+        if is_failing and (failure := self._fail_call(effect)):
+            self._submit_after(self._rng.uniform(0.001, 0.1), failure)
+            return
         match effect:
             case effects.Save():
                 self.call_later(self._rng.uniform(0.001, 0.01), self._save_rows, effect)
@@ -344,6 +351,32 @@ class AgentHost(Restartable):
             case _:
                 pass
 
+    def _fail_call(self, effect: effects.Effect) -> events.Event | None:
+        """Fail a runtime call and return the event that says so. Return None for other effects."""
+        error = "the runtime doesn't answer"
+        match effect:
+            case effects.ListRuntime():
+                return events.RuntimeListFailed(error)
+            case effects.ListVolumes():
+                return events.VolumesListFailed(error)
+            case effects.Start(task_id):
+                return events.StartFailed(task_id, error)
+            case effects.Wait(task_id):
+                return events.WaitFailed(task_id, error)
+            case effects.WatchHealth(task_id):
+                return events.HealthFailed(task_id, error)
+            case effects.Stop(task_id):
+                # The grace period starts with the first attempt, which may have sent the signal.
+                now = self.machine.clock.monotonic(self.cluster.loop.now)
+                self._closed_at.setdefault(task_id, now)
+                return events.StopFailed(task_id, error)
+            case effects.Remove(task_id):
+                return events.RemoveFailed(task_id, error)
+            case effects.OpenPorts(task_id):
+                return events.PortsFailed(task_id, error)
+            case _:
+                return None
+
     def _pick_port(self, port: effects.TaskPort) -> int:
         """Choose a listening port, reusing the task's previous port if it is still free."""
         is_free = self._ports_rng.random() >= PORT_TAKEN
@@ -378,6 +411,9 @@ class AgentHost(Restartable):
             )
 
     def _save_rows(self, save: effects.Save) -> None:
+        if self.is_disk_full:
+            self.submit(events.SaveFailed(save.ticket, "no space left on device"))
+            return
         for kind, key, value in save.puts:
             check_row(self.name, kind, value)
             self.rows[kind, key] = value

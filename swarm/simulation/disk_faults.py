@@ -42,6 +42,7 @@ class DiskFaults:
             "slow_disk": (4.0, lambda: self._on_any_manager(self._slow_disk)),
             "hung_disk": (5.0, lambda: self._on_any_manager(self._hung_disk)),
             "leader_disk_stall": (5.0, self._leader_disk_stall),
+            "deposed_leader": (5.0, self._depose_leader),
             "disk_full": (5.0, lambda: self._on_any_manager(self._disk_full)),
             "failed_write": (4.0, lambda: self._on_any_manager(self._failed_write)),
             "failed_sync": (4.0, lambda: self._on_any_manager(self._failed_sync)),
@@ -92,6 +93,21 @@ class DiskFaults:
         calm = cluster.scenario.faults == frozenset({"leader_disk_stall"})
         if calm and voters > 1 and stuck and host.leads:
             raise Violation("a leader whose disk stalls loses the leadership", host.name)
+        host.disk.resume_syncs()
+        return True
+
+    def _depose_leader(self) -> control.Steps:
+        """Cut off a leader whose disk hangs, so that its successor overwrites unsynced entries."""
+        cluster, host = self._cluster, self._cluster.leader()
+        if host is None:
+            return False
+        cluster.note(host.name, "leader is cut off, and its disk hangs")
+        host.disk.hung = True
+        for other in cluster.managers():
+            cluster.network.cut_link(host.name, other.name)
+        yield self._rng.uniform(0.2, 0.4) * cluster.timing.election_ticks
+        cluster.network.heal_links()
+        yield self._rng.uniform(0.0, 1.0)
         host.disk.resume_syncs()
         return True
 

@@ -11,6 +11,7 @@ from swarm.manager.core import events as ev
 from swarm.manager.core.validate import node
 from swarm.model.host_access import KINDS
 from swarm.simulation import control
+from swarm.simulation.agent_faults import AgentFaults
 from swarm.simulation.disk_faults import DiskFaults
 from swarm.simulation.health import change_health
 from swarm.simulation.host_access import change_allowed
@@ -68,6 +69,7 @@ class Nemesis:
             "promote_demote": (4.0, self._promote_demote),
             "resign": (5.0, self._resign_leader),
             **self._disks.faults,
+            **AgentFaults(cluster).faults,
             **RouterFaults(cluster).faults,
             "force_new_cluster": (9.0, lambda: force_new_cluster(cluster, self._rng)),
             "hostile_worker": (3.0, hostile.act_as_worker),
@@ -85,7 +87,7 @@ class Nemesis:
             delay=rng.choice((0.02, 0.2)) if "delay" in faults else 0.0,
             reorder="reorder" in faults,
         )
-        cluster.behaviour.ignore_signals = cluster.scenario.long_stops
+        cluster.behaviour.ignore_signals = "long_stops" in cluster.scenario.workloads
         if "task_failures" in faults:
             behaviour = cluster.behaviour
             behaviour.prepare_fails = rng.choice((0.0, 0.1))
@@ -126,7 +128,9 @@ class Nemesis:
             yield 0.2
         machines = self._cluster.machines
         draws = self._cluster.streams.of("last wishes")
-        drained = draws.choice(list(machines)) if len(machines) > 2 and draws.random() < 0.3 else ""
+        share = 0.7 if self._cluster.scenario.workloads & {"drains", "volumes"} else 0.1
+        is_drained = len(machines) > 2 and draws.random() < share
+        drained = draws.choice(list(machines)) if is_drained else ""
         drain = draws.choice((_drain_node, _drain_gracefully))
         for name in list(machines):
             change = drain if name == drained else _activate_node
@@ -171,7 +175,7 @@ class Nemesis:
 
     def _repeat_fault(self, name: str, mean_s: float, fault: _Fault) -> control.Steps:
         while not self._over:
-            yield self._rng.expovariate(1 / mean_s)
+            yield self._rng.expovariate(self._cluster.scenario.fault_rate / mean_s)
             if self._over:
                 return
             before = self._cluster.loop.now
@@ -402,6 +406,9 @@ class Nemesis:
         if not promote and leader is not None and self._rng.random() < 0.4:
             name = leader.name
         self._disks.members_change = True
+        if not promote and len(managers) > 2 and self._rng.random() < 0.5:
+            # The leader must postpone the removal if the remaining managers would lack a quorum.
+            spawn(cluster.loop, self._crash_manager(cluster.pick_manager(self._rng)))
         outcome = yield from self._operator.change_role(name, manager=promote)
         if isinstance(outcome, control.NotKnown):
             yield control.DEADLINE_S
@@ -410,12 +417,18 @@ class Nemesis:
         return True
 
     def _resign_leader(self) -> control.Steps:
-        """Make the leader step down gracefully."""
+        """Make the leader step down gracefully. Sometimes no other manager answers."""
         host = self._cluster.leader()
         if host is None:
             return False
+        others = [other for other in self._cluster.managers() if other is not host]
+        paused = others if self._rng.random() < 0.3 else []
+        for other in paused:
+            other.pause()
         host.submit(ev.Resign())
         yield 1.0
+        for other in paused:
+            other.resume()
         return True
 
 

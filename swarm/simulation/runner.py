@@ -6,9 +6,10 @@ import json
 import os
 import sys
 from collections import Counter
-from collections.abc import Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable
 from concurrent.futures import Future, ProcessPoolExecutor
 from concurrent.futures.process import BrokenProcessPool
+from dataclasses import dataclass
 from multiprocessing import active_children, get_context
 from typing import NoReturn
 
@@ -16,6 +17,7 @@ import click
 
 from swarm.simulation.mutants import MUTANTS
 from swarm.simulation.patching import patched
+from swarm.simulation.scenario import draw_scenario
 from swarm.simulation.simulation import Result, simulate
 
 # The number of seeds to queue in advance for each worker process.
@@ -24,54 +26,67 @@ _AHEAD = 8
 _TRACES_MAX = 5
 
 
-def run(first: int, count: int, mutant: str, faults: Sequence[str], jobs: int = 0) -> int:
+@dataclass(frozen=True)
+class Setup:
+    """A planted bug, and the faults and workloads to use. None lets each seed draw its own."""
+
+    mutant: str = ""
+    faults: tuple[str, ...] | None = None
+    workloads: tuple[str, ...] | None = None
+
+    def run_seed(self, seed: int, sink: Callable[[str], None] | None = None) -> Result:
+        with patched(MUTANTS[self.mutant] if self.mutant else ()):
+            return simulate(draw_scenario(seed, self.faults, self.workloads), sink)
+
+    def replay_command(self, seed: int) -> str:
+        command = f"make sim-replay SEED={seed}" + (f" MUTANT={self.mutant}" if self.mutant else "")
+        for variable, names in (("FAULTS", self.faults), ("WORKLOADS", self.workloads)):
+            if names is not None:
+                command += f" {variable}={','.join(names) or 'none'}"
+        return command
+
+
+def run(setup: Setup, seeds: range, jobs: int = 0) -> int:
     """Run the seeds, print any failures and a JSON summary, and return the exit code.
 
     With a planted bug, stop at the first failure.
     """
-    summary = _Summary(first, mutant)
-    results = _run_seeds(range(first, first + count), mutant, faults, jobs)
+    summary = _Summary(seeds.start, setup.mutant)
+    results = run_seeds(setup.run_seed, seeds, jobs)
     try:
-        for result in _with_progress(results, count):
+        for result in _with_progress(results, len(seeds)):
             summary.add(result)
             if result.failed:
-                _report_failure(result, mutant, with_trace=len(summary.failed) <= _TRACES_MAX)
-                if mutant:
+                report_failure(result, setup, with_trace=len(summary.failed) <= _TRACES_MAX)
+                if setup.mutant:
                     break
     except KeyboardInterrupt:
         _exit_interrupted(summary)
     finally:
         results.close()
-    if summary.failed and not mutant:
+    if summary.failed and not setup.mutant:
         print(f"failed: {' '.join(map(str, summary.failed))}")
     print(json.dumps(summary.to_json()))
     return int(bool(summary.failed))
 
 
-def replay(seed: int, mutant: str, faults: Sequence[str]) -> int:
+def replay(setup: Setup, seed: int) -> int:
     """Print the full trace of one seed and its SHA-256, and return the exit code."""
-    with patched(MUTANTS[mutant] if mutant else ()):
-        result, sha256 = simulate(seed, faults, sink=print)
+    scenario = draw_scenario(seed, setup.faults, setup.workloads)
+    print(f"faults: {', '.join(sorted(scenario.faults))}")
+    print(f"workloads: {', '.join(sorted(scenario.workloads))}")
+    result = setup.run_seed(seed, sink=print)
     if result.failed:
         print(f"seed {seed} violates: {result.invariant}: {result.detail}")
-    print(f"sha256 {sha256}")
+    print(f"sha256 {result.sha256}")
     return int(result.failed)
 
 
-def find_mutant(mutant: str, first: int, count: int, faults: Sequence[str]) -> Result | None:
-    """Return the result of the first seed that detects the planted bug, or None."""
-    for seed in range(first, first + count):
-        result = _run_seed(seed, mutant, tuple(faults))
-        if result.failed:
-            return result
-    return None
-
-
-def _run_seeds(seeds: range, mutant: str, faults: Sequence[str], jobs: int) -> Generator[Result]:
+def run_seeds(run_seed: Callable[[int], Result], seeds: range, jobs: int) -> Generator[Result]:
     """Yield results in seed order, so that the output is reproducible. Exit if a process dies."""
     jobs = jobs or os.cpu_count() or 1
     if jobs == 1:
-        yield from (_run_seed(seed, mutant, tuple(faults)) for seed in seeds)
+        yield from map(run_seed, seeds)
         return
     # Don't use the process pool in a `with` block, which would wait for its jobs after Ctrl-C.
     pool = ProcessPoolExecutor(jobs, mp_context=get_context("fork"))
@@ -79,7 +94,7 @@ def _run_seeds(seeds: range, mutant: str, faults: Sequence[str], jobs: int) -> G
     finished = 0
     try:
         for seed in seeds:
-            waiting.append(pool.submit(_run_seed, seed, mutant, tuple(faults)))
+            waiting.append(pool.submit(run_seed, seed))
             while waiting and (len(waiting) >= jobs * _AHEAD or seed == seeds[-1]):
                 yield waiting.pop(0).result()
                 finished += 1
@@ -107,20 +122,13 @@ def _with_progress(results: Iterable[Result], count: int) -> Generator[Result]:
             yield result
 
 
-def _run_seed(seed: int, mutant: str, faults: tuple[str, ...]) -> Result:
-    with patched(MUTANTS[mutant] if mutant else ()):
-        return simulate(seed, faults)[0]
-
-
-def _report_failure(result: Result, mutant: str, *, with_trace: bool) -> None:
-    name = f" mutant {mutant}" if mutant else ""
+def report_failure(result: Result, setup: Setup, *, with_trace: bool) -> None:
+    name = f" mutant {setup.mutant}" if setup.mutant else ""
     print(f"seed {result.seed}{name} violates: {result.invariant}")
     print(f"  {result.detail}")
-    if not mutant:
-        for line in result.trace if with_trace else ():
-            print(f"  {line}")
-    switch = f" MUTANT={mutant}" if mutant else ""
-    print(f"  replay it: make sim-replay SEED={result.seed}{switch}")
+    for line in result.trace if with_trace and not setup.mutant else ():
+        print(f"  {line}")
+    print(f"  replay it: {setup.replay_command(result.seed)}")
     sys.stdout.flush()
 
 

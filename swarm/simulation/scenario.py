@@ -1,4 +1,9 @@
-"""Derives the cluster's size, settings and faults from a seed."""
+"""Derives the cluster's size, settings, faults and workloads from a seed.
+
+Each seed switches on a few faults and workloads, and leaves out all others. A seed that does
+everything a little rarely piles up enough of one thing to reach a rare state. See "Swarm Testing"
+(Groce et al., 2012).
+"""
 
 from __future__ import annotations
 
@@ -17,57 +22,86 @@ _FILLED_BYTES = 256 << 10
 # No simulation writes this many log entries, so this disables snapshots by entry count.
 _NEVER = 10_000
 
-# This fault injects exceptions into the reconciler. A quarter of all simulations use it.
+# This fault injects exceptions into the reconciler.
 POISON = "poisoned_services"
-# The names of the faults, as accepted by `--faults`.
-FAULTS = (
-    "manager_crash",
-    "leader_kill",
-    "election_crash",
-    "all_managers_crash",
-    "worker_crash",
-    "agent_crash",
-    "drop",
-    "delay",
-    "duplicate",
-    "reorder",
-    "partition",
-    "one_way_partition",
-    "bridge",
-    "deaf_leader",
-    "slow_disk",
-    "hung_disk",
-    "leader_disk_stall",
-    "disk_full",
-    "failed_write",
-    "failed_sync",
-    "damaged_log",
-    "lost_disk",
-    "pause",
-    "clock_skew",
-    "clock_jump",
-    "task_failures",
-    "join_manager",
-    "join_worker",
-    "promote_demote",
-    "resign",
-    "force_new_cluster",
-    POISON,
-)
-# These faults are attacks by a worker or client. They can be combined with any other fault.
-HOSTILE = ("hostile_worker", "hostile_client")
-WITHOUT_NETWORKS = (*FAULTS, *HOSTILE)
-# Selecting any of these faults turns on overlay networks. The one named "networks" only turns them
-# on and injects no failures.
-NETWORK_FAULTS = ("networks", "failed_steps", "interrupted_steps", "deleted_facts", "visiting_node")
 # With this fault, services request host access (such as privileged mode) and publish ports on
 # specific IP addresses, while nodes keep changing their `--allow` setting.
 HOST_ACCESS = "host_access"
 # With this fault, health is advisory, as after `compose up`, and it keeps changing.
 FLAPPING_HEALTH = "flapping_health"
-EVERY_FAULT = (*WITHOUT_NETWORKS, *NETWORK_FAULTS, HOST_ACCESS, FLAPPING_HEALTH)
-# Each row has a fault, the name of its random stream, and the share of all seeds that get it.
-_OCCASIONAL_FAULTS = ((HOST_ACCESS, "host access", 0.2), (FLAPPING_HEALTH, "flapping", 0.1))
+_HOSTILE = ("hostile_worker", "hostile_client")
+# These faults happen only together with the workload "networks".
+_ROUTER_FAULTS = ("failed_steps", "interrupted_steps", "deleted_facts", "visiting_node")
+
+# Seeds come in blocks of this size. Every fault and workload is on in some seeds of each block.
+_BLOCK = 10
+# Maps each fault to the number of seeds in a block that switch it on. The numbers are small,
+# because a cluster with many faults has no leader and does no work.
+FAULTS = {
+    "manager_crash": 1,
+    "leader_kill": 1,
+    "election_crash": 1,
+    "all_managers_crash": 1,
+    "worker_crash": 2,
+    "agent_crash": 2,
+    "all_agents_pause": 1,
+    "long_outage": 1,
+    "drop": 1,
+    "delay": 1,
+    "duplicate": 1,
+    "reorder": 1,
+    "partition": 2,
+    "one_way_partition": 1,
+    "bridge": 1,
+    "deaf_leader": 1,
+    "slow_disk": 1,
+    "hung_disk": 1,
+    "leader_disk_stall": 1,
+    "deposed_leader": 1,
+    "disk_full": 1,
+    "failed_write": 1,
+    "failed_sync": 1,
+    "damaged_log": 1,
+    "lost_disk": 1,
+    "agent_disk_full": 1,
+    "runtime_errors": 2,
+    "pause": 1,
+    "clock_skew": 1,
+    "clock_jump": 1,
+    "task_failures": 3,
+    "join_manager": 1,
+    "join_worker": 1,
+    "promote_demote": 2,
+    "resign": 1,
+    "force_new_cluster": 1,
+    POISON: 2,
+    HOST_ACCESS: 2,
+    FLAPPING_HEALTH: 1,
+    **dict.fromkeys(_HOSTILE, 1),
+    **dict.fromkeys(_ROUTER_FAULTS, 1),
+}
+# Maps each workload to the number of seeds in a block that switch it on. In every seed, clients
+# also create and list services.
+WORKLOADS = {
+    "scaling": 4,
+    "updates": 5,
+    "rollbacks": 4,
+    "removals": 5,
+    "global_services": 3,
+    "jobs": 3,
+    "runs": 3,
+    "volumes": 4,
+    "secrets": 4,
+    "ports": 4,
+    "placement": 4,
+    "reservations": 4,
+    "health_checks": 3,
+    "drains": 4,
+    "refusals": 3,
+    "inspections": 3,
+    "networks": 3,
+    "long_stops": 1,
+}
 
 
 @dataclass(slots=True)
@@ -78,6 +112,9 @@ class Scenario:
     managers: int = 3
     workers: int = 2
     faults: frozenset[str] = frozenset()
+    workloads: frozenset[str] = frozenset()
+    # Faults recur this many times as often as their mean intervals say.
+    fault_rate: float = 1.0
     # How long faults are injected, in virtual seconds.
     fault_period_s: float = 15.0
     clients: int = 2
@@ -101,35 +138,29 @@ class Scenario:
     # The time it takes to send one chunk of a snapshot.
     snapshot_piece_s: float = 0.002
     budget: Budget = field(default_factory=Budget)
-    # If True, some tasks have a stop grace period of over a minute and take that long to exit.
-    long_stops: bool = False
 
     @property
     def has_networks(self) -> bool:
-        return not self.faults.isdisjoint(NETWORK_FAULTS)
+        return "networks" in self.workloads
 
     @property
     def has_host_access(self) -> bool:
         return HOST_ACCESS in self.faults
 
 
-def draw_scenario(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
-    """Return the scenario for a seed, using only the faults in `allowed`."""
-    allowed = set(allowed)
-    rng = Streams(seed).of("scenario")
+def draw_scenario(
+    seed: int, faults: Iterable[str] | None = None, workloads: Iterable[str] | None = None
+) -> Scenario:
+    """Return the scenario for a seed. `faults` and `workloads` replace the seed's own choice."""
+    streams = Streams(seed)
+    faults = _draw_names(seed, FAULTS) if faults is None else frozenset(faults)
+    workloads = _draw_names(seed, WORKLOADS) if workloads is None else frozenset(workloads)
+    if faults.intersection(_ROUTER_FAULTS):
+        workloads |= {"networks"}
+    rng = streams.of("scenario")
     managers = rng.choice((1, 2, 3, 3, 3, 3, 4, 5))
     workers = rng.choice((1, 2, 2, 3))
-    count = rng.randint(1, 6) if rng.random() < 0.9 else 0
-    permitted = [name for name in FAULTS if name in allowed and name != POISON]
-    faults = frozenset(rng.sample(permitted, min(count, len(permitted))))
-    poisoned = Streams(seed).of("poison").random() < 0.25
-    if POISON in allowed and (poisoned or allowed == {POISON}):
-        faults |= {POISON}
-    for name, concern, share in _OCCASIONAL_FAULTS:
-        is_drawn = Streams(seed).of(concern).random() < share
-        if name in allowed and (is_drawn or not allowed.issuperset(EVERY_FAULT)):
-            faults |= {name}
-    hostile = _draw_hostile(Streams(seed).of("hostile"), allowed)
+    hostile = faults.intersection(_HOSTILE)
     skewed = "clock_skew" in faults
     fault_period_s, clients = rng.uniform(8.0, 20.0), rng.randint(1, 3)
     election_ticks = rng.choice((5, 7, 7, 10))
@@ -138,7 +169,9 @@ def draw_scenario(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
         seed=seed,
         managers=managers,
         workers=workers,
-        faults=faults | hostile | _draw_network_faults(Streams(seed).of("overlays"), allowed),
+        faults=faults,
+        workloads=workloads,
+        fault_rate=streams.of("fault rate").choice((1.0, 1.0, 2.0, 3.0)),
         fault_period_s=fault_period_s,
         clients=clients,
         election_ticks=election_ticks,
@@ -152,22 +185,20 @@ def draw_scenario(seed: int, allowed: Iterable[str] = EVERY_FAULT) -> Scenario:
         check_mutation=rng.random() < 0.05,
         turn_s=rng.choice((0.0, 0.0005, 0.003, 0.02)),
         snapshot_piece_s=rng.choice((0.002, 0.002, 0.1, 0.5)),
-        budget=_draw_budget(Streams(seed).of("budget")),
-        long_stops=Streams(seed).of("stops").random() < 0.1,
+        budget=_draw_budget(streams.of("budget")),
     )
 
 
-def _draw_hostile(rng: random.Random, allowed: set[str]) -> frozenset[str]:
-    """Choose the attacks to simulate. Each has a 10% chance unless it was explicitly requested."""
-    share = 0.1 if allowed.issuperset(WITHOUT_NETWORKS) else 1.0
-    return frozenset(name for name in HOSTILE if rng.random() < share and name in allowed)
+def _draw_names(seed: int, names: Iterable[str]) -> frozenset[str]:
+    """Return the names that are on in this seed. A new name doesn't change the others' seeds."""
+    block, position = divmod(seed, _BLOCK)
 
+    def draw_positions(name: str) -> list[int]:
+        among = draw_positions("networks") if name in _ROUTER_FAULTS else range(_BLOCK)
+        count = (FAULTS | WORKLOADS)[name]
+        return Streams(block).of(f"use {name}").sample(among, count)
 
-def _draw_network_faults(rng: random.Random, allowed: set[str]) -> frozenset[str]:
-    """Choose the overlay network faults to inject. By default, a third of all runs get some."""
-    if not allowed.issuperset(EVERY_FAULT):
-        return frozenset(allowed.intersection(NETWORK_FAULTS))
-    return frozenset(rng.sample(NETWORK_FAULTS, rng.randint(1, 3)) if rng.random() < 1 / 3 else ())
+    return frozenset(name for name in names if position in draw_positions(name))
 
 
 def _draw_budget(rng: random.Random) -> Budget:

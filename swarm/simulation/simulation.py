@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 import time
 import traceback
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
@@ -16,7 +16,7 @@ from swarm.simulation.invariants.refusals import check_indexes
 from swarm.simulation.loop import spawn
 from swarm.simulation.nemesis import Nemesis
 from swarm.simulation.patching import patched
-from swarm.simulation.scenario import EVERY_FAULT, Scenario, draw_scenario
+from swarm.simulation.scenario import Scenario
 from swarm.simulation.trace import Trace
 from swarm.simulation.violation import Violation
 from swarm.simulation.workload import Client
@@ -40,6 +40,8 @@ class Result:
     invariant: str = ""
     detail: str = ""
     trace: list[str] = field(default_factory=list[str])
+    # The hash covers only the lines that were sent to a sink.
+    sha256: str = ""
 
     @property
     def failed(self) -> bool:
@@ -59,14 +61,12 @@ def _deferred_gc() -> Generator[None]:
 
 
 @_deferred_gc()
-def simulate(
-    seed: int, allowed: Iterable[str] = EVERY_FAULT, sink: Callable[[str], None] | None = None
-) -> tuple[Result, str]:
-    """Run one seed. Return its result and the SHA-256 of the trace lines sent to `sink`."""
+def simulate(scenario: Scenario, sink: Callable[[str], None] | None = None) -> Result:
+    """Run one scenario and return its result. Send each line of the trace to `sink`."""
     trace = Trace(sink)
-    result = Result(seed)
+    result = Result(scenario.seed)
     began = time.process_time()
-    cluster = Cluster(draw_scenario(seed, allowed), trace)
+    cluster = Cluster(scenario, trace)
     nemesis = Nemesis(cluster)
     try:
         with patched(cluster.poison.patches()):
@@ -82,7 +82,8 @@ def simulate(
     result.operations = cluster.invariants.history.counts
     result.states = cluster.invariants.states.seen
     result.cpu_s = time.process_time() - began
-    return result, trace.sha256
+    result.sha256 = trace.sha256
+    return result
 
 
 def _run_scenario(cluster: Cluster, nemesis: Nemesis) -> None:

@@ -10,11 +10,11 @@ from swarm.manager.core.orchestrator.update_status import is_paused
 from swarm.manager.core.scheduler.volumes import volumes_in_use
 from swarm.manager.core.store import View
 from swarm.model.host_access import needed_access
-from swarm.model.modes import is_job
 from swarm.model.stacks import STACK_LABEL
 from swarm.model.tasks import is_desired_running
 from swarm.simulation.containers import BROKEN_IMAGE, JOB_IMAGE
 from swarm.simulation.host_access import clear_needs
+from swarm.simulation.scenario import CPU, GIB
 
 _SECOND_NS = 1_000_000_000
 
@@ -28,26 +28,22 @@ _REPLICAS_PER_NODE_AT_REST = 2
 _COMPLETIONS_MAX = 6
 
 
-# Use only a few volume names, so that services often share one. "" is an anonymous volume.
-VOLUME_NAMES = ("data", "shared", "own-{{.Task.Slot}}", "")
+# Use only a few volume names, so that services often share one.
+_VOLUME_NAMES = ("data", "shared", "own-{{.Task.Slot}}", "local-{{.Node.ID}}")
 
 
-def draw_image(rng: random.Random) -> str:
-    return BROKEN_IMAGE if rng.random() < 0.25 else f"image:{rng.randrange(3)}"
-
-
-def draw_updates(rng: random.Random, spec: api.ServiceSpec) -> None:
+def draw_updates(rng: random.Random, spec: api.ServiceSpec, *, rolls_back: bool) -> None:
     """Give the spec random update and rollback settings."""
     for config in (spec.update, spec.rollback):
         config.parallelism = rng.choice((0, 1, 2))
-        config.delay_ns = rng.choice((0, _SECOND_NS // 10))
+        config.delay_ns = rng.choice((0, _SECOND_NS // 10, _SECOND_NS // 2))
         config.monitor_ns = rng.choice((_SECOND_NS // 5, _SECOND_NS, 3 * _SECOND_NS))
         config.max_failure_ratio = rng.choice((0.0, 0.0, 0.3))
         config.order = rng.choice((api.UPDATE_ORDER_STOP_FIRST, api.UPDATE_ORDER_START_FIRST))
         config.failure_action = rng.choice(
             (api.UPDATE_FAILURE_ACTION_PAUSE, api.UPDATE_FAILURE_ACTION_CONTINUE)
         )
-    if rng.random() < 0.4:
+    if rolls_back and rng.random() < 0.6:
         spec.update.failure_action = api.UPDATE_FAILURE_ACTION_ROLLBACK
 
 
@@ -87,25 +83,28 @@ def quarter_of(whole: api.Resources) -> api.Resources:
     return left
 
 
-def draw_demand(rng: random.Random, spec: api.ServiceSpec) -> None:
-    """Give the spec a random placement and sometimes a GPU reservation."""
-    draw_placement(rng, spec)
-    del spec.task.resources.reservations.generic[:]
-    if rng.random() < 0.3:
-        spec.task.resources.reservations.generic.add(kind="gpu", count=1)
+def draw_reservations(rng: random.Random, spec: api.ServiceSpec) -> None:
+    """Make the spec reserve CPU and memory, a GPU, both or nothing."""
+    reservations = spec.task.resources.reservations
+    reservations.Clear()
+    if rng.random() < 0.7:
+        reservations.nano_cpus = rng.choice((CPU // 2, CPU, 2 * CPU))
+        reservations.memory_bytes = rng.choice((GIB // 2, GIB))
+    if rng.random() < 0.5:
+        reservations.generic.add(kind="gpu", count=1)
 
 
 def draw_placement(rng: random.Random, spec: api.ServiceSpec) -> None:
     """Give the spec random constraints, spread preferences and a limit on replicas per node."""
     placement = spec.task.placement
     placement.Clear()
-    if rng.random() < 0.3:
+    if rng.random() < 0.5:
         placement.constraints.append(f"node.labels.{_ZONE}!={rng.choice(_ZONES)}")
     if rng.random() < 0.3:
         spread = api.PlacementPreference(spread_descriptor=f"node.labels.{_ZONE}")
         placement.preferences.append(spread)
     many = spec.HasField("replicated") or spec.HasField("replicated_job")
-    if many and rng.random() < 0.3:
+    if many and rng.random() < 0.4:
         placement.max_replicas_per_node = rng.choice((1, 2))
 
 
@@ -142,10 +141,9 @@ def relax_max_replicas(spec: api.ServiceSpec) -> None:
 
 def draw_endpoint(rng: random.Random, spec: api.ServiceSpec) -> None:
     """Randomly change the service's published port and whether it belongs to a stack."""
-    if rng.random() < 0.3:
-        del spec.endpoint.ports[:]
-        if rng.random() < 0.6:
-            spec.endpoint.ports.append(api.PortConfig(target_port=rng.choice((80, 81))))
+    del spec.endpoint.ports[:]
+    if rng.random() < 0.8:
+        spec.endpoint.ports.append(api.PortConfig(target_port=rng.choice((80, 81))))
     if rng.random() < 0.2:
         spec.annotations.labels.pop(STACK_LABEL, None)
         if rng.random() < 0.7:
@@ -157,7 +155,8 @@ def draw_job(rng: random.Random, spec: api.ServiceSpec) -> None:
     spec.task.container.image = JOB_IMAGE
     spec.task.restart.condition = api.RESTART_CONDITION_ON_FAILURE
     spec.task.container.ClearField("health_check")
-    spec.ClearField("endpoint")
+    for name in ("endpoint", "update", "rollback"):
+        spec.ClearField(name)
     if rng.random() < 0.2:
         spec.global_job.SetInParent()
         return
@@ -173,9 +172,7 @@ def change_job(rng: random.Random, spec: api.ServiceSpec) -> None:
 
 
 def draw_run(rng: random.Random, spec: api.ServiceSpec) -> None:
-    """Occasionally turn the spec into a one-off service, as created by `run --rm`."""
-    if rng.random() >= 0.12 or is_job(spec):
-        return
+    """Turn the spec into a one-off service, as created by `run --rm`."""
     spec.replicated.replicas = 1
     spec.task.restart.condition = api.RESTART_CONDITION_NONE
     spec.remove_after_ns = rng.choice((0, _SECOND_NS // 2, 3 * _SECOND_NS))
@@ -185,21 +182,16 @@ def draw_run(rng: random.Random, spec: api.ServiceSpec) -> None:
 
 
 def draw_volume(rng: random.Random, spec: api.ServiceSpec) -> None:
-    """Sometimes add a volume mount to the spec."""
-    if is_job(spec) or rng.random() >= 0.3:
-        return
-    spec.task.container.mounts.add(
-        type=api.MOUNT_TYPE_VOLUME, source=rng.choice(VOLUME_NAMES), target="/data"
-    )
-    fit_on_one_node(spec)
+    """Mount a volume, or replace a named volume with another one.
 
-
-def draw_abandoned(rng: random.Random) -> tuple[str, bool]:
-    """Return a random volume name and a flag that says what to do with the volume.
-
-    True means reclaim it, and False means give it up as lost.
+    A service gets only one volume, because no node could run it if two were on different nodes.
     """
-    return rng.choice(("data", "shared", "own-1")), rng.random() < 0.3
+    mounts = spec.task.container.mounts
+    if not mounts:
+        source = rng.choice(_VOLUME_NAMES) if rng.random() < 0.7 else ""
+        mounts.add(type=api.MOUNT_TYPE_VOLUME, source=source, target="/data")
+    elif mounts[0].source:
+        mounts[0].source = rng.choice(_VOLUME_NAMES)
 
 
 def volumes_on(view: View, node_id: str) -> list[str]:

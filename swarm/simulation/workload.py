@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from copy import deepcopy
 from typing import TYPE_CHECKING
 
@@ -11,13 +11,14 @@ from swarm import api
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import abandoned_volumes, node, service
 from swarm.model.modes import is_job, is_per_node
-from swarm.simulation import control, host_access, overlays, specs
-from swarm.simulation.containers import LONG_GRACE_S
+from swarm.simulation import control, host_access, overlays, specs, volume_removal
+from swarm.simulation.containers import BROKEN_IMAGE, LONG_GRACE_S
 from swarm.simulation.doomed import draw_doomed
 from swarm.simulation.files import ClientFiles
 from swarm.simulation.health import add_advisory_check
+from swarm.simulation.inspections import inspect_cluster
 from swarm.simulation.invariants.history import WRITER, IntendedWrite, writer_of
-from swarm.simulation.scenario import CPU, FLAPPING_HEALTH, GIB
+from swarm.simulation.scenario import FLAPPING_HEALTH, HOST_ACCESS
 
 if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
@@ -32,6 +33,14 @@ _REPLICAS_AT_REST = 2
 _RESERVING_MAX = 2
 # Clients compete for these service names, which causes name conflicts.
 _SHARED_NAMES = ("shared-1", "shared-2")
+# The order matters. For example, "jobs" removes the ports and health checks that a job can't have.
+_PARTS_OF_NEW_SPEC = (
+    *("secrets", "ports", "health_checks", FLAPPING_HEALTH, "long_stops", "global_services"),
+    *("jobs", "placement", "reservations", HOST_ACCESS, "runs", "volumes", "networks"),
+)
+
+# A service's ID, version and spec, as a client has read them.
+_Service = tuple[str, int, api.ServiceSpec]
 
 
 class Client:
@@ -42,14 +51,9 @@ class Client:
         self._cluster = cluster
         self._rng: random.Random = cluster.streams.of(f"client/{number}")
         self._requests = 0
-        self._files = ClientFiles(self._rng, self.name)
-        self._placement_rng = cluster.streams.of(f"placement/{number}")
-        self._runs_rng = cluster.streams.of(f"runs/{number}")
-        self._volumes_rng = cluster.streams.of(f"volumes/{number}")
-        self._stops_rng = cluster.streams.of(f"stops/{number}")
-        self._extras_rng = cluster.streams.of(f"extras/{number}")
-        self._networks_rng = cluster.streams.of(f"overlays/{number}")
-        self._access_rng = cluster.streams.of(f"host access/{number}")
+        self._switched_on = cluster.scenario.workloads | cluster.scenario.faults
+        self._rng_by_concern: dict[str, random.Random] = {}
+        self._files = ClientFiles(self._rng_of("secrets"), self.name)
         # The overlay networks that existed when this client last listed them.
         self._networks: list[api.Network] = []
         # The first client acts as the administrator and always gets the longest timeout.
@@ -64,7 +68,8 @@ class Client:
         return self._busy or self._cluster.loop.now < self._late_until
 
     def run(self, until: float) -> control.Steps:
-        rng, loop = self._rng, self._cluster.loop
+        rng, loop = self._rng_of("actions"), self._cluster.loop
+        actions = self._list_actions()
         while loop.now < until:
             yield rng.expovariate(3.0)
             if loop.now >= until:
@@ -72,50 +77,78 @@ class Client:
             self._busy = True
             if self._cluster.scenario.has_networks:
                 yield from self._change_networks()
-            yield from self._act_once()
+            services = yield from self._list_services()
+            if services is not None and rng.random() >= len(services) / _SERVICES_MAX:
+                yield from self._create_random()
+            elif services and actions:
+                yield from rng.choice(actions)(rng.choice(services))
             self._busy = False
 
-    def _act_once(self) -> control.Steps:
-        draw = self._rng.random()
-        services = yield from self._list_services()
-        if services is None:
-            return
-        refused = self._extras_rng.random()
-        if refused < 0.04:
-            yield from self._write(
-                "is refused", lambda view, ids, _: draw_doomed(self._extras_rng, view, ids)
-            )
-            return
-        if refused < 0.06:
-            yield from self._remove_service("mistyped", "mistyped")
-            return
-        if draw < 0.25:
-            return  # A quarter of the time, the client only reads and changes nothing.
-        if draw < 0.33:
-            what, build, removes = self._files.draw_request()
-            yield from self._write(what, build, removes=removes)
-            return
-        if draw < 0.5 or not services:
-            if len(services) < _SERVICES_MAX:
-                yield from self._create_random()
-            return
-        service_id, version, spec = services[self._rng.randrange(len(services))]
-        if draw < 0.85:
-            yield from self._update_service(service_id, version, spec)
-        elif draw < 0.9:
-            yield from self._roll_back(service_id)
-        elif draw < 0.96:
-            yield from self._remove_service(service_id, spec.annotations.name)
-        elif self._volumes_rng.random() < 0.7:
-            yield from self._change_availability()
+    def _rng_of(self, concern: str) -> random.Random:
+        """Return this client's generator for one concern. A new draw then shifts no other one."""
+        if concern not in self._rng_by_concern:
+            self._rng_by_concern[concern] = self._cluster.streams.of(f"{concern}/{self.name}")
+        return self._rng_by_concern[concern]
+
+    def _list_actions(self) -> list[Callable[[_Service], control.Steps]]:
+        """Return the actions of the workloads that are switched on. Each takes a random service."""
+
+        def update(*concerns: str) -> Callable[[_Service], control.Steps]:
+            return lambda chosen: self._update_service(*chosen, concerns)
+
+        actions_by_workload: dict[str, list[Callable[[_Service], control.Steps]]] = {
+            "scaling": [update("scaling")],
+            "updates": [update("updates"), update("updates", "secrets", "reservations", "ports")],
+            "rollbacks": [
+                update("rollbacks"),
+                update("rollbacks", "secrets"),
+                lambda chosen: self._roll_back(chosen[0]),
+            ],
+            "removals": [
+                lambda chosen: self._remove_service(chosen[0], chosen[2].annotations.name)
+            ],
+            "jobs": [update()],
+            "volumes": [
+                update("volumes"),
+                lambda _: self._abandon_some_volume(),
+                lambda _: volume_removal.remove_volumes(self._caller, self._rng_of("volumes")),
+            ],
+            "secrets": [update("secrets"), lambda _: self._change_files()],
+            "ports": [update("ports")],
+            "placement": [update("placement")],
+            "reservations": [update("reservations")],
+            "drains": [lambda _: self._change_availability()],
+            "refusals": [lambda _: self._send_doomed()],
+            "inspections": [
+                lambda _: inspect_cluster(self._cluster.leader(), self._rng_of("inspections"))
+            ],
+            "networks": [update("networks")],
+            HOST_ACCESS: [update(HOST_ACCESS)],
+        }
+        return [
+            action
+            for workload, actions in actions_by_workload.items()
+            if workload in self._switched_on
+            for action in actions
+        ]
+
+    def _send_doomed(self) -> control.Steps:
+        rng = self._rng_of("refusals")
+        if rng.random() < 0.7:
+            yield from self._write("is refused", lambda view, ids, _: draw_doomed(rng, view, ids))
         else:
-            yield from self._abandon_some_volume()
+            yield from self._remove_service("mistyped", "mistyped")
+
+    def _change_files(self) -> control.Steps:
+        what, build, removes = self._files.draw_request()
+        yield from self._write(what, build, removes=removes)
 
     def _change_networks(self) -> control.Steps:
         """Create or remove a network. Once two networks exist, do this only 20% of the time."""
-        if len(self._networks) >= 2 and self._networks_rng.random() >= 0.2:
+        rng = self._rng_of("networks")
+        if len(self._networks) >= 2 and rng.random() >= 0.2:
             return
-        what, build, removes = overlays.draw_request(self._networks_rng, self._networks, self.name)
+        what, build, removes = overlays.draw_request(rng, self._networks, self.name)
         yield from self._write(what, build, removes=removes)
         found = yield from self._caller.read(overlays.list_networks)
         if isinstance(found, control.Done):
@@ -140,8 +173,10 @@ class Client:
 
     def _create_random(self) -> control.Steps:
         name = f"web-{self.name}-{self._requests}"
-        if self._extras_rng.random() < 0.3:
-            name = self._extras_rng.choice(_SHARED_NAMES)
+        if self._rng_of("names").random() < 0.3:
+            name = self._rng_of("names").choice(_SHARED_NAMES)
+        if "secrets" in self._switched_on:
+            yield from self._change_files()
         yield from self.create_service(self._new_spec(name))
 
     def create_service(self, spec: api.ServiceSpec) -> control.Steps:
@@ -152,36 +187,63 @@ class Client:
             intent,
         )
 
-    def _update_service(self, service_id: str, version: int, old: api.ServiceSpec) -> control.Steps:
-        rng = self._rng
+    def _update_service(
+        self, service_id: str, version: int, old: api.ServiceSpec, concerns: Iterable[str]
+    ) -> control.Steps:
+        """Draw parts of a spec again. An unchanged spec reruns a job or resumes a paused update."""
         spec = deepcopy(old)
-        draw = rng.random()
         if is_job(spec):
-            specs.change_job(rng, spec)
-        elif draw < 0.45 and spec.HasField("replicated"):
-            spec.replicated.replicas = rng.randint(0, _REPLICAS_MAX)
-        elif self._placement_rng.random() < 0.15:
-            specs.draw_placement(self._placement_rng, spec)
-        elif draw < 0.9:
-            spec.task.container.image = specs.draw_image(rng)
-            self._files.draw_references(spec)
-            specs.draw_updates(rng, spec)
-            specs.draw_endpoint(self._extras_rng, spec)
-            if self._placement_rng.random() < 0.3:
-                specs.draw_demand(self._placement_rng, spec)
-            if self._cluster.scenario.has_host_access and self._access_rng.random() < 0.4:
-                host_access.draw_needs(self._access_rng, spec)
-        elif draw < 0.95:
-            pass  # Submitting the same spec again resumes a paused update.
+            specs.change_job(self._rng_of("jobs"), spec)
         else:
-            spec.task.force_update += 1
-        if self._networks and self._networks_rng.random() < 0.25:
-            overlays.draw_references(self._networks_rng, self._networks, spec)
+            self._draw_parts(spec, concerns)
         yield from self._replace_spec(service_id, version, spec)
+
+    def _draw_parts(self, spec: api.ServiceSpec, concerns: Iterable[str]) -> None:
+        """Draw the part of the spec that belongs to each concern, if it is switched on."""
+        rolls_back = "rollbacks" in self._switched_on
+        for concern in filter(self._switched_on.__contains__, concerns):
+            rng = self._rng_of(concern)
+            match concern:
+                case "scaling" if spec.HasField("replicated"):
+                    spec.replicated.replicas = rng.randint(0, _REPLICAS_MAX)
+                case "updates" if rng.random() < 0.1:
+                    spec.task.force_update += 1
+                case "updates" | "rollbacks":
+                    is_broken = rng.random() < (0.6 if concern == "rollbacks" else 0.1)
+                    image = BROKEN_IMAGE if is_broken else f"image:{rng.randrange(3)}"
+                    spec.task.container.image = image
+                    specs.draw_updates(rng, spec, rolls_back=rolls_back)
+                case "secrets":
+                    self._files.draw_references(spec)
+                case "ports":
+                    specs.draw_endpoint(rng, spec)
+                case "health_checks" if rng.random() < 0.7:
+                    spec.task.container.health_check.test[:] = ("CMD", "true")
+                case "flapping_health":
+                    add_advisory_check(spec)
+                case "long_stops" if rng.random() < 0.5:
+                    spec.task.container.stop_grace_period_ns = LONG_GRACE_S * _SECOND_NS
+                case "global_services" if rng.random() < 0.6:
+                    spec.global_service.SetInParent()
+                case "jobs" if rng.random() < 0.6:
+                    specs.draw_job(rng, spec)
+                case "runs" if not is_job(spec) and rng.random() < 0.6:
+                    specs.draw_run(rng, spec)
+                case "placement":
+                    specs.draw_placement(rng, spec)
+                case "reservations":
+                    specs.draw_reservations(rng, spec)
+                case "host_access":
+                    host_access.draw_needs(rng, spec)
+                case "volumes" if not is_job(spec) and rng.random() < 0.8:
+                    specs.draw_volume(rng, spec)
+                case "networks":
+                    overlays.draw_references(rng, self._networks, spec)
+                case _:
+                    pass
 
     def _replace_spec(self, service_id: str, version: int, spec: api.ServiceSpec) -> control.Steps:
         """Update the service to `spec`, which must be a modified copy of its current spec."""
-        specs.fit_on_one_node(spec)
         intent = self._sign_spec(spec)
         yield from self._write(
             "updates",
@@ -230,12 +292,15 @@ class Client:
         return IntendedWrite(spec.annotations.name, writer_of(spec), before)
 
     def _change_availability(self) -> control.Steps:
+        rng = self._rng_of("drains")
         choice = (
             api.NODE_AVAILABILITY_ACTIVE,
+            api.NODE_AVAILABILITY_ACTIVE,
+            api.NODE_AVAILABILITY_DRAIN,
             api.NODE_AVAILABILITY_PAUSE,
             api.NODE_AVAILABILITY_DRAIN,
         )
-        availability = self._rng.choice(choice)
+        availability = rng.choice(choice)
         # Vary `max_unavailable` between requests. With 0, a drain stops all tasks immediately.
         most = self._requests % 3
 
@@ -244,15 +309,20 @@ class Client:
             spec.ClearField("drain")
             if availability == api.NODE_AVAILABILITY_DRAIN and most:
                 spec.drain.max_unavailable = most
-            if self._placement_rng.random() < 0.5:
-                specs.draw_zone(self._placement_rng, spec)
+            if rng.random() < 0.5:
+                specs.draw_zone(rng, spec)
 
         names = list(self._cluster.machines)
-        yield from self.change_node(self._rng.choice(names), change)
+        yield from self.change_node(rng.choice(names), change)
 
     def _abandon_some_volume(self) -> control.Steps:
-        name, undo = specs.draw_abandoned(self._volumes_rng)
-        yield from self._abandon_volume(name, (), undo=undo)
+        """Give up a random volume as lost, or take that decision back."""
+        rng = self._rng_of("volumes")
+        found = yield from self._caller.read(volume_removal.list_places)
+        if isinstance(found, control.Done) and found.answer:
+            place = rng.choice(found.answer)
+            nodes = rng.choice(((), (place.node_id,)))
+            yield from self._abandon_volume(place.name, nodes, undo=rng.random() < 0.5)
 
     def abandon_volumes_on(self, machine: str) -> control.Steps:
         """Give up a drained node's volumes as lost, so that its tasks can start elsewhere."""
@@ -355,9 +425,10 @@ class Client:
             return outcome
         refusals = self._cluster.invariants.refusals
         refusals.check_answer(request_id, outcome)
-        if self._extras_rng.random() < 0.15:
+        rng = self._rng_of("repeats")
+        if rng.random() < (0.5 if "refusals" in self._switched_on else 0.1):
             # Send the request again to simulate a delayed duplicate.
-            yield self._extras_rng.choice((0.0, 0.5, 3.0))
+            yield rng.choice((0.0, 0.5, 3.0))
             again = yield from self._caller.write(request)
             refusals.check_repeat(request_id, outcome, again)
         return outcome
@@ -366,40 +437,15 @@ class Client:
         self._cluster.note(self.name, "client", *what)
 
     def _new_spec(self, name: str) -> api.ServiceSpec:
-        rng = self._rng
+        rng = self._rng_of("services")
         spec = api.ServiceSpec()
         spec.annotations.name = name
-        task = spec.task
-        task.container.image = "image:0"
-        is_slow = self._cluster.scenario.long_stops and self._stops_rng.random() < 0.5
-        task.container.stop_grace_period_ns = (LONG_GRACE_S if is_slow else 1) * _SECOND_NS
-        task.restart.delay_ns = rng.choice((0, 200_000_000, 1_000_000_000))
-        if rng.random() < 0.2:
-            spec.global_service.SetInParent()
-        else:
-            spec.replicated.replicas = rng.randint(1, _REPLICAS_MAX)
-        if rng.random() < 0.5:
-            task.resources.reservations.nano_cpus = rng.choice((CPU // 2, CPU))
-            task.resources.reservations.memory_bytes = rng.choice((GIB // 2, GIB))
-        if rng.random() < 0.3:
-            spec.endpoint.ports.append(api.PortConfig(target_port=80))
-        if rng.random() < 0.3:
-            task.container.health_check.test.extend(("CMD", "true"))
-        if FLAPPING_HEALTH in self._cluster.scenario.faults:
-            add_advisory_check(spec)
-        self._files.draw_references(spec)
-        if rng.random() < 0.2:
-            specs.draw_job(rng, spec)
-        else:
-            specs.draw_updates(rng, spec)
-            specs.draw_endpoint(self._extras_rng, spec)
-        specs.draw_demand(self._placement_rng, spec)
-        if self._cluster.scenario.has_host_access:
-            host_access.draw_needs(self._access_rng, spec)
-        specs.draw_run(self._runs_rng, spec)
-        specs.draw_volume(self._volumes_rng, spec)
-        if self._networks:
-            overlays.draw_references(self._networks_rng, self._networks, spec)
+        spec.task.container.image = "image:0"
+        spec.task.container.stop_grace_period_ns = _SECOND_NS
+        spec.task.restart.delay_ns = rng.choice((0, 200_000_000, 1_000_000_000))
+        spec.replicated.replicas = rng.randint(1, _REPLICAS_MAX)
+        specs.draw_updates(rng, spec, rolls_back="rollbacks" in self._switched_on)
+        self._draw_parts(spec, _PARTS_OF_NEW_SPEC)
         return spec
 
 

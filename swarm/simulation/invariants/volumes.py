@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from swarm import api
 from swarm.manager.core.store import StoreChange
 from swarm.model.tasks import is_desired_running, is_terminal, slot_key
-from swarm.simulation.invariants.mirror import Mirror
+from swarm.simulation.invariants.mirror import Mirror, created_tasks
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 
@@ -21,14 +21,22 @@ class VolumeInvariants:
 
     def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
+        # Maps a pending task's ID to its predecessor, if the history limit has deleted that task.
+        self._deleted_predecessor: dict[str, api.Task] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
+        created = {task.id for task in created_tasks(changes)}
         for change in changes:
-            new = change.new
+            old, new = change.old, change.new
+            if new is None and isinstance(old, api.Task) and _was_replaced(old):
+                for task_id in self._mirror.desired_in_slot(old).keys() - created:
+                    self._deleted_predecessor[task_id] = old
+        for change in changes:
+            old, new = change.old, change.new
             if (
                 isinstance(new, api.Task)
                 and new.status.state >= api.TASK_STATE_ASSIGNED
-                and not _had_node(change.old)
+                and not _had_node(old)
             ):
                 self._check_placed(new)
 
@@ -44,6 +52,8 @@ class VolumeInvariants:
                 for other in self._mirror.tasks[slot_key(task)].values()
                 if other.id != task.id and _had_node(other)
             ]
+            if not earlier and task.id in self._deleted_predecessor:
+                earlier = [self._deleted_predecessor[task.id]]
             own = {other.node_id for other in earlier} & known
             is_back = any(other.node_id == task.node_id for other in earlier)
             if own and not (is_back and self._any_has(task.node_id, name)):
@@ -70,14 +80,17 @@ class VolumeInvariants:
             other
             for tasks in self._mirror.tasks.values()
             for other in tasks.values()
-            if other.id != task.id and _had_node(other) and not is_terminal(other)
+            if other.id != task.id and _had_node(other)
         ]
         # Another task on this node may be about to create the volume.
         if any(
-            other.node_id == task.node_id and name in self._volumes_of(other) for other in others
+            other.node_id == task.node_id and name in self._volumes_of(other)
+            for other in others
+            if not is_terminal(other)
         ):
             return True
-        # A new replica may get a new volume if other replicas use all the existing ones.
+        # A new replica may get a new volume if other replicas use all the existing ones. A task
+        # that has just failed still counts, because its replica returns to the same node.
         siblings = {
             o.node_id for o in others if o.service_id == task.service_id and is_desired_running(o)
         }
@@ -108,7 +121,12 @@ def _had_node(task: object) -> bool:
     )
 
 
+def _was_replaced(task: api.Task) -> bool:
+    return _had_node(task) and task.desired_state == api.TASK_STATE_SHUTDOWN
+
+
 def _has_volume(row: api.Node, name: str) -> bool:
+    name = name.replace("{{.Node.ID}}", row.id)
     volumes = {volume.name for volume in row.description.volumes}
     return name in volumes and name not in row.abandoned_volumes
 

@@ -12,6 +12,8 @@ from swarm.manager.core.dispatcher.reports import Reports, supersedes
 from swarm.manager.core.dispatcher.sessions import Sessions
 from swarm.manager.core.store import View
 from swarm.simulation.patching import Real, mutant
+from swarm.worker.core import events
+from swarm.worker.core.journal import Journal
 from swarm.worker.core.outbox import Outbox
 from swarm.worker.core.state_machine import AgentCore
 from swarm.worker.core.task import Phase, TaskStateMachine
@@ -114,3 +116,17 @@ def health_reported_once(real: Real, self: TaskStateMachine, status: HealthStatu
     """Plant a bug in which managers never learn that a running task's health has changed."""
     if self.status.state != api.TASK_STATE_RUNNING:
         real(self, status)
+
+
+@mutant(Journal.abort_save)
+def failed_save_forgotten(real: Real, self: Journal, ticket: int) -> bool:
+    """Plant a bug that forgets the tasks that wait for a failed write to the agent's database."""
+    self._in_flight_waiting.clear()
+    return real(self, ticket)
+
+
+@mutant(TaskStateMachine._apply_event)
+def failed_stop_forgotten(real: Real, self: TaskStateMachine, event: object, *rest: Any) -> None:
+    """Plant a bug in which the agent doesn't try again if the runtime fails to stop a container."""
+    if not isinstance(event, events.StopFailed):
+        real(self, event, *rest)

@@ -15,8 +15,11 @@ from swarm.manager.core.scheduler import volume_affinity
 from swarm.manager.core.scheduler.demand import Demand, demand_of
 from swarm.manager.core.scheduler.nodes import NodeInfo
 from swarm.manager.core.scheduler.overcommit import excess_tasks
+from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.scheduler.volume_affinity import affinity_of, may_go_elsewhere
 from swarm.manager.core.scheduler.volumes import volumes_in_use
+from swarm.manager.core.validate import volumes
+from swarm.model.tasks import is_desired_running
 from swarm.simulation.patching import Real, mutant, stub
 
 
@@ -75,6 +78,21 @@ def abandoned_volume_binds(real: Real, node: api.Node) -> set[str]:
     """Plant a bug that keeps tasks waiting for a volume that the user has given up as lost."""
     return {volume.name for volume in node.description.volumes}
 
+
+@mutant(volumes._is_active)
+def volume_freed_early(real: Real, task: api.Task) -> bool:
+    """Plant a bug that lets a user remove a volume while its last task is still stopping."""
+    return is_desired_running(task)
+
+
+# This planted bug prunes the volumes whose names come from a template.
+stub("templated-volume-pruned", volumes._has_parts, returns=False)
+
+# This planted bug ignores an anonymous volume that a node reports while a task waits for a node.
+stub("late-volume-ignored", Scheduler._is_newly_bound, returns=False)
+
+# This planted bug lets the task history limit delete the only record of where a replica's data is.
+stub("history-forgets-volume", slots.newest_assigned, returns=None)
 
 # This planted bug schedules tasks as if they had no volumes.
 stub("volumes-ignored", affinity_of, returns=None)

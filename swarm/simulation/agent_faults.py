@@ -1,0 +1,75 @@
+"""Faults of the agents: a full database, a failing container runtime, and outages."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from swarm.manager.core.orchestrator.node_rules import ORPHAN_AFTER_NS
+from swarm.simulation import control
+from swarm.worker.core import events
+
+if TYPE_CHECKING:
+    from swarm.simulation.cluster import Cluster
+    from swarm.simulation.machine import Machine
+
+
+class AgentFaults:
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._rng = cluster.streams.of("agent faults")
+        # Maps each fault's name to its mean interval in seconds and the function that injects it.
+        self.faults = {
+            "agent_disk_full": (2.0, self._fill_disk),
+            "runtime_errors": (2.0, self._fail_runtime_calls),
+            "all_agents_pause": (9.0, self._pause_all_agents),
+            "long_outage": (5.0, self._stay_down_for_a_day),
+        }
+
+    def _pick_machine(self) -> Machine:
+        """Pick a machine. Those with many containers are more likely."""
+        machines = list(self._cluster.machines.values())
+        weights = [1 + len(machine.containers.by_task) for machine in machines]
+        return self._rng.choices(machines, weights)[0]
+
+    def _fill_disk(self) -> control.Steps:
+        """Make an agent's writes fail. Sometimes the agent crashes before it can repeat them."""
+        machine = self._pick_machine()
+        machine.agent.is_disk_full = True
+        yield self._rng.uniform(0.2, 3.0)
+        machine.agent.is_disk_full = False
+        self._maybe_restart_agent(machine)
+
+    def _fail_runtime_calls(self) -> control.Steps:
+        """Make runtime calls fail, sometimes while a new agent takes over the containers."""
+        machine = self._pick_machine()
+        machine.agent.runtime_error_rate = self._rng.choice((0.3, 0.6, 1.0))
+        self._maybe_restart_agent(machine)
+        yield self._rng.uniform(0.5, 4.0)
+        machine.agent.runtime_error_rate = 0.0
+
+    def _maybe_restart_agent(self, machine: Machine) -> None:
+        if self._rng.random() < 0.4:
+            machine.agent.crash()
+            machine.start_agent()
+
+    def _pause_all_agents(self) -> control.Steps:
+        """Silence all agents at the same time, which looks like a fault of the leader's network."""
+        agents = [machine.agent for machine in self._cluster.machines.values()]
+        for agent in agents:
+            agent.pause()
+        yield self._rng.uniform(4.0, 7.0)
+        for agent in agents:
+            agent.resume()
+
+    def _stay_down_for_a_day(self) -> control.Steps:
+        """Shut an agent down, and advance all wall clocks until its tasks are orphaned."""
+        machine = self._pick_machine()
+        machine.agent.submit(events.Deregister())
+        yield 0.1
+        machine.agent.crash()
+        yield self._rng.uniform(0.5, 3.0)
+        self._cluster.note("fault", "a day passes")
+        for other in self._cluster.machines.values():
+            other.clock.skew_s += ORPHAN_AFTER_NS / 1e9
+        yield self._rng.uniform(0.5, 2.0)
+        machine.start_agent()
