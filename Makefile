@@ -75,22 +75,37 @@ protos:  ## generate swarm/api/v1 from protos/
 	PATH="$(abspath $(BIN)):$$PATH" $(BIN)/python -m grpc_tools.protoc -Iprotos --python_out=. --grpc_python_out=. \
 	  --mypy_out=. --mypy_grpc_out=. $(PROTOS)
 
-SEEDS ?= 100
-SEED_START ?= 0
 SIMULATION = $(BIN)/python -m swarm.simulation $(if $(MUTANT),--mutant '$(MUTANT)') \
-  $(if $(FAULTS),--faults '$(FAULTS)')
+  $(if $(FAULTS),--faults '$(FAULTS)') $(if $(WORKLOADS),--workloads '$(WORKLOADS)') \
+  $(if $(JOBS),--jobs '$(JOBS)')
 
 .PHONY: sim-venv
 sim-venv:
 	@"$$(./deploy/python)" deploy/environment.py --venv $(VENV)
 
 .PHONY: sim
-sim: sim-venv  ## simulate the whole cluster: SEEDS=N [SEED_START=S] [MUTANT=name] [FAULTS=a,b] [JOBS=n]
-	@$(SIMULATION) --seeds '$(SEEDS)' --first '$(SEED_START)' $(if $(JOBS),--jobs '$(JOBS)')
+sim: sim-venv  ## simulate the whole cluster: [SEEDS=100] [SEED_START=0] [MUTANT=name] [FAULTS=a,b] [WORKLOADS=a,b] [JOBS=n]
+	@$(SIMULATION) --seeds '$(or $(SEEDS),100)' --first '$(or $(SEED_START),0)'
 
 .PHONY: sim-replay
-sim-replay: sim-venv  ## print the trace of one seed and its SHA-256: SEED=S [MUTANT=name] [FAULTS=a,b]
+sim-replay: sim-venv  ## print the trace of one seed and its SHA-256: SEED=S [MUTANT=name] [FAULTS=a,b] [WORKLOADS=a,b]
 	@$(SIMULATION) --replay '$(SEED)'
+
+.PHONY: sim-hashes
+sim-hashes: sim-venv  ## print the SHA-256 of each seed's trace, to compare two commits: [SEEDS=10]
+	@for seed in $$(seq 0 $$(($(or $(SEEDS),10) - 1))); do \
+	  echo "seed $$seed $$($(SIMULATION) --replay $$seed | tail -n 1)"; \
+	done
+
+.PHONY: sim-pin
+sim-pin: sim-venv  ## find a seed for each planted bug again, and write tests/support/pins.txt: [JOBS=n]
+	@$(BIN)/python -m tests.support.pins $(JOBS)
+
+.PHONY: hunt
+hunt: venv  ## try new seeds, and list the branches of the cores that none reached: [MINUTES=8] [SEED_START=S] [SEEDS=N] [JOBS=n]
+	@echo "commit $$(git describe --always --dirty --exclude '*' 2>/dev/null || echo unknown)"
+	@$(SIMULATION) --hunt '$(or $(MINUTES),8)' --seeds '$(or $(SEEDS),1000000)' \
+	  --first "$(or $(SEED_START),$$(date +%s)000)"
 
 .PHONY: torture
 torture: venv  ## kill real managers, cut them off and fill their disks, as root: [MANAGERS=5] [MINUTES=10] [SEED=S] [FAULTS=a,b] [OUT=folder]

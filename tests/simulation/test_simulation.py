@@ -11,71 +11,68 @@ from pathlib import Path
 from typing import NoReturn
 
 import pytest
-from simulation.sampling import mark_others_long
 
 from swarm.simulation import runner
-from swarm.simulation.scenario import EVERY_FAULT, FAULTS, WITHOUT_NETWORKS, draw_scenario
-from swarm.simulation.simulation import Result, simulate
-
-REGRESSIONS = Path(__file__).with_name("regressions.txt")
-
-
-def regressions() -> dict[int, tuple[str, ...]]:
-    """Return the seeds that failed once, each with the faults that it may draw from."""
-    lines = REGRESSIONS.read_text().splitlines()
-    return {
-        int(line.split()[0]): EVERY_FAULT if line.endswith("(with networks)") else WITHOUT_NETWORKS
-        for line in lines
-        if line and not line.startswith("#")
-    }
+from swarm.simulation.scenario import FAULTS, WORKLOADS, Scenario, draw_scenario
+from swarm.simulation.simulation import simulate
+from tests.support.simulator import GATE_SEEDS, check_seed_passes, run_simulator
 
 
-def why(result: Result) -> str:
-    return f"seed {result.seed}: {result.invariant}: {result.detail}"
+@pytest.mark.parametrize("seed", GATE_SEEDS)
+def test_seed_passes(seed: int) -> None:
+    check_seed_passes(seed)
 
 
-def run(*arguments: str, hash_seed: str = "0") -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", "swarm.simulation", *arguments],
-        env={**os.environ, "PYTHONHASHSEED": hash_seed},
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=60,
-    )
-
-
-@pytest.mark.parametrize("seed", mark_others_long(regressions(), default=[*regressions()][::5]))
-def test_regression_seeds_pass(seed: int) -> None:
-    result, _ = simulate(seed, regressions()[seed])
-    assert not result.failed, why(result)
-
-
-@pytest.mark.parametrize("seed", mark_others_long(range(5000, 5010), default=range(5000, 5003)))
+@pytest.mark.parametrize("seed", range(10))
 def test_cluster_without_faults_fulfills_requests(seed: int) -> None:
-    result, _ = simulate(seed, allowed=())
-    assert not result.failed, why(result)
+    workloads = draw_scenario(seed).workloads | {"updates"}
+    result = simulate(draw_scenario(seed, faults=(), workloads=workloads))
+    assert not result.failed, f"{result.invariant}: {result.detail}"
     assert result.operations["writes"] > 5
     assert result.operations["unknown"] == 0
 
 
-def test_every_fault_can_be_drawn_and_switched_off() -> None:
-    drawn = set[str]().union(*(draw_scenario(seed).faults for seed in range(200)))
-    assert drawn == set(EVERY_FAULT)
-    assert draw_scenario(5, ["pause"]).faults <= {"pause"}
+@pytest.mark.parametrize("fault", ["bridge", "deaf_leader", "leader_disk_stall"])
+def test_cluster_keeps_a_working_leader_under_one_fault(fault: str) -> None:
+    # These faults check the leader only if no other fault can explain a bad one.
+    scenario = Scenario(0, managers=5, faults=frozenset({fault}), fault_rate=3, fault_period_s=30)
+    result = simulate(scenario)
+    assert not result.failed, f"{result.invariant}: {result.detail}"
+    assert result.faults[fault] > 1
 
 
-@pytest.mark.parametrize("seed", mark_others_long([3, 45], default=[45]))
-def test_a_trace_is_the_same_in_every_process(seed: int) -> None:
-    first = run("--replay", str(seed), hash_seed="1")
-    second = run("--replay", str(seed), hash_seed="2")
+@pytest.mark.parametrize("first", [0, 10, 1_000_000])
+def test_ten_seeds_switch_everything_on_and_off(first: int) -> None:
+    scenarios = [draw_scenario(seed) for seed in range(first, first + 10)]
+    for name, count in (FAULTS | WORKLOADS).items():
+        assert 0 < sum(name in one.faults | one.workloads for one in scenarios) == count < 10, name
+
+
+def test_named_faults_and_workloads_replace_the_drawn_ones() -> None:
+    scenario = draw_scenario(5, ["pause"], ["jobs"])
+    assert (scenario.faults, scenario.workloads) == ({"pause"}, {"jobs"})
+    command = runner.Setup(faults=(), workloads=("jobs", "runs")).replay_command(5)
+    assert command == "make sim-replay SEED=5 FAULTS=none WORKLOADS=jobs,runs"
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ("0",),
+        ("1", "--faults", "agent_crash,leader_kill,drop", "--workloads", ",".join(WORKLOADS)),
+    ],
+    ids=["drawn", "all workloads"],
+)
+def test_a_trace_is_the_same_in_every_process(arguments: tuple[str, ...]) -> None:
+    first = run_simulator("--replay", *arguments, hash_seed="1")
+    second = run_simulator("--replay", *arguments, hash_seed="2")
     assert first.returncode == 0, first.stderr
     assert first.stdout.splitlines()[-1].startswith("sha256 ")
     assert first.stdout == second.stdout
 
 
 def test_last_line_is_a_summary() -> None:
-    done = run("--seeds", "4", "--first", "7", "--faults", "manager_crash,drop")
+    done = run_simulator("--seeds", "4", "--first", "7", "--faults", "manager_crash,drop")
     assert done.returncode == 0, done.stdout
     summary = json.loads(done.stdout.splitlines()[-1])
     assert (summary["seeds"], summary["first"], summary["failed"]) == (4, 7, 0)
@@ -88,6 +85,7 @@ def test_last_line_is_a_summary() -> None:
     ("arguments", "why"),
     [
         (("--faults", "gremlins"), "unknown fault gremlins: one of manager_crash,"),
+        (("--workloads", "gremlins"), "unknown workload gremlins: one of scaling,"),
         (("--mutant", "gremlins"), "unknown mutant gremlins: one of missing-started-again,"),
         (("--seeds", "many"), "'many' is not a whole number"),
         (("--seeds", "0"), "at least 1 is needed"),
@@ -95,35 +93,21 @@ def test_last_line_is_a_summary() -> None:
     ],
 )
 def test_unknown_arguments_get_a_one_line_error(arguments: tuple[str, str], why: str) -> None:
-    refused = run(*arguments)
+    refused = run_simulator(*arguments)
     assert refused.returncode == 2
     assert refused.stdout == ""
     assert why in refused.stderr
     assert refused.stderr.count("\n") == 1
 
 
-@pytest.mark.long
-def test_failed_seeds_are_listed_with_a_replay_command() -> None:
-    failed = run("--mutant", "stale-reads", "--seeds", "8", "--first", "0")
-    assert failed.returncode == 1
-    seeds = json.loads(failed.stdout.splitlines()[-1])["failed_seeds"]
-    assert seeds
-    for seed in seeds:
-        assert f"seed {seed} mutant stale-reads violates: operations are linear" in failed.stdout
-        assert f"make sim-replay SEED={seed} MUTANT=stale-reads" in failed.stdout
+class DyingSetup(runner.Setup):
+    def run_seed(self, seed: int, sink: object = None) -> NoReturn:
+        os._exit(9)
 
 
-def die(seed: int, mutant: str, faults: tuple[str, ...]) -> NoReturn:
-    del seed, mutant, faults
-    os._exit(9)
-
-
-def test_crashed_simulator_process_is_reported(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr(runner, "_run_seed", die)
+def test_crashed_simulator_process_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as ended:
-        runner.run(first=70, count=20, mutant="", faults=FAULTS, jobs=2)
+        runner.run(DyingSetup(), range(70, 90), jobs=2)
     assert ended.value.code == 3
     assert "a process of the simulator died, at seed 70" in capsys.readouterr().err
 

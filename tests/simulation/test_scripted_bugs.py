@@ -1,0 +1,139 @@
+"""Scripts that lead the cluster to the planted bugs that random seeds rarely find."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import deepcopy
+
+import pytest
+
+from swarm import api
+from swarm.simulation.cluster import Cluster
+from swarm.simulation.containers import BROKEN_IMAGE
+from swarm.simulation.control import Steps
+from swarm.simulation.loop import spawn
+from swarm.simulation.mutants import MUTANTS
+from swarm.simulation.new_cluster import force_new_cluster
+from swarm.simulation.patching import patched
+from swarm.simulation.scenario import Scenario
+from swarm.simulation.trace import Trace
+from swarm.simulation.violation import Violation
+from swarm.simulation.workload import Client
+from tests.support.planted_bugs import BUGS, OVERLAP, WITH_VOLUME
+
+SECOND_NS = 1_000_000_000
+
+Script = Callable[[Cluster, Client], Steps]
+
+
+def new_spec(replicas: int) -> api.ServiceSpec:
+    return api.ServiceSpec(
+        annotations={"name": "web"},
+        task={"container": {"image": "image:0"}},
+        replicated={"replicas": replicas},
+        update={
+            "parallelism": 0,
+            "order": api.UPDATE_ORDER_START_FIRST,
+            "failure_action": api.UPDATE_FAILURE_ACTION_CONTINUE,
+        },
+    )
+
+
+def update(user: Client, change: Callable[[api.ServiceSpec], object]) -> Steps:
+    """Change the spec of the only service, and return its ID."""
+    ((service_id, version, spec),) = yield from user._list_services()
+    spec = deepcopy(spec)
+    change(spec)
+    yield from user._replace_spec(service_id, version, spec)
+    return service_id
+
+
+def roll_back_while_tasks_wait(cluster: Cluster, user: Client) -> Steps:
+    """Roll back slowly, while failed tasks of a start-first update wait for their restart."""
+    spec = new_spec(replicas=3)
+    spec.task.restart.delay_ns = 3 * SECOND_NS
+    broken = deepcopy(spec)
+    broken.task.container.image = BROKEN_IMAGE
+    for config in (spec.update, spec.rollback, broken.rollback):
+        config.CopyFrom(api.UpdateConfig(parallelism=1, delay_ns=10 * SECOND_NS))
+    yield from user.create_service(spec)
+    yield 2.0
+    service_id = yield from update(user, lambda new: new.CopyFrom(broken))
+    yield 1.5
+    # One replica now needs a new task, and the others must wait for their turn in the rollback.
+    containers = next(m.containers for m in cluster.machines.values() if m.containers.running_ids())
+    containers.end_container(containers.running_ids()[0], 1)
+    yield 0.5
+    yield from user._roll_back(service_id)
+    # The invariant allows an overlap as long as one of the last two revisions is start-first.
+    yield from update(user, lambda new: new.annotations.labels.update(a="b"))
+
+
+def report_volume_while_task_waits(cluster: Cluster, user: Client) -> Steps:
+    """Let a node report an anonymous volume when the replica's next task is already pending."""
+    spec = new_spec(replicas=1)
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, target="/data")
+    yield from user.create_service(spec)
+    while not (homes := [m for m in cluster.machines.values() if m.containers.volumes]):
+        yield 0.001
+    homes[0].agent.pause()
+    yield from update(user, lambda new: new.task.placement.constraints.append("node.labels.a==b"))
+    yield 0.5
+    homes[0].agent.resume()
+    yield 1.0
+    # The invariant trusts a volume only when two versions of its node have it.
+    yield from user.change_node(homes[0].name, lambda node: node.annotations.labels.update(a="c"))
+    other = next(name for name in cluster.machines if name != homes[0].name)
+    yield from user.change_node(other, lambda node: node.annotations.labels.update(a="b"))
+
+
+def update_while_home_is_paused(cluster: Cluster, user: Client) -> Steps:
+    """Make a replica wait for its node, while another node has a volume of the same name."""
+    spec = new_spec(replicas=2)
+    spec.update.order = api.UPDATE_ORDER_STOP_FIRST
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="data", target="/data")
+    yield from user.create_service(spec)
+    yield 2.0
+    home = next(m.name for m in cluster.machines.values() if m.containers.volumes)
+    paused = api.NODE_AVAILABILITY_PAUSE
+    yield from user.change_node(home, lambda node: setattr(node, "availability", paused))
+    yield from update(user, lambda new: setattr(new.task.container, "image", "image:1"))
+
+
+def recover_after_a_promotion(cluster: Cluster, user: Client) -> Steps:
+    """Force a new cluster from a log that has membership changes after its snapshot."""
+    worker = next(name for name, machine in cluster.machines.items() if machine.manager is None)
+    yield from user.change_role(worker, manager=True)
+    yield 2.0
+    yield from force_new_cluster(cluster, cluster.streams.of("recovery"))
+
+
+# Maps each planted bug to its script and the invariant that it must violate.
+SCRIPTS: dict[str, tuple[Script, str]] = {
+    "start-after-rollback": (roll_back_while_tasks_wait, OVERLAP),
+    "late-volume-ignored": (report_volume_while_task_waits, WITH_VOLUME),
+    "history-forgets-volume": (update_while_home_is_paused, WITH_VOLUME),
+    "recover-without-members": (recover_after_a_promotion, "equal tables at an equal index"),
+}
+
+
+def run_script(script: Script) -> None:
+    cluster = Cluster(Scenario(seed=0, task_history_limit=1), Trace())
+    cluster.start_machines()
+    cluster.loop.run_until(3.0)
+    running = spawn(cluster.loop, script(cluster, Client(cluster, 0)))
+    cluster.loop.run_until(15.0)
+    assert running.done.is_set
+
+
+def test_every_planted_bug_has_a_seed_or_a_script() -> None:
+    assert sorted([*BUGS, *SCRIPTS]) == sorted(MUTANTS)
+
+
+@pytest.mark.parametrize("name", SCRIPTS)
+def test_script_fails_only_with_its_planted_bug(name: str) -> None:
+    script, invariant = SCRIPTS[name]
+    run_script(script)
+    with patched(MUTANTS[name]), pytest.raises(Violation) as raised:
+        run_script(script)
+    assert raised.value.invariant == invariant

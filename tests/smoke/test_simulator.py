@@ -1,0 +1,15 @@
+"""A sample of the simulator's seeds and planted bugs. tests/simulation has the rest."""
+
+import pytest
+
+from tests.support.simulator import SMOKE_BUGS, SMOKE_SEEDS, check_bug_is_found, check_seed_passes
+
+
+@pytest.mark.parametrize("seed", SMOKE_SEEDS)
+def test_seed_passes(seed: int) -> None:
+    check_seed_passes(seed)
+
+
+@pytest.mark.parametrize("name", SMOKE_BUGS)
+def test_pinned_seed_finds_planted_bug(name: str) -> None:
+    check_bug_is_found(name)
