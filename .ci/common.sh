@@ -17,7 +17,7 @@ set_up() {
     install_debian_packages "${debian[@]}"
   fi
   if command -v micromamba >/dev/null; then
-    install_conda_packages .venv-tools "${conda[@]}"
+    install_conda_packages "${conda[@]}"
   else
     echo "micromamba isn't installed. Tests will fail unless you have: ${conda[*]}" >&2
   fi
@@ -42,10 +42,8 @@ install_debian_packages() (
   apt-get install -y -qq -o Acquire::Retries=3 --no-install-recommends "${missing[@]}" >/dev/null
 )
 
-# Usage: install_conda_packages FOLDER PACKAGE...
 install_conda_packages() {
-  local folder=$PWD/$1
-  shift
+  local folder=$PWD/.venv-tools
   if [ "$(cat "$folder/installed" 2>/dev/null)" != "$*" ]; then
     rm -rf "$folder"
     micromamba create -y -q -p "$folder" -c conda-forge "$@"

@@ -104,7 +104,7 @@ def test_the_failover_demonstration(clusters: Clusters, runtime: str) -> None:
 
 
 def test_demonstration_leaves_existing_cluster_unchanged(clusters: Clusters) -> None:
-    cluster = clusters.up(3, 1)
+    cluster = clusters.up(3, 1, detects_failures=True)
     cluster.do("service", "create", "--name", "web", "swarm/demo")
     shows_a_failover(cluster.do("local", "demo", "failover", timeout_s=200))
     assert [row["Name"] for row in cluster.rows("service", "ls")] == ["web"]
@@ -114,8 +114,6 @@ def test_demonstration_leaves_existing_cluster_unchanged(clusters: Clusters) -> 
 @pytest.mark.parametrize("runtime", ["oci", "docker"], indirect=True)
 def test_containers_survive_daemons_but_not_power_loss(clusters: Clusters, runtime: str) -> None:
     cluster = clusters.up(3, 1, runtime)
-    # A long heartbeat keeps nodes from being marked down while their agents restart.
-    cluster.do("swarm", "update", "--dispatcher-heartbeat", "30s")
     cluster.do(
         "service", "create", "--name", "web", "--replicas", "4", "-p", "8088:8000", "swarm/demo"
     )

@@ -24,7 +24,7 @@ def test_flags_win_over_environment_over_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("flags", "said"),
     [
-        ({"runtime": "lxc"}, "auto, docker, oci, process"),
+        ({"runtime": "lxc"}, "auto, docker, oci, demo, process"),
         ({"log_level": "loud"}, "debug"),
         ({"label": ("=x",)}, "KEY=VALUE"),
         ({"election_ticks": 1}, "election-ticks"),
@@ -74,7 +74,10 @@ def test_state_folder_conflict_gets_a_one_line_error() -> None:
         (["--cpus", "many"], "invalid value for '--cpus': 'many' is not a valid float"),
         (["--label"], "option '--label' requires an argument"),
         (["start"], "no such command 'start'"),
-        (["--runtime", "lxc"], "unknown runtime 'lxc'. Use one of auto, docker, oci, process."),
+        (
+            ["--runtime", "lxc"],
+            "unknown runtime 'lxc'. Use one of auto, docker, oci, demo, process.",
+        ),
         (["--cpus", "-1"], "cpus '-1.0' is not a number above 0"),
         (["--advertise-addr", "host:0"], "advertise-addr"),
         (["--config", "/nowhere.toml"], "/nowhere.toml"),
