@@ -141,6 +141,8 @@ class Server:
             log.warning("an answer is not complete: %s", error)
             if request.transport is not None:
                 request.transport.abort()
+        except ConnectionResetError:
+            pass  # The client has hung up, as `docker run` does once it has the exit code.
         finally:
             next_piece.cancel()
             # Closing the client also unblocks the thread that waits for the next chunk.

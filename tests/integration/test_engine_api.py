@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -309,17 +310,20 @@ def test_nodes_secrets_and_configs_are_listed_and_changed(docker: Docker) -> Non
 def test_volumes_are_those_of_all_nodes(docker: Docker) -> None:
     """The process runtime has no volumes, so only the empty case is tested here."""
     assert not docker.lines("volume", "ls", "-q")
-    assert "no such volume" in docker.run("volume", "rm", "data").stderr
+    assert "no such volume" in docker.run("volume", "rm", "data").stderr.lower()
     assert docker.do("volume", "rm", "--force", "data") == "data"
 
 
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        (("service", "rm", "nobody"), "service nobody not found"),
-        (("network", "rm", "nobody"), "network nobody not found"),
+        (("service", "rm", "nobody"), "service nobody not found|no such service: nobody"),
+        (("network", "rm", "nobody"), "network nobody not found|no such network: nobody"),
         (("inspect", "nobody"), "no such object: nobody"),
-        (("service", "create", "--network=far", "swarm/demo"), "network far not found"),
+        (
+            ("service", "create", "--network=far", "swarm/demo"),
+            "network far not found|no such network: far",
+        ),
         (("service", "create", "--name=a b", "swarm/demo"), "name"),
         (("pause", "nobody"), "this socket serves the whole cluster"),
         (("swarm", "leave"), "you are attempting to leave the swarm"),
@@ -333,7 +337,8 @@ def test_what_is_refused_is_said_in_a_line(
 ) -> None:
     refused = docker.run(*words)
     assert refused.returncode
-    assert said in refused.stderr.lower()
+    # Docker 20.10's client replaces the server's "not found" messages with its own.
+    assert re.search(said, refused.stderr.lower())
     assert "Traceback" not in refused.stderr
     assert '{"message"' not in refused.stderr
 

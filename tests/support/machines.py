@@ -135,7 +135,9 @@ class Machines:
 
     def __init__(self, names: Sequence[str]) -> None:
         require(*OCI, "curl", "ps")
-        self._scratch = tempfile.TemporaryDirectory(prefix="swarm-hosts-", dir="/var/tmp")
+        self._scratch = tempfile.TemporaryDirectory(
+            prefix="swarm-hosts-", dir=_find_scratch_folder()
+        )
         self.folder = Path(self._scratch.name)
         switch = "ip link add br0 type bridge && ip link set br0 up && echo up && exec sleep inf"
         self._switch = subprocess.Popen(
@@ -189,3 +191,12 @@ class Machines:
         assert self._switch.stdout is not None
         self._switch.stdout.close()
         self._scratch.cleanup()
+
+
+def _find_scratch_folder() -> str:
+    """Return a folder for the nodes' state. It holds overlays, so it can't be on an overlay itself.
+
+    /var/tmp is preferred, because /tmp is often in memory.
+    """
+    kind = subprocess.check_output(["stat", "--file-system", "--format=%T", "/var/tmp"], text=True)
+    return tempfile.gettempdir() if kind.strip() == "overlayfs" else "/var/tmp"
