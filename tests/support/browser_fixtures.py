@@ -29,7 +29,7 @@ def enter_quiet_network():
 @pytest.fixture(scope="module")
 def browser(enter_quiet_network):
     # Playwright runs its own event loop, so it must be gone before any asyncio test starts.
-    require("chromium")
+    require("chromium", "libatomic")
     with ExitStack() as stack:
         with enter_quiet_network():
             started = stack.enter_context(run_chromium())

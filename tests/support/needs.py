@@ -6,6 +6,7 @@ packages, and `.ci/install` installs them.
 
 from __future__ import annotations
 
+import ctypes.util
 import os
 import platform
 import shutil
@@ -60,6 +61,8 @@ NEEDS = {
     "git": Need("git"),
     "ip": Need("iproute2"),
     "iptables": Need("iptables"),
+    # Playwright's copy of Node.js is linked against this library.
+    "libatomic": Need("libatomic1", is_met=lambda: bool(ctypes.util.find_library("atomic"))),
     "make": Need("make"),
     "mkfs.ext4": Need("e2fsprogs"),
     "mount": Need("mount"),
