@@ -80,4 +80,5 @@ def _mounts(
         mount.source.replace("{{.Task.Slot}}", number).replace("{{.Node.ID}}", node.id)
         == place.name
         for mount in spec.task.container.mounts
+        if mount.source  # An unnamed mount doesn't refer to a reported volume without a name.
     )
