@@ -16,6 +16,7 @@ from pathlib import Path
 import aiodocker
 import aiohttp
 from aiohttp import web
+from aiohttp.http_exceptions import HttpProcessingError
 
 from swarm.certificates.authority import AcmeAuthority
 from swarm.certificates.keys import Keys
@@ -40,6 +41,13 @@ class _SystemClock:
         await asyncio.sleep(seconds)
 
 
+def _is_our_fault(record: logging.LogRecord) -> bool:
+    """Return False for records about malformed requests, which anybody can send through Traefik."""
+    return not (
+        record.exc_info and isinstance(record.exc_info[1], HttpProcessingError | UnicodeError)
+    )
+
+
 async def _serve(keys: Keys, docker_host: str, directory: str, email: str) -> None:
     authority = AcmeAuthority(directory, email, keys.account)
     async with aiodocker.Docker(
@@ -47,7 +55,8 @@ async def _serve(keys: Keys, docker_host: str, directory: str, email: str) -> No
     ) as docker:
         store = ConfigStore(docker, keys.cipher)
         app = create_app(store, directory, keys.token, authority.thumbprint)
-        runner = web.AppRunner(app, access_log=None)
+        logging.getLogger("aiohttp.server").addFilter(_is_our_fault)
+        runner = web.AppRunner(app, access_log=None, auto_decompress=False)
         await runner.setup()
         await web.TCPSite(runner, port=_PORT).start()
         name = f"{socket.gethostname()}-{secrets.token_hex(4)}"

@@ -12,8 +12,10 @@ from contextlib import suppress
 from typing import Any, cast
 
 from aiohttp import web
+from aiohttp.typedefs import Handler
 
 from swarm.client import Client, SwarmError
+from swarm.daemon.sockets.http_server import trust_client
 from swarm.engine_api import (
     build,
     cluster,
@@ -52,6 +54,8 @@ _LOCAL_PATHS = (
 log = logging.getLogger(__name__)
 # The thread pool sizes for ordinary requests and for long-lived streams (logs, events, exec).
 THREADS, FOLLOWERS = 64, 1024
+# A limited socket runs few requests at a time, so that its clients can't keep the manager busy.
+_LIMITED_THREADS = 2
 # Send a stream's HTTP headers after this delay even without data, so clients don't time out.
 _STATUS_WITHIN_S = 0.5
 # The maximum HTTP body size. It is large enough for any request that the managers accept.
@@ -67,9 +71,12 @@ class Server:
         # If the client knows several nodes, it should skip the workers and ask a manager.
         is_only_node = len(client.endpoints) == 1 and client.endpoints[0].is_unix
         self._local_client = client.clone(accepts_local=True) if is_only_node else client
-        self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="engine-api")
+        threads = THREADS if access is Access.FULL else _LIMITED_THREADS
+        self._threads = ThreadPoolExecutor(threads, thread_name_prefix="engine-api")
         self._followers = ThreadPoolExecutor(FOLLOWERS, thread_name_prefix="engine-api-follower")
         self.app = web.Application(client_max_size=_BODY_BYTES_MAX)
+        if access is Access.FULL:
+            self.app.middlewares.append(_trust_everybody)
         # Clients omit the /vX.Y URL prefix until they have negotiated an API version.
         for version in ("", "/v{version:[0-9]+[.][0-9]+}"):
             self.app.router.add_get(f"{version}/_ping", self._handle_ping)
@@ -177,6 +184,13 @@ class Server:
                 connection.shutdown(socket.SHUT_RDWR)
             transport.abort()
         return response
+
+
+@web.middleware
+async def _trust_everybody(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Lift the limits on the full socket, whose clients upload images and have root's power."""
+    trust_client(request)
+    return await handler(request)
 
 
 def _in_thread(

@@ -194,8 +194,8 @@ def find_orphans(folder: Path) -> set[ProcessId]:
 
 def _state_dir_of(pid: int) -> bytes:
     words = _read_cmdline(pid)
-    if len(words) > 3 and words[-4].endswith(_RELAY):
-        return words[-3]
+    if len(words) > 4 and words[-5].endswith(_RELAY):
+        return words[-4]
     if tuple(map(os.fsdecode, words[3:-1])) == _DASHBOARD:
         return os.fsencode(Path(f"/proc/{pid}/cwd").readlink()) + b"/"
     if b"swarm.node.main" not in words or b"--state-dir" not in words[:-1]:

@@ -27,6 +27,7 @@ from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store
 from swarm.manager.core.store.objects import UnknownOperation
 from swarm.manager.garbage import NewRows, freeze_heap
+from swarm.manager.node_log import log_node_change
 from swarm.manager.raft_disk import RaftDisk
 from swarm.manager.transport import RelayStream, Transport
 from swarm.manager.watches import Watches
@@ -112,6 +113,7 @@ class Manager:
         self._role_changed = asyncio.Event()
         self._tasks = Background()
         self._is_stopped = False
+        self._started_at_ns = time.time_ns()
 
     async def start(self, known_members: Sequence[api.Member] = ()) -> None:
         """Start the manager. Use `known_members` as peers until the Raft log has a member list."""
@@ -385,6 +387,10 @@ class Manager:
         self.new_rows.count_rows(len(effect.changes))
         if any(change.table == api.TABLE_MEMBER for change in effect.changes):
             self._transport.set_members(self.store.members())
+        for change in effect.changes:
+            # A restarted manager applies old entries again, and has already logged them.
+            if change.table == api.TABLE_NODE and change.at_ns >= self._started_at_ns:
+                log_node_change(change)
         if self.metrics is not None:
             self.metrics.record_changes(effect.changes)
 

@@ -39,10 +39,42 @@ REQUESTS_PER_NODE_MAX = 4
 WAITING_REQUESTS_PER_NODE_MAX = 60
 # An agent has one session. The others may be on broken connections that haven't timed out yet.
 OPEN_SESSIONS_PER_NODE_MAX = 4
-# Many machines may join at the same time from behind one address.
-JOIN_CALLS_PER_ADDRESS_MAX = 32
 # An agent may still be opening a stream for `attach` or `exec` after the client has left.
 SPARE_ATTACH_STREAMS_PER_NODE_MAX = 4
+
+
+# Anybody can connect to the join port. Each connection carries one call at a time.
+JOIN_CONNECTIONS_MAX = 256
+JOIN_MESSAGE_BYTES_MAX = 64 << 10
+# A joining node gives up on its call after 15 seconds.
+JOIN_CONNECTION_S = 20.0
+# The other gRPC ports disconnect clients that don't show a certificate within this time. Our own
+# nodes give up on a connection much sooner.
+HANDSHAKE_S = 10.0
+
+
+@dataclass(frozen=True, slots=True)
+class HttpLimits:
+    """Limits on an HTTP server's connections, until the server trusts their client."""
+
+    connections: int = 128
+    # The total for one connection. A single request can have half of it.
+    received_bytes: int = 64 << 10
+    # The time for sending a request and for reading its response, unless that is a stream.
+    timeout_s: float = 25.0
+
+
+HTTP_FROM_STRANGERS = HttpLimits()
+# Python's buffers for TLS take up to 768 KiB for each connection.
+HTTPS_FROM_STRANGERS = HttpLimits(connections=64)
+# A limited socket has room for four containers that use all their connections.
+HTTP_FROM_TASKS = HttpLimits(connections=256)
+# The certificate service sends configs of up to 64 KiB, encoded in base64.
+HTTP_FROM_CERTIFICATE_SERVICE = HttpLimits(connections=256, received_bytes=256 << 10)
+# Docker allows 1 MiB of headers, because `docker service ps` puts every service in the URL.
+HTTP_FROM_ADMINISTRATORS = HttpLimits(connections=1024, received_bytes=2 << 20)
+# One container can't take more of a limited socket's connections. A proxy needs fewer than ten.
+SOCKET_CONNECTIONS_PER_CONTAINER_MAX = 64
 
 
 # A manager takes a snapshot after this many bytes of log or after `snapshot_interval` entries,
@@ -145,8 +177,11 @@ SESSIONS_PER_NODE = Rate(per_s=1, burst=20)
 # payload counts as an additional message.
 AGENT_MESSAGES = Rate(per_s=100, burst=500)
 AGENT_MESSAGE_UNIT_BYTES = 16 << 10
-# The rate limit for join requests to a manager, shared by all callers.
+# The rate limit for joins with a valid token. Strangers can't use it up.
 JOIN_REQUESTS = Rate(per_s=20, burst=40)
+# Calls to the join port wait for their turn at this rate. None is refused, and the limit on
+# connections keeps the wait under two seconds.
+JOIN_PORT_CALLS = Rate(per_s=200, burst=200)
 # The minimum interval between warnings that a node's messages were truncated.
 NOTICE_PERIOD_S = 600.0
 

@@ -90,7 +90,7 @@ async def _join_any(
         except Unreachable as error:
             unreachable.append(str(error))
         except grpc.aio.AioRpcError as error:
-            if _is_busy(error):
+            if TOO_MANY in (error.details() or ""):
                 kind = _ManagerBusyError
                 unreachable.append(f"{target}: {TOO_MANY}")
             elif error.code() not in _RETRYABLE_CODES:
@@ -98,12 +98,6 @@ async def _join_any(
             else:
                 unreachable.append(explain_failure(target, error))
     raise kind("; ".join(unreachable))
-
-
-def _is_busy(error: grpc.aio.AioRpcError) -> bool:
-    """Return True if the join failed because the manager is handling too many requests."""
-    details = error.details() or ""
-    return TOO_MANY in details or "Concurrent RPC limit" in details
 
 
 async def _best_explanation(problem: str, address: str, error: grpc.aio.AioRpcError) -> str:

@@ -1,6 +1,6 @@
 """A node's listening ports, its gRPC servers and their message size limits.
 
-Every node serves a unix socket, and a manager also serves two TCP ports.
+Every node serves a unix socket. A manager also serves the node port, and `swarm.node.join_port`.
 """
 
 import asyncio
@@ -16,10 +16,7 @@ import grpc.aio
 from swarm.api.v1.control_pb2_grpc import add_ControlServicer_to_server
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer, add_DaemonServicer_to_server
 from swarm.api.v1.dispatcher_pb2_grpc import add_DispatcherServicer_to_server
-from swarm.api.v1.join_pb2_grpc import (
-    add_CertificatesServicer_to_server,
-    add_JoinServicer_to_server,
-)
+from swarm.api.v1.join_pb2_grpc import add_CertificatesServicer_to_server
 from swarm.api.v1.managers_pb2_grpc import add_ManagersServicer_to_server
 from swarm.api.v1.raft_pb2_grpc import add_RaftServicer_to_server
 from swarm.daemon.keepalive import SERVER_KEEPALIVE
@@ -28,26 +25,19 @@ from swarm.manager.api.calls import ControlWithCalls
 from swarm.manager.api.control import ControlApi
 from swarm.manager.api.dispatcher import DispatcherApi
 from swarm.manager.api.interceptor import Interceptor
-from swarm.manager.api.join import AddressLimit, CertificatesApi, JoinApi
+from swarm.manager.api.join import CertificatesApi
 from swarm.manager.api.managers import ManagersApi
 from swarm.manager.api.raft import RaftApi
-from swarm.model.limits import JOIN_CALLS_PER_ADDRESS_MAX, MESSAGE_BYTES_MAX
+from swarm.model.limits import MESSAGE_BYTES_MAX
 from swarm.model.networks import join_host_port
 from swarm.node.addresses import Addresses, resolve_host
 from swarm.node.errors import AddressError, ListenError
+from swarm.security.tls import limit_strangers
 from swarm.worker.network.port_holder import holder_of
 
 log = logging.getLogger(__name__)
 
 _BIND_RETRY_S = 2.0
-_JOIN_MESSAGE_BYTES_MAX = 64 << 10
-_JOIN_CALLS_MAX = 8 * JOIN_CALLS_PER_ADDRESS_MAX
-# A connection to the join port takes new calls for this long, and is closed after twice as long.
-# This frees the file descriptors and calls of strangers who stop sending or reading.
-_JOIN_CONNECTION_MS = 20_000
-# Disconnect clients that don't finish the TLS handshake within this time. Our own nodes give up on
-# a connection much sooner.
-_HANDSHAKE_MS = 20_000
 # A caller can send this much on a stream that isn't being read. By default, gRPC widens the window
 # on a fast link until it holds whole messages. With this size, a stream carries about 40 MiB/s
 # at a round trip of 50 ms.
@@ -68,19 +58,13 @@ CHANNEL_OPTIONS = (
 )
 
 
-def _create_server(
-    interceptors: Sequence[grpc.aio.ServerInterceptor],
-    options: Sequence[tuple[str, int]],
-    calls_max: int | None = None,
-) -> grpc.aio.Server:
+def create_server(interceptor: Interceptor, options: Sequence[tuple[str, int]]) -> grpc.aio.Server:
     """Create a gRPC server that looks up methods by name instead of registering them.
 
     gRPC keeps a waiting task for each registered method and scans all of them on every call. That
     costs 0.1 ms with our 70 methods.
     """
-    server = grpc.aio.server(
-        interceptors=interceptors, options=options, maximum_concurrent_rpcs=calls_max
-    )
+    server = grpc.aio.server(interceptors=(interceptor,), options=options)
     # gRPC also adds every method as a generic handler, so registration can be skipped.
     server.add_registered_method_handlers = lambda *_: None  # type: ignore[method-assign]
     return server
@@ -94,10 +78,10 @@ async def serve_socket(
     control: object,
 ) -> grpc.aio.Server:
     """Start the gRPC server to which `LocalSocket` forwards local users' connections."""
-    server = _create_server((interceptor,), _SERVER_OPTIONS)
+    server = create_server(interceptor, _SERVER_OPTIONS)
     add_DaemonServicer_to_server(daemon, server)
     add_ControlServicer_to_server(ControlWithCalls(control, interceptor.check), server)  # type: ignore[arg-type]
-    return await _start_server(server, f"unix:{path}", credentials)
+    return await start_server(server, f"unix:{path}", credentials)
 
 
 async def serve_node_port(
@@ -115,11 +99,11 @@ async def serve_node_port(
     """Start the mutual TLS server that other nodes and remote administrators use."""
     options = (
         *_SERVER_OPTIONS,
-        ("grpc.server_handshake_timeout_ms", _HANDSHAKE_MS),
+        *limit_strangers(),
         ("grpc.http2.bdp_probe", 0),
         ("grpc.http2.lookahead_bytes", _STREAM_WINDOW_BYTES),
     )
-    server = _create_server((interceptor,), options)
+    server = create_server(interceptor, options)
     add_RaftServicer_to_server(raft, server)
     add_ManagersServicer_to_server(managers, server)
     add_DispatcherServicer_to_server(dispatcher, server)
@@ -128,33 +112,13 @@ async def serve_node_port(
     if daemon is not None:
         add_DaemonServicer_to_server(daemon, server)
     address = join_host_port(addresses.listen_host, addresses.node_port)
-    return await _start_server(server, address, credentials)
-
-
-async def serve_join_port(
-    addresses: Addresses, credentials: grpc.ServerCredentials, join: JoinApi
-) -> grpc.aio.Server:
-    """Start the TLS server for joining nodes, which have no client certificate yet."""
-    options = (
-        *_SERVER_OPTIONS[1:],
-        ("grpc.max_receive_message_length", _JOIN_MESSAGE_BYTES_MAX),
-        ("grpc.max_connection_age_ms", _JOIN_CONNECTION_MS),
-        ("grpc.max_connection_age_grace_ms", _JOIN_CONNECTION_MS),
-        # gRPC would otherwise widen the window, and buffer megabytes for each stalled call.
-        ("grpc.http2.bdp_probe", 0),
-        ("grpc.server_handshake_timeout_ms", _HANDSHAKE_MS),
-    )
-    interceptor = Interceptor(AddressLimit().admit_call)
-    server = _create_server((interceptor,), options, calls_max=_JOIN_CALLS_MAX)
-    add_JoinServicer_to_server(join, server)
-    address = join_host_port(addresses.listen_host, addresses.join_port)
-    return await _start_server(server, address, credentials)
+    return await start_server(server, address, credentials)
 
 
 def check_ports_free(addresses: Addresses) -> None:
     """Raise ListenError unless both manager ports are free. This may block briefly."""
     for port in (addresses.node_port, addresses.join_port):
-        _probe_port(addresses.listen_host, port)
+        listen_on(addresses.listen_host, port).close()
 
 
 def check_listen_host(addresses: Addresses) -> None:
@@ -162,12 +126,13 @@ def check_listen_host(addresses: Addresses) -> None:
 
     This also applies to workers, which publish service ports on that address.
     """
-    _probe_port(addresses.listen_host, addresses.join_port, any_port=True)
+    listen_on(addresses.listen_host, addresses.join_port, any_port=True).close()
 
 
-def _probe_port(host: str, port: int, *, any_port: bool = False) -> None:
+def listen_on(host: str, port: int, *, any_port: bool = False) -> socket.socket:
+    """Return a listening socket, or raise ListenError. With `any_port`, the kernel chooses."""
     try:
-        bind(host, 0 if any_port else port).close()
+        return bind(host, 0 if any_port else port, dual_stack=True)
     except OSError as error:
         raise _cannot_listen(host, port, error) from None
 
@@ -191,7 +156,7 @@ def _cannot_listen(host: str, port: int, error: OSError) -> ListenError:
     return ListenError(f"Can't listen on {shown}: {why}. {recovery_hint}")
 
 
-async def _start_server(
+async def start_server(
     server: grpc.aio.Server, address: str, credentials: grpc.ServerCredentials
 ) -> grpc.aio.Server:
     """Start the server, or raise ListenError if the port was taken after it was checked."""

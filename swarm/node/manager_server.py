@@ -6,7 +6,7 @@ import os
 import random
 import secrets
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 
 import grpc.aio
@@ -34,7 +34,8 @@ from swarm.manager.raft_disk import RaftDisk
 from swarm.model.networks import join_address_of
 from swarm.node.addresses import LOOPBACK, Addresses, is_local_address
 from swarm.node.config import NodeConfig
-from swarm.node.listeners import CHANNEL_OPTIONS, check_ports_free, serve_join_port, serve_node_port
+from swarm.node.join_port import serve_join_port
+from swarm.node.listeners import CHANNEL_OPTIONS, check_ports_free, serve_node_port
 from swarm.node.registry_port import serve_registry
 from swarm.node.state import StateFolder
 from swarm.security.certificates import create_request
@@ -110,7 +111,8 @@ class ManagerServer:
             self._enable_metrics()
         self._serve_registry = partial(serve_registry, addresses, config.socket, folder.worker)
         self._background = Background()
-        self._servers: list[grpc.aio.Server] = []
+        self._folder = folder
+        self._listeners = AsyncExitStack()
         self.has_ended = asyncio.Event()
         self._is_current = False
 
@@ -146,29 +148,27 @@ class ManagerServer:
 
     async def close(self) -> None:
         """Release the resources of a manager that was never started."""
-        await self._stop_servers()
+        await self._listeners.aclose()
         await self.manager.disk.close()
 
     async def _start_listeners(self) -> None:
         interceptor = Interceptor(check_certificates(self._cluster_id, self._reject_removed))
         join_api = JoinApi(self.manager, self.forwarding, self._open_join_channel)
-        self._servers.append(
-            await serve_node_port(
-                self._addresses,
-                node_server_credentials(self._bundle),
-                interceptor,
-                raft=RaftApi(self.manager),
-                managers=ManagersApi(self.manager, self._logs, self._attached),
-                dispatcher=DispatcherApi(
-                    self.manager, self._logs, self._attached, self._image_nodes
-                ),
-                certificates=CertificatesApi(self.manager),
-                control=self.control,
-                daemon=self._daemon,
-            )
+        server = await serve_node_port(
+            self._addresses,
+            node_server_credentials(self._bundle),
+            interceptor,
+            raft=RaftApi(self.manager),
+            managers=ManagersApi(self.manager, self._logs, self._attached),
+            dispatcher=DispatcherApi(self.manager, self._logs, self._attached, self._image_nodes),
+            certificates=CertificatesApi(self.manager),
+            control=self.control,
+            daemon=self._daemon,
         )
-        self._servers.append(
-            await serve_join_port(self._addresses, join_server_credentials(self._bundle), join_api)
+        self._listeners.push_async_callback(server.stop, 0.2)
+        credentials = join_server_credentials(self._bundle)
+        await self._listeners.enter_async_context(
+            serve_join_port(self._addresses, self._folder.folder, credentials, join_api)
         )
 
     async def stop(self, *, resign: bool = True) -> None:
@@ -177,7 +177,7 @@ class ManagerServer:
         self.has_ended.set()
         await self.manager.stop()
         await self._background.cancel()
-        await self._stop_servers()
+        await self._listeners.aclose()
         await self.forwarding.close()
 
     @property
@@ -251,10 +251,6 @@ class ManagerServer:
             self.manager.voters(), key=lambda m: m.raft_id != self.manager.core.raft_id
         )
         return [m.address for m in members]
-
-    async def _stop_servers(self) -> None:
-        servers, self._servers = self._servers, []
-        await asyncio.gather(*(server.stop(0.2) for server in servers))
 
     def _open_channel(self, address: str) -> grpc.aio.Channel:
         return manager_channel(address, self._bundle(), CHANNEL_OPTIONS)

@@ -19,6 +19,7 @@ from prometheus_client.exposition import gzip_accepted
 
 from swarm.daemon.background import Background
 from swarm.daemon.metrics import CONTENT_TYPES, Format
+from swarm.daemon.sockets.connection_limit import ConnectionLimit
 from swarm.daemon.sockets.listener import Listener
 
 CONNECTIONS_MAX = 16
@@ -56,8 +57,7 @@ class MetricsServer:
         self._next_build_at = 0.0
         self._build_by_format: dict[Format, asyncio.Task[bytes]] = {}
         self._background = Background()
-        # The tasks that serve the open connections, oldest first.
-        self._clients: list[asyncio.Task[None]] = []
+        self._connections = ConnectionLimit(CONNECTIONS_MAX)
         self._listener = Listener(listening, self._on_accept)
 
     async def close(self) -> None:
@@ -67,13 +67,9 @@ class MetricsServer:
             build.cancel()
 
     def _on_accept(self, connection: socket.socket) -> None:
-        self._clients = [client for client in self._clients if not client.done()]
-        if len(self._clients) == CONNECTIONS_MAX:
-            # If we refused the new connection instead, idle clients could lock Prometheus out.
-            self._clients.pop(0).cancel()
         client = self._background.spawn(self._serve_client(connection))
         client.add_done_callback(lambda _: connection.close())
-        self._clients.append(client)
+        self._connections.add(connection, client)
 
     async def _serve_client(self, connection: socket.socket) -> None:
         with suppress(OSError):

@@ -61,7 +61,7 @@ class Access:
     async def tls_context(self) -> ssl.SSLContext:
         """Return a context whose certificate names the registry's current addresses.
 
-        Raise SwarmError if the manager doesn't answer and there is no earlier certificate.
+        Raise OSError if the manager doesn't answer and there is no earlier certificate.
         """
         try:
             settings = await self._current_settings()
@@ -70,9 +70,9 @@ class Access:
                 if is_old or self._issued_for != settings.addresses:
                     self._context = await asyncio.to_thread(self._create_context, settings)
                     self._issued_for, self._issued_at = list(settings.addresses), time.time()
-        except SwarmError:
+        except SwarmError as error:
             if self._context is None:
-                raise
+                raise OSError(error.message) from None
         assert self._context is not None
         return self._context
 

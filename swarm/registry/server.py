@@ -17,10 +17,10 @@ from aiohttp import web
 
 from swarm.client import SwarmError
 from swarm.daemon.disk import FatalDiskError
+from swarm.daemon.sockets.http_server import trust_client
 from swarm.model.reference import InvalidReference, Reference, parse
 from swarm.registry.access import Access
 from swarm.registry.blobs import Blobs
-from swarm.registry.connections import Connections
 from swarm.registry.errors import RequestError
 from swarm.registry.images import Images
 from swarm.worker.images.layout import COPY_BYTES, MANIFEST_BYTES_MAX
@@ -39,11 +39,8 @@ _WHO = ContextVar[str]("who")
 
 
 class Server:
-    def __init__(
-        self, access: Access, connections: Connections, blobs: Blobs, images: Images
-    ) -> None:
+    def __init__(self, access: Access, blobs: Blobs, images: Images) -> None:
         self._access = access
-        self._connections = connections
         self._blobs = blobs
         self._images = images
         self._threads = ThreadPoolExecutor(_IMAGE_THREADS)
@@ -91,7 +88,7 @@ class Server:
             )
         except SwarmError:
             raise RequestError("UNAVAILABLE", "This manager can't reach its leader.") from None
-        self._connections.admit(request.protocol)
+        trust_client(request)
         return who
 
     async def _ping(self, _request: web.Request) -> web.Response:

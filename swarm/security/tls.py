@@ -5,6 +5,7 @@ have, instead of a host name. A joining node has no root certificate yet. It fet
 an unverified connection and checks it against the digest in the join token.
 """
 
+import resource
 import socket
 import ssl
 import time
@@ -15,6 +16,7 @@ import grpc
 import grpc.aio
 
 from swarm.daemon.keepalive import CHANNEL_KEEPALIVE
+from swarm.model.limits import HANDSHAKE_S
 from swarm.security import certificates, tokens
 from swarm.security.certificates import Role
 from swarm.security.errors import SecurityError, Unreachable
@@ -43,6 +45,16 @@ def node_server_credentials(current: Callable[[], NodeBundle]) -> grpc.ServerCre
     renewed certificate, and open ones are unaffected.
     """
     return _dynamic_credentials(current, require_client_authentication=True)
+
+
+def limit_strangers() -> Sequence[tuple[str, int]]:
+    """Return the options that protect a mutual TLS server from clients without a certificate."""
+    open_files_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return (
+        ("grpc.server_handshake_timeout_ms", int(HANDSHAKE_S * 1000)),
+        # The process must still be able to open its files, above all the Raft log.
+        ("grpc.max_allowed_incoming_connections", min(open_files_max // 2, 2**31 - 1)),
+    )
 
 
 def join_server_credentials(current: Callable[[], NodeBundle]) -> grpc.ServerCredentials:

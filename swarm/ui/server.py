@@ -17,6 +17,8 @@ from aiohttp import WSCloseCode, web
 from aiohttp.typedefs import Handler
 
 from swarm.client import Client
+from swarm.daemon.sockets.http_server import serve_http, trust_client
+from swarm.model.limits import HTTP_FROM_STRANGERS
 from swarm.ui.access import (
     BehindProxy,
     Credentials,
@@ -54,17 +56,11 @@ class Settings:
 async def serve(client: Client, listening: socket.socket, settings: Settings) -> None:
     """Serve the dashboard until SIGINT or SIGTERM arrives."""
     feed = Feed(client)
-    # The access log would contain the login code.
-    runner = web.AppRunner(
-        _Server(feed, listening, settings).app, access_log=None, shutdown_timeout=_CLOSE_S
-    )
-    await runner.setup()
-    await web.SockSite(runner, listening).start()
-    following = asyncio.create_task(feed.run())
-    for number in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, following.cancel)
-    await asyncio.wait([following])
-    await runner.cleanup()
+    async with serve_http(_Server(feed, listening, settings).app, listening, HTTP_FROM_STRANGERS):
+        following = asyncio.create_task(feed.run())
+        for number in (signal.SIGINT, signal.SIGTERM):
+            asyncio.get_running_loop().add_signal_handler(number, following.cancel)
+        await asyncio.wait([following])
     if not following.cancelled():
         following.result()
 
@@ -78,13 +74,15 @@ class _Server:
         self._cookie_name = f"swarm-ui-{port}"
         self._sockets: set[web.WebSocketResponse] = set()
         self._call_limit = CallLimit()
+        files = filter(Path.is_file, _STATIC.rglob("*"))
+        self._file_by_name = {file.relative_to(_STATIC).as_posix(): file for file in files}
         self._headers = _security_headers(_INDEX.read_text())
         self.app = web.Application(middlewares=[self._check_access])
         self.app.on_response_prepare.append(self._add_headers)
         self.app.on_shutdown.append(self._close_sockets)
         self.app.router.add_get("/login", self._log_in, allow_head=False)
         self.app.router.add_get("/socket", self._serve_tab)
-        self.app.router.add_static("/static", _STATIC)
+        self.app.router.add_get("/static/{name:.*}", self._serve_file)
         self.app.router.add_get("/{page:.*}", self._serve_page)
 
     @web.middleware
@@ -116,6 +114,12 @@ class _Server:
         response.headers["Cache-Control"] = "no-store"
         return response
 
+    async def _serve_file(self, request: web.Request) -> web.FileResponse:
+        file = self._file_by_name.get(request.match_info["name"])
+        if file is None:
+            raise web.HTTPNotFound
+        return web.FileResponse(file)
+
     async def _serve_page(self, _request: web.Request) -> web.FileResponse:
         return web.FileResponse(_INDEX)
 
@@ -127,6 +131,8 @@ class _Server:
             )
         size_max = _ADMIN_MESSAGE_BYTES_MAX if visitor.is_admin else _MESSAGE_BYTES_MAX
         tab_socket = web.WebSocketResponse(heartbeat=_PING_S, max_msg_size=size_max)
+        if tab_socket.can_prepare(request):
+            trust_client(request)
         self._sockets.add(tab_socket)
         try:
             await tab_socket.prepare(request)

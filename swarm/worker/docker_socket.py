@@ -17,6 +17,7 @@ from pathlib import Path
 from swarm import api
 from swarm.daemon.sockets.unix_path import is_listening, listen_at, short_path
 from swarm.model.docker.access import ACCESS_BY_MOUNT_SOURCE, Access
+from swarm.model.limits import HTTP_FROM_ADMINISTRATORS, SOCKET_CONNECTIONS_PER_CONTAINER_MAX
 from swarm.worker import socket_relay
 from swarm.worker.runtime.port import RuntimeFailed, TaskRun
 
@@ -61,6 +62,11 @@ class TaskDockerSocket:
         node_socket = self._node_sockets[access]
         # Any user in a container may use a limited socket, because most monitors don't run as root.
         mode = 0o660 if access is Access.FULL else 0o666
+        connections_max = (
+            HTTP_FROM_ADMINISTRATORS.connections
+            if access is Access.FULL
+            else SOCKET_CONNECTIONS_PER_CONTAINER_MAX
+        )
         with short_path(self._folder / access.file_name) as path:
             if is_listening(path):
                 return
@@ -70,7 +76,7 @@ class TaskDockerSocket:
                 self._relay_by_access[access] = subprocess.Popen(
                     [
                         *(sys.executable, "-I", "-S", socket_relay.__file__),
-                        *(self._folder / access.file_name, node_socket),
+                        *(self._folder / access.file_name, node_socket, str(connections_max)),
                     ],
                     stdin=listening.fileno(),
                     stdout=subprocess.DEVNULL,

@@ -1,16 +1,19 @@
 """Forwards connections from a socket that tasks mount to one of the node's Docker sockets.
 
-Usage: `python socket_relay.py OWN_PATH NODE_SOCKET`, with the listening socket as stdin. The relay
-outlives the agent and swarmd, and exits when its socket file is deleted. It imports only the
-standard library, so it needs little memory and keeps running through an upgrade.
+Usage: `python socket_relay.py OWN_PATH NODE_SOCKET CONNECTIONS_MAX`, with the listening socket as
+stdin. The limit applies to each container. The relay outlives the agent and swarmd, and exits when
+its socket file is deleted. It imports only the standard library, so it needs little memory and
+keeps running through an upgrade.
 """
 
 import os
 import socket
+import struct
 import sys
 import threading
 import time
 from contextlib import suppress
+from operator import countOf
 
 _CHUNK_BYTES = 1 << 16
 _DELETION_POLL_S = 1.0
@@ -36,20 +39,37 @@ def _forward(task: socket.socket, node_socket: str) -> None:
         upload.join()
 
 
-def _accept_forever(listening: socket.socket, node_socket: str) -> None:
+def _container_of(task: socket.socket) -> bytes:
+    """Return the client's cgroups, which all processes of a container share, or b"" if it ended."""
+    pid, _, _ = struct.unpack("3i", task.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+    with suppress(OSError), open(f"/proc/{pid}/cgroup", "rb") as file:  # noqa: PTH123
+        return file.read()
+    return b""
+
+
+def _accept_forever(listening: socket.socket, node_socket: str, connections_max: int) -> None:
+    container_by_thread: dict[threading.Thread, bytes] = {}
     while True:
         try:
             task, _ = listening.accept()
-            threading.Thread(target=_forward, args=(task, node_socket), daemon=True).start()
+            container = _container_of(task)
+            container_by_thread = {t: c for t, c in container_by_thread.items() if t.is_alive()}
+            if countOf(container_by_thread.values(), container) >= connections_max:
+                task.close()
+                continue
+            thread = threading.Thread(target=_forward, args=(task, node_socket), daemon=True)
+            thread.start()
+            container_by_thread[thread] = container
         except (OSError, RuntimeError):
             time.sleep(_ACCEPT_PAUSE_S)
 
 
 def main() -> None:
-    own_path, node_socket = sys.argv[1:]
+    own_path, node_socket, connections_max = sys.argv[1:]
     listening = socket.socket(fileno=sys.stdin.fileno())
     listening.setblocking(True)
-    threading.Thread(target=_accept_forever, args=(listening, node_socket), daemon=True).start()
+    arguments = (listening, node_socket, int(connections_max))
+    threading.Thread(target=_accept_forever, args=arguments, daemon=True).start()
     with suppress(FileNotFoundError):
         own = os.stat(own_path)  # noqa: PTH116 - pathlib costs memory
         while os.path.samestat(own, os.stat(own_path)):  # noqa: PTH116

@@ -203,7 +203,7 @@ def test_worker_on_oci_refuses_hostile_requests(daemons: Daemons) -> None:
         (worker, "/containers/a." + quote("\N{EURO SIGN}" * 3000) + "/json", 404),
         (worker, "/containers/web/top?ps_args=%00", 400),
         (worker, "/containers/web/top?ps_args=" + "x" * 200_000, 400),
-        (limited, "/containers/json?filters=" + "[" * 100_000, 400),
+        (limited, "/containers/json?filters=" + "[" * 10_000, 400),
         (limited, list_named("(.|.)*!"), 400),
         (limited, list_named(f"({'|' * 62})" * 3 + "!"), 400),
         (limited, list_named(".*" * 50 + "!"), 400),

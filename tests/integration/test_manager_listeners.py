@@ -4,9 +4,8 @@ import asyncio
 import base64
 import os
 import secrets
-import ssl
 from collections.abc import AsyncIterator, Callable
-from contextlib import closing, suppress
+from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import SimpleNamespace
@@ -28,13 +27,11 @@ from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.api.v1.raft_pb2_grpc import RaftStub
 from swarm.manager.api.authorization import FORWARDED_FOR
 from swarm.manager.api.calls import CallStream
-from swarm.manager.api.join import TOO_MANY
 from swarm.manager.core.store.snapshot import FORMAT
 from swarm.manager.manager import Unavailable
 from swarm.manager.transport import RAFT_ID_METADATA
 from swarm.model import limits
 from swarm.model.login import Login
-from swarm.node import listeners
 from swarm.node.addresses import Addresses
 from swarm.node.bootstrap import create_cluster
 from swarm.node.config import NodeConfig
@@ -244,20 +241,11 @@ async def test_idle_unauthenticated_connections_are_closed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Unauthenticated clients on the join port must not use up the manager's file descriptors."""
-    monkeypatch.setattr(listeners, "_JOIN_CONNECTION_MS", 300)
-    monkeypatch.setattr(listeners, "_HANDSHAKE_MS", 2000)  # a busy machine needs over 300 ms
+    monkeypatch.setattr(limits, "JOIN_CONNECTION_S", 1.0)
+    monkeypatch.setattr("swarm.security.tls.HANDSHAKE_S", 1.0)
     one = OneManager(tmp_path, Addresses("127.9.9.1", "127.9.9.1", 2377))
     await one.role.start()
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    context.set_alpn_protocols(["h2"])
     try:
-        reader, writer = await asyncio.open_connection("127.9.9.1", 2377, ssl=context)
-        writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes(3) + b"\4" + bytes(5))
-        async with asyncio.timeout(10):
-            while await reader.read(1000):
-                pass
-        writer.close()
         async with join_channel("127.9.9.1:2377", one.bundle.root_pem) as channel:
             silent = channel.stream_stream(GET_ROOT)(timeout=60)
             assert await silent.code() is grpc.StatusCode.UNAVAILABLE
@@ -677,50 +665,33 @@ async def test_joining_again_with_the_same_key_is_the_same_node(manager: OneMana
 
 
 GET_ROOT = "/swarm.api.v1.Join/GetRootCertificate"
-# With this small window, the manager can't send an answer until the caller reads it.
-TINY_WINDOW = (("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 1))
 
 
-async def _copy_bytes(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    with closing(writer), suppress(ConnectionError):
-        while data := await reader.read(1 << 16):
-            writer.write(data)
-
-
-@pytest.fixture
-def lasting_connections(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keep the join port from closing connections, however slowly the test runs."""
-    monkeypatch.setattr(listeners, "_JOIN_CONNECTION_MS", 600_000)
-
-
-@pytest.mark.parametrize("sends_requests", [False, True])
-async def test_stalled_join_calls_block_only_their_address(
-    lasting_connections: None, manager: OneManager, sends_requests: bool
+async def test_full_join_port_evicts_the_greediest_address(
+    manager: OneManager, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    host, root = manager.addresses.listen_host, manager.root.certificate_pem
+    monkeypatch.setattr(limits, "JOIN_CONNECTION_S", 600.0)
+    host = manager.addresses.listen_host
+    with ExitStack() as stack:
 
-    async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        answers, requests = await asyncio.open_connection(host, 2377, local_addr=("127.9.9.2", 0))
-        await asyncio.gather(_copy_bytes(reader, requests), _copy_bytes(answers, writer))
+        async def connect(source: str) -> asyncio.StreamReader:
+            reader, writer = await asyncio.open_connection(host, 2377, local_addr=(source, 0))
+            stack.callback(writer.close)
+            return reader
 
-    async with await asyncio.start_server(relay, host, 0) as server:
-        relay_address = f"{host}:{server.sockets[0].getsockname()[1]}"
-        async with join_channel(relay_address, root, TINY_WINDOW) as stranger:
-            calls = []
-            for _ in range(limits.JOIN_CALLS_PER_ADDRESS_MAX):
-                calls.append(call := stranger.stream_stream(GET_ROOT)(timeout=120))
-                await (call.write(b"") if sends_requests else call.wait_for_connection())
-            await manager.join(manager.token("worker"))
-            assert await stranger.stream_stream(GET_ROOT)(timeout=120).details() == TOO_MANY
+        slow_node = await connect("127.9.9.2")
+        oldest, *_ = [await connect("127.9.9.3") for _ in range(limits.JOIN_CONNECTIONS_MAX)]
+        assert await oldest.read() == b""
+        await manager.join(manager.token("worker"))
+        assert not slow_node.at_eof()
 
 
-async def test_finished_join_calls_free_their_address(manager: OneManager) -> None:
-    async with join_channel(
-        manager.addresses.join_address, manager.root.certificate_pem
-    ) as channel:
-        for _ in range(limits.JOIN_CALLS_PER_ADDRESS_MAX + 1):
-            call = channel.unary_unary(GET_ROOT)(b"\xff", timeout=120)
-            assert await call.code() is grpc.StatusCode.INVALID_ARGUMENT
+async def test_wrong_tokens_leave_the_rate_limit_to_nodes(manager: OneManager) -> None:
+    root = manager.root.certificate_pem
+    async with join_channel(manager.addresses.join_address, root) as channel:
+        for _ in range(3 * limits.JOIN_REQUESTS.burst):
+            code, _ = await refused(JoinStub(channel).JoinCluster(api.JoinClusterRequest()))
+            assert code is grpc.StatusCode.PERMISSION_DENIED
 
 
 async def test_the_join_listener_takes_no_large_messages(manager: OneManager) -> None:

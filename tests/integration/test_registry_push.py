@@ -17,7 +17,6 @@ import pytest
 from swarm.model.architectures import go_architecture
 from swarm.model.login import Login
 from swarm.model.manifests import CONFIG_TYPE, INDEX_TYPES, MANIFEST_TYPE
-from swarm.registry.connections import ANONYMOUS_MAX
 from tests.support.cluster import Cluster, Clusters
 from tests.support.docker_cli import DockerCli
 from tests.support.docker_registry import skopeo, versions, write_app
@@ -207,17 +206,6 @@ def test_index_of_two_platforms_becomes_one_image(registry: Registry) -> None:
     assert registry.ask("GET", f"/v2/both/manifests/{listed[1]['digest']}")[0] == 200
     digests = {row["Digest"] for row in registry.cluster.rows("images", "--no-trunc")}
     assert digests & {digest_of(index), *(one["digest"] for one in listed)} == {digest_of(index)}
-
-
-def test_idle_connections_lock_nobody_out(registry: Registry) -> None:
-    host, _, port = registry.addresses[0].rpartition(":")
-    idle = [socket.create_connection((host, int(port)), 20) for _ in range(ANONYMOUS_MAX + 1)]
-    try:
-        assert idle[0].recv(1) == b""
-        assert registry.ask("GET", "/v2/")[0] == 200
-    finally:
-        for connection in idle:
-            connection.close()
 
 
 def test_acknowledged_blob_survives_a_killed_server(registry: Registry) -> None:

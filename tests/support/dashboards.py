@@ -40,4 +40,6 @@ def run_dashboard(environment: Mapping[str, str], *flags: str) -> Generator[Dash
                 _, errors = process.communicate(timeout=60)
             finally:
                 process.kill()
-    assert (process.returncode, errors) == (0, "The dashboard runs until you press Ctrl-C.\n")
+    assert (process.returncode, errors) == (0, "The dashboard runs until you press Ctrl-C.\n"), (
+        errors
+    )

@@ -27,12 +27,19 @@ def allow_many_connections() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, wanted), hard))
 
 
-def bind(host: str, port: int) -> socket.socket:
-    """Return a non-blocking TCP listening socket. Raise OSError if the port is in use."""
+def bind(host: str, port: int, *, dual_stack: bool = False) -> socket.socket:
+    """Return a non-blocking TCP listening socket. Raise OSError if the port is in use.
+
+    With `dual_stack`, a wildcard address means all IPv4 and IPv6 addresses, as it does in gRPC.
+    """
+    dual_stack = dual_stack and host in ("0.0.0.0", "::") and socket.has_dualstack_ipv6()  # noqa: S104
+    host = "::" if dual_stack else host
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if dual_stack:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         sock.setblocking(False)
         sock.bind((host, port))
         sock.listen(BACKLOG)

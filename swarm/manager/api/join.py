@@ -4,12 +4,11 @@ The join listener is unauthenticated, so requests are limited in size and rate. 
 token it reveals only the root certificate.
 """
 
-import logging
+import asyncio
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from operator import countOf
 
 import grpc
 import grpc.aio
@@ -22,13 +21,11 @@ from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.store import View
 from swarm.manager.core.validate import ErrorCode, InvalidRequest, node
 from swarm.manager.manager import Manager, Unavailable
-from swarm.model.limits import JOIN_CALLS_PER_ADDRESS_MAX, JOIN_REQUESTS
+from swarm.model.limits import JOIN_PORT_CALLS, JOIN_REQUESTS
 from swarm.model.rate_limit import TokenBucket
 from swarm.security.certificates import KeyPair, Role, issue_node_certificate, node_id_of
 from swarm.security.errors import AccessDenied
 from swarm.security.tokens import tokens_equal
-
-log = logging.getLogger(__name__)
 
 _PASSED_ON = "swarm-passed-on"
 TOO_MANY = "Too many nodes are joining at the same time. Try again in a moment."
@@ -38,39 +35,19 @@ _LEADER_TIMEOUT_S = 5.0
 OpenChannel = Callable[[str], grpc.aio.Channel]
 
 
-class AddressLimit:
-    """Limits the concurrent calls from each IP address, so that one can't block the join port.
-
-    A call counts until gRPC has sent its answer, because a caller can stall it by not reading.
-    `CallLimit` would stop counting as soon as the handler returns.
-    """
-
-    def __init__(self) -> None:
-        self._address_by_call: dict[Context, str] = {}
-
-    async def admit_call(self, context: Context, _method: str) -> None:
-        """Count the call once. Raise Unavailable if its address has too many calls in progress."""
-        if context in self._address_by_call:
-            return
-        address = context.peer().rpartition(":")[0]
-        if countOf(self._address_by_call.values(), address) >= JOIN_CALLS_PER_ADDRESS_MAX:
-            raise Unavailable(TOO_MANY)
-        self._address_by_call[context] = address
-        # gRPC's type stubs declare the callback as a class, which no function matches.
-        context.add_done_callback(self._address_by_call.pop)  # type: ignore[arg-type]
-
-
 @dataclass
 class JoinApi(ControlRequests, JoinServicer):
     """The Join service. It forwards requests to the leader through `open_join_channel`."""
 
     open_join_channel: OpenChannel
-    limit: TokenBucket = field(init=False, default_factory=lambda: TokenBucket(JOIN_REQUESTS))
+    _joins: TokenBucket = field(init=False, default_factory=lambda: TokenBucket(JOIN_REQUESTS))
+    _calls: TokenBucket = field(init=False, default_factory=lambda: TokenBucket(JOIN_PORT_CALLS))
+    _queue: asyncio.Lock = field(init=False, default_factory=asyncio.Lock)
 
     async def GetRootCertificate(  # type: ignore[override]
         self, request: api.RootCertificateRequest, context: Context
     ) -> api.RootCertificateResponse:
-        self._count_request()
+        await self._wait_for_turn()
         return api.RootCertificateResponse(
             certificate_pem=self.require_cluster().root_certificate_pem
         )
@@ -78,7 +55,10 @@ class JoinApi(ControlRequests, JoinServicer):
     async def JoinCluster(  # type: ignore[override]
         self, request: api.JoinClusterRequest, context: Context
     ) -> api.JoinClusterResponse:
-        self._count_request()
+        await self._wait_for_turn()
+        await self._check_token(request.token)
+        if not self._joins.try_acquire(time.monotonic()):
+            raise Unavailable(TOO_MANY)
         passed_on = _PASSED_ON in dict(context.invocation_metadata() or ())
         deadline = time.monotonic() + (0 if passed_on else _LEADER_TIMEOUT_S)
         while True:
@@ -92,10 +72,20 @@ class JoinApi(ControlRequests, JoinServicer):
             # Elections are short, so wait and retry instead of failing the join.
             await self.manager.role_change(0.1)
 
-    def _count_request(self) -> None:
-        """Count a join request, and raise Unavailable if the overall rate limit is exceeded."""
-        if not self.limit.try_acquire(time.monotonic()):
-            raise Unavailable(TOO_MANY)
+    async def _wait_for_turn(self) -> None:
+        """Delay calls above the rate limit. If they were refused, a flood could block all joins."""
+        async with self._queue:
+            while not self._calls.try_acquire(time.monotonic()):  # noqa: ASYNC110 - it takes time
+                await asyncio.sleep(self._calls.wait_s(time.monotonic()))
+
+    async def _check_token(self, token: str) -> None:
+        """Raise AccessDenied for a wrong token, so that strangers' calls never reach the leader."""
+        try:
+            _role_of_token(token, self.require_cluster())
+        except AccessDenied:
+            # This manager may not know yet that the token has been replaced.
+            await self.manager.read(_LEADER_TIMEOUT_S)
+            _role_of_token(token, self.require_cluster())
 
     async def _forward_join(
         self, request: api.JoinClusterRequest, passed_on: bool
@@ -126,7 +116,6 @@ class JoinApi(ControlRequests, JoinServicer):
         elif known.role != role:
             raise _role_mismatch(known)
         certificate = sign_node_request(cluster, request.csr_pem, node_id, role)
-        log.info("node %s (%s) joined", node_id, request.description.hostname)
         return api.JoinClusterResponse(
             node_id=node_id,
             cluster_id=cluster.id,

@@ -32,7 +32,7 @@ from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle
 from swarm.security.roles import authorize, caller_from_auth_context
 from swarm.security.tickets import TicketCheck
-from swarm.security.tls import node_server_credentials
+from swarm.security.tls import limit_strangers, node_server_credentials
 from swarm.worker.contents import ContainerNode
 from swarm.worker.images.archive import read_chunks
 from swarm.worker.images.buildah import BuildahBuilder
@@ -102,7 +102,7 @@ class ImageServer:
         doctor: Doctor | None = None,
     ) -> None:
         guard = _Guard(cluster_id, bundle)
-        self._server = grpc.aio.server(options=_OPTIONS)
+        self._server = grpc.aio.server(options=(*_OPTIONS, *limit_strangers()))
         image_pb2_grpc.add_ImagePeerServicer_to_server(_Peer(store, guard), self._server)
         add_TaskNodeServicer_to_server(TaskNode(runtime, guard), self._server)
         add_ContainerNodeServicer_to_server(ContainerNode(runtime, store, guard), self._server)

@@ -1,0 +1,95 @@
+"""The limits of an HTTP connection, and how a handler lifts them."""
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager, closing, suppress
+
+import aiohttp
+import pytest
+from aiohttp import web
+
+from swarm.daemon.sockets.http_server import serve_http, trust_client
+from swarm.daemon.sockets.listener import bind
+from swarm.model.limits import HttpLimits
+
+SMALL = HttpLimits(connections=2, received_bytes=4096, timeout_s=3600)
+
+
+async def upload(request: web.Request) -> web.Response:
+    await asyncio.sleep(0.01)  # The body arrives while the client is being authenticated.
+    trust_client(request)
+    return web.Response(text=str(len(await request.read())))
+
+
+async def echo(request: web.Request) -> web.Response:
+    return web.Response(body=await request.read())
+
+
+async def fail(_request: web.Request) -> web.Response:
+    raise KeyError("password")
+
+
+@asynccontextmanager
+async def serving(limits: HttpLimits) -> AsyncGenerator[tuple[str, int]]:
+    app = web.Application(client_max_size=1 << 30)
+    app.add_routes([web.post("/upload", upload), web.post("/echo", echo), web.get("/fail", fail)])
+    listening = bind("127.0.0.1", 0)
+    async with serve_http(app, listening, limits):
+        yield listening.getsockname()
+
+
+async def post(session: aiohttp.ClientSession, port: int, path: str, body: bytes) -> bytes:
+    async with session.post(f"http://127.0.0.1:{port}{path}", data=body) as response:
+        return await response.read()
+
+
+async def test_trusted_client_uploads_more_than_the_limit() -> None:
+    async with serving(SMALL) as (_, port), aiohttp.ClientSession() as session:
+        assert await post(session, port, "/upload", bytes(1_000_000)) == b"1000000"
+
+
+async def test_client_is_asked_to_reconnect_before_the_limit() -> None:
+    async with serving(SMALL) as (_, port), aiohttp.ClientSession() as session:
+        for _ in range(20):
+            assert await post(session, port, "/echo", bytes(1500)) == bytes(1500)
+
+
+async def test_oldest_untrusted_connection_makes_room() -> None:
+    async with serving(SMALL) as address:
+        trusted, writer = await asyncio.open_connection(*address)
+        request = b"POST /upload HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n"
+        writer.write(request)
+        await trusted.readuntil(b"\r\n\r\n0")
+        others = [await asyncio.open_connection(*address) for _ in range(3)]
+        assert await others[0][0].read() == b""
+        writer.write(request)
+        await trusted.readuntil(b"\r\n\r\n0")
+        for one in (writer, *(one for _, one in others)):
+            one.close()
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        b"",
+        b"GET /echo HTTP/1.1\r\nHost: a\r\n\r\n",
+        b"POST /echo HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\na",
+    ],
+    ids=["silent", "idle", "stalled-body"],
+)
+async def test_slow_client_is_disconnected(sent: bytes) -> None:
+    async with serving(HttpLimits(timeout_s=0.05)) as address:
+        reader, writer = await asyncio.open_connection(*address)
+        with closing(writer), suppress(ConnectionResetError):
+            writer.write(sent)
+            await reader.read()
+
+
+async def test_error_from_a_stranger_is_one_line(caplog: pytest.LogCaptureFixture) -> None:
+    async with serving(SMALL) as (_, port), aiohttp.ClientSession() as session:
+        for _ in range(3):
+            async with session.get(f"http://127.0.0.1:{port}/fail") as response:
+                assert response.status == 500
+    [line] = caplog.text.splitlines()
+    assert "KeyError at " in line
+    assert "password" not in line
