@@ -35,7 +35,8 @@ def _forward(task: socket.socket, node_socket: str) -> None:
         upload = threading.Thread(target=_copy, args=(task, node), daemon=True)
         upload.start()
         _copy(node, task)
-        task.shutdown(socket.SHUT_RDWR)
+        for end in (task, node):
+            end.shutdown(socket.SHUT_RDWR)
         upload.join()
 
 

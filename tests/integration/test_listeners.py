@@ -2,6 +2,7 @@
 
 import socket
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
@@ -12,8 +13,9 @@ from urllib.parse import urlsplit
 import pytest
 
 from swarm.daemon.sockets.listener import allow_many_connections
-from swarm.daemon.sockets.unix_path import docker_socket_of
+from swarm.daemon.sockets.unix_path import docker_socket_of, listen_at
 from swarm.model.docker.access import Access
+from swarm.worker import socket_relay
 from tests.support import strangers
 from tests.support.daemons import Daemon, Daemons
 from tests.support.dashboards import run_dashboard
@@ -101,6 +103,22 @@ def test_stranger_cannot_block_fill_or_crash_listener(manager: Manager, name: st
             assert is_served(name, address)
     after = manager.measure_memory()
     assert [pid for pid, kib in before.items() if after[pid] > 2 * kib] == []
+
+
+def test_relay_limits_the_connections_of_a_container(manager: Manager) -> None:
+    """All connections of this process come from one cgroup, as those of a container do."""
+    path, node_socket = (
+        manager.daemon.socket.with_name("relay"),
+        manager.address_by_name[Access.READ],
+    )
+    command = [sys.executable, socket_relay.__file__, path, str(node_socket), "1"]
+    with listen_at(path) as listening, subprocess.Popen(command, stdin=listening.fileno()) as relay:
+        try:
+            with strangers.connect(str(path)), strangers.connect(str(path)) as second:
+                assert second.recv(1) == b""
+            until(lambda: is_served(Access.READ, str(path)))
+        finally:
+            relay.kill()
 
 
 def takes_16_mib(connection: socket.socket, start: bytes, part: bytes) -> bool:
