@@ -69,11 +69,12 @@ def manager() -> Iterator[Manager]:
 
 def is_served(name: str, address: strangers.Address) -> bool:
     """Return True if a new client gets through the TLS handshake, or gets an answer in HTTP."""
-    with strangers.connect(address, tls=name in TLS_PORTS) as connection:
+    with suppress(OSError), strangers.connect(address, tls=name in TLS_PORTS) as connection:
         if name in GRPC_PORTS:
             return True
         connection.sendall(b"GET /_ping HTTP/1.1\r\nHost: localhost\r\n\r\n")
         return connection.recv(5) == b"HTTP/"
+    return False
 
 
 def test_no_tcp_port_is_missing_from_these_tests(manager: Manager) -> None:
