@@ -1,4 +1,4 @@
-"""Limits on everything that a user, a node or another manager can send.
+"""Limits on everything that a user, a node, another manager or a container can send.
 
 The limits also apply to senders with a valid certificate. `swarm.model.message_limits` enforces
 them on whole messages. Sizes are in bytes, and durations and times in nanoseconds.
@@ -149,6 +149,17 @@ AGENT_MESSAGE_UNIT_BYTES = 16 << 10
 JOIN_REQUESTS = Rate(per_s=20, burst=40)
 # The minimum interval between warnings that a node's messages were truncated.
 NOTICE_PERIOD_S = 600.0
+
+
+# A container's packets to its router, which are mostly DNS queries. Traffic to other containers and
+# to the outside doesn't count. The router drops the excess, so that other containers get answers.
+ROUTER_PACKETS_PER_TASK = Rate(per_s=2_000, burst=2_000)
+# A DNS query with the longest name and the usual options has less than half this size.
+DNS_QUERY_BYTES_MAX = 1232
+# Each forwarded query and each TCP connection uses a file descriptor. Clients retry the excess.
+OPEN_DNS_QUERIES_PER_TASK_MAX = 256
+OPEN_DNS_QUERIES_MAX = 4096
+DNS_CONNECTION_S_MAX = 10.0
 
 
 # Integers up to this size are exact in JSON, and the sum of 1,000 of them still fits in an int64.

@@ -106,7 +106,7 @@ class Agent:
             lambda faults: self.deliver(events.PortFaultsChanged(faults)),
             dependencies.localhost_lock,
         )
-        self._network = NodeNetwork(ports, dependencies.router, self.deliver)
+        self._network = NodeNetwork(ports, dependencies.router, self.deliver, self._database.path)
         self._inbox: deque[events.Event] = deque()
         self._delivering = False
         self._timer: asyncio.TimerHandle | None = None
@@ -304,6 +304,7 @@ class Agent:
 
     async def _start_task(self, task_id: str) -> None:
         try:
+            await self._network.flush_names()
             with CONTAINER_ACTIONS["start"].measure():
                 started = await self._runtime.start(task_id)
         except Exception as error:

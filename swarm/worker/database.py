@@ -26,7 +26,7 @@ class DatabaseError(Exception):
 class Database:
     def __init__(self, path: Path) -> None:
         """Open or create the database, or raise DatabaseError."""
-        self._path = path
+        self.path = path
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.touch(mode=0o600)
@@ -74,7 +74,7 @@ class Database:
         (version,) = self._connection.execute("PRAGMA user_version").fetchone()
         if version > FORMAT:
             raise DatabaseError(
-                f"A newer swarmd has written {self._path} (format {version}). Install that "
+                f"A newer swarmd has written {self.path} (format {version}). Install that "
                 "version again."
             )
         self._connection.execute(
@@ -92,7 +92,7 @@ class Database:
             reason, advice = str(error), self._recovery_hint(code)
         if self._disk_is_full(error):
             reason, advice = "the disk is full", "Free some space."
-        return DatabaseError(f"cannot use the agent's database {self._path} ({reason}). {advice}")
+        return DatabaseError(f"cannot use the agent's database {self.path} ({reason}). {advice}")
 
     def _recovery_hint(self, code: int) -> str:
         if code in _DAMAGED:
@@ -107,5 +107,5 @@ class Database:
         if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL:
             return True
         # SQLite reports a plain I/O error when there is no space for its shared-memory file.
-        folder = next(path for path in self._path.parents if path.exists())
+        folder = next(path for path in self.path.parents if path.exists())
         return os.statvfs(folder).f_bavail == 0

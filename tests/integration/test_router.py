@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import json
 import os
 import re
 import secrets
@@ -12,20 +13,26 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+import dns.message
+import dns.query
 import pytest
 
 from swarm import api
+from swarm.model.limits import ROUTER_PACKETS_PER_TASK
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.plan import Plan
+from swarm.worker.network.dns_process import DnsProcess
 from swarm.worker.network.kernel.names import RouterNames
 from swarm.worker.network.kernel.namespace import NAMESPACES, Namespace, remove_namespace
 from swarm.worker.network.router import Router, RouterError, remove_router
 from swarm.worker.runtime.port import Identity, TaskNetwork
+from swarm.worker.runtime.processes import ProcessId, is_alive, send_signal
 from tests.support.needs import needs
 from tests.support.paths import ROOT
 from tests.support.waiting import until
@@ -530,6 +537,103 @@ def deliver_datagram(caller: Task, server: Task) -> bool:
         return server.udp.recv(1) == b"x"
     except TimeoutError:
         return False
+
+
+def feed_names(node: Node, marker: Path, service_name: str) -> DnsProcess:
+    """Act as a new agent whose task 10.0.1.11 can look up one service."""
+    names = DnsProcess(node.router.create_socket, marker, node.router.dns_pid_file)
+    names.set_networks([api.Network(id="front", spec={"internal": True})])
+    names.set_task("caller", [api.NetworkAddress(network_id="front", address="10.0.1.11/24")])
+    rename_service(names, service_name)
+    return names
+
+
+def rename_service(names: DnsProcess, name: str) -> None:
+    service = api.IngressService(service_id="web", service_name=name)
+    service.networks.add(network_id="front")
+    service.addresses.add(network_id="front", address=f"{VIRTUAL_ADDRESS}/24")
+    names.update_services([service], complete=False)
+
+
+def resolves(task: Task, name: str, kind: int = socket.SOCK_DGRAM) -> bool:
+    """Send one query, and fail if it gets no answer."""
+    ask = dns.query.udp if kind == socket.SOCK_DGRAM else dns.query.tcp
+    with task.namespace.entered():
+        return bool(ask(dns.message.make_query(name, "A"), facts.DNS_ADDRESS, TIMEOUT_S).answer)
+
+
+def find_dns_server(node: Node) -> ProcessId:
+    return ProcessId(*json.loads(node.router.dns_pid_file.read_text()))
+
+
+async def test_names_resolve_while_agents_come_and_go(site: Site, tmp_path: Path) -> None:
+    node, marker = await site.add_node(), tmp_path / "agent.db"
+    task = await site.add_task(node, "10.0.1.11")
+    await site.converge()
+    marker.touch()
+    names = feed_names(node, marker, "web")
+    for name in ("web", "www", "site"):
+        rename_service(names, name)
+        await names.flush()
+        assert resolves(task, name)
+    first = find_dns_server(node)
+    status = Path(f"/proc/{first.pid}/status").read_text()
+    assert re.search(r"Uid:\s+65534.*CapPrm:\s+0+\n.*NoNewPrivs:\s+1", status, re.DOTALL)
+
+    await names.close()
+    assert resolves(task, "site")
+    assert resolves(task, "site", socket.SOCK_STREAM)
+
+    send_signal(first, signal.SIGSTOP)
+    names = feed_names(node, marker, "shop")
+    await names.flush()
+    assert resolves(task, "shop")
+    until(lambda: not is_alive(first))
+    assert resolves(task, "shop", socket.SOCK_STREAM)
+
+    second = find_dns_server(node)
+    send_signal(second, signal.SIGKILL)
+    await asyncio.to_thread(until, lambda: _has_new_dns_server(node, second))
+    assert resolves(task, "shop")
+
+    await names.close()
+    marker.unlink()
+    until(lambda: not is_alive(find_dns_server(node)))
+
+
+def _has_new_dns_server(node: Node, old: ProcessId) -> bool:
+    with suppress(ValueError):  # The file is being written.
+        return find_dns_server(node) != old
+    return False
+
+
+async def test_dns_server_ends_with_its_router(site: Site) -> None:
+    node = await site.add_node()
+    names = feed_names(node, Path(__file__), "web")
+    await names.flush()
+    await names.close()
+    server = find_dns_server(node)
+    await node.remove()
+    until(lambda: not is_alive(server))
+
+
+async def test_flood_of_one_task_leaves_room_for_other_queries(site: Site) -> None:
+    node = await site.add_node()
+    flooder, other = await site.start_pair(node, node)
+    address, rate = (facts.DNS_ADDRESS, 53), ROUTER_PACKETS_PER_TASK
+    with node.router.create_socket(socket.SOCK_DGRAM) as server:
+        server.setsockopt(socket.SOL_SOCKET, 33, 64 << 20)  # This option is SO_RCVBUFFORCE.
+        server.bind(address)
+        flooder.udp.sendto(bytes(1300), address)
+        began = time.monotonic()
+        for _ in range(10 * rate.burst):
+            flooder.udp.sendto(b"flood", address)
+        other.udp.sendto(b"query", address)
+        server.settimeout(TIMEOUT_S)
+        received = list(iter(lambda: server.recv(2000), b"query"))
+    assert set(received) == {b"flood"}
+    assert rate.burst <= len(received) <= rate.burst + rate.per_s * (time.monotonic() - began) + 50
+    assert await node.router.read_facts() == set(node.plan.facts)
 
 
 def test_agent_without_router_does_not_import_pyroute2() -> None:

@@ -13,6 +13,8 @@ BACKLOG = 1024
 # Accepting pauses for this long when the process runs out of file descriptors or memory.
 PAUSE_S = 0.1
 _OPEN_FILES = 65536
+_RECEIVE_BUFFER_BYTES = 4 << 20  # The buffer holds a few thousand small datagrams.
+_SO_RCVBUFFORCE = 33
 _EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 
@@ -25,6 +27,14 @@ def allow_many_connections() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, _OPEN_FILES)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, wanted), hard))
+
+
+def enlarge_receive_buffer(sock: socket.socket) -> None:
+    """Let a datagram socket survive a burst of messages."""
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _RECEIVE_BUFFER_BYTES)
+    except PermissionError:  # In a user namespace, the buffer is capped at net.core.rmem_max.
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER_BYTES)
 
 
 def bind(host: str, port: int) -> socket.socket:

@@ -7,36 +7,28 @@ the task's custom DNS servers, or to the host's DNS servers by default.
 from __future__ import annotations
 
 import asyncio
+import functools
+import ipaddress
 import socket
-import struct
+import time
 from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import closing, suppress
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
-import dns.asyncquery
-import dns.exception
-import dns.flags
-import dns.inet
-import dns.message
-import dns.rcode
-import dns.rdatatype
-import dns.rrset
-
-from swarm.worker.core.network.facts import DNS_ADDRESS
+from swarm.daemon.background import Background
+from swarm.daemon.sockets.listener import Listener
+from swarm.model import limits
+from swarm.model.rate_limit import TokenBucket
 from swarm.worker.core.network.names import REVERSE_DOMAIN, NameTable
+from swarm.worker.network import dns_wire
+from swarm.worker.network.dns_wire import Query
 
-# Keep the DNS TTL short, because task addresses change whenever tasks are replaced.
-TTL_S = 5
+UPSTREAM_PORT = 53
 UPSTREAM_TIMEOUT_S = 2.0
-# Limit concurrent DNS queries, in total and per task, because each forwarded query uses a file
-# descriptor. Excess queries are dropped, and clients retry them.
-QUESTIONS_MAX = 2048
-QUESTIONS_PER_TASK_MAX = 256
-_TCP_IDLE_S = 10.0
-_LENGTH = struct.Struct("!H")
-_TCP_BYTES_MAX = 65535
+_DATAGRAMS_PER_TURN = 256
+_LENGTH_BYTES = 2  # Over TCP, each message follows its length.
 
 
 def read_upstreams(resolv_conf: Path = Path("/etc/resolv.conf")) -> list[str]:
@@ -45,178 +37,186 @@ def read_upstreams(resolv_conf: Path = Path("/etc/resolv.conf")) -> list[str]:
         lines = resolv_conf.read_text(errors="replace").splitlines()
     except OSError:
         return []
-    pairs = (line.split()[:2] for line in lines)
-    named = [pair[1] for pair in pairs if len(pair) == 2 and pair[0] == "nameserver"]
-    return [server for server in named if dns.inet.is_address(server)]
+    servers: list[str] = []
+    for words in map(str.split, lines):
+        if words[:1] == ["nameserver"]:
+            with suppress(ValueError, IndexError):
+                servers.append(str(ipaddress.ip_address(words[1])))
+    return servers
 
 
-class DnsServer(asyncio.DatagramProtocol):
-    """A DNS server for the tasks of this node.
+class DnsServer:
+    """A DNS server for the tasks of this node. It serves two bound, non-blocking sockets.
 
+    `read_table` is called after queries have arrived, so that it can apply pending changes first.
     `servers` is called for every forwarded query, because the node's name servers can change after
     boot or when it moves to another network.
     """
 
     def __init__(
-        self, table: NameTable, servers: Callable[[], Sequence[str]] = read_upstreams
-    ) -> None:
-        self._table = table
-        self._servers = servers
-        self._transport: asyncio.DatagramTransport | None = None
-        self._tcp: asyncio.Server | None = None
-        self._answering: set[asyncio.Task[None]] = set()
-        self._open_questions_by_sender: Counter[str] = Counter()
-
-    async def start(
         self,
-        create_socket: Callable[[socket.SocketKind], socket.socket],
-        address: tuple[str, int] = (DNS_ADDRESS, 53),
+        udp: socket.socket,
+        tcp: socket.socket,
+        read_table: Callable[[], NameTable],
+        servers: Callable[[], Sequence[str]] = read_upstreams,
     ) -> None:
-        """Listen for TCP and UDP on sockets from `create_socket`, or raise OSError."""
-        with ExitStack() as undo:
-            tcp = undo.enter_context(create_socket(socket.SOCK_STREAM))
-            udp = undo.enter_context(create_socket(socket.SOCK_DGRAM))
-            tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            tcp.bind(address)
-            udp.bind(address)
-            undo.pop_all()
-        self._tcp = await asyncio.start_server(self._accept_client, sock=tcp)
-        await asyncio.get_running_loop().create_datagram_endpoint(lambda: self, sock=udp)
+        self._udp = udp
+        self._read_table = read_table
+        self._servers = servers
+        self._answering = Background()
+        self._open_by_sender: Counter[str] = Counter()
+        self._tcp_bucket_of = functools.lru_cache(limits.TASKS_PER_NODE_MAX)(_create_bucket)
+        self._listener = Listener(tcp, self._accept_client)
+        asyncio.get_running_loop().add_reader(udp, self._read_datagrams)
 
-    async def close(self) -> None:
-        if self._transport is not None:
-            self._transport.close()
-        if self._tcp is not None:
-            self._tcp.close()
-        for task in list(self._answering):
-            task.cancel()
-        await asyncio.gather(*self._answering, return_exceptions=True)
+    async def close(self, timeout_s: float = 0) -> None:
+        """Stop listening, and wait up to `timeout_s` for the answers that are in progress."""
+        self._listener.close()
+        self._read_datagrams()
+        asyncio.get_running_loop().remove_reader(self._udp)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._answering.wait(), timeout_s)
+        await self._answering.cancel()
+        self._udp.close()
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        # asyncio passes a datagram transport here but types it as BaseTransport.
-        self._transport = cast("asyncio.DatagramTransport", transport)
+    def _read_datagrams(self) -> None:
+        datagrams: list[tuple[bytes, tuple[str, int]]] = []
+        with suppress(OSError):  # BlockingIOError means that there are no more queries.
+            while len(datagrams) < _DATAGRAMS_PER_TURN:
+                datagrams.append(self._udp.recvfrom(limits.DNS_QUERY_BYTES_MAX + 1))
+        table = self._read_table()
+        for wire, client in datagrams:
+            if (query := dns_wire.parse_query(wire)) is None:
+                continue
+            if answer := answer_locally(table, query, client[0], query.udp_bytes_max):
+                self._send_datagram(answer, client)
+            elif self._has_room(client[0]):
+                self._spawn(client[0], self._forward_datagram(table, query, client))
 
-    def datagram_received(self, data: bytes, addr: tuple[str | Any, int]) -> None:
-        if self._has_room(addr[0]):
-            self._spawn_answer(addr[0], self._answer_datagram(data, addr))
+    def _send_datagram(self, answer: bytes, client: tuple[str, int]) -> None:
+        with suppress(OSError):
+            self._udp.sendto(answer, client)
 
-    def _accept_client(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        # The peer name is None if the client has already disconnected.
-        sender, *_ = writer.get_extra_info("peername") or ("",)
-        if self._has_room(sender):
-            self._spawn_answer(sender, self._serve_tcp(sender, reader, writer))
-        else:
-            writer.close()
+    async def _forward_datagram(
+        self, table: NameTable, query: Query, client: tuple[str, int]
+    ) -> None:
+        answer = await self._ask_upstreams(table, query, client[0])
+        self._send_datagram(dns_wire.shorten_answer(query, answer, query.udp_bytes_max), client)
+
+    def _accept_client(self, client: socket.socket) -> None:
+        with suppress(OSError):  # The client may have disconnected already.
+            sender, _ = client.getpeername()
+            if self._has_room(sender):
+                self._spawn(sender, self._serve_tcp(sender, client))
+                return
+        client.close()
 
     def _has_room(self, sender: str) -> bool:
         return (
-            len(self._answering) < QUESTIONS_MAX
-            and self._open_questions_by_sender[sender] < QUESTIONS_PER_TASK_MAX
+            self._open_by_sender[sender] < limits.OPEN_DNS_QUERIES_PER_TASK_MAX
+            and self._open_by_sender.total() < limits.OPEN_DNS_QUERIES_MAX
         )
 
-    def _spawn_answer(self, sender: str, work: Coroutine[Any, Any, None]) -> None:
-        def on_done(task: asyncio.Task[None]) -> None:
-            self._answering.discard(task)
-            self._open_questions_by_sender -= Counter([sender])
+    def _spawn(self, sender: str, work: Coroutine[Any, Any, None]) -> None:
+        def on_done(_: object) -> None:
+            self._open_by_sender[sender] -= 1
+            if not self._open_by_sender[sender]:
+                del self._open_by_sender[sender]
 
-        task = asyncio.create_task(work)
-        self._answering.add(task)
-        self._open_questions_by_sender[sender] += 1
-        task.add_done_callback(on_done)
+        self._open_by_sender[sender] += 1
+        self._answering.spawn(work).add_done_callback(on_done)
 
-    async def _answer_datagram(self, data: bytes, addr: tuple[str | Any, int]) -> None:
-        answer = await self.answer(data, addr[0])
-        if answer is None or self._transport is None:
-            return
-        with suppress(OSError):
-            self._transport.sendto(_encode_answer(answer, answer.request_payload or 512), addr)
+    async def _serve_tcp(self, sender: str, client: socket.socket) -> None:
+        with closing(client), suppress(OSError):  # TimeoutError is an OSError.
+            async with asyncio.timeout(limits.DNS_CONNECTION_S_MAX):
+                while query := dns_wire.parse_query(
+                    await _receive_message(client, limits.DNS_QUERY_BYTES_MAX)
+                ):
+                    # The router counts packets, but one TCP packet can hold thousands of queries.
+                    await self._wait_for_turn(sender, 1)
+                    table = self._read_table()
+                    answer = answer_locally(table, query, sender, dns_wire.TCP_BYTES_MAX)
+                    answer = answer or await self._ask_upstreams(table, query, sender)
+                    await _send_message(client, answer)
+                    await self._wait_for_turn(sender, len(answer) // limits.DNS_QUERY_BYTES_MAX)
 
-    async def _serve_tcp(
-        self, sender: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-    ) -> None:
-        try:
-            async with asyncio.timeout(_TCP_IDLE_S):
-                while True:
-                    (length,) = _LENGTH.unpack(await reader.readexactly(_LENGTH.size))
-                    answer = await self.answer(await reader.readexactly(length), sender)
-                    if answer is None:
-                        return
-                    wire = _encode_answer(answer, _TCP_BYTES_MAX)
-                    writer.write(_LENGTH.pack(len(wire)) + wire)
-                    await writer.drain()
-        except (OSError, TimeoutError, asyncio.IncompleteReadError):
-            pass
-        finally:
-            writer.close()
+    async def _wait_for_turn(self, sender: str, tokens: int) -> None:
+        bucket = self._tcp_bucket_of(sender)
+        await asyncio.sleep(0)
+        while not bucket.try_acquire(time.monotonic(), tokens):
+            # Sleep until there is a token for each of the sender's connections, which all wait.
+            wanted = tokens + self._open_by_sender[sender]
+            await asyncio.sleep(bucket.wait_s(time.monotonic(), wanted))
 
-    async def answer(self, wire: bytes, sender: str) -> dns.message.Message | None:
-        """Return the response to a DNS query from `sender`, or None if the query is malformed."""
-        try:
-            query = dns.message.from_wire(wire)
-        except dns.exception.DNSException:
-            return None
-        if query.flags & dns.flags.QR or len(query.question) != 1:
-            return None
-        asker = self._table.find_asker(sender)
-        if asker is None:
-            return _build_response(query, dns.rcode.REFUSED)
-        question = query.question[0]
-        name = question.name.to_text(omit_final_dot=True).lower()
-        values = self._table.resolve_name(asker, name)
-        if values is None and self._table.may_ask_outside(asker):
-            return await self._ask_upstreams(query, asker.nameservers or self._servers())
-        answer = _build_response(query, dns.rcode.NXDOMAIN if values is None else dns.rcode.NOERROR)
-        answer.flags |= dns.flags.AA
-        kind = dns.rdatatype.PTR if name.endswith(REVERSE_DOMAIN) else dns.rdatatype.A
-        if values and question.rdtype == kind:
-            # Omit the record if the task's name is too long or otherwise invalid in DNS.
-            with suppress(dns.exception.DNSException):
-                texts = values if kind == dns.rdatatype.A else [f"{value}." for value in values]
-                answer.answer.append(dns.rrset.from_text(question.name, TTL_S, "IN", kind, *texts))
-        return answer
-
-    async def _ask_upstreams(
-        self, query: dns.message.Message, servers: Sequence[str]
-    ) -> dns.message.Message:
+    async def _ask_upstreams(self, table: NameTable, query: Query, sender: str) -> bytes:
+        asker = table.find_asker(sender)
+        servers = (asker.nameservers or self._servers()) if asker else ()
         for server in servers:
-            try:
-                answer, _ = await dns.asyncquery.udp_with_fallback(
-                    query, server, timeout=UPSTREAM_TIMEOUT_S
-                )
-            except (OSError, EOFError, dns.exception.DNSException):
-                continue
-            answer.request_payload = query.payload
-            return answer
+            with suppress(OSError):
+                answer = await _ask_server(query, server, socket.SOCK_DGRAM)
+                if dns_wire.is_truncated(answer):
+                    answer = await _ask_server(query, server, socket.SOCK_STREAM)
+                return answer
         # A name without dots probably refers to a service that doesn't exist. Return NXDOMAIN so
         # that the client doesn't retry.
-        may_exist = servers and "." in query.question[0].name.to_text(omit_final_dot=True)
-        return _build_response(query, dns.rcode.SERVFAIL if may_exist else dns.rcode.NXDOMAIN)
+        may_exist = servers and "." in query.name
+        return dns_wire.build_answer(query, dns_wire.SERVFAIL if may_exist else dns_wire.NXDOMAIN)
 
 
-def _build_response(query: dns.message.Message, code: dns.rcode.Rcode) -> dns.message.Message:
-    response = dns.message.make_response(query, recursion_available=True)
-    response.set_rcode(code)
-    return response
+def answer_locally(table: NameTable, query: Query, sender: str, bytes_max: int) -> bytes | None:
+    """Return the answer to a query from the address `sender`, or None if it must be forwarded."""
+    asker = table.find_asker(sender)
+    if asker is None:
+        return dns_wire.build_answer(query, dns_wire.REFUSED)
+    values = table.resolve_name(asker, query.name)
+    if values is None:
+        may_exist = table.may_ask_outside(asker)
+        return None if may_exist else dns_wire.build_answer(query, dns_wire.NXDOMAIN)
+    kind = dns_wire.TYPE_PTR if query.name.endswith(REVERSE_DOMAIN) else dns_wire.TYPE_A
+    values = values if query.type == kind else ()
+    return dns_wire.build_answer(query, dns_wire.NOERROR, values, bytes_max)
 
 
-def _encode_answer(answer: dns.message.Message, bytes_max: int) -> bytes:
-    """Encode a response, truncating it and setting the TC flag if it is too long.
+def _create_bucket(_sender: str) -> TokenBucket:
+    return TokenBucket(limits.ROUTER_PACKETS_PER_TASK)
 
-    Most clients then retry over TCP. Older Alpine images use the partial answer, so some records
-    are kept.
-    """
-    while True:
-        try:
-            return answer.to_wire(max_size=bytes_max)
-        except dns.exception.TooBig:
-            if answer.authority or answer.additional:
-                answer.authority.clear()
-                answer.additional.clear()
-                continue
-        answer.flags |= dns.flags.TC
-        if not answer.answer:
-            return answer.to_wire(max_size=_TCP_BYTES_MAX)
-        last = answer.answer.pop()
-        rows: list[Any] = list(last)
-        if half := rows[: len(rows) // 2]:
-            answer.answer.append(dns.rrset.from_rdata_list(last.name, last.ttl, half))
+
+async def _ask_server(query: Query, server: str, kind: socket.SocketKind) -> bytes:
+    """Return another server's answer. Raise OSError if it sends none in time, or something else."""
+    loop = asyncio.get_running_loop()
+    family, *_, address = socket.getaddrinfo(
+        server.encode(), UPSTREAM_PORT, type=kind, flags=socket.AI_NUMERICHOST
+    )[0]
+    with socket.socket(family, kind | socket.SOCK_NONBLOCK) as upstream:
+        with suppress(BlockingIOError):  # Sending waits until TCP has connected.
+            upstream.connect(address)
+        async with asyncio.timeout(UPSTREAM_TIMEOUT_S):
+            if kind == socket.SOCK_STREAM:
+                await _send_message(upstream, query.wire)
+                answer = await _receive_message(upstream, dns_wire.TCP_BYTES_MAX)
+            else:
+                upstream.send(query.wire)
+                answer = await loop.sock_recv(upstream, dns_wire.TCP_BYTES_MAX)
+    if not dns_wire.is_answer_to(query, answer):
+        raise ConnectionError("the server didn't answer the query")
+    return answer
+
+
+async def _send_message(stream: socket.socket, wire: bytes) -> None:
+    await asyncio.get_running_loop().sock_sendall(stream, len(wire).to_bytes(_LENGTH_BYTES) + wire)
+
+
+async def _receive_message(stream: socket.socket, bytes_max: int) -> bytes:
+    length = int.from_bytes(await _receive_exactly(stream, _LENGTH_BYTES))
+    if length > bytes_max:
+        raise ConnectionError("the message is too large")
+    return await _receive_exactly(stream, length)
+
+
+async def _receive_exactly(stream: socket.socket, size: int) -> bytes:
+    data = bytearray()
+    while len(data) < size:
+        if not (more := await asyncio.get_running_loop().sock_recv(stream, size - len(data))):
+            raise ConnectionError("the connection was closed")
+        data += more
+    return bytes(data)

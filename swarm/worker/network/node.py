@@ -7,20 +7,18 @@ import logging
 import socket
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 from swarm import api
 from swarm.model.runtimes import CONTAINERS_HINT
 from swarm.worker.core import effects, events
-from swarm.worker.core.network.names import NameTable
+from swarm.worker.network.dns_process import DnsProcess
 from swarm.worker.network.kernel.open_requests import has_open_requests
 from swarm.worker.network.peers import PeerWatcher
 from swarm.worker.network.ports import NodePorts, PortError
 from swarm.worker.network.router import Router, RouterForbidden
 from swarm.worker.runtime.port import Capabilities, Identity, Runtime
-
-if TYPE_CHECKING:
-    from swarm.worker.network.dns_server import DnsServer
 
 log = logging.getLogger(__name__)
 
@@ -63,6 +61,7 @@ class NodeNetwork:
     """Performs the agent's network I/O and passes the results to `deliver`.
 
     The caller is responsible for closing `router`, which is None if networking is unsupported.
+    The DNS server outlives the agent until `state_file` is deleted.
     """
 
     def __init__(
@@ -70,10 +69,10 @@ class NodeNetwork:
         ports: NodePorts,
         router: Router | None,
         deliver: Callable[[events.Event], None],
+        state_file: Path,
     ) -> None:
         self._ports = ports
-        self._names = NameTable()
-        self._dns: DnsServer | None = None
+        self._names = router and DnsProcess(router.create_socket, state_file, router.dns_pid_file)
         self._router = router
         self._deliver = deliver
         self._peers: PeerWatcher | None = None
@@ -93,16 +92,23 @@ class NodeNetwork:
                 self._spawn(self._close_ports(effect))
             case effects.UpdateIngress(complete, services):
                 self._ports.update_services(services, complete=complete)
-                if self._router is not None:
+                if self._names is not None:
                     self._names.update_services(services, complete=complete)
             case effects.UpdateTopology(networks, nodes):
                 self._ports.update_nodes(nodes)
-                self._names.set_networks(networks)
+                if self._names is not None:
+                    self._names.set_networks(networks)
             case effects.SetLocalTask(task_id, addresses, nameservers, references, own_names):
+                assert self._names is not None
                 self._names.set_task(task_id, addresses, nameservers, references, own_names)
             case _:
                 assert self._router is not None
                 self._perform_on_router(self._router, effect)
+
+    async def flush_names(self) -> None:
+        """Wait until the DNS server would answer with all names that the agent knows."""
+        if self._names is not None:
+            await self._names.flush()
 
     async def close(self) -> None:
         """Close the agent's sockets. Traffic routed by the kernel is not affected."""
@@ -111,8 +117,8 @@ class NodeNetwork:
         await asyncio.gather(*self._running, return_exceptions=True)
         if self._peers is not None:
             self._peers.close()
-        if self._dns is not None:
-            await self._dns.close()
+        if self._names is not None:
+            await self._names.close()
         await self._ports.close()
 
     def _perform_on_router(self, router: Router, effect: effects.RouterEffect) -> None:
@@ -161,8 +167,6 @@ class NodeNetwork:
             self._deliver(events.DataPathChanged(self._data_path))
 
     async def _read_router(self, router: Router, effect: effects.ReadRouter) -> events.RouterRead:
-        # Start the DNS server only after its records are loaded, or it would refuse valid queries.
-        self._dns = self._dns or await _start_dns_server(router, self._names)
         await router.configure(effect.number, effect.port)
         if router.inner_address != self._inner_address:
             self._ports.set_router(router.namespace_path, router.inner_address)
@@ -194,15 +198,6 @@ class NodeNetwork:
                     await _wait_for_clients(router, effect)
         finally:
             self._deliver(events.TaskQuiet(effect.task_id))
-
-
-async def _start_dns_server(router: Router, names: NameTable) -> DnsServer:
-    # dnspython is slow to import, and nodes without a router don't need it.
-    from swarm.worker.network.dns_server import DnsServer
-
-    server = DnsServer(names)
-    await server.start(router.create_socket)
-    return server
 
 
 async def _change_router(router: Router, effect: effects.ChangeRouter) -> events.RouterChanged:

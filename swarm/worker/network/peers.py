@@ -23,7 +23,9 @@ _ECHO_REQUEST = bytes.fromhex("0800 f7fe 0001 0000")
 _ECHO_REPLY = bytes.fromhex("0000 fffe 0001 0000")
 _PACKET_BYTES_MAX = 128
 # Read at most this many packets at a time, so that an ICMP flood can't stall the event loop.
-_PACKETS_PER_READ = 4096
+_PACKETS_PER_READ = 256
+# This socket option lists the ICMP types that the kernel drops. Only echo replies (0) are left.
+_SOL_RAW, _ICMP_FILTER, _ALL_BUT_ECHO_REPLIES = 255, 1, ~1
 
 
 class PeerWatcher:
@@ -33,6 +35,7 @@ class PeerWatcher:
     """
 
     def __init__(self, icmp: socket.socket, report: Callable[[frozenset[int]], None]) -> None:
+        icmp.setsockopt(_SOL_RAW, _ICMP_FILTER, _ALL_BUT_ECHO_REPLIES)
         self._socket = icmp
         self._report = report
         self._number_by_address: dict[str, int] = {}

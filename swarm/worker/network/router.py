@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, TypeVar, TypeVarTuple
 from swarm import api
 from swarm.worker.actions import NETWORK_ACTIONS
 from swarm.worker.core.network.facts import Fact, Step, router_mark
+from swarm.worker.network.dns_process import kill_server
 from swarm.worker.network.kernel.names import RouterNames
 from swarm.worker.network.kernel.namespace import NAMESPACES, namespace_exists
 from swarm.worker.network.kernel.watch import Watch
@@ -105,6 +106,10 @@ class Router:
     def namespace_path(self) -> str:
         return str(NAMESPACES / _name_router(self._identity).namespace)
 
+    @property
+    def dns_pid_file(self) -> Path:
+        return _name_router(self._identity).dns_pid_file
+
     async def configure(self, number: int, port: int) -> None:
         """Set the node number and VXLAN port used for tunnels to other nodes.
 
@@ -175,8 +180,9 @@ class Router:
 
 
 def remove_router(identity: Identity) -> None:
-    """Delete a node's router, which must not be in use. Raise OSError on failure."""
+    """Delete a node's unused router, and end its DNS server. Raise OSError on failure."""
     names = _name_router(identity)
+    kill_server(names.dns_pid_file)
     if (NAMESPACES / names.namespace).exists() or names.key_file.exists():
         from swarm.worker.network.kernel.router import dismantle_router
 

@@ -101,7 +101,7 @@ class Caller:
 
         for _ in range(int(timeout_s / QUERY_TIMEOUT_S) - 1):
             with suppress(TimeoutError, ConnectionRefusedError):
-                # Docker's resolver can turn the silence of a restarting agent into SERVFAIL.
+                # Docker's resolver can turn the silence of a restarting server into SERVFAIL.
                 if (response := query()).rcode() != dns.rcode.SERVFAIL:
                     break
         else:

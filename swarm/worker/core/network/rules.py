@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from swarm import api
+from swarm.model.limits import DNS_QUERY_BYTES_MAX, ROUTER_PACKETS_PER_TASK
 from swarm.worker.core.network.facts import (
     LINK_PREFIX,
     Chain,
@@ -24,7 +25,27 @@ ROUTER_TABLE = "ip swarm"
 # VXLAN uses its standard port inside WireGuard. Keep this in sync with the `guard` chain below.
 ENCRYPTED_VXLAN_PORT = 4789
 
-ROUTER_RULES = """
+_UDP_HEADER_BYTES = 8
+
+_SENDER_LIMITS = f"""
+table ip swarm {{
+  # The kernel keeps a token bucket here for each task that has sent something to the router itself.
+  set senders {{ type ipv4_addr; flags dynamic, timeout; timeout 10s; size 65535; }}
+  # All tasks share the DNS server's socket, so one task's flood must not reach it.
+  chain limit_senders {{
+    type filter hook input priority filter;
+    iifname != "t-*" accept
+    # Tasks' answers to the proxy aren't limited.
+    ct direction reply accept
+    icmp type echo-reply drop
+    udp length > {DNS_QUERY_BYTES_MAX + _UDP_HEADER_BYTES} drop
+    update @senders {{ ip saddr limit rate over {ROUTER_PACKETS_PER_TASK.per_s:.0f}/second \
+      burst {ROUTER_PACKETS_PER_TASK.burst} packets }} drop
+  }}
+}}
+"""
+
+_ROUTING = """
 table ip swarm {
   # Each virtual address leads to the chain for its number of tasks: 10.0.1.2 : goto of_3
   map vips { type ipv4_addr : verdict; }
@@ -134,7 +155,7 @@ table ip swarm {
     oifname "void" ct state new meta l4proto tcp reject with tcp reset
     oifname "vx0" ip daddr @secret drop
   }
-  # While the agent restarts, no DNS server listens. Without the refusal, resolvers try again.
+  # If the DNS server has crashed, nothing listens. Without the refusal, resolvers try again.
   chain hide_restart {
     type filter hook output priority filter;
     ip saddr 198.18.0.1 icmp type destination-unreachable ct reply ip saddr 198.18.0.1 drop
@@ -147,6 +168,8 @@ table ip swarm {
   }
 }
 """
+
+ROUTER_RULES = _ROUTING + _SENDER_LIMITS
 
 
 def host_table(mark: str) -> str:

@@ -33,6 +33,10 @@ class RouterNames:
         return f"wg-{self.mark}"
 
     @property
+    def dns_pid_file(self) -> Path:
+        return ROUTER_FILES / f"{self.mark}.dns"
+
+    @property
     def key_file(self) -> Path:
         """The path of the node's WireGuard private key."""
         return ROUTER_FILES / f"{self.mark}.key"

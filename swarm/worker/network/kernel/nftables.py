@@ -21,7 +21,11 @@ _PROTOCOL_BY_NUMBER: dict[str | int, str] = {6: "tcp", 17: "udp"}
 _CHECKSUM_SET = "checksum"
 
 _CHAIN = re.compile(r"^\tchain (\S+) \{\n(.*?)^\t\}", re.MULTILINE | re.DOTALL)
-_SET = re.compile(r"^\t(?:set|map) (\S+) \{\s+type (\S+)[^{}]*elements = \{([^}]*)\}", re.MULTILINE)
+# Dynamic sets don't match, because the kernel manages their elements.
+_SET = re.compile(
+    r"^\t(?:set|map) (\S+) \{\s+type (\S+)(?![^{}]*flags dynamic)[^{}]*elements = \{([^}]*)\}",
+    re.MULTILINE,
+)
 _COUNTER = re.compile(r"(\S+) counter packets (\d+) bytes \d+")
 
 

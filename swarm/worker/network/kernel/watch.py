@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from swarm.daemon.sockets.listener import enlarge_receive_buffer
 from swarm.worker.network.kernel.namespace import Namespace
 
 # nftables notifications include the thread name, which lets us recognize our own changes.
@@ -22,8 +23,8 @@ _LINK = struct.Struct("=4xiII")  # The index, flags and change fields of `struct
 # Link, address and neighbour messages all store the interface index at the same offset.
 _DEVICE_INDEX = struct.Struct("=4xi")
 _DATAGRAM_BYTES_MAX = 65_536
-_BUFFER_BYTES = 4 << 20  # The receive buffer holds a few thousand netlink notifications.
-_SO_RCVBUFFORCE = 33
+# Read at most this many notifications at a time, so that a flood can't stall the event loop.
+_DATAGRAMS_PER_READ = 256
 
 _NETLINK_NETFILTER = 12
 _NFTABLES_GROUP = 1 << 6
@@ -57,10 +58,7 @@ class Watch:
         with namespace.entered():
             kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
             self.socket = socket.socket(socket.AF_NETLINK, kind, protocol)
-        try:
-            self.socket.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _BUFFER_BYTES)
-        except PermissionError:  # In a user namespace, the buffer is capped at net.core.rmem_max.
-            self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_BYTES)
+        enlarge_receive_buffer(self.socket)
         self.socket.bind((0, groups))
 
     def close(self) -> None:
@@ -69,7 +67,7 @@ class Watch:
     def read_reports(self) -> bool:
         """Read pending notifications, and return True if another program may have made changes."""
         disturbed = False
-        while True:
+        for _ in range(_DATAGRAMS_PER_READ):
             try:
                 datagram = self.socket.recv(_DATAGRAM_BYTES_MAX)
             except BlockingIOError:
@@ -78,6 +76,7 @@ class Watch:
                 return True  # The socket buffer overflowed, so we may have missed a change.
             for report in _split_reports(datagram):
                 disturbed |= self._is_foreign(report)
+        return disturbed
 
 
 def watch_nftables(namespace: Namespace, *names: str) -> Watch:

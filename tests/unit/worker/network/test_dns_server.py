@@ -1,19 +1,25 @@
 """Tests for the answers that tasks get from the router's DNS server."""
 
-import random
+import asyncio
 import socket
+import struct
+from contextlib import ExitStack, asynccontextmanager
 
 import dns.asyncquery
 import dns.flags
 import dns.message
 import dns.rcode
+import dns.rrset
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from swarm import api
+from swarm.model import limits
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.core.network.names import NameTable
-from swarm.worker.network import dns_server
-from swarm.worker.network.dns_server import QUESTIONS_PER_TASK_MAX, DnsServer, read_upstreams
+from swarm.worker.network import dns_server, dns_wire
+from swarm.worker.network.dns_server import DnsServer, answer_locally, read_upstreams
 
 PREFIXES = {"front": "10.0.1", "back": "10.0.2", "local": "10.213.0"}
 # Tasks on these networks ask from these addresses. The network `back` is internal.
@@ -71,12 +77,63 @@ def table():
     return table
 
 
-async def look_up(table, sender, name, kind="A", servers=list):
-    """Return the sorted records of the answer, or the name of its error code."""
+def look_up(table, sender, name, kind="A"):
+    """Return the sorted records of the answer, or the name of its error code.
+
+    A name that the server would forward counts as NXDOMAIN.
+    """
     query = dns.message.make_query(name, kind)
-    answer = await DnsServer(table, servers).answer(query.to_wire(), sender)
+    wire = answer_locally(table, dns_wire.parse_query(query.to_wire()), sender, 512)
+    if wire is None:
+        return "NXDOMAIN"
+    answer = dns.message.from_wire(wire)
+    assert query.is_response(answer)
     records = sorted(row.to_text() for rows in answer.answer for row in rows)
     return dns.rcode.to_text(answer.rcode()) if answer.rcode() else records
+
+
+def bind_pair():
+    """Return a UDP socket and a listening TCP socket with the same port."""
+    while True:
+        with ExitStack() as undo:
+            tcp = undo.enter_context(socket.create_server(("127.0.0.1", 0)))
+            udp = undo.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+            try:
+                udp.bind(tcp.getsockname())
+            except OSError:
+                continue
+            undo.pop_all()
+        udp.setblocking(False)
+        tcp.setblocking(False)
+        return udp, tcp
+
+
+@asynccontextmanager
+async def serve(table, servers=list, network="front", nameservers=()):
+    """Run a server for a task that has the address 127.0.0.1, and yield the server's port."""
+    address = api.NetworkAddress(network_id=network, address="127.0.0.1/8")
+    table.set_task("test", [address], nameservers)
+    udp, tcp = bind_pair()
+    server = DnsServer(udp, tcp, lambda: table, servers)
+    try:
+        yield udp.getsockname()[1]
+    finally:
+        await server.close()
+
+
+async def ask(port, name, transport=dns.asyncquery.udp, edns=None):
+    return await transport(dns.message.make_query(name, "A", use_edns=edns), "127.0.0.1", 30, port)
+
+
+@pytest.fixture
+async def upstream(monkeypatch):
+    """Run a name server on 127.0.0.1 that has 200 addresses for tasks.big.front."""
+    outside = NameTable()
+    outside.set_networks([api.Network(id="front", spec={"annotations": {"name": "front"}})])
+    outside.update_services([build_service("big", ["front"], 3, range(10, 210))], complete=True)
+    async with serve(outside) as port:
+        monkeypatch.setattr(dns_server, "UPSTREAM_PORT", port)
+        yield
 
 
 @pytest.mark.parametrize(
@@ -102,130 +159,135 @@ async def look_up(table, sender, name, kind="A", servers=list):
         ("10.0.1.99", "web", "REFUSED"),
     ],
 )
-async def test_task_sees_ready_names_of_its_networks_only(table, sender, name, expected):
-    assert await look_up(table, sender, name) == expected
+def test_task_sees_ready_names_of_its_networks_only(table, sender, name, expected):
+    assert look_up(table, sender, name) == expected
 
 
-async def test_ipv6_query_for_a_service_gets_an_empty_answer(table):
-    assert await look_up(table, FRONT, "web", "AAAA") == []
+def test_ipv6_query_for_a_service_gets_an_empty_answer(table):
+    assert look_up(table, FRONT, "web", "AAAA") == []
 
 
-async def test_address_leads_to_task_name_on_shared_network(table):
-    assert await look_up(table, BACK, "21.2.0.10.in-addr.arpa", "PTR") == ["db.1.t21.back."]
-    assert await look_up(table, FRONT, "21.2.0.10.in-addr.arpa", "PTR") == "NXDOMAIN"
+def test_address_leads_to_task_name_on_shared_network(table):
+    assert look_up(table, BACK, "21.2.0.10.in-addr.arpa", "PTR") == ["db.1.t21.back."]
+    assert look_up(table, FRONT, "21.2.0.10.in-addr.arpa", "PTR") == "NXDOMAIN"
 
 
-async def test_changed_or_removed_service_loses_its_old_names(table):
+def test_changed_or_removed_service_loses_its_old_names(table):
     table.update_services([build_service("web", ["front"], 2, [12])], complete=False)
-    assert await look_up(table, BOTH, "tasks.web") == ["10.0.1.12"]
-    assert await look_up(table, BOTH, "site") == ["10.0.1.31", "10.0.1.32"]
+    assert look_up(table, BOTH, "tasks.web") == ["10.0.1.12"]
+    assert look_up(table, BOTH, "site") == ["10.0.1.31", "10.0.1.32"]
     table.update_services([api.IngressService(service_id="web")], complete=False)
-    assert await look_up(table, BOTH, "web") == "NXDOMAIN"
+    assert look_up(table, BOTH, "web") == "NXDOMAIN"
     table.update_services([], complete=True)
     assert not table._records
 
 
-@pytest.mark.parametrize("edns", [None, 0])
-async def test_large_answer_is_truncated_except_over_tcp(table, edns):
+@pytest.mark.parametrize("name", ["tasks.db", "tasks.big.front"], ids=["own", "forwarded"])
+async def test_large_answer_is_truncated_except_over_tcp(table, upstream, name):
     """Old Alpine resolvers use the truncated answer, while others retry over TCP."""
-    table.update_services([build_service("db", ["back"], 3, range(10, 210))], complete=False)
-    table.set_task("test", [api.NetworkAddress(network_id="back", address="127.0.0.1/8")])
-    tcp, udp = socket.socket(), socket.socket(type=socket.SOCK_DGRAM)
-    server = DnsServer(table, list)
-    await server.start({tcp.type: tcp, udp.type: udp}.get, ("127.0.0.1", 0))
-    try:
-        query = dns.message.make_query("tasks.db", "A", use_edns=edns)
-        short = await dns.asyncquery.udp(query, "127.0.0.1", 5, udp.getsockname()[1])
-        whole = await dns.asyncquery.tcp(query, "127.0.0.1", 5, tcp.getsockname()[1])
-    finally:
-        await server.close()
-    assert short.flags & dns.flags.TC
-    assert len(short.answer[0]) > 10
+    table.update_services([build_service("db", ["front"], 3, range(10, 210))], complete=False)
+    async with serve(table, lambda: ["127.0.0.1"]) as port:
+        short, longer = await ask(port, name), await ask(port, name, edns=0)
+        whole = await ask(port, name, dns.asyncquery.tcp)
+    assert short.flags & longer.flags & dns.flags.TC
+    assert 10 < len(short.answer[0]) < len(longer.answer[0])
+    assert len(short.wire) <= 512
     assert not whole.flags & dns.flags.TC
     assert len(whole.answer[0]) == 200
 
 
-async def test_malformed_query_does_no_harm(table):
-    rng = random.Random(7)
-    server = DnsServer(table, list)
-    queries = [
-        dns.message.make_query(name, kind, use_edns=edns).to_wire()
-        for name in ("web.front", "tasks.db", "x")
-        for kind in ("A", "ANY", "AXFR")
-        for edns in (None, 0)
-    ]
-    for _ in range(3000):
-        wire = bytearray(rng.choice(queries))
-        for _ in range(rng.randint(0, 5)):
-            wire[rng.randrange(len(wire))] = rng.randrange(256)
-        del wire[rng.choice((len(wire), rng.randrange(len(wire)))) :]
-        answer = await server.answer(bytes(wire), BOTH)
-        assert answer is None or answer.to_wire(max_size=answer.request_payload or 512)
+def test_addresses_come_in_changing_order():
+    query = dns_wire.parse_query(dns.message.make_query("tasks.web", "A").to_wire())
+    addresses = [f"10.0.1.{host}" for host in range(25)]
+    assert dns_wire.build_answer(query, 0, addresses) != dns_wire.build_answer(query, 0, addresses)
 
 
-async def test_flood_from_one_task_leaves_room_for_others(table):
-    server = DnsServer(table, lambda: ["127.0.0.2"])
-    query = dns.message.make_query("example.com", "A").to_wire()
-    for sender in [FRONT] * 2 * QUESTIONS_PER_TASK_MAX + [BOTH]:
-        server.datagram_received(query, (sender, 9))
-    assert len(server._answering) == QUESTIONS_PER_TASK_MAX + 1
-    await server.close()
-    assert not server._open_questions_by_sender
+def damage(wire):
+    """Return a strategy that changes some bytes of a message, and cuts off its end."""
+
+    def apply(byte_by_offset, length):
+        return bytes(byte_by_offset.get(at, byte) for at, byte in enumerate(wire))[:length]
+
+    offsets = st.integers(0, len(wire))
+    changes = st.dictionaries(offsets, st.integers(0, 255), max_size=5)
+    return st.builds(apply, changes, st.none() | offsets)
 
 
-async def test_name_servers_added_later_are_used(table, tmp_path, monkeypatch):
-    monkeypatch.setattr(dns_server, "UPSTREAM_TIMEOUT_S", 0.01)
+QUERY = dns.message.make_query("tasks.db.example", "A", use_edns=0, id=1)
+ANSWER = dns.message.make_response(QUERY)
+ANSWER.answer.append(
+    dns.rrset.from_text_list("tasks.db.example.", 5, "IN", "A", [f"1.1.1.{n}" for n in range(9)])
+)
+
+
+@given(damage(QUERY.to_wire()))
+def test_damaged_query_is_dropped_or_gets_a_valid_answer(wire):
+    if query := dns_wire.parse_query(wire):
+        answer = dns_wire.build_answer(query, dns_wire.NXDOMAIN)
+        assert dns_wire.is_answer_to(query, answer)
+
+
+@given(damage(ANSWER.to_wire(want_shuffle=False)))
+def test_damaged_answer_is_dropped_or_shortened(wire):
+    query = dns_wire.parse_query(QUERY.to_wire())
+    if dns_wire.is_answer_to(query, wire):
+        assert len(dns_wire.shorten_answer(query, wire, 100)) <= 100
+
+
+@pytest.mark.parametrize("questions", [2, 10_000])
+async def test_query_with_many_questions_ends_the_connection(table, questions):
+    query = struct.pack("!6H", 1, 0x100, questions, 0, 0, 0) + b"\1a" * 120 + b"\0\0\1\0\1"
+    query += b"\xc0\x0c\0\1\0\1" * (questions - 1)
+    assert dns_wire.parse_query(query) is None
+    async with serve(table) as port:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        # The server doesn't even wait for the bytes of a query that is too large.
+        is_large = len(query) > limits.DNS_QUERY_BYTES_MAX
+        writer.write(len(query).to_bytes(2) + (b"" if is_large else query))
+        assert await reader.read() == b""
+        writer.close()
+
+
+async def test_open_queries_of_one_task_leave_room_for_others(table, upstream, monkeypatch):
+    monkeypatch.setattr(limits, "OPEN_DNS_QUERIES_PER_TASK_MAX", 1)
+    table.set_task("greedy", [api.NetworkAddress(network_id="front", address="127.0.0.2/8")])
+    async with serve(table, lambda: ["127.0.0.1"]) as port:
+        source = ("127.0.0.2", 0)
+        _, first = await asyncio.open_connection("127.0.0.1", port, local_addr=source)
+        reader, second = await asyncio.open_connection("127.0.0.1", port, local_addr=source)
+        assert await reader.read() == b""
+        assert (await ask(port, "big.front")).answer
+        first.close()
+        second.close()
+
+
+async def test_name_servers_added_later_are_used(table, upstream, tmp_path):
     file = tmp_path / "resolv.conf"
-    server = DnsServer(table, lambda: read_upstreams(file))
-    query = dns.message.make_query("example.com", "A").to_wire()
-    assert (await server.answer(query, FRONT)).rcode() == dns.rcode.NXDOMAIN
-    file.write_text("nameserver 127.0.0.2\n")  # No DNS server listens on this address.
-    assert (await server.answer(query, FRONT)).rcode() == dns.rcode.SERVFAIL
+    async with serve(table, lambda: read_upstreams(file)) as port:
+        assert (await ask(port, "big.front")).rcode() == dns.rcode.NXDOMAIN
+        file.write_text("nameserver 127.0.0.2\n")  # No DNS server listens on this address.
+        assert (await ask(port, "big.front")).rcode() == dns.rcode.SERVFAIL
+        file.write_text("nameserver 127.0.0.2\nnameserver 127.0.0.1\n")
+        assert (await ask(port, "big.front")).answer
 
 
-@pytest.fixture
-def find_upstreams(table, monkeypatch):
-    """Return a function that lists the servers to which a task's query is forwarded."""
-
-    async def find(sender):
-        asked = []
-
-        async def ask(query, server, **__):
-            asked.append(server)
-            return dns.message.make_response(query), False
-
-        monkeypatch.setattr(dns.asyncquery, "udp_with_fallback", ask)
-        await look_up(table, sender, "example.com", servers=lambda: ["127.0.0.2"])
-        return asked
-
-    return find
+@pytest.mark.parametrize("network", ["front", "local", "back"])
+async def test_query_of_internal_task_never_leaves_the_node(table, upstream, network):
+    async with serve(table, lambda: ["127.0.0.1"], network) as port:
+        assert bool((await ask(port, "big.front")).answer) == (network != "back")
 
 
-async def test_query_of_internal_task_never_leaves_the_node(find_upstreams):
-    for sender in (FRONT, BOTH, LOCAL):
-        assert await find_upstreams(sender) == ["127.0.0.2"]
-    assert await find_upstreams(BACK) == []
+async def test_container_uses_its_own_name_servers(table, upstream):
+    async with serve(table, nameservers=[DNS_ADDRESS, "127.0.0.1"]) as port:
+        assert (await ask(port, "big.front")).answer
 
 
-async def test_container_uses_its_own_name_servers(table, find_upstreams):
-    table.set_task("newer", build_addresses(["front"], 251), [DNS_ADDRESS, "10.9.9.9"])
+def test_address_stays_with_the_task_that_took_it_over(table):
+    table.set_task("newer", build_addresses(["front"], 251))
     table.set_task("t251", [])
-    assert await find_upstreams(FRONT) == ["10.9.9.9"]
+    assert table.find_asker(FRONT).task_id == "newer"
     table.set_task("newer", [])
-    assert await find_upstreams(FRONT) == []
-
-
-async def test_name_server_that_hangs_up_is_skipped(table, monkeypatch):
-    query = dns.message.make_query("example.com", "A")
-
-    async def ask(_, server, **__):
-        if server == "127.0.0.2":
-            raise EOFError("EOF")  # The answer was too long for UDP, and the server refuses TCP.
-        return dns.message.make_response(query), False
-
-    monkeypatch.setattr(dns.asyncquery, "udp_with_fallback", ask)
-    server = DnsServer(table, lambda: ["127.0.0.2", "127.0.0.3"])
-    assert (await server.answer(query.to_wire(), FRONT)).rcode() == dns.rcode.NOERROR
+    assert table.find_asker(FRONT) is None
 
 
 def test_only_ip_addresses_are_used_as_upstreams(tmp_path):
@@ -234,32 +296,32 @@ def test_only_ip_addresses_are_used_as_upstreams(tmp_path):
     assert read_upstreams(file) == ["10.0.0.1", "::1"]
 
 
-async def test_link_is_a_name_only_for_its_own_task(table):
+def test_link_is_a_name_only_for_its_own_task(table):
     links = ["Web:Shop", "db:sql", "web:many", "absent:www"]
     front = api.NetworkReference(network_id="front", links=links)
     table.set_task("t251", build_addresses(["front"], 251), networks=[front])
     for name in ("shop", "many", "www"):
-        assert await look_up(table, FRONT, name) == ["10.0.1.2"]
-    assert await look_up(table, FRONT, "sql") == "NXDOMAIN"  # db is on another network
-    assert await look_up(table, BOTH, "shop") == "NXDOMAIN"
+        assert look_up(table, FRONT, name) == ["10.0.1.2"]
+    assert look_up(table, FRONT, "sql") == "NXDOMAIN"  # db is on another network
+    assert look_up(table, BOTH, "shop") == "NXDOMAIN"
 
 
-async def test_own_names_lead_to_the_task_and_its_peers(table):
+def test_own_names_lead_to_the_task_and_its_peers(table):
     front = api.NetworkReference(network_id="front", aliases=["WWW"])
     own_names = ["web", "shop-web-4"]
     table.set_task("t251", build_addresses(["front"], 251), networks=[front], own_names=own_names)
-    assert await look_up(table, FRONT, "shop-web-4") == [FRONT]
+    assert look_up(table, FRONT, "shop-web-4") == [FRONT]
     peers = ["10.0.1.11", "10.0.1.12"]
     for name in ("web", "www", "web.front"):
-        assert await look_up(table, FRONT, name) == sorted([FRONT, *peers])
-    assert await look_up(table, FRONT, "tasks.web") == peers
-    assert await look_up(table, BOTH, "www") == ["10.0.1.2"]
+        assert look_up(table, FRONT, name) == sorted([FRONT, *peers])
+    assert look_up(table, FRONT, "tasks.web") == peers
+    assert look_up(table, BOTH, "www") == ["10.0.1.2"]
 
 
-async def test_alias_of_a_service_wins_over_that_of_its_task(table):
+def test_alias_of_a_service_wins_over_that_of_its_task(table):
     web = build_service("web", ["front"], 2, [11], aliases=["shop-web-1"])
     table.update_services([web], complete=False)
-    assert await look_up(table, FRONT, "shop-web-1") == ["10.0.1.2"]
+    assert look_up(table, FRONT, "shop-web-1") == ["10.0.1.2"]
 
 
 def test_dockers_dns_address_is_no_upstream_server(table):

@@ -1,0 +1,87 @@
+"""The entry point of the DNS server's process, which outlives the agent (decision 38).
+
+Usage: `python -m swarm.worker.network.dns_main UDP TCP MARKER`. The arguments are file descriptors.
+The agent sends changes of the names on stdin, a unix socket. The server ends on SIGTERM, or when
+the file MARKER is deleted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import pickle
+import signal
+import socket
+import sys
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+from swarm.worker.core.network.names import NameTable
+from swarm.worker.network.dns_server import UPSTREAM_TIMEOUT_S, DnsServer
+from swarm.worker.runtime import jail
+
+_LENGTH_BYTES = 4
+_CHUNK_BYTES = 1 << 16
+_DELETION_POLL_S = 1.0
+
+
+class _Feed:
+    """Keeps a table up to date with the agent's messages. The first one holds all names."""
+
+    def __init__(self, channel: socket.socket) -> None:
+        self._channel = channel
+        self._table = NameTable()
+        self._unread = bytearray()
+        self._is_complete = False
+        while not self._is_complete:
+            if not self._receive_changes():
+                sys.exit("The agent ended before it had sent all names.")
+        channel.setblocking(False)
+        asyncio.get_running_loop().add_reader(channel, self.read_table)
+
+    def read_table(self) -> NameTable:
+        """Return the table, after applying everything that the agent has written so far."""
+        with suppress(BlockingIOError):
+            while self._receive_changes():
+                pass
+            asyncio.get_running_loop().remove_reader(self._channel)
+        return self._table
+
+    def _receive_changes(self) -> bool:
+        """Read once from the agent, and return False if it has ended."""
+        try:
+            data = self._channel.recv(_CHUNK_BYTES)
+        except ConnectionError:
+            return False
+        unread = self._unread
+        unread += data
+        while len(unread) >= (end := _LENGTH_BYTES + int.from_bytes(unread[:_LENGTH_BYTES])):
+            message = unread[_LENGTH_BYTES:end]
+            del unread[:end]
+            changes: Sequence[Callable[[NameTable], None]] = pickle.loads(message)  # noqa: S301
+            for change in changes:
+                change(self._table)
+            self._is_complete = True
+        return bool(data)
+
+
+async def _serve(udp: int, tcp: int, marker: int) -> None:
+    stop = asyncio.Event()
+    jail.become_nobody()
+    feed = _Feed(socket.socket(fileno=sys.stdin.fileno()))
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
+    server = DnsServer(_adopt_socket(udp), _adopt_socket(tcp), feed.read_table)
+    while os.fstat(marker).st_nlink and not stop.is_set():
+        with suppress(TimeoutError):
+            await asyncio.wait_for(stop.wait(), _DELETION_POLL_S)
+    await server.close(UPSTREAM_TIMEOUT_S)
+
+
+def _adopt_socket(descriptor: int) -> socket.socket:
+    adopted = socket.socket(fileno=descriptor)
+    adopted.setblocking(False)
+    return adopted
+
+
+if __name__ == "__main__":
+    asyncio.run(_serve(*map(int, sys.argv[1:])))

@@ -1,0 +1,216 @@
+"""Start the DNS server's process, and keep its names up to date (decision 38).
+
+The process outlives the agent. The next agent starts its own, which takes over the address.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+import os
+import pickle
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import ExitStack, closing, suppress
+from operator import methodcaller
+from pathlib import Path
+
+from swarm import api
+from swarm.daemon.sockets.listener import BACKLOG, enlarge_receive_buffer
+from swarm.worker.core.network.facts import DNS_ADDRESS
+from swarm.worker.runtime.monitor.identity import start_time
+from swarm.worker.runtime.processes import ProcessId, send_signal, wait_gone
+
+log = logging.getLogger(__name__)
+
+RESTART_DELAY_S = 0.5  # Delay restarts so that a server in a crash loop doesn't hog the CPU.
+# If the server reads nothing for this long, it is replaced.
+FLUSH_TIMEOUT_S = 10.0
+_LENGTH_BYTES = 4
+
+
+class DnsProcess:
+    """Has the methods that change a `NameTable`, and passes their calls on to the server.
+
+    The server is started for the first task. `create_socket` returns a socket in the router. The
+    server ends when the existing file `marker` is deleted, and `pid_file` lets other programs end it.
+    """
+
+    def __init__(
+        self, create_socket: Callable[[int], socket.socket], marker: Path, pid_file: Path
+    ) -> None:
+        self._create_socket = create_socket
+        self._marker = marker
+        self._pid_file = pid_file
+        self._networks: list[api.Network] = []
+        self._services_by_id: dict[str, api.IngressService] = {}
+        self._change_by_task: dict[str, methodcaller] = {}
+        self._writer: asyncio.StreamWriter | None = None
+        self._has_tried = asyncio.Event()
+        self._supervising: asyncio.Task[None] | None = None
+
+    def set_networks(self, networks: Iterable[api.Network]) -> None:
+        old, self._networks = self._networks, list(networks)
+        if old != self._networks:
+            self._send_changes(methodcaller("set_networks", self._networks))
+
+    def update_services(self, services: Sequence[api.IngressService], *, complete: bool) -> None:
+        if complete:
+            self._services_by_id.clear()
+        for service in services:
+            if service.networks:
+                self._services_by_id[service.service_id] = service
+            else:
+                self._services_by_id.pop(service.service_id, None)
+        self._send_changes(methodcaller("update_services", list(services), complete=complete))
+
+    def set_task(
+        self,
+        task_id: str,
+        addresses: Sequence[api.NetworkAddress],
+        nameservers: Sequence[str] = (),
+        networks: Sequence[api.NetworkReference] = (),
+        own_names: Sequence[str] = (),
+    ) -> None:
+        lists = list(addresses), list(nameservers), list(networks), list(own_names)
+        change = methodcaller("set_task", task_id, *lists)
+        self._send_changes(change)
+        if addresses:
+            self._change_by_task[task_id] = change
+            # The server starts after the agent's current step. After a restart, that step loads
+            # all services and tasks, so the old server is never replaced by one that knows less.
+            self._supervising = self._supervising or asyncio.create_task(self._supervise_server())
+        else:
+            self._change_by_task.pop(task_id, None)
+
+    async def flush(self) -> None:
+        """Wait until a query would see all changes so far, unless the server is broken.
+
+        The server reads its pending changes before it answers, so they only have to be written.
+        """
+        if self._supervising is not None:
+            await self._has_tried.wait()
+        if self._writer is not None:
+            await _drain(self._writer)
+
+    async def close(self) -> None:
+        """Stop feeding the server. It keeps running if the node has tasks."""
+        if self._supervising is not None:
+            self._supervising.cancel()
+            await asyncio.gather(self._supervising, return_exceptions=True)
+        if not self._change_by_task:
+            kill_server(self._pid_file)
+
+    def _send_changes(self, *changes: methodcaller) -> None:
+        if self._writer is not None and not self._writer.is_closing():
+            message = pickle.dumps(changes)
+            self._writer.write(len(message).to_bytes(_LENGTH_BYTES) + message)
+
+    async def _supervise_server(self) -> None:
+        reported = ""
+        while True:
+            try:
+                problem = f"ended with exit code {await self._run_server()}"
+            except OSError as error:
+                problem = f"can't start: {error}"
+            if problem != reported:
+                log.warning("The DNS server %s. Starting it again.", problem)
+                reported = problem
+            self._has_tried.set()
+            await asyncio.sleep(RESTART_DELAY_S)
+
+    async def _run_server(self) -> int:
+        """Start a server in place of the previous one, and return its exit code when it ends."""
+        channel, other_end = socket.socketpair()
+        with other_end:
+            reader, writer = await asyncio.open_unix_connection(sock=channel)
+            try:
+                child = self._start_child(other_end)
+            except OSError:
+                writer.close()
+                raise
+        process = ProcessId(child.pid, start_time(child.pid))
+        # asyncio's own subprocesses are killed when the agent ends.
+        threading.Thread(target=child.wait, name="agent-dns", daemon=True).start()
+        with closing(writer):
+            try:
+                await self._hand_over(writer, process)
+                with suppress(ConnectionError, ValueError):
+                    async for line in reader:
+                        log.warning("DNS server: %s", line.decode(errors="replace").rstrip())
+            finally:
+                self._writer = None
+        child.kill()
+        await wait_gone(process)
+        return child.wait()
+
+    async def _hand_over(self, writer: asyncio.StreamWriter, process: ProcessId) -> None:
+        """Send all names to a new server, and then stop the previous one."""
+        writer.transport.set_write_buffer_limits(0)
+        self._writer = writer
+        self._send_changes(
+            methodcaller("set_networks", self._networks),
+            methodcaller("update_services", [*self._services_by_id.values()], complete=True),
+            *self._change_by_task.values(),
+        )
+        await _drain(writer)
+        _signal_server(self._pid_file, signal.SIGTERM)
+        # Without this file, the server still ends when its marker is deleted.
+        with suppress(OSError):
+            self._pid_file.parent.mkdir(exist_ok=True)
+            self._pid_file.write_text(json.dumps(process))
+        self._has_tried.set()
+
+    def _start_child(self, channel: socket.socket) -> subprocess.Popen[bytes]:
+        with ExitStack() as opened:
+            # Linux gives all datagrams to the socket that was bound last. They wait there until the
+            # new server is ready, while the previous server finishes its own queries.
+            udp = opened.enter_context(self._create_socket(socket.SOCK_DGRAM))
+            udp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            enlarge_receive_buffer(udp)
+            tcp = opened.enter_context(self._create_socket(socket.SOCK_STREAM))
+            tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            for each in (tcp, udp):
+                each.bind((DNS_ADDRESS, 53))
+            tcp.listen(BACKLOG)
+            # O_PATH gives no access to the file, and closing it doesn't release our locks on it.
+            marker = os.open(self._marker, os.O_PATH)
+            opened.callback(os.close, marker)
+            descriptors = udp.fileno(), tcp.fileno(), marker
+            module = "swarm.worker.network.dns_main"
+            return subprocess.Popen(
+                [sys.executable, "-P", "-m", module, *map(str, descriptors)],
+                stdin=channel,
+                stdout=subprocess.DEVNULL,
+                stderr=channel,
+                pass_fds=descriptors,
+                cwd="/",
+                start_new_session=True,
+            )
+
+
+def kill_server(pid_file: Path) -> None:
+    """End the DNS server that the file names, if there is one."""
+    _signal_server(pid_file, signal.SIGKILL)
+    with suppress(OSError):  # Without root, the file can't be reached and no server has run.
+        pid_file.unlink()
+
+
+def _signal_server(pid_file: Path, number: int) -> None:
+    with suppress(OSError, ValueError):
+        process = ProcessId(*json.loads(pid_file.read_text()))
+        send_signal(process, number)
+        send_signal(process, signal.SIGCONT)
+
+
+async def _drain(writer: asyncio.StreamWriter) -> None:
+    """Wait until the kernel has all written bytes. Disconnect if the server doesn't read them."""
+    try:
+        await asyncio.wait_for(writer.drain(), FLUSH_TIMEOUT_S)
+    except OSError:
+        writer.transport.abort()
