@@ -12,6 +12,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, Any, Literal
 
+from swarm.build.bounded_tar import BoundedTarFile
+
 _DAMAGED = (
     tarfile.TarError,
     zlib.error,
@@ -54,7 +56,7 @@ def unpack(archive: IO[bytes], folder: Path) -> None:
 def open_archive(archive: IO[bytes], mode: Literal["r", "r|*"] = "r") -> Generator[tarfile.TarFile]:
     """Open a tar archive, which may be compressed. Raise UnusableArchive if it is corrupt."""
     try:
-        with tarfile.open(fileobj=archive, mode=mode) as tar:
+        with BoundedTarFile.open(fileobj=archive, mode=mode) as tar:
             yield tar
     except _DAMAGED as error:
         raise UnusableArchive(str(error)) from None

@@ -25,6 +25,7 @@ from swarm.worker.runtime.monitored import power_failure
 from swarm.worker.runtime.oci.root import unmount_below
 from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import Choice, choose_runtime, explain_choice
+from swarm.worker.runtime.trees import remove_tree
 
 Say = Callable[[str], None]
 
@@ -349,7 +350,7 @@ def _remove_files(folder: Path, made: Sequence[Path]) -> None:
     for path in made:
         # A killed build leaves its containers' root filesystems mounted.
         unmount_below(path)
-        shutil.rmtree(path, ignore_errors=True)
+        remove_tree(path)
     for name in (record.LOCALHOST_LOCK, record.FILE):
         (folder / name).unlink(missing_ok=True)
 

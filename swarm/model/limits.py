@@ -160,6 +160,21 @@ DNS_QUERY_BYTES_MAX = 1232
 OPEN_DNS_QUERIES_PER_TASK_MAX = 256
 OPEN_DNS_QUERIES_MAX = 4096
 DNS_CONNECTION_S_MAX = 10.0
+# The tar headers of one file, with its name and extended attributes. Go has the same limit.
+TAR_HEADER_BYTES_MAX = 1 << 20
+# The limit on all headers of a layer or build context leaves room for two million files.
+TAR_HEADERS_BYTES_MAX = 1 << 30
+# An image's configuration is parsed in the agent. skopeo has the same limit.
+IMAGE_CONFIG_BYTES_MAX = 4 << 20
+# The kernel's overlay file system stacks at most this many layers.
+IMAGE_LAYERS_MAX = 500
+# Each VOLUME of an image creates a volume, and may copy the image's files into it.
+IMAGE_VOLUMES_MAX = 100
+IMAGES_PER_ARCHIVE_MAX = 1_000
+# An image can make runc wait forever, and only a few containers start at the same time.
+CONTAINER_START_S_MAX = 60
+# The output of ps(1) includes command lines, and a container can have gigabytes of them.
+PROCESS_LIST_BYTES_MAX = 16 << 20
 
 
 # Integers up to this size are exact in JSON, and the sum of 1,000 of them still fits in an int64.

@@ -12,6 +12,7 @@ from pathlib import Path
 from swarm.daemon.disk import write_durably
 from swarm.node.errors import StateError
 from swarm.security.key_lock import KeyLock
+from swarm.worker.runtime.trees import remove_tree
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,14 +114,14 @@ class StateFolder:
 def _remove_except(kept: Path, folder: Path) -> None:
     """Delete everything in `folder` except `kept`, or the whole folder if `kept` is missing."""
     if not kept.is_dir():
-        shutil.rmtree(folder, ignore_errors=True)
+        remove_tree(folder)
         return
     for path in folder.iterdir():
         if path in kept.parents:
             _remove_except(kept, path)
         elif path.is_dir() and not path.is_symlink():
             if path != kept:
-                shutil.rmtree(path, ignore_errors=True)
+                remove_tree(path)
         else:
             with suppress(OSError):
                 path.unlink()

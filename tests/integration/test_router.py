@@ -42,6 +42,7 @@ pytestmark = needs("root", "ip", "nft", "iptables", "conntrack", "ethtool")
 TIMEOUT_S = 30
 VXLAN_PORT = 2378
 VIRTUAL_ADDRESS = "10.0.1.2"
+NEW_NEIGHBOUR = 28  # This is the netlink message RTM_NEWNEIGH.
 CLIENT = "192.0.2.100"
 
 
@@ -577,7 +578,7 @@ async def test_names_resolve_while_agents_come_and_go(site: Site, tmp_path: Path
         await names.flush()
         assert resolves(task, name)
     first = find_dns_server(node)
-    status = Path(f"/proc/{first.pid}/status").read_text()
+    status = await asyncio.to_thread(Path(f"/proc/{first.pid}/status").read_text)
     assert re.search(r"Uid:\s+65534.*CapPrm:\s+0+\n.*NoNewPrivs:\s+1", status, re.DOTALL)
 
     await names.close()
@@ -634,6 +635,29 @@ async def test_flood_of_one_task_leaves_room_for_other_queries(site: Site) -> No
     assert set(received) == {b"flood"}
     assert rate.burst <= len(received) <= rate.burst + rate.per_s * (time.monotonic() - began) + 50
     assert await node.router.read_facts() == set(node.plan.facts)
+
+
+async def test_many_flows_of_one_task_are_forgotten(site: Site) -> None:
+    node = await site.add_node()
+    flooder, victim = await site.start_pair(node, node)
+    for port in range(1000, 11_000):
+        flooder.udp.sendto(b"", ("10.0.1.12", port))
+    victim.udp.sendto(b"", ("10.0.1.11", 80))
+    flooder.udp.recv(1)
+    await node.router.forget_unanswered(["10.0.1.12"])
+    command = ["ip", "netns", "exec", node.names.namespace, "conntrack", "-L", "-p", "udp"]
+    listed = await asyncio.to_thread(subprocess.check_output, command, text=True)
+    (unanswered,) = (line for line in listed.splitlines() if "UNREPLIED" in line)
+    assert "dst=10.0.1.11 sport=80 dport=80 [UNREPLIED]" in unanswered
+
+
+async def test_task_cannot_wake_the_agent_with_arp(site: Site) -> None:
+    node = await site.add_node()
+    caller, server = await site.start_pair(node, node)
+    assert server.take_call(caller, "10.0.1.12")
+    with suppress(BlockingIOError):
+        while notification := node.router._kernel.watches[-1].socket.recv(4096):
+            assert int.from_bytes(notification[4:6], sys.byteorder) != NEW_NEIGHBOUR
 
 
 def test_agent_without_router_does_not_import_pyroute2() -> None:

@@ -21,6 +21,7 @@ from swarm.model.devices import parse_device, parse_gpus
 from swarm.model.security_options import parse_security_options
 from swarm.worker.core.run import NodeFacts, task_labels, task_run
 from swarm.worker.logs import send_logs
+from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE, write_demo_image
 from swarm.worker.runtime.docker.runtime import DockerRuntime
 from swarm.worker.runtime.oci import devices
@@ -928,3 +929,11 @@ async def test_slow_start_keeps_the_first_output(
     assert attachment is not None
     assert [piece.data async for piece in attachment.output()] == [b"first\n"]
     await attachment.close()
+
+
+async def test_image_whose_users_never_end_is_refused(runtime: Runtime, tmp_path: Path):
+    entries = [Entry("etc"), Entry("etc/passwd", link="/dev/ptmx")]
+    write_archive(tmp_path / "image.tar", "endless:1", entries, {"Cmd": ["/none"]})
+    await runtime.images.load(tmp_path / "image.tar")
+    with pytest.raises(RuntimeRefused, match="/etc/passwd is not a regular file"):
+        await runtime.prepare(make_run("endless", "endless", "endless:1"))

@@ -2,27 +2,39 @@
 
 from __future__ import annotations
 
+import asyncio
 import gzip
 import io
+import lzma
 import os
 import shutil
 import subprocess
 import sys
 import tarfile
+import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
-from swarm.worker.runtime.oci import unpack
+import swarm
+from swarm.worker.images.room import NoRoom
+from swarm.worker.runtime import jail
+from swarm.worker.runtime.monitored.contents import copier_command
+from swarm.worker.runtime.oci.images import unpack_layer
 from swarm.worker.runtime.oci.root import (
+    bind_folder,
     copy_up,
+    mount_file_system,
     mount_overlay,
     read_inside,
     resolve_inside,
     unmount,
     unmount_below,
 )
-from swarm.worker.runtime.port import RuntimeRefused
+from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 from tests.support.needs import needs
 
 pytestmark = needs("root")
@@ -55,15 +67,18 @@ def layer(*members: tuple[str, bytes | str | None], prefix: str = "") -> bytes:
 
 def unpacked(data: bytes, directory: Path) -> str:
     directory.mkdir()
-    done = subprocess.run(
-        [sys.executable, "-I", "-S", unpack.__file__, str(directory), "0"],
-        input=data,
-        capture_output=True,
-        check=False,
-    )
-    if done.returncode != 0:
-        raise ValueError(done.stderr.decode())
-    return done.stdout.decode().strip()
+    with tempfile.NamedTemporaryFile() as archive:
+        archive.write(data)
+        archive.flush()
+        return asyncio.run(unpack_layer(Path(archive.name), directory))
+
+
+def special_entry(name: str, **fields: object) -> bytes:
+    """Return the headers of one entry, which can be put in front of a layer."""
+    info = tarfile.TarInfo(name)
+    for field, value in fields.items():
+        setattr(info, field, value)
+    return info.tobuf()
 
 
 @pytest.fixture
@@ -165,42 +180,170 @@ def test_escaping_links_stay_inside_the_root(tmp_path: Path):
         ("abs", f"->{outside}"),
         ("abs/file", b"theirs"),
     )
-    with pytest.raises(ValueError):
+    with pytest.raises(RuntimeRefused):
         unpacked(data, tmp_path / "in")  # The link's target doesn't exist inside the chroot.
     unpacked(layer(("d", None), ("s", "->/d"), ("s/file", b"in")), tmp_path / "in2")
     assert (tmp_path / "in2" / "d" / "file").read_text() == "in"
-    with pytest.raises(ValueError):
+    with pytest.raises(RuntimeRefused):
         unpacked(layer(("h", f"={outside}/file")), tmp_path / "in3")
     assert (outside / "file").read_text() == "mine"
 
 
+SMALL_LAYER = layer(("d", None), ("d/" + "long" * 40, b"1"), ("s", "->d"), ("s/.wh.x", b""))
+
+
 @pytest.mark.parametrize("data", [b"no tar at all" * 100, layer(("x", b"1" * 5000))[:3000]])
-def test_damaged_layers(tmp_path: Path, data: bytes):
-    with pytest.raises(ValueError) as failed:
+def test_incomplete_layer_is_refused(tmp_path: Path, data: bytes):
+    with pytest.raises(RuntimeRefused):
         unpacked(data, tmp_path / "in")
-    assert "Traceback" not in str(failed.value)
 
 
-def test_damaged_layer_cannot_run_its_own_modules(tmp_path: Path):
-    """Python imports `traceback` or a source file's codec to print an unexpected exception."""
-    library, code = Path(os.__file__).parent, b"open('/ran', 'w').close()"
-    data = layer(
-        (f"{library}/traceback.py", code),
-        (f"{library}/encodings/cp850.py", code),
-        (unpack.__file__, b"# coding: cp850\n"),
-    )
-    too_large_owner = tarfile.TarInfo("last")
-    too_large_owner.uid = 2**40
-    buffer = io.BytesIO(data)
-    with tarfile.open(fileobj=buffer, mode="a") as tar:
-        tar.addfile(too_large_owner)
-    with pytest.raises(ValueError, match="OverflowError"):
-        unpacked(buffer.getvalue(), tmp_path / "in")
-    assert not (tmp_path / "in" / "ran").exists()
+@st.composite
+def damaged_layers(draw: st.DrawFn) -> bytes:
+    """Change some bytes of a layer's headers, but keep their checksums right."""
+    data = bytearray(SMALL_LAYER[:3584])
+    for at, byte in draw(st.lists(st.tuples(st.integers(0, 3583), st.integers(0, 255)))):
+        data[at] = byte
+    for at in range(0, len(data), tarfile.BLOCKSIZE):
+        if data[at + 257 : at + 262] == b"ustar":
+            data[at + 148 : at + 156] = b" " * 8
+            data[at + 148 : at + 155] = b"%06o\0" % sum(data[at : at + tarfile.BLOCKSIZE])
+    packed = draw(st.sampled_from([bytes, gzip.compress, lzma.compress]))(data)
+    return packed[: draw(st.none() | st.integers(0, len(packed)))]
+
+
+@settings(max_examples=25)
+@given(damaged_layers())
+def test_damaged_layer_is_unpacked_or_refused_in_one_line(data: bytes):
+    with tempfile.TemporaryDirectory() as folder:
+        try:
+            result = unpacked(data, Path(folder, "in"))
+        except (RuntimeRefused, RuntimeFailed) as error:
+            result = str(error)
+    assert result.isprintable()
+    assert not result.startswith("exit code")
+
+
+@pytest.fixture(scope="module")
+def marked_root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """Yield a mounted root in which each file of Python and of swarm is a marker."""
+    root = tmp_path_factory.mktemp("marked")
+    marker = root / "marker"
+    marker.write_text("# coding: cp850\nopen('/ran', 'w').close()\n")
+    libraries = (Path(os.__file__).parent, Path(swarm.__file__).parent)
+    paths = [path for one in libraries for path in one.rglob("*") if path.suffix in (".py", ".so")]
+    for path in paths:
+        if not path.is_relative_to(libraries[0] / "site-packages"):
+            inside = root / path.relative_to("/")
+            inside.parent.mkdir(parents=True, exist_ok=True)
+            inside.hardlink_to(marker)
+    # glibc would wait forever if it looked for its NSS libraries.
+    (root / "etc").mkdir(exist_ok=True)
+    os.mkfifo(root / "etc/nsswitch.conf")
+    bind_folder(root, root)
+    yield root
+    unmount(root)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        special_entry("last", uid=2**40),
+        special_entry("last", pax_headers={"mtime": "nan", "hdrcharset": "cp850"}),
+        gzip.compress(SMALL_LAYER)[:20] + bytes(600),
+        lzma.compress(SMALL_LAYER)[:40] + bytes(600),
+    ],
+    ids=["owner", "time", "gzip", "xz"],
+)
+def test_damaged_archive_cannot_run_foreign_modules(marked_root: Path, data: bytes):
+    unpacker = jail.command_for("swarm.worker.runtime.oci.unpack", str(marked_root), "0")
+    files = {"root": str(marked_root), "binds": (), "read_only": False}
+    for command in (unpacker, copier_command(files, "write", "/")):
+        done = subprocess.run(command, input=data, capture_output=True, check=False)
+        assert done.returncode == jail.EXIT_REFUSED
+        assert done.stderr.decode().isprintable()
+        assert b"can't open the container" not in done.stderr
+    subprocess.run(copier_command(files, "read", "/marker"), capture_output=True, check=True)
+    assert not (marked_root / "ran").exists()
+
+
+HELPER = """
+import codecs, ctypes, os, socket, sys, warnings
+from swarm.worker.runtime import jail
+
+def main():
+    jail.enter(sys.argv[1], jail.WRITE_FILES)
+    warnings.warn("printing this would import linecache")
+    for attempt in (
+        lambda: __import__("traceback"),
+        lambda: __import__("pwd"),
+        lambda: codecs.lookup("cp850"),
+        lambda: ctypes.CDLL("libm.so.6"),
+        lambda: socket.getaddrinfo(b"name", 1),
+        lambda: os.execv("/marker", ["marker"]),
+        lambda: os.chroot("/etc"),
+        lambda: os.setuid(1),
+        lambda: bytearray(2 * jail.MEMORY_BYTES_MAX),
+    ):
+        try:
+            attempt()
+        except (ImportError, LookupError, PermissionError, MemoryError):
+            print("refused")
+    raise KeyboardInterrupt
+"""
+
+
+def test_jailed_helper_cannot_load_code_or_leave(marked_root: Path, tmp_path: Path):
+    (tmp_path / "helper.py").write_text(HELPER)
+    command = jail.command_for("helper", str(marked_root))
+    program = command.index("-c") + 1
+    command[program] = f"import sys; sys.path.append({str(tmp_path)!r}); {command[program]}"
+    done = subprocess.run([sys.executable, "-u", *command[1:]], capture_output=True, check=False)
+    assert (done.stdout.split(), done.stderr) == ([b"refused"] * 9, b"KeyboardInterrupt")
+    assert not (marked_root / "ran").exists()
+
+
+def test_layer_keeps_capabilities_but_cannot_command_overlayfs(tmp_path: Path):
+    names = ("security.capability", "user.note", "trusted.overlay.redirect", "com.apple.provenance")
+    capability = "\1\0\0\2\0\4" + "\0" * 14
+    headers = {f"SCHILY.xattr.{name}": capability for name in names}
+    unpacked(special_entry("ping", pax_headers=headers) + layer(), tmp_path / "in")
+    assert set(os.listxattr(tmp_path / "in/ping")) & set(names) == set(names[:2])
+
+
+def test_opaque_mark_stays_inside_the_layer(tmp_path: Path):
+    unpacked(layer(("d/.wh..wh..opq", b""), ("d", f"->{tmp_path}")), tmp_path / "in")
+    assert "trusted.overlay.opaque" not in os.listxattr(tmp_path)
+
+
+def test_huge_header_is_refused_unread(tmp_path: Path):
+    with pytest.raises(RuntimeRefused, match="a header in it says"):
+        unpacked(special_entry("x", type=tarfile.GNUTYPE_LONGNAME, size=1 << 32), tmp_path / "in")
+
+
+@pytest.fixture
+def small_disk(tmp_path: Path):
+    mount_file_system("tmpfs", tmp_path, "tmpfs", 0, "size=4m,nr_inodes=200")
+    yield tmp_path
+    unmount(tmp_path)
+
+
+@pytest.mark.parametrize(("files", "size"), [(1, 4 << 20), (300, 0)], ids=["bytes", "inodes"])
+def test_layer_cannot_fill_the_disk(small_disk: Path, files: int, size: int):
+    data = gzip.compress(layer(*((str(number), bytes(size)) for number in range(files))))
+    with pytest.raises(RuntimeFailed, match="this node's disk is full"):
+        unpacked(data, small_disk / "in")
+
+
+def test_hard_links_cannot_fill_the_disk_as_a_volume(small_disk: Path):
+    links = ((str(number), "=file") for number in range(9))
+    unpacked(layer(("file", bytes(1 << 20)), *links), small_disk / "in")
+    with pytest.raises(NoRoom):
+        copy_up(small_disk / "in", small_disk / "volume")
 
 
 def test_zstd_layer_is_rejected_with_a_clear_error(tmp_path: Path):
-    with pytest.raises(ValueError, match="zstd"):
+    with pytest.raises(RuntimeRefused, match="zstd"):
         unpacked(b"\x28\xb5\x2f\xfd" + bytes(600), tmp_path / "in")
 
 

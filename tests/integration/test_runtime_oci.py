@@ -27,6 +27,7 @@ from swarm.worker.runtime.port import (
     Identity,
     LogQuery,
     Port,
+    RuntimeFailed,
     RuntimeRefused,
     TaskRun,
 )
@@ -355,3 +356,30 @@ async def test_task_cancelled_during_prepare_leaves_nothing(
     assert not done
     await asyncio.wait({preparing})
     await runtime.remove("t1")
+
+
+async def test_deep_folders_of_a_task_are_removed(runtime: OciRuntime, tmp_path: Path):
+    deep = "/d" * 1500
+    volume = api.Mount(type=api.MOUNT_TYPE_VOLUME, source="deep", target="/data")
+    await runtime.prepare(sh("t1", f"busybox mkdir -p {deep} /data{deep}", mounts=[volume]))
+    await runtime.start("t1")
+    assert (await runtime.wait("t1")).exit_code == 0
+    await runtime.remove("t1")
+    assert await runtime.volumes.remove("deep") is not None
+    assert not os.listdir(tmp_path / "oci/tasks") + os.listdir(tmp_path / "oci/volumes")  # noqa: PTH208
+    # The node's other users can't reach the setuid programs and devices of layers and volumes.
+    assert not (tmp_path / "oci").stat().st_mode & 0o077
+
+
+async def test_start_that_hangs_is_ended(
+    runtime: OciRuntime, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
+    """A task can leave a FIFO in a volume, which runc then reads as the next task's users."""
+    monkeypatch.setattr("swarm.worker.runtime.oci.runtime.CONTAINER_START_S_MAX", 1)
+    (tmp_path / "etc").mkdir()
+    for name in ("passwd", "group"):
+        os.mkfifo(tmp_path / "etc" / name)
+    etc = api.Mount(type=api.MOUNT_TYPE_BIND, source=str(tmp_path / "etc"), target="/etc")
+    await runtime.prepare(sh("t1", "true", mounts=[etc]))
+    with pytest.raises(RuntimeFailed, match="didn't start within"):
+        await runtime.start("t1")

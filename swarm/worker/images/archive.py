@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import io
 import json
 import lzma
@@ -13,11 +14,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO, cast
 
+from swarm.build.bounded_tar import BoundedTarFile
 from swarm.model import reference as references
+from swarm.model.limits import IMAGE_CONFIG_BYTES_MAX, IMAGES_PER_ARCHIVE_MAX
 from swarm.model.manifests import CONFIG_TYPE, INDEX_TYPES, MANIFEST_TYPE
 from swarm.worker.images.layout import (
     COPY_BYTES,
-    JSON_BYTES_MAX,
     LAYER_TYPE,
     MALFORMED,
     NAME,
@@ -29,8 +31,6 @@ from swarm.worker.images.room import DISK_FULL_HINT, NoRoom, check_room, room_by
 from swarm.worker.runtime.builtin_images.archive import Entry, add_entry
 from swarm.worker.runtime.oci.unpack import open_decompressed
 
-MEMBERS_MAX = 100_000
-READ_BYTES_MAX = 2 * JSON_BYTES_MAX
 CONTAINERD_NAME = "io.containerd.image.name"
 
 
@@ -51,7 +51,10 @@ def load_archive(layout: Layout, archive: Path) -> list[Loaded]:
     Raise ImageDamaged for an invalid archive, or OSError for a disk error.
     """
     try:
-        with archive.open("rb") as file, tarfile.open(fileobj=_plain(file), mode="r:") as tar:
+        with (
+            archive.open("rb") as file,
+            _ImageTarFile.open(fileobj=open_decompressed(file), mode="r:") as tar,
+        ):
             source = _Archive(tar, _list_members(tar, archive.parent))
             names = source.names
             # Newer `docker save` archives contain both Docker and OCI manifests. Prefer OCI, which
@@ -67,38 +70,18 @@ def load_archive(layout: Layout, archive: Path) -> list[Loaded]:
     raise ImageDamaged("it is neither a `docker save` archive nor an OCI archive")
 
 
-class _BoundedReader:
-    """A file wrapper that rejects huge reads, so a forged tar header can't exhaust memory."""
-
-    def __init__(self, source: BinaryIO) -> None:
-        self._source = source
-
-    def read(self, size: int) -> bytes:
-        if size > READ_BYTES_MAX:
-            raise ImageDamaged(f"a header in it says that it has {size} bytes")
-        return self._source.read(size)
-
-    def seek(self, position: int) -> int:
-        return self._source.seek(position)
-
-    def tell(self) -> int:
-        return self._source.tell()
-
-
-def _plain(file: BinaryIO) -> BinaryIO:
-    return cast("BinaryIO", _BoundedReader(open_decompressed(file)))
+class _ImageTarFile(BoundedTarFile):
+    headers_bytes_left = 64 << 20  # The agent remembers all members. This is room for 100,000.
 
 
 def _list_members(tar: tarfile.TarFile, folder: Path) -> dict[str, tarfile.TarInfo]:
     """Return the archive's members by name, or raise NoRoom if they won't fit on the disk."""
     room = room_bytes(folder)
     members: dict[str, tarfile.TarInfo] = {}
-    for count, member in enumerate(tar):
+    for member in tar:
         room -= member.size
         if room < 0:
             raise NoRoom(f"This node's disk has no room for the image. {DISK_FULL_HINT}")
-        if count >= MEMBERS_MAX:
-            raise ImageDamaged(f"it has more than {MEMBERS_MAX} files")
         members[member.name.removeprefix("./")] = member
     return members
 
@@ -107,6 +90,7 @@ class _Archive:
     def __init__(self, tar: tarfile.TarFile, names: dict[str, tarfile.TarInfo]) -> None:
         self._tar = tar
         self.names = names
+        self.copied_manifests: set[str] = set()
 
     def open(self, name: str) -> BinaryIO:
         if name not in self.names:
@@ -117,20 +101,29 @@ class _Archive:
         return cast("BinaryIO", content)
 
     def read_json(self, name: str) -> Any:
-        return json.loads(self.open(name).read(JSON_BYTES_MAX))
+        return json.loads(self.open(name).read(IMAGE_CONFIG_BYTES_MAX))
 
 
 def _load_docker(layout: Layout, source: _Archive) -> list[Loaded]:
     loaded: list[Loaded] = []
-    for image in source.read_json("manifest.json"):
-        layers: list[Descriptor] = []
-        for name in image["Layers"]:
-            digest, size = layout.write_blob(source.open(name))
-            layers.append({"mediaType": LAYER_TYPE, "digest": digest, "size": size})
+
+    @functools.cache
+    def copy_layer(name: str) -> Descriptor:
+        digest, size = layout.write_blob(source.open(name))
+        return {"mediaType": LAYER_TYPE, "digest": digest, "size": size}
+
+    for image in _limit_images(source.read_json("manifest.json")):
+        layers = list(map(copy_layer, image["Layers"]))
         descriptor = write_manifest(layout, source.open(image["Config"]), layers)
         layout.read_image(descriptor)
         loaded.append(Loaded(descriptor, _short_names(image.get("RepoTags") or [])))
     return loaded
+
+
+def _limit_images(images: list[Any]) -> list[Any]:
+    if len(images) > IMAGES_PER_ARCHIVE_MAX:
+        raise ImageDamaged(f"it has more than {IMAGES_PER_ARCHIVE_MAX} images")
+    return images
 
 
 def write_manifest(layout: Layout, config: BinaryIO, layers: list[Descriptor]) -> Descriptor:
@@ -148,7 +141,7 @@ def write_manifest(layout: Layout, config: BinaryIO, layers: list[Descriptor]) -
 
 def _load_oci(layout: Layout, source: _Archive) -> list[Loaded]:
     loaded: list[Loaded] = []
-    for descriptor in source.read_json("index.json")["manifests"]:
+    for descriptor in _limit_images(source.read_json("index.json")["manifests"]):
         _copy_manifest(layout, source, descriptor, needed=True)
         layout.read_image(descriptor)
         annotations: dict[str, str] = descriptor.get("annotations") or {}
@@ -166,8 +159,10 @@ def _copy_manifest(layout: Layout, source: _Archive, descriptor: Descriptor, nee
     """
     path = _blob_name(descriptor["digest"])
     layout.blob_path(descriptor["digest"])
-    if not needed and path not in source.names:
+    # Nested indexes that list a manifest many times would otherwise take exponential time.
+    if path in source.copied_manifests or (not needed and path not in source.names):
         return
+    source.copied_manifests.add(path)
     layout.write_blob(source.open(path), descriptor["digest"])
     inner = layout.read_children(descriptor["digest"])
     if descriptor.get("mediaType") in INDEX_TYPES:

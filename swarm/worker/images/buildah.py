@@ -6,7 +6,6 @@ import asyncio
 import os
 import platform
 import re
-import shutil
 from asyncio.subprocess import PIPE, STDOUT
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import aclosing
@@ -21,9 +20,9 @@ from swarm.model.limits import BUILD_SECRET_BYTES_MAX
 from swarm.model.reference import is_loopback, parse
 from swarm.worker.images.builders import downgrade_for, load_inline_files, read_dockerfile
 from swarm.worker.images.registry import auth_file, decode_logins
-from swarm.worker.images.room import tree_bytes
 from swarm.worker.runtime.monitored.subprocess_exec import kill_process_tree
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.trees import remove_tree, tree_bytes
 
 LINE_BYTES_MAX = 1 << 20
 READ_BYTES = 64 * 1024
@@ -56,7 +55,7 @@ class BuildahBuilder:
         # Containers left by killed builds keep images in use, so remove them first.
         await self._run_buildah("rm", "--all")
         await self._run_buildah("rmi", "--force", "--all" if every else "--prune")
-        await asyncio.to_thread(shutil.rmtree, self._folder / "cache", ignore_errors=True)
+        await asyncio.to_thread(remove_tree, self._folder / "cache")
         return max(0, before - await asyncio.to_thread(tree_bytes, self._folder))
 
     async def load_base(self, name: str, archive: Path) -> None:

@@ -284,7 +284,9 @@ class _Download:
             request = api.WatchPiecesRequest(blobs=list(self._wanted))
             stub, shown = self._stub_for(peer), self._call_metadata()
             async for answer in stub.WatchPieces(request, metadata=shown):
-                pieces = [piece for here in answer.here for piece in self._list_pieces(here)]
+                # A few bytes announce a whole blob, so a peer must not repeat them.
+                distinct = {here.blob: here for here in answer.here}.values()
+                pieces = [piece for here in distinct for piece in self._list_pieces(here)]
                 self._events.put_nowait(core.PeerHas(peer, pieces))
         except grpc.aio.AioRpcError as error:
             reason = f"node {peer}: {error.details()}"
@@ -294,7 +296,7 @@ class _Download:
         wanted = self._wanted.get(here.blob)
         if wanted is None:
             return []
-        numbers = range(wanted.pieces) if here.whole else here.pieces
+        numbers = range(wanted.pieces) if here.whole else here.pieces[: wanted.pieces]
         return [Piece(here.blob, number) for number in numbers if number < wanted.pieces]
 
     async def _fetch_piece(self, peer: str, piece: Piece) -> None:

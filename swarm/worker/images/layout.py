@@ -19,8 +19,10 @@ from typing import Any, BinaryIO, TypeVar
 
 from swarm.model import reference as references
 from swarm.model.architectures import go_architecture
+from swarm.model.limits import IMAGE_CONFIG_BYTES_MAX, IMAGE_LAYERS_MAX
 from swarm.worker.images.pieces import piece_list
-from swarm.worker.images.room import BLOCK_BYTES, check_more
+from swarm.worker.images.room import check_more
+from swarm.worker.runtime.trees import BLOCK_BYTES
 from swarm.worker.uninterrupted import uninterrupted
 
 LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar"
@@ -28,11 +30,15 @@ NAME = "org.opencontainers.image.ref.name"
 # This annotation marks images that are shared across the cluster, not just pulled by this node.
 PINNED = "swarm.cluster"
 COPY_BYTES = 1024 * 1024
-JSON_BYTES_MAX = 16 * 1024 * 1024
 # Blobs above this size are never parsed as a manifest or index.
 MANIFEST_BYTES_MAX = 1024 * 1024
 # The exceptions that can result from reading JSON with an unexpected structure.
 MALFORMED = (KeyError, TypeError, ValueError, AttributeError, OverflowError, RecursionError)
+_TYPE_BY_SETTING: dict[str, Callable[[], Any]] = {
+    **dict.fromkeys(("Env", "Cmd", "Entrypoint", "Shell"), list),
+    **dict.fromkeys(("User", "WorkingDir", "StopSignal"), str),
+    **dict.fromkeys(("Volumes", "Labels", "Healthcheck"), dict),
+}
 
 Descriptor = dict[str, Any]
 T = TypeVar("T")
@@ -176,11 +182,11 @@ class Layout:
             raise
         return found, size
 
-    def read_json(self, digest: str, bytes_max: int = JSON_BYTES_MAX) -> dict[str, Any]:
+    def read_json(self, digest: str, bytes_max: int = IMAGE_CONFIG_BYTES_MAX) -> dict[str, Any]:
         path = self.blob_path(digest)
         try:
             if path.stat().st_size > bytes_max:
-                raise ImageDamaged(f"blob {digest} is larger than the image says")
+                raise ImageDamaged(f"blob {digest} is larger than {bytes_max} bytes")
             content = json.loads(path.read_bytes())
         except FileNotFoundError:
             raise ImageDamaged(f"blob {digest} is missing") from None
@@ -264,6 +270,9 @@ class Layout:
         layers = tuple(layer["digest"] for layer in manifest["layers"])
         if len(layers) != len(config["rootfs"]["diff_ids"]):
             raise ImageDamaged(f"image {digest} has layers that don't match its configuration")
+        if len(layers) > IMAGE_LAYERS_MAX:
+            raise ImageDamaged(f"image {digest} has more than {IMAGE_LAYERS_MAX} layers")
+        _check_settings(config.get("config") or {})
         for diff_id in config["rootfs"]["diff_ids"]:
             # This call validates the digest, which is later used as a folder name.
             self.blob_path(diff_id)
@@ -359,6 +368,18 @@ class Layout:
             path.unlink()
             (self.directory / "pieces" / path.name).unlink(missing_ok=True)
             return taken
+
+
+def _check_settings(settings: Any) -> None:
+    """Raise ImageDamaged if a setting that is used to start containers has the wrong type."""
+    if type(settings) is not dict:
+        raise ImageDamaged("its configuration is not valid")
+    fields: dict[str, Any] = settings  # pyright: ignore[reportUnknownVariableType]
+    for name, kind in _TYPE_BY_SETTING.items():
+        value = fields.get(name) or kind()
+        # The keys of a map and the characters of a text are checked like the items of a list.
+        if type(value) is not kind or not all(type(one) is str for one in value):
+            raise ImageDamaged(f"the setting {name} in its configuration is not valid")
 
 
 def _disk_bytes(path: Path) -> int:

@@ -228,9 +228,11 @@ class NodeImages:
     async def load_into(self, engine: Images, name: str, digest: str) -> str:
         """Load an image into a container engine such as Docker, and return its image ID."""
         try:
-            config = self.store.layout.read_image(self.store.get_descriptor(digest)).config_digest
+            descriptor = self.store.get_descriptor(digest)
+            image = await asyncio.to_thread(self.store.layout.read_image, descriptor)
         except ImageDamaged as error:
             raise RuntimeRefused(str(error), "image") from None
+        config = image.config_digest
         if known_as := await _known_as(engine, config, digest):
             return known_as
         async with self._into_engine:

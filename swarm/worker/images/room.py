@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import errno
-import os
 import shutil
-from contextlib import suppress
 from pathlib import Path
 
 from swarm.model.units import human_size
@@ -13,18 +11,7 @@ from swarm.model.units import human_size
 # Always keep 512 MiB free, or a tenth of the disk if that is less.
 RESERVE_BYTES_MAX = 512 << 20
 RESERVE_PART = 10
-BLOCK_BYTES = 512  # stat(2) reports st_blocks in this unit.
 DISK_FULL_HINT = "Free some space there, for example with `swarmctl image prune`."
-
-
-def tree_bytes(folder: Path) -> int:
-    """Return the disk usage of a directory tree, ignoring files that vanish during the scan."""
-    taken = 0
-    for parent, folders, files in os.walk(folder):
-        for name in (*folders, *files):
-            with suppress(OSError):
-                taken += os.lstat(os.path.join(parent, name)).st_blocks * BLOCK_BYTES  # noqa: PTH118
-    return taken
 
 
 class NoRoom(OSError):  # noqa: N818 - says what is the case

@@ -24,6 +24,7 @@ from swarm.api.v1.network_pb2_grpc import add_NetworkNodeServicer_to_server
 from swarm.api.v1.usage_pb2_grpc import add_TaskNodeServicer_to_server
 from swarm.api.v1.volume_pb2_grpc import add_VolumeNodeServicer_to_server
 from swarm.daemon.keepalive import SERVER_KEEPALIVE
+from swarm.model.limits import IMAGE_BLOBS_MAX
 from swarm.model.networks import join_host_port
 from swarm.model.reference import full_name, is_demo, parse, short_name
 from swarm.model.runtimes import CONTAINERS_HINT, DEMO_RUNTIME
@@ -39,7 +40,7 @@ from swarm.worker.images.buildah import BuildahBuilder
 from swarm.worker.images.builders import Builder, image_engine
 from swarm.worker.images.fetcher import TICKET, ImageFetcher, UnknownImage
 from swarm.worker.images.layout import ImageDamaged
-from swarm.worker.images.pieces import is_piece, read_piece
+from swarm.worker.images.pieces import DIGEST_BYTES, is_piece, read_piece
 from swarm.worker.images.push import push
 from swarm.worker.images.registry import pull
 from swarm.worker.images.resolver import Resolver
@@ -178,6 +179,9 @@ def piece_to_send(store: ImageStore, blob: str, number: int) -> bytes | None:
         # The download has just finished and moved the file into the blob store.
         data = read_piece(store.layout.blob_path(blob), number)
     pieces = partial.pieces if partial is not None else store.layout.piece_list(blob)
+    if number >= len(pieces) // DIGEST_BYTES and not data:
+        # Otherwise each such request would make this node verify the whole blob.
+        raise RuntimeRefused(f"blob {blob} has no piece {number}")
     return data if is_piece(pieces, number, data) else None
 
 
@@ -191,6 +195,8 @@ class _Peer(image_pb2_grpc.ImagePeerServicer):
         self, request: api.WatchPiecesRequest, context: Context
     ) -> AsyncIterator[api.WatchPiecesResponse]:
         async with self._guard(context, "ImagePeer", "WatchPieces"):
+            if len(request.blobs) > IMAGE_BLOBS_MAX:
+                raise RuntimeRefused(f"an image has at most {IMAGE_BLOBS_MAX} blobs")
             announced: dict[str, set[int]] = {}
             whole: set[str] = set()
             answered = False

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import shutil
 import tempfile
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
@@ -21,6 +20,7 @@ from swarm.worker.images.layout import MALFORMED, NAME, Descriptor, ImageDamaged
 from swarm.worker.images.pieces import PartialBlob, list_digest
 from swarm.worker.images.room import check_more, check_room
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.trees import remove_tree
 from swarm.worker.uninterrupted import uninterrupted
 
 
@@ -60,7 +60,7 @@ class ImageStore:
         try:
             yield Path(folder.name)
         finally:
-            await uninterrupted(asyncio.to_thread(folder.cleanup))
+            await uninterrupted(asyncio.to_thread(_remove_scratch, folder))
 
     def pinned_digests(self) -> list[str]:
         """Return the digests of the cluster-wide images that are fully downloaded to this node."""
@@ -68,7 +68,7 @@ class ImageStore:
 
     def clear_scratch(self) -> None:
         """Delete temporary files left by a crashed agent, but keep resumable downloads."""
-        shutil.rmtree(self.layout.directory / "incoming", ignore_errors=True)
+        remove_tree(self.layout.directory / "incoming")
 
     async def spool_upload(
         self, portions: AsyncIterator[bytes], target: Path, size_bytes: int, what: str
@@ -272,6 +272,11 @@ class ImageStore:
         async with self.news:
             self.notifications += 1
             self.news.notify_all()
+
+
+def _remove_scratch(folder: tempfile.TemporaryDirectory[str]) -> None:
+    remove_tree(Path(folder.name))
+    folder.cleanup()  # Without root, only this call can empty a build context's read-only folders.
 
 
 def _pulled_name(reference: str) -> str:

@@ -38,7 +38,7 @@ class DnsProcess:
     """Has the methods that change a `NameTable`, and passes their calls on to the server.
 
     The server is started for the first task. `create_socket` returns a socket in the router. The
-    server ends when the existing file `marker` is deleted, and `pid_file` lets other programs end it.
+    server ends when the file `marker` is deleted, and `pid_file` lets other programs end it.
     """
 
     def __init__(

@@ -8,6 +8,8 @@ place that calls chroot. It imports little, because helpers should start quickly
 from __future__ import annotations
 
 import ctypes
+import errno
+import importlib
 import os
 import resource
 import sys
@@ -20,24 +22,22 @@ EXIT_NOT_FOUND, EXIT_REFUSED, EXIT_NO_ROOM = 3, 4, 5
 
 # These numbers are from linux/capability.h.
 CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_FOWNER, CAP_FSETID = 0, 1, 3, 4
-CAP_SYS_ADMIN, CAP_MKNOD, CAP_SETFCAP = 21, 27, 31
+CAP_MKNOD, CAP_SETFCAP = 27, 31
 # CAP_DAC_READ_SEARCH would be enough, but it allows open_by_handle_at(2), which leaves a chroot.
 READ_FILES = (CAP_DAC_OVERRIDE,)
 WRITE_FILES = (*READ_FILES, CAP_CHOWN, CAP_FOWNER, CAP_FSETID, CAP_MKNOD)
 
 # A helper needs about 1 KiB for each file that it has to remember.
-MEMORY_BYTES_MAX = 2 << 30
+MEMORY_BYTES_MAX = 1 << 30
 _ERROR_LENGTH_MAX = 500
 _NOBODY = 65534
-_ENOSPC = 28
 _PR_SET_DUMPABLE, _PR_SET_NO_NEW_PRIVS = 4, 38
 _CAPABILITY_VERSION_3 = 0x20080522
-# Python raises these audit events before it loads or runs code. The second group would load
-# glibc's NSS libraries, or start a program.
-_FORBIDDEN_EVENTS = frozenset(
-    ("import", "compile", "exec", "marshal.loads", "ctypes.dlopen")
-    + ("socket.getaddrinfo", "os.exec", "os.posix_spawn", "os.system", "subprocess.Popen")
-)
+# Python raises these audit events before it runs new code, loads a library or starts a program.
+_FORBIDDEN_EVENTS = frozenset({
+    "import", "compile", "exec", "marshal.loads", "ctypes.dlopen", "socket.getaddrinfo",
+    "os.exec", "os.posix_spawn", "os.system", "subprocess.Popen",
+})  # fmt: skip
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -47,29 +47,34 @@ def command_for(module: str, *arguments: str) -> list[str]:
     # Python starts faster with -I -S, but then this package has to be added to sys.path by hand.
     package_root = __file__.rsplit("/", __name__.count(".") + 1)[0]
     program = (
-        f"import sys; sys.path.append(sys.argv.pop(1)); from {module} import main; "
-        f"from {__name__} import run_helper; run_helper(main)"
+        f"import sys; sys.path.append(sys.argv.pop(1)); from {__name__} import run_helper; "
+        f"run_helper({module!r})"
     )
     return [sys.executable, "-I", "-S", "-c", program, package_root, *arguments]
 
 
-def run_helper(main: Callable[[], None]) -> None:
-    """Call `main` with limited memory, and exit. Any exception becomes one line on stderr.
+def run_helper(module: str) -> None:
+    """Call a module's `main` with limited memory and without imports, and exit.
 
-    Python's own handlers never run, because they import modules and read source files.
+    Any exception becomes one line on stderr. Python's own handlers never run, because they import
+    modules and read source files.
     """
     status = EXIT_REFUSED
     try:
         _, hard = resource.getrlimit(resource.RLIMIT_DATA)
         if hard == resource.RLIM_INFINITY or hard > MEMORY_BYTES_MAX:
             resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
+        # Looking up a user's name would make glibc load libraries. tarfile manages without.
+        sys.modules.update(pwd=None, grp=None)  # pyright: ignore
+        main = importlib.import_module(module).main
+        _stop_loading_code()
         main()
         sys.stdout.flush()
         status = 0
     except BaseException as error:
         if isinstance(error, FileNotFoundError):
             status = EXIT_NOT_FOUND
-        elif getattr(error, "errno", None) == _ENOSPC:
+        elif getattr(error, "errno", None) == errno.ENOSPC:
             status = EXIT_NO_ROOM
         why = getattr(error, "strerror", None) or str(error) or type(error).__name__
         line = "".join(each if each.isprintable() else " " for each in why[:_ERROR_LENGTH_MAX])
@@ -78,27 +83,26 @@ def run_helper(main: Callable[[], None]) -> None:
         os._exit(status)
 
 
-def enter(root: str) -> None:
-    """Chroot into a folder, and never load code again. Call `drop_capabilities` next.
+def enter(
+    root: str, capabilities: Collection[int], mount: Callable[[], None] | None = None
+) -> None:
+    """Chroot into a folder, and keep only the given capabilities. Call this from `run_helper`.
 
-    The working directory doesn't change, so that the caller can still mount from outside.
+    `mount` is called in the chroot, with all capabilities and the previous working directory.
     """
-    stop_loading_code()
+    assert not sys.meta_path, "the process can still load code"
     os.chroot(root)
+    if mount is not None:
+        mount()
+    drop_capabilities(capabilities)
 
 
-def stop_loading_code() -> None:
+def _stop_loading_code() -> None:
     """Make every later import fail, including those that the standard library does by itself."""
     warnings.simplefilter("ignore")
     sys.unraisablehook = lambda _: None
     sys.meta_path.clear()
     sys.path.clear()
-    # Looking up a user's name would make glibc load libraries. tarfile and shutil manage without.
-    for module in list(sys.modules.values()):
-        for name in ("pwd", "grp"):
-            if name in getattr(module, "__dict__", ()):
-                setattr(module, name, None)
-    sys.modules.update(pwd=None, grp=None)  # pyright: ignore
     sys.addaudithook(_refuse_code)
 
 

@@ -15,9 +15,10 @@ from pathlib import Path
 from typing import Any
 
 from swarm import api
+from swarm.model.limits import IMAGE_VOLUMES_MAX
 from swarm.model.stacks import ANONYMOUS_LABEL
 from swarm.model.volumes import binds_folder, is_disk_file_system, is_named_volume
-from swarm.worker.runtime.port import TaskRun
+from swarm.worker.runtime.port import RuntimeRefused, TaskRun
 from swarm.worker.runtime.volumes import SERVICE_LABEL, SLOT_LABEL
 
 
@@ -31,6 +32,8 @@ def container_mounts(
     """
     taken = {_clean_path(place.target) for place in (*run.container.mounts, *run.files)}
     declared = dict.fromkeys(map(_clean_path, image.get("Volumes") or ()))
+    if len(declared) > IMAGE_VOLUMES_MAX:
+        raise RuntimeRefused(f"The image has more than {IMAGE_VOLUMES_MAX} VOLUME paths.", "image")
     own = [
         api.Mount(type=api.MOUNT_TYPE_VOLUME, target=target)
         for target in declared

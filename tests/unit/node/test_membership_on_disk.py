@@ -129,6 +129,7 @@ def test_interrupted_leave_is_completed(
         (folder / "file").write_text("of the swarm")
     remove = shutil.rmtree
     monkeypatch.setattr("swarm.node.state.shutil.rmtree", rmtree)
+    monkeypatch.setattr("swarm.node.state.remove_tree", rmtree)
     with pytest.raises(KeyboardInterrupt):
         identity.forget_cluster()
     monkeypatch.undo()

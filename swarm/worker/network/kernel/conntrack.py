@@ -1,25 +1,67 @@
 """Delete entries from the kernel's connection tracking (conntrack) table.
 
 An entry pins a connection to one task. Once it is deleted, the next packet is load-balanced again.
+One task can create 100,000 entries. pyroute2 would need minutes for them, so this module reads the
+messages itself. Source: linux/netfilter/nfnetlink_conntrack.h.
 """
 
 from __future__ import annotations
 
+import errno
+import os
 import socket
+import struct
 from collections.abc import Callable, Collection
-from typing import Any, cast
+from typing import NamedTuple
 
-from pyroute2.netlink.nfnetlink.nfctsocket import IPS_SEEN_REPLY, NFCTAttrTuple, NFCTSocket
-
+from swarm.worker.network.kernel.messages import (
+    NESTED,
+    dump_messages,
+    pack_attribute,
+    send_request,
+    split_attributes,
+)
 from swarm.worker.network.kernel.namespace import Namespace
-from swarm.worker.network.kernel.netlink import MISSING, netlink_errors
 
-# These paths locate fields in a conntrack entry. A task's IP address appears as the source of the
-# reply packets.
-_TASK = ("CTA_TUPLE_REPLY", "CTA_TUPLE_IP", "CTA_IP_V4_SRC")
-_PROTOCOL = ("CTA_TUPLE_ORIG", "CTA_TUPLE_PROTO", "CTA_PROTO_NUM")
-_PORT = ("CTA_TUPLE_ORIG", "CTA_TUPLE_PROTO", "CTA_PROTO_DST_PORT")
-_DESTINATION = ("CTA_TUPLE_ORIG", "CTA_TUPLE_IP", "CTA_IP_V4_DST")
+_NETLINK_NETFILTER = 12
+_GET, _DELETE = 0x101, 0x102
+_IPV4 = struct.pack("=B3x", socket.AF_INET)  # Each message starts with a `struct nfgenmsg`.
+# These are the types of an entry's attributes, and of the attributes that are nested in them.
+_ORIGINAL, _REPLY, _STATUS, _FILTER, _STATUS_MASK = 1, 2, 3, 25, 26
+_ADDRESSES, _TRANSPORT = 1, 2
+_SOURCE, _DESTINATION = 1, 2
+_PROTOCOL, _DESTINATION_PORT = 1, 3
+_ORIGINAL_FLAGS, _BY_PROTOCOL = 1, 1 << 3
+_SEEN_REPLY = 1 << 1
+
+_UDP = bytes([socket.IPPROTO_UDP])
+_ONLY_UDP = pack_attribute(
+    _ORIGINAL | NESTED, pack_attribute(_TRANSPORT | NESTED, pack_attribute(_PROTOCOL, _UDP))
+) + pack_attribute(
+    _FILTER | NESTED, pack_attribute(_ORIGINAL_FLAGS, struct.pack("=I", _BY_PROTOCOL))
+)
+_ONLY_UNANSWERED = pack_attribute(_STATUS, bytes(4)) + pack_attribute(
+    _STATUS_MASK, _SEEN_REPLY.to_bytes(4)
+)
+
+
+class _Entry(NamedTuple):
+    attributes: bytes
+
+    def find(self, *path: int) -> bytes:
+        """Return a nested attribute, or b"" if the entry lacks it."""
+        value = self.attributes
+        for wanted in path:
+            value = next((inner for kind, inner in split_attributes(value) if kind == wanted), b"")
+        return value
+
+    @property
+    def task_address(self) -> str:
+        return socket.inet_ntoa(self.find(_REPLY, _ADDRESSES, _SOURCE))
+
+    @property
+    def is_udp(self) -> bool:
+        return self.find(_ORIGINAL, _TRANSPORT, _PROTOCOL) == _UDP
 
 
 def forget_unanswered(namespace: Namespace, addresses: Collection[str]) -> None:
@@ -27,21 +69,17 @@ def forget_unanswered(namespace: Namespace, addresses: Collection[str]) -> None:
     _delete_entries(
         namespace,
         lambda entry: (
-            not entry.get("CTA_STATUS") & IPS_SEEN_REPLY and entry.get(_TASK) in addresses
+            entry.task_address in addresses
+            and not int.from_bytes(entry.find(_STATUS)) & _SEEN_REPLY
         ),
-        status=0,
-        status_mask=IPS_SEEN_REPLY,
+        _ONLY_UNANSWERED,
     )
 
 
 def forget_udp(namespace: Namespace, addresses: Collection[str]) -> None:
     """Delete the conntrack entries of UDP flows to the given task addresses."""
-    # The kernel can filter by only one address, so list all UDP flows if we have several.
-    only = next(iter(addresses)) if len(addresses) == 1 else None
     _delete_entries(
-        namespace,
-        lambda entry: entry.get(_PROTOCOL) == socket.IPPROTO_UDP and entry.get(_TASK) in addresses,
-        tuple_reply=NFCTAttrTuple(proto=socket.IPPROTO_UDP, saddr=only),
+        namespace, lambda entry: entry.task_address in addresses and entry.is_udp, _ONLY_UDP
     )
 
 
@@ -50,25 +88,28 @@ def forget_udp_port(namespace: Namespace, destinations: Collection[str], port: i
     _delete_entries(
         namespace,
         lambda entry: (
-            (entry.get(_PROTOCOL), entry.get(_PORT)) == (socket.IPPROTO_UDP, port)
-            and entry.get(_DESTINATION) in destinations
+            entry.find(_ORIGINAL, _TRANSPORT, _DESTINATION_PORT) == port.to_bytes(2)
+            and entry.is_udp
+            and socket.inet_ntoa(entry.find(_ORIGINAL, _ADDRESSES, _DESTINATION)) in destinations
         ),
-        tuple_orig=NFCTAttrTuple(proto=socket.IPPROTO_UDP, dport=port),
+        _ONLY_UDP,
     )
 
 
 def _delete_entries(
-    namespace: Namespace, matches: Callable[[Any], bool], **kernel_filter: object
+    namespace: Namespace, matches: Callable[[_Entry], bool], kernel_filter: bytes
 ) -> None:
-    """Delete the conntrack entries for which `matches` returns True.
+    """Delete the conntrack entries for which `matches` returns True, or raise OSError.
 
     `kernel_filter` is only an optimization, because kernels before 5.15 ignore some filters.
     """
-    with namespace.entered(), netlink_errors("conntrack"):
-        conntrack = cast("Any", NFCTSocket())
-        with conntrack:
-            for entry in [each for each in conntrack.dump(**kernel_filter) if matches(each)]:
-                # Delete by the reply tuple, which is always in the default conntrack zone.
-                key = NFCTAttrTuple.from_netlink(socket.AF_INET, entry.get("CTA_TUPLE_REPLY"))
-                with netlink_errors("conntrack del", ignore=MISSING):
-                    conntrack.entry("del", tuple_reply=key)
+    with namespace.entered():
+        netlink = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER)
+    with netlink:
+        messages = dump_messages(netlink, _GET, _IPV4 + kernel_filter)
+        entries = (_Entry(message[len(_IPV4) :]) for message in messages)
+        # Delete by the reply tuple, which is always in the default conntrack zone.
+        for key in [entry.find(_REPLY) for entry in entries if matches(entry)]:
+            code = send_request(netlink, _DELETE, _IPV4 + pack_attribute(_REPLY | NESTED, key))
+            if code not in (0, errno.ENOENT):
+                raise OSError(code, f"conntrack del: {os.strerror(code)}")

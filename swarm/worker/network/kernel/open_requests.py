@@ -10,32 +10,32 @@ from __future__ import annotations
 import socket
 import struct
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
+from swarm.worker.network.kernel.messages import dump_messages, split_attributes
 from swarm.worker.network.kernel.namespace import Namespace
 
 _NETLINK_SOCK_DIAG = 4
 _SOCK_DIAG_BY_FAMILY = 20
-_DUMP_REQUEST = 0x301
 _INET_DIAG_INFO = 2
 _ESTABLISHED, _CLOSE_WAIT, _LISTEN = 1, 8, 10
 
-_HEADER = struct.Struct("=IHH8x")  # The length, type and flags fields of `struct nlmsghdr`.
 _REQUEST = struct.Struct("=BBBxI48x")  # The layout of the kernel's `struct inet_diag_req_v2`.
-# Unpacks a socket's state, local port and send queue size.
-_SOCKET = struct.Struct("=xB2x2s54xI8x")
-_ATTRIBUTE = struct.Struct("=HH")  # A netlink attribute starts with its length and type.
+# Unpacks a socket's local port and send queue size.
+_SOCKET = struct.Struct("=4x2s54xI8x")
 _TCP_INFO = struct.Struct("=44xI4xII68xQ")  # Unpacks idle times and bytes received from `tcp_info`.
 
 # When we can't tell whether a client is waiting for a response, treat the connection as busy for
 # this long.
 _BENEFIT_OF_DOUBT_MS = 5000
+# A task can open millions of sockets. If it has more than these, it counts as busy.
+SOCKETS_MAX = 50_000
 
 
 class _Socket(NamedTuple):
-    state: int
     local_port: bytes
     undelivered_bytes: int
     ms_since_sent: int
@@ -60,37 +60,25 @@ def has_open_requests(pid: int) -> bool:
     """Return True if a TCP server in the process's network namespace has a request in progress."""
     try:
         with closing(Namespace(Path(f"/proc/{pid}/ns/net"))) as namespace, namespace.entered():
-            sockets = [*_list_sockets(socket.AF_INET), *_list_sockets(socket.AF_INET6)]
+            server_ports = {each.local_port for each in islice(_list_sockets(_LISTEN), SOCKETS_MAX)}
+            return bool(server_ports) and any(
+                count > SOCKETS_MAX or (each.local_port in server_ports and each.owes_answer)
+                for count, each in enumerate(_list_sockets(_ESTABLISHED, _CLOSE_WAIT), 1)
+            )
     except OSError:
-        return False  # The process has ended, or the kernel was built without sock_diag.
-    server_ports = {each.local_port for each in sockets if each.state == _LISTEN}
-    return any(
-        each.owes_answer
-        for each in sockets
-        if each.state != _LISTEN and each.local_port in server_ports
-    )
+        return False  # The process has ended.
 
 
-def _list_sockets(family: int) -> Iterator[_Socket]:
-    """Yield the listening and connected TCP sockets, or none if the kernel can't list them."""
-    states = 1 << _ESTABLISHED | 1 << _CLOSE_WAIT | 1 << _LISTEN
-    request = _REQUEST.pack(family, socket.IPPROTO_TCP, 1 << (_INET_DIAG_INFO - 1), states)
-    header = _HEADER.pack(_HEADER.size + len(request), _SOCK_DIAG_BY_FAMILY, _DUMP_REQUEST)
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_SOCK_DIAG) as netlink:
-        netlink.send(header + request)
-        while True:
-            for kind, message in _split_records(netlink.recv(65536), _HEADER):
-                if kind != _SOCK_DIAG_BY_FAMILY:
-                    return
-                attributes = dict(_split_records(message[_SOCKET.size :], _ATTRIBUTE))
+def _list_sockets(*states: int) -> Iterator[_Socket]:
+    """Yield the TCP sockets that are in these states, or none if the kernel can't list them."""
+    wanted = sum(1 << state for state in states)
+    for family in (socket.AF_INET, socket.AF_INET6):
+        request = _REQUEST.pack(family, socket.IPPROTO_TCP, 1 << (_INET_DIAG_INFO - 1), wanted)
+        with (
+            suppress(OSError),
+            socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_SOCK_DIAG) as netlink,
+        ):
+            for message in dump_messages(netlink, _SOCK_DIAG_BY_FAMILY, request):
+                attributes = dict(split_attributes(message[_SOCKET.size :]))
                 if info := attributes.get(_INET_DIAG_INFO):
                     yield _Socket(*_SOCKET.unpack_from(message), *_TCP_INFO.unpack_from(info))
-
-
-def _split_records(data: bytes, header: struct.Struct) -> Iterator[tuple[int, bytes]]:
-    """Yield the type and payload of each netlink message or attribute in `data`."""
-    offset = 0
-    while offset < len(data):
-        length, kind, *_ = header.unpack_from(data, offset)
-        yield kind, data[offset + header.size : offset + length]
-        offset += (length + 3) & ~3

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import socket
 import struct
+from array import array
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -31,10 +32,13 @@ _NFTABLES_GROUP = 1 << 6
 _NFT_MSG_NEWGEN = 0x0A0F
 # Subscribe to netlink notifications for links, neighbours, addresses, routes and rules.
 _ROUTING_GROUPS = 0x01 | 0x04 | 0x10 | 0x40 | 0x80
-_RTM_NEWLINK, _RTM_DELLINK, _RTM_DELADDR, _RTM_DELNEIGH = 16, 17, 21, 29
+_RTM_NEWLINK, _RTM_DELLINK, _RTM_DELADDR, _RTM_NEWNEIGH, _RTM_DELNEIGH = 16, 17, 21, 28, 29
 _ROUTE_AND_RULE_TYPES = (24, 25, 32, 33)
 _IFF_UP = 0x1
 _ALL_FLAGS = 0xFFFFFFFF
+_SO_ATTACH_FILTER = 26
+_BPF_LOAD_SHORT, _BPF_JUMP_IF_EQUAL, _BPF_KEEP_BYTES = 0x28, 0x15, 0x06
+_TYPE_OFFSET = 4
 
 
 class Report(NamedTuple):
@@ -114,7 +118,24 @@ def watch_routing(namespace: Namespace, own_port: int, is_fixed: Callable[[int],
             return is_fixed(*_DEVICE_INDEX.unpack_from(report.body))
         return False
 
-    return Watch(namespace, socket.NETLINK_ROUTE, _ROUTING_GROUPS, is_foreign)
+    watch = Watch(namespace, socket.NETLINK_ROUTE, _ROUTING_GROUPS, is_foreign)
+    # A task causes such a notification with each ARP packet that has another MAC address.
+    _drop_in_kernel(watch.socket, _RTM_NEWNEIGH)
+    return watch
+
+
+def _drop_in_kernel(netlink: socket.socket, kind: int) -> None:
+    """Attach a classic BPF program that drops the notifications of one type. See socket(7)."""
+    instructions = [
+        (_BPF_LOAD_SHORT, 0, 0, _TYPE_OFFSET),
+        (_BPF_JUMP_IF_EQUAL, 0, 1, socket.htons(kind)),
+        (_BPF_KEEP_BYTES, 0, 0, 0),
+        (_BPF_KEEP_BYTES, 0, 0, _DATAGRAM_BYTES_MAX),
+    ]
+    program = array("B", b"".join(struct.pack("HBBI", *each) for each in instructions))
+    address, _ = program.buffer_info()
+    described = struct.pack("HP", len(instructions), address)
+    netlink.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, described)
 
 
 def _split_reports(datagram: bytes) -> Iterator[Report]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -12,8 +13,10 @@ from aiodocker import Docker, DockerError
 
 from swarm import api
 from swarm.model.docker.path_stat import PATH_STAT_HEADER, path_stat_from_header
+from swarm.worker.runtime.account_files import ACCOUNT_FILES, check_account_file
 from swarm.worker.runtime.docker.errors import engine_errors, raise_for_status
-from swarm.worker.runtime.port import PathNotFound, RuntimeFailed, Snapshot
+from swarm.worker.runtime.monitored.contents import read_process_list
+from swarm.worker.runtime.port import PathNotFound, RuntimeFailed, RuntimeRefused, Snapshot
 
 _CHUNK_BYTES = 256 << 10
 
@@ -34,6 +37,22 @@ class DockerContents:
             )
             async for data in response.content.iter_chunked(_CHUNK_BYTES):
                 yield api.ReadFilesResponse(data=data)
+
+    async def check_account_files(self) -> None:
+        """Raise RuntimeRefused if runc would wait forever when it reads the users and groups."""
+        for name in ACCOUNT_FILES:
+            found = await self._stat_path(name)
+            real_path = found.link_target or name
+            if found.link_target:
+                found = await self._stat_path(real_path)
+            check_account_file(name, real_path, found.mode)
+
+    async def _stat_path(self, path: str) -> api.PathStat:
+        """Return a file's metadata, which is empty if Docker can't tell."""
+        with suppress(PathNotFound, RuntimeFailed, RuntimeRefused):
+            async with self._request_archive("HEAD", path) as response:
+                return path_stat_from_header(response.headers[PATH_STAT_HEADER])
+        return api.PathStat()
 
     async def write_files(self, path: str, archive: AsyncIterator[bytes]) -> None:
         async with self._request_archive("PUT", path, archive):
@@ -77,7 +96,7 @@ class DockerContents:
             self._request("GET", "top", {"ps_args": ps_args}) as response,
         ):
             await raise_for_status(response)
-            table = await response.json()
+            table = json.loads(await read_process_list(response.content.read))
         rows = [api.ProcessRow(cells=cells) for cells in table["Processes"] or ()]
         return api.ListProcessesResponse(titles=table["Titles"], rows=rows)
 

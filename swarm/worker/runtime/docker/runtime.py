@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Any, Self
+from weakref import WeakValueDictionary
 
 import aiohttp
 from aiodocker import Docker, DockerError
@@ -88,6 +89,8 @@ class DockerRuntime(port.Runtime):
         self._counted_checks: dict[str, set[str]] = {}
         # For each task that hasn't started yet, records whether a client is expected to attach.
         self._unstarted: dict[str, bool] = {}
+        self._checked_images: set[str] = set()
+        self._check_lock_by_image = WeakValueDictionary[str, asyncio.Lock]()
         self._demo = asyncio.Lock()
         # Connections opened before a task starts, so that its first client misses no output.
         self._held: dict[str, DockerAttachment] = {}
@@ -185,7 +188,15 @@ class DockerRuntime(port.Runtime):
         await self._networks.create_networks(run, config)
         async with self._engine_networks.provide(run, config):
             await self._create_container(run, config)
+        await self._check_image(shown["Id"], self._container_ids[run.task_id])
         return volume_names(mounts)
+
+    async def _check_image(self, image_id: str, container_id: str) -> None:
+        """Refuse an image that would block Docker, which can't even remove its container then."""
+        async with self._check_lock_by_image.setdefault(image_id, asyncio.Lock()):
+            if image_id not in self._checked_images:
+                await DockerContents(self._docker, container_id).check_account_files()
+                self._checked_images.add(image_id)
 
     async def _create_container(self, run: port.TaskRun, config: dict[str, Any]) -> None:
         try:

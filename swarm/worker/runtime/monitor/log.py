@@ -27,20 +27,22 @@ class LineSplitter:
 
     def feed(self, data: bytes, now_ns: int) -> bytes:
         """Add output from the task, and return the log records that it completes."""
-        first, *others = data.split(b"\n")
-        if others or not self._unfinished:
+        if b"\n" in data or not self._unfinished:
             self._began_ns = now_ns
+        # A flood of empty lines has too many records to hold each as an object.
+        records = bytearray()
+        for time_ns, (flag, text) in enumerate(self._split_lines(data), now_ns):
+            records += b"%d %b %b %b\n" % (time_ns, self.stream, flag, text)
+        return bytes(records)
+
+    def _split_lines(self, data: bytes) -> Iterator[tuple[bytes, bytearray]]:
+        first, *others = data.split(b"\n")
         self._unfinished += first
-        pieces: list[tuple[bytes, bytes | bytearray]] = []
         for line in others:
-            pieces += self._cut_off_pieces()
-            pieces.append((b"F", self._unfinished))
+            yield from self._cut_off_pieces()
+            yield b"F", self._unfinished
             self._unfinished = bytearray(line)
-        pieces += self._cut_off_pieces()
-        return b"".join(
-            b"%d %b %b %b\n" % (now_ns + number, self.stream, flag, text)
-            for number, (flag, text) in enumerate(pieces)
-        )
+        yield from self._cut_off_pieces()
 
     def _cut_off_pieces(self) -> Iterator[tuple[bytes, bytearray]]:
         while len(self._unfinished) > self._bytes_max:

@@ -7,6 +7,7 @@ import fcntl
 import os
 import pty
 import resource
+import select
 import signal
 import socket
 import subprocess
@@ -142,7 +143,7 @@ def _start_container(directory: Directory, launch: dict[str, Any]) -> tuple[int,
     )
     for end in set(child):
         os.close(end)
-    code = process.wait()
+    code = _wait_for_runtime(process, launch.get("start_timeout_s"))
     if code != 0:
         raise StartError(
             _last_line(stdio.streams) or f"the OCI runtime ended with exit code {code}"
@@ -153,6 +154,18 @@ def _start_container(directory: Directory, launch: dict[str, Any]) -> tuple[int,
         os.unlink(directory.file("console"))  # noqa: PTH108
     with open(directory.file("pid")) as file:  # noqa: PTH123
         return int(file.read()), stdio
+
+
+def _wait_for_runtime(process: subprocess.Popen[bytes], timeout_s: float | None) -> int:
+    """Return the runtime's exit code. Removing the task kills what a timeout leaves behind."""
+    # Popen's own timeout polls, which would delay every start.
+    descriptor = os.pidfd_open(process.pid)
+    has_ended, _, _ = select.select([descriptor], [], [], timeout_s)
+    os.close(descriptor)
+    if not has_ended:
+        process.kill()
+        raise StartError(f"the container didn't start within {timeout_s:g} s")
+    return process.wait()
 
 
 def _receive_console(listener: socket.socket) -> int:

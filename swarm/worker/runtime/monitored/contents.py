@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import sys
 from asyncio.subprocess import PIPE, Process
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Mapping
 from contextlib import aclosing, asynccontextmanager, suppress
@@ -12,7 +11,8 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from swarm import api
-from swarm.worker.runtime.monitored import copier
+from swarm.model.limits import PROCESS_LIST_BYTES_MAX
+from swarm.worker.runtime import jail
 from swarm.worker.runtime.port import PathNotFound, RuntimeFailed, RuntimeRefused, Snapshot
 
 _CHUNK_BYTES = 256 << 10
@@ -84,7 +84,7 @@ class LocalContents:
             if process.returncode is None:
                 process.kill()
                 await process.communicate()
-        if process.returncode == copier.EXIT_NOT_FOUND:
+        if process.returncode == jail.EXIT_NOT_FOUND:
             raise PathNotFound(path)
         if process.returncode:
             raise RuntimeRefused(f"cannot copy {path}: {error.decode(errors='replace')}")
@@ -99,17 +99,37 @@ class LocalContents:
             )
         except FileNotFoundError:
             raise RuntimeFailed("The task's node has no ps. Install procps there.") from None
-        table, error = await ps.communicate()
+        assert ps.stdout is not None
+        try:
+            table = await read_process_list(ps.stdout.read)
+        except BaseException:
+            with suppress(ProcessLookupError):
+                ps.kill()
+            raise
+        finally:
+            _, error = await ps.communicate()
         if ps.returncode:
             reason = error.decode(errors="replace").partition("\n")[0]
             raise RuntimeRefused(f"ps: {reason or 'no process matches these arguments'}")
-        return select_processes(table.decode(errors="replace"), pids)
+        return await asyncio.to_thread(select_processes, table.decode(errors="replace"), pids)
+
+
+async def read_process_list(read: Callable[[int], Awaitable[bytes]]) -> bytes:
+    """Read a stream to its end. Raise RuntimeRefused if it is too long for a list of processes."""
+    listed = bytearray()
+    while data := await read(_CHUNK_BYTES):
+        listed += data
+        if len(listed) > PROCESS_LIST_BYTES_MAX:
+            raise RuntimeRefused(
+                "The list of processes is too long. Leave out their arguments with `-eo pid,comm`."
+            )
+    return bytes(listed)
 
 
 def copier_command(file_system: Mapping[str, Any], action: str, path: str) -> list[str]:
     """Return the command line of copier.py, which documents the parameters."""
     job = json.dumps({**file_system, "action": action, "path": path or "/"})
-    return [sys.executable, "-I", "-S", copier.__file__, job]
+    return jail.command_for("swarm.worker.runtime.monitored.copier", job)
 
 
 def select_processes(table: str, pids: Collection[int]) -> api.ListProcessesResponse:

@@ -1,9 +1,8 @@
 """A program that packs or unpacks a tar archive inside a container's file system.
 
-The container may be hostile and may change its files at any time. So the copier first chroots
-into the container's root, and the kernel resolves every path and symbolic link there. It loads no
-code after that (CVE-2019-14271). It can't open device files, except on a file system that is
-mounted below the source of a bind mount.
+The container may be hostile and may change its files at any time. So the copier runs in a jail
+(see jail.py), and the kernel resolves every path and symbolic link in the container's root. It
+can't open device files, except on a file system that is mounted below the source of a bind mount.
 
 Its one argument is a JSON object with these keys:
 
@@ -32,8 +31,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple, cast
 
-EXIT_NOT_FOUND = 3
-EXIT_REFUSED = 4
+from swarm.build.bounded_tar import BoundedTarFile
+from swarm.worker.runtime import jail
 
 _CLONE_NEWNS = 0x20000
 _MS_REMOUNT, _MS_BIND, _MS_REC, _MS_PRIVATE = 0x20, 0x1000, 0x4000, 0x40000
@@ -51,37 +50,31 @@ _CAPABILITY = "security.capability"
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
-def main() -> int:
+# tarfile imports these when it meets a compressed archive, which is too late.
+for _decompressor in ("zlib", "bz2", "lzma"):
+    with suppress(ImportError):
+        importlib.import_module(_decompressor)
+
+
+def main() -> None:
     job: dict[str, Any] = json.loads(sys.argv[1])
-    _stop_loading_code()
-    try:
-        if job["action"] in ("export", "diff", "layer"):
-            _print_root(job)
-            return 0
-        if job.get("root"):
-            _enter_container(job["root"], job["binds"], read_only=job["read_only"])
-        os.chdir("/")
-        if job["action"] == "write":
-            _unpack(job["path"])
-        else:
-            _pack(job["path"], stat_only=job["action"] == "stat")
-    except (OSError, tarfile.TarError, ValueError, EOFError, RecursionError) as error:
-        sys.stderr.write(getattr(error, "strerror", None) or str(error))
-        return EXIT_NOT_FOUND if isinstance(error, FileNotFoundError) else EXIT_REFUSED
-    return 0
+    if job["action"] in ("export", "diff", "layer"):
+        _print_root(job)
+        return
+    capabilities = jail.WRITE_FILES if job["action"] == "write" else jail.READ_FILES
+    if job.get("root"):
+        _enter_container(job["root"], job["binds"], capabilities, read_only=job["read_only"])
+    else:
+        jail.drop_capabilities(capabilities)
+    if job["action"] == "write":
+        _unpack(job["path"])
+    else:
+        _pack(job["path"], stat_only=job["action"] == "stat")
 
 
-def _stop_loading_code() -> None:
-    for decompressor in ("zlib", "bz2", "lzma"):
-        with suppress(ImportError):
-            importlib.import_module(decompressor)
-    sys.meta_path.clear()
-    # Looking up a user's name would make glibc load libraries from the container.
-    for name in ("pwd", "grp"):
-        setattr(tarfile, name, None)
-
-
-def _enter_container(root: str, binds: list[list[Any]], *, read_only: bool) -> None:
+def _enter_container(
+    root: str, binds: list[list[Any]], capabilities: Collection[int], *, read_only: bool
+) -> None:
     """Chroot into the container and recreate its bind mounts in a private mount namespace."""
     _check_call(_libc.unshare(_CLONE_NEWNS))
     _mount("", "/", _MS_REC | _MS_PRIVATE)
@@ -93,7 +86,10 @@ def _enter_container(root: str, binds: list[list[Any]], *, read_only: bool) -> N
     for source, target, is_read_only in binds:
         with suppress(FileNotFoundError, NotADirectoryError):
             opened.append((_open_bind_source(source), target, is_read_only))
-    os.chroot(root)
+    jail.enter(root, capabilities, lambda: _mount_binds(opened, read_only=read_only))
+
+
+def _mount_binds(opened: list[tuple[int, str, bool]], *, read_only: bool) -> None:
     for descriptor, target, is_read_only in opened:
         inside = Path("/", target)
         _make_mount_point(inside, is_folder=stat.S_ISDIR(os.fstat(descriptor).st_mode))
@@ -192,8 +188,7 @@ def _print_root(job: dict[str, Any]) -> None:
     image: dict[str, _ImageFile] = {}
     for layer in () if is_export else job["layers"]:
         _apply_layer(layer, image)
-    _enter_container(job["root"], [], read_only=True)
-    os.chdir("/")
+    _enter_container(job["root"], [], jail.READ_FILES, read_only=True)
     # The mount point of a file, such as a secret, is an empty file that the runtime has created.
     targets = (os.path.realpath(target) for _, target, _ in job["binds"])
     hidden = {target for target in targets if Path(target).is_file()}
@@ -296,7 +291,7 @@ class _PaddedFile(NamedTuple):
 
 def _unpack(folder: str) -> None:
     os.chdir(folder)
-    with tarfile.open(fileobj=sys.stdin.buffer, mode="r|*", errorlevel=1) as archive:
+    with BoundedTarFile.open(fileobj=sys.stdin.buffer, mode="r|*", errorlevel=1) as archive:
         archive.extraction_filter = lambda member, _: member  # The chroot confines all paths.
         archive.extractall(members=map(_make_way, archive), numeric_owner=True)  # noqa: S202
 
@@ -315,7 +310,3 @@ def _make_way(member: tarfile.TarInfo) -> tarfile.TarInfo:
         with suppress(OSError):  # A mounted file can't be removed, so it is written in place.
             path.unlink()
     return member
-
-
-if __name__ == "__main__":
-    sys.exit(main())

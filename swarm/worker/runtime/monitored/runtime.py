@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shutil
 from abc import abstractmethod
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
@@ -37,6 +36,7 @@ from swarm.worker.runtime.port import (
     Stats,
 )
 from swarm.worker.runtime.processes import is_alive, send_signal, wait_gone
+from swarm.worker.runtime.trees import remove_tree
 
 ADOPT_POLL_S = 0.02
 KILL_WAIT_S = 10.0
@@ -167,7 +167,7 @@ class MonitoredRuntime(Runtime):
         monitor = task.read_monitor()
         if monitor is not None:
             await wait_gone(monitor)
-        await asyncio.to_thread(shutil.rmtree, task.path, ignore_errors=True)
+        await asyncio.to_thread(remove_tree, task.path)
         self._locks.pop(task_id, None)
 
     def is_running(self, task_id: str) -> bool:

@@ -28,6 +28,7 @@ from swarm.worker.runtime.oci.devices import find_devices
 from swarm.worker.runtime.oci.kept_roots import KeptRoots
 from swarm.worker.runtime.oci.network import ContainerNetwork
 from swarm.worker.runtime.oci.root import (
+    check_account_files,
     copy_up,
     mount_overlay,
     read_inside,
@@ -38,6 +39,7 @@ from swarm.worker.runtime.oci.root import (
 from swarm.worker.runtime.oci.volume_mounts import VolumeMounts, check_options
 from swarm.worker.runtime.port import HOST_GATEWAY, LOOPBACK, RuntimeRefused, TaskRun
 from swarm.worker.runtime.task_files import MountedFile
+from swarm.worker.runtime.trees import remove_tree
 
 INIT_PROGRAMS = ("docker-init", "tini-static", "tini")
 VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
@@ -131,6 +133,7 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
     if run.container.init:
         binds.append(BindMount(_init_program(), "/sbin/docker-init", True))
     devices = find_devices(run.container)
+    check_account_files(root)
     account = user.resolve_user(
         run.container.user or str(inputs.image.get("User") or ""),
         (*run.container.groups, *map(str, devices.groups)),
@@ -226,7 +229,7 @@ def make_volume(path: Path, content: Path | None) -> None:
             return
         # The leading dot avoids clashing with a real volume's name.
         fresh = path.with_name(f".{path.name}.new")
-        shutil.rmtree(fresh, ignore_errors=True)  # A crashed agent may have left a partial copy.
+        remove_tree(fresh)  # A crashed agent may have left a partial copy.
         try:
             fresh.mkdir(parents=True, mode=0o755)
             if content is not None:
@@ -235,7 +238,7 @@ def make_volume(path: Path, content: Path | None) -> None:
                 sync_file_system(fresh)
             fresh.rename(path)
         except BaseException:
-            shutil.rmtree(fresh, ignore_errors=True)
+            remove_tree(fresh)
             raise
 
 

@@ -11,8 +11,8 @@ import shutil
 import sys
 import tempfile
 from asyncio.subprocess import DEVNULL
-from collections.abc import Generator, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -86,7 +86,7 @@ async def start_check(container: Container, command: Sequence[str]) -> Subproces
 
 async def start_exec(container: Container, options: ExecOptions) -> SubprocessExec:
     """Start a command in the container, or raise RuntimeFailed if it can't be run."""
-    with _exec_files(container, options) as notes:
+    async with _exec_files(container, options) as notes:
         if options.tty:
             argv = notes.runc_argv("--tty", "--pid-file", str(notes.pid_file))
         else:
@@ -103,7 +103,7 @@ async def start_exec(container: Container, options: ExecOptions) -> SubprocessEx
 
 async def start_detached(container: Container, options: ExecOptions) -> None:
     """Start a background command in the container, or raise RuntimeFailed if that fails."""
-    with _exec_files(container, dataclasses.replace(options, tty=False)) as notes:
+    async with _exec_files(container, dataclasses.replace(options, tty=False)) as notes:
         process = await asyncio.create_subprocess_exec(
             *notes.runc_argv("--detach"),
             env=_runc_env(),
@@ -158,11 +158,13 @@ class _ExecFiles:
         return start_failure(said.rpartition("\n")[2] or "the OCI runtime gave no reason")
 
 
-@contextmanager
-def _exec_files(container: Container, options: ExecOptions) -> Generator[_ExecFiles]:
+@asynccontextmanager
+async def _exec_files(container: Container, options: ExecOptions) -> AsyncGenerator[_ExecFiles]:
+    # The container decides how long it takes to read its /etc/passwd.
+    process = await asyncio.to_thread(_process_config, container, options)
     folder = Path(tempfile.mkdtemp(prefix="exec-", dir=container.directory))
     try:
-        (folder / "process.json").write_text(json.dumps(_process_config(container, options)))
+        (folder / "process.json").write_text(json.dumps(process))
         yield _ExecFiles(container, folder)
     finally:
         shutil.rmtree(folder, ignore_errors=True)

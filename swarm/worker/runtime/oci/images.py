@@ -5,19 +5,20 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import shutil
-import sys
 import time
 from asyncio.subprocess import PIPE
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from swarm.worker.images.archive import load_archive, name_loaded
 from swarm.worker.images.layout import Descriptor, ImageDamaged, Layout, StoredImage, is_pinned
-from swarm.worker.images.room import reserve_bytes, tree_bytes
+from swarm.worker.images.room import reserve_bytes
+from swarm.worker.runtime import jail
 from swarm.worker.runtime.monitor.identity import boot_id
-from swarm.worker.runtime.oci import unpack
+from swarm.worker.runtime.oci.root import resolve_inside
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.trees import remove_tree, tree_bytes
+from swarm.worker.uninterrupted import uninterrupted
 
 # A layer's directory has this suffix while it is being unpacked.
 TEMP_SUFFIX = ".new"
@@ -104,7 +105,7 @@ class OciImages:
         for path in self._layers.iterdir() if self._layers.is_dir() else ():
             if path.name.removesuffix(TEMP_SUFFIX) not in needed:
                 freed += tree_bytes(path)
-                shutil.rmtree(path, ignore_errors=True)
+                remove_tree(path)
         self._sync_layers()
         return freed
 
@@ -130,7 +131,8 @@ class OciImages:
         paths: list[Path] = []
         for blob, diff_id in zip(image.layers, image.diff_ids, strict=True):
             path = self.layer_path(layer_name(diff_id))
-            async with self._unpacking.setdefault(diff_id, asyncio.Lock()):
+            # An image can claim a digest that starts like another image's, and so share its folder.
+            async with self._unpacking.setdefault(path.name, asyncio.Lock()):
                 if not await asyncio.to_thread(self._is_intact, path):
                     await self._unpack_layer(blob, diff_id, path)
             paths.append(path)
@@ -147,8 +149,9 @@ class OciImages:
         """
         marks = [mark for mark in self._list_marks() if mark.stem == layer.name]
         if any(mark.suffix != f".{boot_id()}" for mark in marks):
-            if layer.is_dir():
-                shutil.rmtree(layer)
+            remove_tree(layer)
+            if layer.exists():
+                raise OSError(f"cannot delete the incomplete layer {layer}")
             for mark in marks:
                 mark.unlink()
         return layer.is_dir()
@@ -172,33 +175,53 @@ class OciImages:
 
     async def _unpack_layer(self, blob: str, diff_id: str, path: Path) -> None:
         fresh = path.with_name(f"{path.name}{TEMP_SUFFIX}")
-        await asyncio.to_thread(shutil.rmtree, fresh, ignore_errors=True)
+        await asyncio.to_thread(remove_tree, fresh)
         fresh.mkdir(parents=True, mode=0o755)
-        source = await asyncio.to_thread(self._layout.blob_path(blob).open, "rb")
         try:
-            process = await asyncio.create_subprocess_exec(
-                sys.executable, "-I", "-S", unpack.__file__, str(fresh),
-                str(await asyncio.to_thread(reserve_bytes, fresh)),
-                stdin=source, stdout=PIPE, stderr=PIPE,
-            )  # fmt: skip
-            try:
-                out, err = await process.communicate()
-            finally:
-                if process.returncode is None:  # The caller was cancelled, so stop unpacking.
-                    process.kill()
-                    await process.wait()
-        finally:
-            source.close()
-        found = f"sha256:{out.decode().strip()}"
-        if process.returncode != 0 or found != diff_id:
-            await asyncio.to_thread(shutil.rmtree, fresh, ignore_errors=True)
-            said = err.decode(errors="replace").strip().splitlines()
-            why = said[-1] if said else f"its digest is {found}"
-            why = f"cannot unpack image layer {diff_id}: {why}"
-            if process.returncode == unpack.NO_ROOM:
-                raise RuntimeFailed(why)
-            raise RuntimeRefused(why, "image")
+            found = await unpack_layer(self._layout.blob_path(blob), fresh)
+            if found != diff_id:
+                raise RuntimeRefused(f"its digest is {found}")
+        except (RuntimeRefused, RuntimeFailed) as error:
+            await asyncio.to_thread(remove_tree, fresh)
+            why = f"cannot unpack image layer {diff_id}: {error}"
+            if isinstance(error, RuntimeFailed):
+                raise RuntimeFailed(why) from None
+            raise RuntimeRefused(why, "image") from None
         # Mark the layer as unsynced before moving it into place, in case the power fails.
         self._unsynced.mkdir(exist_ok=True)
         (self._unsynced / f"{path.name}.{boot_id()}").touch()
         fresh.rename(path)
+
+
+async def unpack_layer(archive: Path, folder: Path) -> str:
+    """Unpack a layer into an empty folder, and return the digest of its uncompressed contents.
+
+    Raise RuntimeRefused if the layer is damaged, or RuntimeFailed if the disk is full.
+    """
+    reserve = await asyncio.to_thread(reserve_bytes, folder)
+    command = jail.command_for("swarm.worker.runtime.oci.unpack", str(folder), str(reserve))
+    with await asyncio.to_thread(archive.open, "rb") as source:
+        process = await asyncio.create_subprocess_exec(
+            *command, stdin=source, stdout=PIPE, stderr=PIPE
+        )
+    try:
+        out, error = await process.communicate()
+    finally:
+        if process.returncode is None:  # The caller was cancelled, so stop unpacking.
+            process.kill()
+            await process.wait()
+    if process.returncode:
+        why = error.decode(errors="replace") or f"exit code {process.returncode}"
+        raise (RuntimeFailed if process.returncode == jail.EXIT_NO_ROOM else RuntimeRefused)(why)
+    digest, *opaque = os.fsdecode(out).split("\0")
+    if opaque:
+        await uninterrupted(asyncio.to_thread(_mark_opaque, folder, set(opaque)))
+    return f"sha256:{digest}"
+
+
+def _mark_opaque(layer: Path, names: Iterable[str]) -> None:
+    """Make overlayfs hide what the lower layers have in these folders."""
+    for name in names:
+        folder = resolve_inside(layer, name)
+        if folder.is_dir():
+            os.setxattr(folder, "trusted.overlay.opaque", b"y", follow_symlinks=False)

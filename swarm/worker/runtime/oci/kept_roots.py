@@ -7,11 +7,11 @@ same root file system, which is deleted when the last of those tasks is removed.
 from __future__ import annotations
 
 import hashlib
-import shutil
 import threading
 from pathlib import Path
 
 from swarm.worker.runtime.oci.root import bind_folder, mount_overlay, unmount
+from swarm.worker.runtime.trees import remove_tree
 
 
 class KeptRoots:
@@ -50,7 +50,7 @@ class KeptRoots:
                     unmount(folder / "rootfs")
                     # Delete the data before the task's marker file, so that the cleanup is retried
                     # after a crash.
-                    shutil.rmtree(folder / "upper", ignore_errors=True)
-                    shutil.rmtree(folder, ignore_errors=True)
+                    remove_tree(folder / "upper")
+                    remove_tree(folder)
                 else:
                     user.unlink()

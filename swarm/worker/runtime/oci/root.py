@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import ctypes
+import itertools
 import os
 import shutil
 import stat
 from contextlib import ExitStack
 from pathlib import Path
 
+from swarm.worker.images.room import check_room
+from swarm.worker.runtime.account_files import ACCOUNT_FILES, check_account_file
 from swarm.worker.runtime.mounts import read_host_mounts
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.trees import tree_bytes
 
 OPTIONS_BYTES_MAX = 4095  # The options of mount(2) must fit into one memory page.
 MNT_DETACH = 2
 MS_BIND = 0x1000
 LINKS_MAX = 40
-READ_BYTES_MAX = 16 << 20
+# Each link can add 2,000 parts to a path.
+PATH_PARTS_MAX = 1000
+READ_BYTES_MAX = 4 << 20
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -87,9 +93,12 @@ def resolve_inside(root: Path, path: str) -> Path:
     """
     waiting = [part for part in path.split("/") if part not in ("", ".")][::-1]
     there: list[str] = []
-    links = 0
+    links = parts = 0
     while waiting:
         part = waiting.pop()
+        parts += 1
+        if parts > PATH_PARTS_MAX:
+            raise RuntimeRefused(f"{path[:100]}: the path in the image is too long", "image")
         if part == "..":
             there = there[:-1]
             continue
@@ -127,6 +136,14 @@ def read_inside(root: Path, path: str) -> str:
         return ""
 
 
+def check_account_files(root: Path) -> None:
+    """Raise RuntimeRefused if runc would wait forever when it reads the users and groups."""
+    for name in ACCOUNT_FILES:
+        path = resolve_inside(root, name)
+        mode = path.lstat().st_mode if os.path.lexists(path) else 0
+        check_account_file(name, f"/{path.relative_to(root)}", mode)
+
+
 def is_empty(folder: Path) -> bool:
     """Return True if the folder has no entries, without listing all of them."""
     with os.scandir(folder) as entries:
@@ -134,11 +151,23 @@ def is_empty(folder: Path) -> bool:
 
 
 def copy_up(source: Path, volume: Path) -> None:
-    """Copy an image directory into a new volume, preserving owners and permissions."""
+    """Copy an image directory into a new volume, preserving owners and permissions.
+
+    Raise NoRoom before the disk is full, or RuntimeRefused if the directory is nested too deeply.
+    """
     if not source.is_dir():
         return
+    try:
+        _copy_tree(source, volume)
+    except RecursionError:
+        raise RuntimeRefused("The folders in the image's VOLUME are too deep.", "image") from None
+
+
+def _copy_tree(source: Path, volume: Path) -> None:
+    # Each hard link becomes a file of its own, so the copy can be much larger than the image.
+    check_room(volume, tree_bytes(source), "the volume")
     shutil.copytree(source, volume, symlinks=True, dirs_exist_ok=True, copy_function=_copy_file)
-    for there in [source, *source.rglob("*")]:
+    for there in itertools.chain([source], source.rglob("*")):
         found = there.lstat()
         here = volume / there.relative_to(source)
         os.chown(here, found.st_uid, found.st_gid, follow_symlinks=False)

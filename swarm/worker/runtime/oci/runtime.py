@@ -15,6 +15,7 @@ from typing import Any, Self
 from swarm import api
 from swarm.model.docker.codec import from_json
 from swarm.model.docker.json_values import ApiError
+from swarm.model.limits import CONTAINER_START_S_MAX
 from swarm.model.reference import is_demo
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.images.layout import Layout, StoredImage
@@ -145,6 +146,9 @@ class OciRuntime(MonitoredRuntime):
             if task.exists():
                 # Clean up after an agent that crashed while preparing this task.
                 await self._tear_down(run.task_id)
+            # Layers and volumes have setuid programs and devices that other users must not reach.
+            self._directory.mkdir(parents=True, exist_ok=True)
+            self._directory.chmod(0o700)
             stored = await self._get_image(run.container.image)
             image: dict[str, Any] = stored.config.get("config") or {}
             run = run.with_mounts(container_mounts(run, image))
@@ -237,6 +241,7 @@ class OciRuntime(MonitoredRuntime):
             "argv": [*self._runc_argv(), "run", *options, task.task_id],
             "env": [f"PATH={os.environ.get('PATH', os.defpath)}"],
             **launch_options(run),
+            "start_timeout_s": CONTAINER_START_S_MAX,
             "oom_files": cgroup.oom_files(self._cgroup_path(task.task_id)),
         }
 

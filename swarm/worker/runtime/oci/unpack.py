@@ -1,9 +1,11 @@
-"""A standalone script that unpacks an image layer inside a chroot.
+"""A helper that unpacks an image layer in a jail (see jail.py).
 
-`python -I -S unpack.py DIRECTORY BYTES < layer` keeps BYTES of disk space free and prints the
-SHA-256 of the uncompressed layer. As in Docker, the chroot stops paths and links in the archive
-from escaping the directory. Whiteouts are converted to the overlayfs format (kernel documentation,
-filesystems/overlayfs).
+Its arguments are a folder and the bytes of disk space to keep free. It reads the layer from stdin.
+As in Docker, the chroot stops paths and links in the archive from escaping the folder. Whiteouts
+are converted to the overlayfs format (kernel documentation, filesystems/overlayfs).
+
+It prints the SHA-256 of the uncompressed layer and the opaque folders, separated by null bytes. The
+caller marks those folders, because that needs a capability with which we could leave the chroot.
 """
 
 from __future__ import annotations
@@ -19,14 +21,22 @@ import shutil
 import stat
 import sys
 import tarfile
-from typing import BinaryIO, NoReturn, cast
+from typing import BinaryIO, cast
+
+from swarm.build.bounded_tar import BoundedTarFile
+from swarm.model.limits import IMAGE_BYTES_MAX
+from swarm.worker.runtime import jail
 
 WHITEOUT = ".wh."
 OPAQUE = ".wh..wh..opq"
 XATTR = "SCHILY.xattr."
 COPY_BYTES = 1024 * 1024
-# A separate exit code lets the caller tell a full disk from a damaged layer.
-NO_ROOM = 3
+# Other attributes would let an image give orders to overlayfs or to a security module.
+_ALLOWED_XATTRS = ("user.", "security.capability", "system.posix_acl_")
+_OPAQUE_NAMES_BYTES_MAX = 16 << 20
+# Always keep 100,000 inodes free, or a twentieth of them if that is less.
+_RESERVE_INODES_MAX = 100_000
+_RESERVE_INODES_PART = 20
 
 
 class HashingReader:
@@ -34,10 +44,14 @@ class HashingReader:
 
     def __init__(self, source: BinaryIO) -> None:
         self._source = source
+        self._bytes_left = IMAGE_BYTES_MAX
         self.digest = hashlib.sha256()
 
     def read(self, size: int = -1) -> bytes:
         data = self._source.read(size)
+        self._bytes_left -= len(data)
+        if self._bytes_left < 0:
+            raise ValueError("the layer is too large")
         self.digest.update(data)
         return data
 
@@ -59,58 +73,71 @@ def open_decompressed(source: BinaryIO) -> BinaryIO:
     return source
 
 
-def unpack(source: BinaryIO, root: str, reserve_bytes: int = 0) -> str:
-    """Unpack a layer into `root`, and return the SHA-256 of its uncompressed contents.
+class _Unpacker:
+    """Unpacks a layer into the root folder, and keeps `reserve_bytes` of disk space free."""
 
-    Raise OSError if less than `reserve_bytes` of disk space would remain.
-    """
-    hashed = HashingReader(open_decompressed(source))
-    directories: list[tuple[str, int]] = []
-    with tarfile.open(fileobj=cast("BinaryIO", hashed), mode="r|") as tar:
-        for member in tar:
-            _check_room(root, member.size + reserve_bytes)
-            _extract_member(tar, member, root, directories)
-    while hashed.read(COPY_BYTES):
-        pass  # The digest also covers the padding after the end of the archive.
-    for path, mtime in reversed(directories):
-        os.utime(path, (mtime, mtime))
-    return hashed.digest.hexdigest()
+    def __init__(self, reserve_bytes: int) -> None:
+        self._reserve_bytes = reserve_bytes
+        self._mtime_by_directory: dict[str, int] = {}
+        self.opaque_names = bytearray()
+
+    def unpack(self, source: BinaryIO) -> str:
+        """Return the SHA-256 of the layer's uncompressed contents."""
+        hashed = HashingReader(open_decompressed(source))
+        with BoundedTarFile.open(fileobj=cast("BinaryIO", hashed), mode="r|") as tar:
+            while (member := tar.next()) is not None:
+                self._check_room(member.size)
+                self._extract_member(tar, member)
+                tar.members.clear()  # pyright: ignore - tarfile would remember every member
+        while hashed.read(COPY_BYTES):
+            pass  # The digest also covers the padding after the end of the archive.
+        for path, mtime in self._mtime_by_directory.items():
+            if os.path.isdir(path):  # noqa: PTH112 - pathlib is slow to import
+                os.utime(path, (mtime, mtime))
+        return hashed.digest.hexdigest()
+
+    def _check_room(self, bytes_: int) -> None:
+        disk = os.statvfs("/")
+        reserve_inodes = min(disk.f_files // _RESERVE_INODES_PART, _RESERVE_INODES_MAX)
+        free_bytes = disk.f_bavail * disk.f_frsize
+        if free_bytes < bytes_ + self._reserve_bytes or disk.f_favail < reserve_inodes:
+            raise OSError(errno.ENOSPC, "this node's disk is full")
+
+    def _extract_member(self, tar: tarfile.TarFile, member: tarfile.TarInfo) -> None:
+        path = _absolute_path(member.name)
+        parent, name = posixpath.split(path)
+        if not name:
+            _set_metadata(path, member)
+            return
+        os.makedirs(parent, 0o755, exist_ok=True)  # noqa: PTH103
+        if name == OPAQUE:
+            self.opaque_names += b"\0" + os.fsencode(parent)
+            if len(self.opaque_names) > _OPAQUE_NAMES_BYTES_MAX:
+                raise ValueError("the layer replaces too many folders")
+        elif name.startswith(WHITEOUT):
+            hidden = posixpath.join(parent, name.removeprefix(WHITEOUT))
+            _clear_path(hidden, keep_directory=False)
+            os.mknod(hidden, stat.S_IFCHR, os.makedev(0, 0))
+        else:
+            _clear_path(path, keep_directory=member.isdir())
+            if member.isreg():
+                self._write_file(cast("BinaryIO", tar.extractfile(member)), path)
+            else:
+                _create_entry(member, path)
+            if not member.islnk():
+                _set_metadata(path, member)
+            if member.isdir():
+                self._mtime_by_directory[path] = int(member.mtime)
+
+    def _write_file(self, content: BinaryIO, path: str) -> None:
+        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
+        with os.fdopen(os.open(path, flags, 0o600), "wb") as file:
+            while file.write(content.read(COPY_BYTES)) == COPY_BYTES:
+                self._check_room(0)  # Other layers are unpacked at the same time.
 
 
-def _check_room(root: str, bytes_: int) -> None:
-    disk = os.statvfs(root)
-    if disk.f_bavail * disk.f_frsize < bytes_:
-        raise OSError(errno.ENOSPC, "this node's disk is full")
-
-
-def _extract_member(
-    tar: tarfile.TarFile, member: tarfile.TarInfo, root: str, directories: list[tuple[str, int]]
-) -> None:
-    path = _path_inside(root, member.name)
-    parent, name = posixpath.split(path)
-    if path == posixpath.normpath(root):
-        _set_metadata(path, member)
-        return
-    os.makedirs(parent, 0o755, exist_ok=True)  # noqa: PTH103 - pathlib is slow to import
-    if name == OPAQUE:
-        os.setxattr(parent, "trusted.overlay.opaque", b"y")
-        return
-    if name.startswith(WHITEOUT):
-        hidden = posixpath.join(parent, name.removeprefix(WHITEOUT))
-        _clear_path(hidden, keep_directory=False)
-        os.mknod(hidden, stat.S_IFCHR, os.makedev(0, 0))
-        return
-    _clear_path(path, keep_directory=member.isdir())
-    _create_file(tar, member, path, root)
-    if not member.islnk():
-        _set_metadata(path, member)
-    if member.isdir():
-        directories.append((path, int(member.mtime)))
-
-
-def _path_inside(root: str, name: str) -> str:
-    """Map an archive member's name to a path below `root`, even if the name contains `..`."""
-    return posixpath.normpath(root + "/" + posixpath.normpath("/" + name).lstrip("/"))
+def _absolute_path(name: str) -> str:
+    return posixpath.normpath("/" + name.lstrip("/"))
 
 
 def _clear_path(path: str, keep_directory: bool) -> None:
@@ -124,20 +151,14 @@ def _clear_path(path: str, keep_directory: bool) -> None:
         shutil.rmtree(path)
 
 
-def _create_file(tar: tarfile.TarFile, member: tarfile.TarInfo, path: str, root: str) -> None:
+def _create_entry(member: tarfile.TarInfo, path: str) -> None:
     if member.isdir():
         if not os.path.isdir(path):  # noqa: PTH112
             os.mkdir(path)  # noqa: PTH102
-    elif member.isreg():
-        content = tar.extractfile(member)
-        assert content is not None
-        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
-        with os.fdopen(os.open(path, flags, 0o600), "wb") as file:
-            shutil.copyfileobj(content, file, COPY_BYTES)
     elif member.issym():
         os.symlink(member.linkname, path)  # noqa: PTH211
     elif member.islnk():
-        os.link(_path_inside(root, member.linkname), path, follow_symlinks=False)
+        os.link(_absolute_path(member.linkname), path, follow_symlinks=False)
     elif member.isfifo():
         os.mkfifo(path)
     elif member.ischr() or member.isblk():
@@ -157,33 +178,16 @@ def _set_metadata(path: str, member: tarfile.TarInfo) -> None:
         return
     os.chmod(path, member.mode & 0o7777)  # noqa: PTH101
     for key, value in member.pax_headers.items():
-        if key.startswith(XATTR):
-            os.setxattr(path, key.removeprefix(XATTR), value.encode("utf-8", "surrogateescape"))
+        name = key.removeprefix(XATTR)
+        if name != key and name.startswith(_ALLOWED_XATTRS):
+            os.setxattr(path, name, value.encode("utf-8", "surrogateescape"))
     os.utime(path, (member.mtime, member.mtime))
 
 
 def main() -> None:
-    # Inside the chroot, an import would run the layer's own files as root. So load the codecs now,
-    # and forbid all later imports.
-    "".encode("idna").decode("utf-8", "surrogateescape")
-    sys.meta_path.clear()
-    os.chroot(sys.argv[1])
-    os.chdir("/")
+    folder, reserve_bytes = sys.argv[1:]
+    jail.enter(folder, (*jail.WRITE_FILES, jail.CAP_SETFCAP))
     os.umask(0)
-    try:
-        print(unpack(sys.stdin.buffer, "/", int(sys.argv[2])))  # noqa: T201
-    except OSError as error:
-        if error.errno == errno.ENOSPC:
-            _exit_with(str(error.strerror), NO_ROOM)
-        _exit_with(str(error))
-    except (ValueError, EOFError, tarfile.TarError, lzma.LZMAError) as error:
-        _exit_with(str(error))
-
-
-def _exit_with(why: str, status: int = 1) -> NoReturn:
-    print(" ".join(why.split()), file=sys.stderr)  # noqa: T201
-    sys.exit(status)
-
-
-if __name__ == "__main__":
-    main()
+    unpacker = _Unpacker(int(reserve_bytes))
+    digest = unpacker.unpack(sys.stdin.buffer)
+    sys.stdout.buffer.write(digest.encode() + unpacker.opaque_names)

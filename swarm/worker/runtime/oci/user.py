@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterator
 from typing import NamedTuple
 
 from swarm.worker.runtime.port import RuntimeRefused
@@ -48,10 +50,11 @@ def _group_id(name: str, group: str, field: str) -> int:
     raise RuntimeRefused(f'Group "{name}" is not in the image.', field)
 
 
-def _parse_rows(text: str, columns: int) -> list[list[str]]:
-    rows = [line.strip().split(":") for line in text.splitlines()]
+def _parse_rows(text: str, columns: int) -> Iterator[list[str]]:
+    """Yield the valid rows one by one, because an image's file can have millions of lines."""
+    rows = (line[0].strip().split(":", columns) for line in re.finditer(r".+", text))
     ids = (2, 3) if columns == 7 else (2,)
-    return [row for row in rows if len(row) >= columns and all(_is_id(row[index]) for index in ids)]
+    return (row for row in rows if len(row) >= columns and all(_is_id(row[index]) for index in ids))
 
 
 def _is_id(text: str) -> bool:

@@ -88,7 +88,7 @@ class VolumeMounts:
                     _mount_device(options, target)
                 if content is not None and content.is_dir():
                     _fill_if_empty(target, content)
-            except (OSError, ValueError) as error:
+            except (OSError, ValueError, RecursionError) as error:
                 # The message leaves out `o`, which can contain a password.
                 why = getattr(error, "strerror", None) or error
                 raise RuntimeRefused(

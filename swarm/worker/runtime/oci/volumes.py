@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
 import secrets
-import shutil
 import threading
 import time
 from collections.abc import Callable, Collection, Generator, Sequence
@@ -18,11 +18,11 @@ from swarm.model.messages import copy_with
 from swarm.model.rejections import volume_in_use_message
 from swarm.model.volumes import is_named_volume
 from swarm.worker.images.layout import replace_file
-from swarm.worker.images.room import tree_bytes
 from swarm.worker.runtime.mounts import is_on_local_disk, volume_names
 from swarm.worker.runtime.oci.bundle import VOLUME_NAME
 from swarm.worker.runtime.oci.root import is_empty
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.trees import remove_tree, tree_bytes
 from swarm.worker.runtime.volumes import node_volume
 
 
@@ -212,6 +212,7 @@ class OciVolumes:
 
 def _delete_folder(folder: Path) -> int:
     freed = tree_bytes(folder)
+    remove_tree(folder)
     if folder.exists():
-        shutil.rmtree(folder)
+        raise OSError(errno.ENOTEMPTY, f"some files in {folder} can't be deleted")
     return freed

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 import hashlib
 import io
 import json
@@ -14,10 +15,12 @@ from typing import Any
 
 import pytest
 
+from swarm.model.manifests import INDEX_TYPES
 from swarm.worker.images.archive import load_archive, name_loaded, save_archives
 from swarm.worker.images.layout import ImageDamaged, Layout
+from swarm.worker.images.serving import piece_to_send
 from swarm.worker.images.store import ImageStore
-from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
+from swarm.worker.runtime.builtin_images.archive import Entry, add_entry, write_archive
 from swarm.worker.runtime.port import RuntimeRefused
 from tests.support.waiting import WAIT_S
 
@@ -282,3 +285,41 @@ async def test_cancelled_change_holds_the_lock_until_it_ends(tmp_path: Path) -> 
     await second
     assert order == ["first", "second"]
     assert broken_off.cancelled()
+
+
+@pytest.mark.parametrize(
+    "settings", [{"Env": 5}, {"Cmd": [[]]}, {"Volumes": ["/a"]}, {"User": "x" * (5 << 20)}]
+)
+def test_image_with_invalid_settings_is_refused(tmp_path: Path, layout: Layout, settings: Any):
+    write_archive(tmp_path / "a.tar", "web:1", ENTRIES, settings)
+    with pytest.raises(ImageDamaged):
+        load(layout, tmp_path / "a.tar")
+
+
+def test_nested_indexes_are_read_once(tmp_path: Path, layout: Layout):
+    files = {"oci-layout": b"{}"}
+    listed: list[dict[str, str]] = []
+    for _ in range(20):
+        index = json.dumps({"manifests": listed * 10}).encode()
+        digest = hashlib.sha256(index).hexdigest()
+        files[f"blobs/sha256/{digest}"] = index
+        listed = [{"digest": f"sha256:{digest}", "mediaType": min(INDEX_TYPES)}]
+    files["index.json"] = json.dumps({"manifests": listed}).encode()
+    with tarfile.open(tmp_path / "a.tar", "w") as tar:
+        for name, data in files.items():
+            add_entry(tar, Entry(name, data))
+    with pytest.raises(ImageDamaged, match="has no version for"):
+        load(layout, tmp_path / "a.tar")
+
+
+def test_headers_of_all_members_are_limited_together(tmp_path: Path, layout: Layout):
+    member = tarfile.TarInfo("x" * 1_000_000).tobuf(tarfile.GNU_FORMAT)
+    (tmp_path / "a.tar").write_bytes(gzip.compress(member) * 100)
+    with pytest.raises(ImageDamaged, match="too many files or headers"):
+        load(layout, tmp_path / "a.tar")
+
+
+async def test_piece_beyond_a_blob_is_not_taken_for_damage(layout: Layout):
+    digest, _ = layout.write_blob(io.BytesIO(b"one piece"))
+    with pytest.raises(RuntimeRefused, match="has no piece 1"):
+        piece_to_send(ImageStore(layout), digest, 1)

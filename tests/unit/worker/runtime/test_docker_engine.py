@@ -74,7 +74,7 @@ class Engine:
         return web.Response(status=204)
 
     async def _image(self, _: web.Request) -> web.Response:
-        return web.json_response({"Config": {}})
+        return web.json_response({"Id": "sha256:1", "Config": {}})
 
     async def _list_volumes(self, _: web.Request) -> web.Response:
         return web.json_response({"Volumes": self.volumes})

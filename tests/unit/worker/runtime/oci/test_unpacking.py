@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import io
 import os
-import tarfile
+import sys
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
 from swarm.worker.images.layout import Layout, StoredImage
+from swarm.worker.runtime import jail
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.oci import images as driver
-from swarm.worker.runtime.oci import unpack
 from swarm.worker.runtime.oci.images import OciImages
 from swarm.worker.runtime.port import RuntimeFailed
 from swarm.worker.runtime.processes import ProcessId, is_alive
@@ -26,16 +24,21 @@ def an_image(layout: Layout) -> StoredImage:
     return StoredImage(layer, layer, {"rootfs": {"diff_ids": [layer]}}, (layer,))
 
 
+def replace_unpacker(monkeypatch: pytest.MonkeyPatch, program: str) -> None:
+    command = [sys.executable, "-c", program]
+    monkeypatch.setattr(jail, "command_for", lambda _, *arguments: [*command, *arguments])
+
+
 async def test_cancelled_unpack_leaves_no_process_running(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A leftover unpacker would write into the directory of the next attempt."""
-    fifo, program = tmp_path / "pid", tmp_path / "unpack.py"
+    fifo = tmp_path / "pid"
     os.mkfifo(fifo)
-    program.write_text(
-        f"import os, time\nopen({str(fifo)!r}, 'w').write(str(os.getpid()))\ntime.sleep(60)\n"
+    replace_unpacker(
+        monkeypatch,
+        f"import os, time\nopen({str(fifo)!r}, 'w').write(str(os.getpid()))\ntime.sleep(60)\n",
     )
-    monkeypatch.setattr(driver, "unpack", SimpleNamespace(__file__=str(program)))
     layout = Layout(tmp_path / "images")
     unpacking = asyncio.create_task(
         OciImages(tmp_path, set, layout).unpack_layers(an_image(layout))
@@ -51,34 +54,42 @@ async def test_full_disk_is_not_blamed_on_the_image(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A full disk must not be reported as a bad image, which would trigger a scan for damage."""
-    archive = io.BytesIO()
-    with tarfile.open(fileobj=archive, mode="w") as tar:
-        tar.addfile(tarfile.TarInfo("file"), io.BytesIO())
-    layer = io.BufferedReader(io.BytesIO(archive.getvalue()))  # type: ignore[arg-type]
-    with pytest.raises(OSError, match="this node's disk is full") as full:
-        unpack.unpack(layer, str(tmp_path), 1 << 62)
-    assert full.value.errno == errno.ENOSPC
-
-    program = tmp_path / "unpack.py"
-    said = "print('no room left', file=sys.stderr)"
-    program.write_text(f"import sys\n{said}\nsys.exit({unpack.NO_ROOM})\n")
-    monkeypatch.setattr(unpack, "__file__", str(program))
+    replace_unpacker(monkeypatch, f"import sys; sys.exit({jail.EXIT_NO_ROOM})")
     layout = Layout(tmp_path / "images")
     with pytest.raises(RuntimeFailed, match="cannot unpack image layer"):
         await OciImages(tmp_path, set, layout).unpack_layers(an_image(layout))
 
 
+async def test_layers_with_one_folder_are_not_unpacked_together(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An image could otherwise add its files to another image's layer while that is verified."""
+    layout = Layout(tmp_path / "images")
+    honest = an_image(layout)
+    similar = honest.digest[:-8] + "0" * 8
+    hostile = StoredImage("", "", {"rootfs": {"diff_ids": [similar]}}, honest.layers)
+    folders: list[Path] = []
+
+    async def unpack_layer(_: Path, folder: Path) -> str:
+        folders.append(folder)
+        return honest.digest
+
+    monkeypatch.setattr(driver, "unpack_layer", unpack_layer)
+    images = OciImages(tmp_path, set, layout)
+    await asyncio.gather(images.unpack_layers(honest), images.unpack_layers(hostile))
+    assert len(folders) == 1
+
+
 async def test_layer_half_unpacked_at_power_loss_is_redone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    program = tmp_path / "unpack.py"
-    program.write_text(
+    replace_unpacker(
+        monkeypatch,
         "import hashlib, sys\n"
         "data = sys.stdin.buffer.read()\n"
         "open(sys.argv[1] + '/file', 'wb').write(data)\n"
-        "print(hashlib.sha256(data).hexdigest())\n"
+        "print(hashlib.sha256(data).hexdigest(), end='')\n",
     )
-    monkeypatch.setattr(unpack, "__file__", str(program))
     layout = Layout(tmp_path / "images")
     image = an_image(layout)
     images = OciImages(tmp_path, lambda: {driver.layer_name(image.digest)}, layout)

@@ -97,10 +97,9 @@ async def test_volume_disappears_before_slow_deletion_finishes(
     def slow(folder: Path) -> None:
         begun.set()
         go_on.wait(WAIT_S)
-        delete(folder)
+        shutil.rmtree(folder)
 
-    delete = shutil.rmtree
-    monkeypatch.setattr(shutil, "rmtree", slow)
+    monkeypatch.setattr("swarm.worker.runtime.oci.volumes.remove_tree", slow)
     volumes = OciVolumes(tmp_path, "c", dict)
     made(volumes, mount("a"), mount("b"))
     removing = [asyncio.create_task(volumes.remove(name)) for name in ("a", "b")]

@@ -1,0 +1,48 @@
+"""A tar reader whose memory use doesn't depend on what an archive's headers claim."""
+
+from __future__ import annotations
+
+import tarfile
+from typing import IO, Any
+
+from swarm.model.limits import TAR_HEADER_BYTES_MAX, TAR_HEADERS_BYTES_MAX
+
+# tarfile copies the global PAX records into every later member. `git archive` writes one record.
+_GLOBAL_RECORDS_MAX = 16
+
+
+class BoundedTarFile(tarfile.TarFile):
+    """Raises TarError if one member's headers, or all headers together, are too large.
+
+    tarfile reads long names, PAX records and the maps of sparse files into memory, and keeps them.
+    """
+
+    headers_bytes_left = TAR_HEADERS_BYTES_MAX
+
+    def next(self) -> tarfile.TarInfo | None:
+        file: Any = self.fileobj
+        headers = _HeaderReader(file)
+        self.fileobj: Any = headers
+        try:
+            member = super().next()
+        finally:
+            self.fileobj = file
+        self.headers_bytes_left -= headers.read_bytes
+        if self.headers_bytes_left < 0 or len(self.pax_headers) > _GLOBAL_RECORDS_MAX:
+            raise tarfile.TarError("the archive has too many files or headers")
+        if member is not None and member.size < 0:
+            raise tarfile.TarError("a file in the archive has a negative size")
+        return member
+
+
+class _HeaderReader:
+    def __init__(self, file: IO[bytes]) -> None:
+        self._file = file
+        self.seek, self.tell = file.seek, file.tell
+        self.read_bytes = 0
+
+    def read(self, size: int) -> bytes:
+        self.read_bytes += size
+        if size < 0 or self.read_bytes > TAR_HEADER_BYTES_MAX:
+            raise tarfile.TarError(f"a header in it says that it has {self.read_bytes} bytes")
+        return self._file.read(size)
