@@ -10,6 +10,7 @@ import json
 import logging
 import os
 import pickle
+import selectors
 import signal
 import socket
 import subprocess
@@ -24,13 +25,14 @@ from swarm import api
 from swarm.daemon.sockets.listener import BACKLOG, enlarge_receive_buffer
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.runtime.monitor.identity import start_time
-from swarm.worker.runtime.processes import ProcessId, send_signal, wait_gone
+from swarm.worker.runtime.processes import ProcessId, open_pidfd, send_signal, wait_gone
 
 log = logging.getLogger(__name__)
 
 RESTART_DELAY_S = 0.5  # Delay restarts so that a server in a crash loop doesn't hog the CPU.
 # If the server reads nothing for this long, it is replaced.
 FLUSH_TIMEOUT_S = 10.0
+_KILL_TIMEOUT_S = 1.0
 _LENGTH_BYTES = 4
 
 
@@ -159,7 +161,9 @@ class DnsProcess:
             *self._change_by_task.values(),
         )
         await _drain(writer)
-        _signal_server(self._pid_file, signal.SIGTERM)
+        if previous := _read_server(self._pid_file):
+            send_signal(previous, signal.SIGTERM)
+            send_signal(previous, signal.SIGCONT)  # A stopped process wouldn't handle the signal.
         # Without this file, the server still ends when its marker is deleted.
         with suppress(OSError):
             self._pid_file.parent.mkdir(exist_ok=True)
@@ -195,17 +199,22 @@ class DnsProcess:
 
 
 def kill_server(pid_file: Path) -> None:
-    """End the DNS server that the file names, if there is one."""
-    _signal_server(pid_file, signal.SIGKILL)
-    with suppress(OSError):  # Without root, the file can't be reached and no server has run.
-        pid_file.unlink()
+    """End the DNS server that the file names, if there is one, and wait until it is gone."""
+    if (process := _read_server(pid_file)) is None:
+        return
+    pid_file.unlink(missing_ok=True)
+    if (descriptor := open_pidfd(process)) is not None:
+        send_signal(process, signal.SIGKILL)
+        with selectors.DefaultSelector() as selector:
+            selector.register(descriptor, selectors.EVENT_READ)
+            selector.select(_KILL_TIMEOUT_S)
+        os.close(descriptor)
 
 
-def _signal_server(pid_file: Path, number: int) -> None:
+def _read_server(pid_file: Path) -> ProcessId | None:
     with suppress(OSError, ValueError):
-        process = ProcessId(*json.loads(pid_file.read_text()))
-        send_signal(process, number)
-        send_signal(process, signal.SIGCONT)
+        return ProcessId(*json.loads(pid_file.read_text()))
+    return None
 
 
 async def _drain(writer: asyncio.StreamWriter) -> None:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import itertools
 import os
 import socket
+import struct
 import time
 from collections import Counter
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
+from swarm.worker.core.network.facts import DNS_ADDRESS
 from tests.support.networks.callers import TIMEOUT_S, send_request
-from tests.support.networks.lab import Lab
+from tests.support.networks.lab import AGENT, Lab
 from tests.support.networks.settings import FULL_SIZE, runs_on
 from tests.support.networks.traffic import (
     Target,
@@ -95,6 +97,25 @@ def test_all_names_answer_by_tcp_udp_and_ping(lab: Lab) -> None:
                 assert caller.ask(host, udp=udp).task_id in {task.id for task in tasks}
             # Inside the container's file system, ping looks the name up with the C library.
             caller.run(f"chroot {caller.process}/root /bin/busybox ping -c 1 {host}")
+
+
+def test_names_resolve_after_large_queries_and_without_agent(lab: Lab) -> None:
+    lab.swarmctl("network create -d overlay front")
+    lab.create_service("web", "--network front --constraint node.role==worker")
+    (task,) = lab.wait_for_tasks("web", 1)
+    query = struct.pack("!6H", 1, 0x100, 10_000, 0, 0, 0) + b"\1a" * 120 + b"\0\0\1\0\1"
+    query += b"\xc0\x0c\0\1\0\1" * 9_999
+    for _ in range(8):
+        with task.connect(DNS_ADDRESS, 53) as connection, suppress(ConnectionError):
+            connection.sendall(len(query).to_bytes(2) + query)
+            assert connection.recv(1) == b""
+
+    task.node.signal_processes(AGENT, "STOP")
+    try:
+        assert task.resolve("web") == [lab.find_virtual_address("web", "front")]
+    finally:
+        task.node.signal_processes(AGENT, "CONT")
+    assert [each.id for each in lab.wait_for_tasks("web", 1)] == [task.id]
 
 
 def test_idle_connection_to_virtual_address_stays_open(lab: Lab) -> None:

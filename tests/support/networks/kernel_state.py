@@ -20,7 +20,9 @@ def read_state(node: Node) -> set[str]:
         for entry in json.loads(run("nft --json list ruleset"))["nftables"]:
             ((kind, row),) = entry.items()
             if kind in ("chain", "map", "set") and row["table"].startswith("swarm"):
-                lines += [f"{kind} {row['name']} {item}" for item in row.get("elem", [""])]
+                # The kernel fills the set `senders` by itself, whenever a task looks up a name.
+                items = [""] if row["name"] == "senders" else row.get("elem", [""])
+                lines += [f"{kind} {row['name']} {item}" for item in items]
     return set(lines)
 
 

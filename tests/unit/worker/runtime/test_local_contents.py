@@ -2,7 +2,7 @@
 
 import pytest
 
-from swarm.worker.runtime.monitored.contents import LocalContents
+from swarm.worker.runtime.monitored.contents import LocalContents, read_process_list
 from swarm.worker.runtime.port import RuntimeRefused
 
 
@@ -17,3 +17,11 @@ async def test_plain_process_has_no_root_to_export_or_commit() -> None:
     async with contents.take_snapshot(pause=False) as snapshot:
         with pytest.raises(RuntimeRefused, match="plain process"):
             await anext(snapshot.chunks)
+
+
+async def test_endless_list_of_processes_is_refused() -> None:
+    async def read(size: int) -> bytes:
+        return bytes(size)
+
+    with pytest.raises(RuntimeRefused, match="too long"):
+        await read_process_list(read)

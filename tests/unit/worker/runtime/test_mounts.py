@@ -9,7 +9,7 @@ import pytest
 from swarm import api
 from swarm.worker.core.run import task_labels
 from swarm.worker.runtime.mounts import container_mounts, volume_names
-from swarm.worker.runtime.port import TaskFile, TaskRun
+from swarm.worker.runtime.port import RuntimeRefused, TaskFile, TaskRun
 from swarm.worker.runtime.volumes import node_volume
 from tests.support.task_runs import make_run
 
@@ -91,3 +91,9 @@ def test_volume_labels_name_the_owner() -> None:
     assert made.volume_labels["of"] == "mine"
     assert node_volume("x", made.volume_labels) == api.NodeVolume(name="x", service_id="db", slot=3)
     assert node_volume("x", {"swarm.slot": "3"}) == api.NodeVolume(name="x")
+
+
+def test_image_with_too_many_volumes_is_refused() -> None:
+    image = {"Volumes": {f"/{number}": {} for number in range(1000)}}
+    with pytest.raises(RuntimeRefused, match="VOLUME paths"):
+        container_mounts(make_run("t1", "t1", "image"), image)
