@@ -189,9 +189,9 @@ class DnsProcess:
             module = "swarm.worker.network.dns_main"
             return subprocess.Popen(
                 [sys.executable, "-P", "-m", module, *map(str, descriptors)],
-                stdin=channel,
+                stdin=channel.fileno(),
                 stdout=subprocess.DEVNULL,
-                stderr=channel,
+                stderr=channel.fileno(),
                 pass_fds=descriptors,
                 cwd="/",
                 start_new_session=True,
