@@ -14,7 +14,6 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
 
 import grpc
 import grpc.aio
@@ -86,15 +85,12 @@ async def test_build_cleanup_does_not_block_the_event_loop(
     """If cleanup blocked heartbeats for five seconds, the node's tasks would be rescheduled."""
     lives, loop = threading.Event(), asyncio.get_running_loop()
     waited: list[bool] = []
-    remove = os.rmdir
 
-    def rmdir(path: Any, **options: Any) -> None:
-        if str(path).endswith("context"):
-            loop.call_soon_threadsafe(lives.set)
-            waited.append(lives.wait(WAIT_S))
-        remove(path, **options)
+    def remove_tree(_: Path) -> None:
+        loop.call_soon_threadsafe(lives.set)
+        waited.append(lives.wait(WAIT_S))
 
-    monkeypatch.setattr(os, "rmdir", rmdir)
+    monkeypatch.setattr("swarm.worker.images.store.remove_tree", remove_tree)
     async with store.scratch_dir() as folder:
         (folder / "context").mkdir()
     assert waited == [True]
