@@ -1,4 +1,4 @@
-"""Limits on everything that a user, a node or another manager can send.
+"""Limits on everything that a user, a node, another manager or a container can send.
 
 The limits also apply to senders with a valid certificate. `swarm.model.message_limits` enforces
 them on whole messages. Sizes are in bytes, and durations and times in nanoseconds.
@@ -184,6 +184,32 @@ JOIN_REQUESTS = Rate(per_s=20, burst=40)
 JOIN_PORT_CALLS = Rate(per_s=200, burst=200)
 # The minimum interval between warnings that a node's messages were truncated.
 NOTICE_PERIOD_S = 600.0
+
+
+# A container's packets to its router, which are mostly DNS queries. Traffic to other containers and
+# to the outside doesn't count. The router drops the excess, so that other containers get answers.
+ROUTER_PACKETS_PER_TASK = Rate(per_s=2_000, burst=2_000)
+# A DNS query with the longest name and the usual options has less than half this size.
+DNS_QUERY_BYTES_MAX = 1232
+# Each forwarded query and each TCP connection uses a file descriptor. Clients retry the excess.
+OPEN_DNS_QUERIES_PER_TASK_MAX = 256
+OPEN_DNS_QUERIES_MAX = 4096
+DNS_CONNECTION_S_MAX = 10.0
+# The tar headers of one file, with its name and extended attributes. Go has the same limit.
+TAR_HEADER_BYTES_MAX = 1 << 20
+# The limit on all headers of a layer or build context leaves room for two million files.
+TAR_HEADERS_BYTES_MAX = 1 << 30
+# An image's configuration is parsed in the agent. skopeo has the same limit.
+IMAGE_CONFIG_BYTES_MAX = 4 << 20
+# The kernel's overlay file system stacks at most this many layers.
+IMAGE_LAYERS_MAX = 500
+# Each VOLUME of an image creates a volume, and may copy the image's files into it.
+IMAGE_VOLUMES_MAX = 100
+IMAGES_PER_ARCHIVE_MAX = 1_000
+# An image can make runc wait forever, and only a few containers start at the same time.
+CONTAINER_START_S_MAX = 60
+# The output of ps(1) includes command lines, and a container can have gigabytes of them.
+PROCESS_LIST_BYTES_MAX = 16 << 20
 
 
 # Integers up to this size are exact in JSON, and the sum of 1,000 of them still fits in an int64.

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 import socket
 import struct
+from array import array
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from swarm.daemon.sockets.listener import enlarge_receive_buffer
 from swarm.worker.network.kernel.namespace import Namespace
 
 # nftables notifications include the thread name, which lets us recognize our own changes.
@@ -22,18 +24,21 @@ _LINK = struct.Struct("=4xiII")  # The index, flags and change fields of `struct
 # Link, address and neighbour messages all store the interface index at the same offset.
 _DEVICE_INDEX = struct.Struct("=4xi")
 _DATAGRAM_BYTES_MAX = 65_536
-_BUFFER_BYTES = 4 << 20  # The receive buffer holds a few thousand netlink notifications.
-_SO_RCVBUFFORCE = 33
+# Read at most this many notifications at a time, so that a flood can't stall the event loop.
+_DATAGRAMS_PER_READ = 256
 
 _NETLINK_NETFILTER = 12
 _NFTABLES_GROUP = 1 << 6
 _NFT_MSG_NEWGEN = 0x0A0F
 # Subscribe to netlink notifications for links, neighbours, addresses, routes and rules.
 _ROUTING_GROUPS = 0x01 | 0x04 | 0x10 | 0x40 | 0x80
-_RTM_NEWLINK, _RTM_DELLINK, _RTM_DELADDR, _RTM_DELNEIGH = 16, 17, 21, 29
+_RTM_NEWLINK, _RTM_DELLINK, _RTM_DELADDR, _RTM_NEWNEIGH, _RTM_DELNEIGH = 16, 17, 21, 28, 29
 _ROUTE_AND_RULE_TYPES = (24, 25, 32, 33)
 _IFF_UP = 0x1
 _ALL_FLAGS = 0xFFFFFFFF
+_SO_ATTACH_FILTER = 26
+_BPF_LOAD_SHORT, _BPF_JUMP_IF_EQUAL, _BPF_KEEP_BYTES = 0x28, 0x15, 0x06
+_TYPE_OFFSET = 4
 
 
 class Report(NamedTuple):
@@ -57,10 +62,7 @@ class Watch:
         with namespace.entered():
             kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
             self.socket = socket.socket(socket.AF_NETLINK, kind, protocol)
-        try:
-            self.socket.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _BUFFER_BYTES)
-        except PermissionError:  # In a user namespace, the buffer is capped at net.core.rmem_max.
-            self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_BYTES)
+        enlarge_receive_buffer(self.socket)
         self.socket.bind((0, groups))
 
     def close(self) -> None:
@@ -69,7 +71,7 @@ class Watch:
     def read_reports(self) -> bool:
         """Read pending notifications, and return True if another program may have made changes."""
         disturbed = False
-        while True:
+        for _ in range(_DATAGRAMS_PER_READ):
             try:
                 datagram = self.socket.recv(_DATAGRAM_BYTES_MAX)
             except BlockingIOError:
@@ -78,6 +80,7 @@ class Watch:
                 return True  # The socket buffer overflowed, so we may have missed a change.
             for report in _split_reports(datagram):
                 disturbed |= self._is_foreign(report)
+        return disturbed
 
 
 def watch_nftables(namespace: Namespace, *names: str) -> Watch:
@@ -115,7 +118,24 @@ def watch_routing(namespace: Namespace, own_port: int, is_fixed: Callable[[int],
             return is_fixed(*_DEVICE_INDEX.unpack_from(report.body))
         return False
 
-    return Watch(namespace, socket.NETLINK_ROUTE, _ROUTING_GROUPS, is_foreign)
+    watch = Watch(namespace, socket.NETLINK_ROUTE, _ROUTING_GROUPS, is_foreign)
+    # A task causes such a notification with each ARP packet that has another MAC address.
+    _drop_in_kernel(watch.socket, _RTM_NEWNEIGH)
+    return watch
+
+
+def _drop_in_kernel(netlink: socket.socket, kind: int) -> None:
+    """Attach a classic BPF program that drops the notifications of one type. See socket(7)."""
+    instructions = [
+        (_BPF_LOAD_SHORT, 0, 0, _TYPE_OFFSET),
+        (_BPF_JUMP_IF_EQUAL, 0, 1, socket.htons(kind)),
+        (_BPF_KEEP_BYTES, 0, 0, 0),
+        (_BPF_KEEP_BYTES, 0, 0, _DATAGRAM_BYTES_MAX),
+    ]
+    program = array("B", b"".join(struct.pack("HBBI", *each) for each in instructions))
+    address, _ = program.buffer_info()
+    described = struct.pack("HP", len(instructions), address)
+    netlink.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, described)
 
 
 def _split_reports(datagram: bytes) -> Iterator[Report]:
