@@ -159,7 +159,7 @@ class Rate:
     """A rate limit that allows an initial `burst` and then `per_s` events per second."""
 
     per_s: float
-    burst: int
+    burst: float
 
 
 # Node description updates are throttled because each one writes a large Raft entry, and image
@@ -189,8 +189,13 @@ NOTICE_PERIOD_S = 600.0
 # A container's packets to its router, which are mostly DNS queries. Traffic to other containers and
 # to the outside doesn't count. The router drops the excess, so that other containers get answers.
 ROUTER_PACKETS_PER_TASK = Rate(per_s=2_000, burst=2_000)
+# The seconds of CPU time that the DNS server spends on one container. Ordinary lookups stay below
+# it up to about 1,000 per second.
+DNS_CPU_S_PER_TASK = Rate(per_s=0.3, burst=0.5)
 # A DNS query with the longest name and the usual options has less than half this size.
 DNS_QUERY_BYTES_MAX = 1232
+# A forwarded answer is parsed only to shorten it. For a larger one, the client must use TCP.
+DNS_PARSED_ANSWER_BYTES_MAX = 4096
 # Each forwarded query and each TCP connection uses a file descriptor. Clients retry the excess.
 OPEN_DNS_QUERIES_PER_TASK_MAX = 256
 OPEN_DNS_QUERIES_MAX = 4096

@@ -25,6 +25,10 @@ class TokenBucket:
         self._tokens -= min(tokens, self.rate.burst)
         return True
 
+    def borrow(self, tokens: float) -> None:
+        """Consume tokens for work that is already done, even if too few are left."""
+        self._tokens -= tokens
+
     def wait_s(self, now: float, tokens: float = 1) -> float:
         """Return the number of seconds until `tokens` are available or the bucket is full."""
         if self._at is not None:

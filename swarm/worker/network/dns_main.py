@@ -16,6 +16,8 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
+import dns.rdata
+
 from swarm.worker.core.network.names import NameTable
 from swarm.worker.network.dns_server import UPSTREAM_TIMEOUT_S, DnsServer
 from swarm.worker.runtime import jail
@@ -67,6 +69,8 @@ class _Feed:
 
 async def _serve(udp: int, tcp: int, marker: int) -> None:
     stop = asyncio.Event()
+    # The user `nobody` may not be able to read the modules that dnspython loads on demand.
+    dns.rdata.load_all_types()
     jail.become_nobody()
     feed = _Feed(socket.socket(fileno=sys.stdin.fileno()))
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)

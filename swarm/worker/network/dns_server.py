@@ -12,18 +12,22 @@ import ipaddress
 import socket
 import time
 from collections import Counter
-from collections.abc import Callable, Coroutine, Sequence
-from contextlib import closing, suppress
+from collections.abc import Callable, Coroutine, Generator, Sequence
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any
+
+import dns.flags
+from dns import rcode, rdatatype
+from dns.message import Message
 
 from swarm.daemon.background import Background
 from swarm.daemon.sockets.listener import Listener
 from swarm.model import limits
 from swarm.model.rate_limit import TokenBucket
 from swarm.worker.core.network.names import REVERSE_DOMAIN, NameTable
-from swarm.worker.network import dns_wire
-from swarm.worker.network.dns_wire import Query
+from swarm.worker.network import dns_messages
+from swarm.worker.network.dns_messages import TCP_BYTES_MAX, build_answer, udp_bytes_max
 
 UPSTREAM_PORT = 53
 UPSTREAM_TIMEOUT_S = 2.0
@@ -65,7 +69,7 @@ class DnsServer:
         self._servers = servers
         self._answering = Background()
         self._open_by_sender: Counter[str] = Counter()
-        self._tcp_bucket_of = functools.lru_cache(limits.TASKS_PER_NODE_MAX)(_create_bucket)
+        self._cpu_time_of = functools.lru_cache(limits.TASKS_PER_NODE_MAX)(_create_bucket)
         self._listener = Listener(tcp, self._accept_client)
         asyncio.get_running_loop().add_reader(udp, self._read_datagrams)
 
@@ -86,22 +90,31 @@ class DnsServer:
                 datagrams.append(self._udp.recvfrom(limits.DNS_QUERY_BYTES_MAX + 1))
         table = self._read_table()
         for wire, client in datagrams:
-            if (query := dns_wire.parse_query(wire)) is None:
-                continue
-            if answer := answer_locally(table, query, client[0], query.udp_bytes_max):
-                self._send_datagram(answer, client)
-            elif self._has_room(client[0]):
-                self._spawn(client[0], self._forward_datagram(table, query, client))
+            if not self._find_delay_s(client[0]):
+                with self._charge_to(client[0]):
+                    self._answer_datagram(table, wire, client)
+
+    def _answer_datagram(self, table: NameTable, wire: bytes, client: tuple[str, int]) -> None:
+        if (query := dns_messages.parse_query(wire)) is None:
+            return
+        if answer := answer_locally(table, query, client[0], udp_bytes_max(query)):
+            self._send_datagram(answer, client)
+        elif self._has_room(client[0]):
+            self._spawn(client[0], self._forward_datagram(table, query, client))
 
     def _send_datagram(self, answer: bytes, client: tuple[str, int]) -> None:
         with suppress(OSError):
             self._udp.sendto(answer, client)
 
     async def _forward_datagram(
-        self, table: NameTable, query: Query, client: tuple[str, int]
+        self, table: NameTable, query: Message, client: tuple[str, int]
     ) -> None:
         answer = await self._ask_upstreams(table, query, client[0])
-        self._send_datagram(dns_wire.shorten_answer(query, answer, query.udp_bytes_max), client)
+        await self._wait_for_turn(client[0])
+        with self._charge_to(client[0]):
+            self._send_datagram(
+                dns_messages.shorten_answer(query, answer, udp_bytes_max(query)), client
+            )
 
     def _accept_client(self, client: socket.socket) -> None:
         with suppress(OSError):  # The client may have disconnected already.
@@ -129,61 +142,73 @@ class DnsServer:
     async def _serve_tcp(self, sender: str, client: socket.socket) -> None:
         with closing(client), suppress(OSError):  # TimeoutError is an OSError.
             async with asyncio.timeout(limits.DNS_CONNECTION_S_MAX):
-                while query := dns_wire.parse_query(
-                    await _receive_message(client, limits.DNS_QUERY_BYTES_MAX)
-                ):
-                    # The router counts packets, but one TCP packet can hold thousands of queries.
-                    await self._wait_for_turn(sender, 1)
+                while True:
+                    wire = await _receive_message(client, limits.DNS_QUERY_BYTES_MAX)
+                    await self._wait_for_turn(sender)
                     table = self._read_table()
-                    answer = answer_locally(table, query, sender, dns_wire.TCP_BYTES_MAX)
+                    with self._charge_to(sender):
+                        if (query := dns_messages.parse_query(wire)) is None:
+                            return
+                        answer = answer_locally(table, query, sender, TCP_BYTES_MAX)
                     answer = answer or await self._ask_upstreams(table, query, sender)
                     await _send_message(client, answer)
-                    await self._wait_for_turn(sender, len(answer) // limits.DNS_QUERY_BYTES_MAX)
 
-    async def _wait_for_turn(self, sender: str, tokens: int) -> None:
-        bucket = self._tcp_bucket_of(sender)
+    @contextmanager
+    def _charge_to(self, sender: str) -> Generator[None]:
+        """Count the block's CPU time towards the sender's limit. The block must not `await`."""
+        started = time.thread_time()
+        yield
+        self._cpu_time_of(sender).borrow(time.thread_time() - started)
+
+    def _find_delay_s(self, sender: str) -> float:
+        """Return how long the sender has to wait because it has used too much CPU time."""
+        return self._cpu_time_of(sender).wait_s(time.monotonic(), 0)
+
+    async def _wait_for_turn(self, sender: str) -> None:
         await asyncio.sleep(0)
-        while not bucket.try_acquire(time.monotonic(), tokens):
-            # Sleep until there is a token for each of the sender's connections, which all wait.
-            wanted = tokens + self._open_by_sender[sender]
-            await asyncio.sleep(bucket.wait_s(time.monotonic(), wanted))
+        while delay_s := self._find_delay_s(sender):  # noqa: ASYNC110 - only time ends the wait
+            # All of the sender's open queries wait here, and shouldn't all wake up for each turn.
+            await asyncio.sleep(delay_s * self._open_by_sender[sender])
 
-    async def _ask_upstreams(self, table: NameTable, query: Query, sender: str) -> bytes:
+    async def _ask_upstreams(self, table: NameTable, query: Message, sender: str) -> bytes:
         asker = table.find_asker(sender)
         servers = (asker.nameservers or self._servers()) if asker else ()
         for server in servers:
             with suppress(OSError):
-                answer = await _ask_server(query, server, socket.SOCK_DGRAM)
-                if dns_wire.is_truncated(answer):
-                    answer = await _ask_server(query, server, socket.SOCK_STREAM)
+                answer, head = await _ask_server(query, server, socket.SOCK_DGRAM)
+                if head.flags & dns.flags.TC:
+                    answer, _ = await _ask_server(query, server, socket.SOCK_STREAM)
                 return answer
         # A name without dots probably refers to a service that doesn't exist. Return NXDOMAIN so
         # that the client doesn't retry.
-        may_exist = servers and "." in query.name
-        return dns_wire.build_answer(query, dns_wire.SERVFAIL if may_exist else dns_wire.NXDOMAIN)
+        may_exist = servers and "." in dns_messages.name_of(query)
+        return build_answer(query, rcode.SERVFAIL if may_exist else rcode.NXDOMAIN)
 
 
-def answer_locally(table: NameTable, query: Query, sender: str, bytes_max: int) -> bytes | None:
+def answer_locally(table: NameTable, query: Message, sender: str, bytes_max: int) -> bytes | None:
     """Return the answer to a query from the address `sender`, or None if it must be forwarded."""
     asker = table.find_asker(sender)
     if asker is None:
-        return dns_wire.build_answer(query, dns_wire.REFUSED)
-    values = table.resolve_name(asker, query.name)
+        return build_answer(query, rcode.REFUSED)
+    name = dns_messages.name_of(query)
+    values = table.resolve_name(asker, name)
     if values is None:
         may_exist = table.may_ask_outside(asker)
-        return None if may_exist else dns_wire.build_answer(query, dns_wire.NXDOMAIN)
-    kind = dns_wire.TYPE_PTR if query.name.endswith(REVERSE_DOMAIN) else dns_wire.TYPE_A
-    values = values if query.type == kind else ()
-    return dns_wire.build_answer(query, dns_wire.NOERROR, values, bytes_max)
+        return None if may_exist else build_answer(query, rcode.NXDOMAIN)
+    kind = rdatatype.PTR if name.endswith(REVERSE_DOMAIN) else rdatatype.A
+    values = values if query.question[0].rdtype == kind else ()
+    return build_answer(query, rcode.NOERROR, values, bytes_max)
 
 
 def _create_bucket(_sender: str) -> TokenBucket:
-    return TokenBucket(limits.ROUTER_PACKETS_PER_TASK)
+    return TokenBucket(limits.DNS_CPU_S_PER_TASK)
 
 
-async def _ask_server(query: Query, server: str, kind: socket.SocketKind) -> bytes:
-    """Return another server's answer. Raise OSError if it sends none in time, or something else."""
-    loop = asyncio.get_running_loop()
+async def _ask_server(
+    query: Message, server: str, kind: socket.SocketKind
+) -> tuple[bytes, Message]:
+    """Return another server's answer and its parsed head. Raise OSError if none comes in time."""
+    loop, wire = asyncio.get_running_loop(), query.wire or query.to_wire()
     family, *_, address = socket.getaddrinfo(
         server.encode(), UPSTREAM_PORT, type=kind, flags=socket.AI_NUMERICHOST
     )[0]
@@ -192,14 +217,14 @@ async def _ask_server(query: Query, server: str, kind: socket.SocketKind) -> byt
             upstream.connect(address)
         async with asyncio.timeout(UPSTREAM_TIMEOUT_S):
             if kind == socket.SOCK_STREAM:
-                await _send_message(upstream, query.wire)
-                answer = await _receive_message(upstream, dns_wire.TCP_BYTES_MAX)
+                await _send_message(upstream, wire)
+                answer = await _receive_message(upstream, TCP_BYTES_MAX)
             else:
-                upstream.send(query.wire)
-                answer = await loop.sock_recv(upstream, dns_wire.TCP_BYTES_MAX)
-    if not dns_wire.is_answer_to(query, answer):
+                upstream.send(wire)
+                answer = await loop.sock_recv(upstream, TCP_BYTES_MAX)
+    if (head := dns_messages.parse_answer_head(query, answer)) is None:
         raise ConnectionError("the server didn't answer the query")
-    return answer
+    return answer, head
 
 
 async def _send_message(stream: socket.socket, wire: bytes) -> None:

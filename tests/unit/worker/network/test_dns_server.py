@@ -18,7 +18,7 @@ from swarm import api
 from swarm.model import limits
 from swarm.worker.core.network.facts import DNS_ADDRESS
 from swarm.worker.core.network.names import NameTable
-from swarm.worker.network import dns_server, dns_wire
+from swarm.worker.network import dns_messages, dns_server
 from swarm.worker.network.dns_server import DnsServer, answer_locally, read_upstreams
 
 PREFIXES = {"front": "10.0.1", "back": "10.0.2", "local": "10.213.0"}
@@ -83,7 +83,7 @@ def look_up(table, sender, name, kind="A"):
     A name that the server would forward counts as NXDOMAIN.
     """
     query = dns.message.make_query(name, kind)
-    wire = answer_locally(table, dns_wire.parse_query(query.to_wire()), sender, 512)
+    wire = answer_locally(table, dns_messages.parse_query(query.to_wire()), sender, 512)
     if wire is None:
         return "NXDOMAIN"
     answer = dns.message.from_wire(wire)
@@ -197,9 +197,11 @@ async def test_large_answer_is_truncated_except_over_tcp(table, upstream, name):
 
 
 def test_addresses_come_in_changing_order():
-    query = dns_wire.parse_query(dns.message.make_query("tasks.web", "A").to_wire())
+    query = dns_messages.parse_query(dns.message.make_query("tasks.web", "A").to_wire())
     addresses = [f"10.0.1.{host}" for host in range(25)]
-    assert dns_wire.build_answer(query, 0, addresses) != dns_wire.build_answer(query, 0, addresses)
+    assert dns_messages.build_answer(query, 0, addresses) != dns_messages.build_answer(
+        query, 0, addresses
+    )
 
 
 def damage(wire):
@@ -216,29 +218,29 @@ def damage(wire):
 QUERY = dns.message.make_query("tasks.db.example", "A", use_edns=0, id=1)
 ANSWER = dns.message.make_response(QUERY)
 ANSWER.answer.append(
-    dns.rrset.from_text_list("tasks.db.example.", 5, "IN", "A", [f"1.1.1.{n}" for n in range(9)])
+    dns.rrset.from_text_list("tasks.db.example.", 5, "IN", "A", [f"1.1.1.{n}" for n in range(40)])
 )
 
 
 @given(damage(QUERY.to_wire()))
 def test_damaged_query_is_dropped_or_gets_a_valid_answer(wire):
-    if query := dns_wire.parse_query(wire):
-        answer = dns_wire.build_answer(query, dns_wire.NXDOMAIN)
-        assert dns_wire.is_answer_to(query, answer)
+    if query := dns_messages.parse_query(wire):
+        answer = dns_messages.build_answer(query, dns.rcode.NXDOMAIN)
+        assert query.is_response(dns.message.from_wire(answer))
 
 
 @given(damage(ANSWER.to_wire(want_shuffle=False)))
 def test_damaged_answer_is_dropped_or_shortened(wire):
-    query = dns_wire.parse_query(QUERY.to_wire())
-    if dns_wire.is_answer_to(query, wire):
-        assert len(dns_wire.shorten_answer(query, wire, 100)) <= 100
+    query = dns_messages.parse_query(QUERY.to_wire())
+    if dns_messages.parse_answer_head(query, wire):
+        assert len(dns_messages.shorten_answer(query, wire, 512)) <= 512
 
 
 @pytest.mark.parametrize("questions", [2, 10_000])
 async def test_query_with_many_questions_ends_the_connection(table, questions):
     query = struct.pack("!6H", 1, 0x100, questions, 0, 0, 0) + b"\1a" * 120 + b"\0\0\1\0\1"
     query += b"\xc0\x0c\0\1\0\1" * (questions - 1)
-    assert dns_wire.parse_query(query) is None
+    assert dns_messages.parse_query(query) is None
     async with serve(table) as port:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         # The server doesn't even wait for the bytes of a query that is too large.
@@ -259,6 +261,20 @@ async def test_open_queries_of_one_task_leave_room_for_others(table, upstream, m
         assert (await ask(port, "big.front")).answer
         first.close()
         second.close()
+
+
+async def test_task_without_cpu_time_is_ignored_alone(table, monkeypatch):
+    monkeypatch.setattr(limits, "DNS_CPU_S_PER_TASK", limits.Rate(per_s=1e-12, burst=0))
+    table.set_task("greedy", [api.NetworkAddress(network_id="front", address="127.0.0.2/8")])
+    async with serve(table) as port:
+        with socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as greedy:
+            greedy.bind(("127.0.0.2", 0))
+            for _ in range(2):
+                greedy.sendto(dns.message.make_query("web", "A").to_wire(), ("127.0.0.1", port))
+            assert (await ask(port, "web")).answer
+            assert greedy.recv(512)
+            with pytest.raises(BlockingIOError):
+                greedy.recv(512)
 
 
 async def test_name_servers_added_later_are_used(table, upstream, tmp_path):
