@@ -16,6 +16,7 @@ from swarm.model.limits import AUX_ADDRESSES_MAX
 from swarm.model.networks import (
     ALIAS,
     DOCKER_OPTION_PREFIX,
+    OVERLAP_OPTION,
     PREDEFINED,
     PREFIX_LENGTH_MAX,
     is_host_address,
@@ -123,7 +124,7 @@ def _parse_spec(
     notes += [
         fields.note("driver_opts", f"{key} is ignored: only encrypted has an effect")
         for key in options
-        if key != ENCRYPTED_OPTION
+        if key not in (ENCRYPTED_OPTION, OVERLAP_OPTION)
     ]
     labels = fields.text_map("labels") | {STACK_LABEL: stack}
     spec = api.NetworkSpec(

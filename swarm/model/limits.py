@@ -88,6 +88,8 @@ ALIASES_MAX = 100
 ADDRESSES_PER_PORT_MAX = 16
 # A node reports at most this many ports that it failed to bind, to keep its description small.
 PORT_FAULTS_MAX = 20
+# A node reports at most this many routes. That many /16 subnets can't fill the default pool.
+ROUTES_MAX = 100
 
 # A Dockerfile's size is capped because the whole file is parsed in memory.
 DOCKERFILE_BYTES_MAX = 8 << 20
@@ -227,7 +229,9 @@ FROM_NODE = FieldLimits(
         "PortEndpoint.host": 255,
         # A SHA-256 digest with its prefix has 71 characters.
         "NodeImages.digests": 128,
+        "NodeDescription.routes": len("255.255.255.255/32"),
     },
+    list_items={"NodeDescription.routes": ROUTES_MAX},
     message_bytes={
         "NodeDescription": NODE_DESCRIPTION_BYTES_MAX,
         "TaskStatus": TASK_STATUS_BYTES_MAX,

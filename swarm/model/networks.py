@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 
 from swarm import api
@@ -23,6 +23,12 @@ INGRESS_SUBNET = "10.255.0.0/16"
 LOCAL_SUBNET = "10.213.0.0/16"
 # The subnet for each node's internal router addresses. RFC 2544 reserves it for benchmarking.
 ROUTER_SUBNET = "198.18.0.0/15"
+# A node uses this part of it instead of LOCAL_SUBNET if its machine has a route to LOCAL_SUBNET.
+SPARE_LOCAL_SUBNET = "198.18.64.0/18"
+# With this driver option, a network's subnet may overlap with the routes of nodes.
+OVERLAP_OPTION = "allow-overlap"
+# A wider route, such as a VPN's 0.0.0.0/1, is a kind of default route and names no network.
+_ROUTE_LENGTH_MIN = 8
 
 DEFAULT_ADDRESS_POOL = "10.0.0.0/8"
 DEFAULT_SUBNET_LENGTH = 24
@@ -160,6 +166,36 @@ def parse_subnet(text: str) -> ipaddress.IPv4Network | None:
         return ipaddress.IPv4Network(text, strict=False)
     except ValueError:
         return None
+
+
+def parse_route(text: str) -> ipaddress.IPv4Network | None:
+    """Return a route's destination, or None if it is invalid or stands for the whole internet."""
+    route = parse_subnet(text)
+    return route if route is not None and route.prefixlen >= _ROUTE_LENGTH_MIN else None
+
+
+def find_overlap(subnet: str, routes: Iterable[str]) -> ipaddress.IPv4Network | None:
+    """Return the first of a machine's routes that overlaps with the subnet, or None."""
+    parsed = parse_subnet(subnet)
+    found = filter(None, map(parse_route, routes))
+    return next((route for route in found if parsed and route.overlaps(parsed)), None)
+
+
+def describe_overlaps(networks: Iterable[api.Network], routes: Sequence[str]) -> Iterator[str]:
+    """Yield a warning for each network that hides one of a node's routes without permission."""
+    for network in networks if routes else ():
+        route = find_overlap(network.subnet, routes)
+        if route is not None and OVERLAP_OPTION not in network.spec.options:
+            remedy = (
+                "Replace it with `swarmctl network create --ingress ingress`."
+                if network.spec.ingress
+                else "Remove the network and create it again with another subnet, or with none."
+            )
+            yield (
+                f"The subnet {network.subnet} of network {network.spec.annotations.name} overlaps "
+                f"with this node's route to {route}. Its tasks can't reach the hosts that have "
+                f"the same addresses. {remedy}"
+            )
 
 
 def is_host_address(ip: str, subnet: ipaddress.IPv4Network) -> bool:

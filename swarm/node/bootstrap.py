@@ -16,6 +16,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from swarm import api
+from swarm.daemon.routes import read_routes
 from swarm.manager.core import recovery
 from swarm.manager.core.recovery import NewCluster, NothingToRecover
 from swarm.manager.core.store import RandomIds, Store
@@ -274,6 +275,7 @@ def describe_node(config: NodeConfig) -> api.NodeDescription:
         engine=api.EngineDescription(
             engine_version=VERSION, labels=config.labels, allowed=config.allow
         ),
+        routes=sorted(read_routes()),
     )
     if excess := clamp_message(description, FROM_NODE):
         log.warning("Managers don't accept all that this node reports about itself: %s", excess)

@@ -162,6 +162,8 @@ class AgentHost(Restartable):
                 address=self.name,
             )
         )
+        if self.machine.router.machine_ports:
+            self.call_later(0.01, self.machine.router.report_ports)
 
     def crash(self) -> None:
         """Kill the agent process, leaving its containers running."""
@@ -346,6 +348,8 @@ class AgentHost(Restartable):
                 self._submit_after(busy_s, events.PortsDrained(task_id))
             case effects.RoleChanged(role):
                 self.machine.role_changed(role)
+            case effects.ReservePorts():
+                self.call_later(0.01, self.machine.router.report_ports)
             case _ if isinstance(effect, effects.RouterEffect):
                 self.machine.router.perform_effect(effect)
             case _:

@@ -22,6 +22,7 @@ from swarm.simulation.containers import Containers
 from swarm.simulation.disk import Disk
 from swarm.simulation.loop import Clock, Wait, spawn
 from swarm.simulation.manager_host import ManagerHost
+from swarm.simulation.overlays import MACHINE_ROUTE
 from swarm.simulation.routers import Router
 from swarm.simulation.specs import gpus_of
 from swarm.worker.core import events as agent_events
@@ -63,6 +64,7 @@ class Machine:
             hostname=name,
             platform=api.Platform(architecture="x86_64", os="linux"),
             resources=self.whole,
+            routes=[MACHINE_ROUTE],
         )
         self.router = Router(self)
         self.containers = Containers(

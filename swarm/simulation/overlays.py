@@ -11,11 +11,17 @@ from swarm.manager.core.validate import networks
 from swarm.model.modes import is_job
 from swarm.simulation import control
 
+# All machines are in this subnet, as in many clouds. It covers the start of the address pool.
+MACHINE_ROUTE = "10.0.0.0/16"
 # This network has so few addresses that they are soon reused and sometimes run out.
 _SMALL = "small"
 # The candidate subnets for each network name. An empty string lets the cluster choose. The networks
-# "back" and "small" can overlap on purpose.
-_SUBNETS_BY_NAME = {"front": ("",), "back": ("", "", "10.9.0.0/24"), _SMALL: ("10.9.0.0/28",)}
+# "back" and "small" can overlap on purpose, and "front" can overlap with the machines' route.
+_SUBNETS_BY_NAME = {
+    "front": ("", "", "", "10.0.7.0/24"),
+    "back": ("", "", "10.9.0.0/24"),
+    _SMALL: ("10.9.0.0/28",),
+}
 
 
 def list_networks(view: View) -> list[api.Network]:

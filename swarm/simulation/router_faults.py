@@ -10,6 +10,7 @@ from swarm.manager.core.validate import node
 from swarm.model.networks import DEFAULT_DATA_PATH_PORT
 from swarm.simulation import control
 from swarm.simulation.loop import Wait
+from swarm.worker.core.network.reservations import Published
 
 if TYPE_CHECKING:
     from swarm.simulation.cluster import Cluster
@@ -27,6 +28,7 @@ class RouterFaults:
             "interrupted_steps": (3.0, self._interrupt_steps),
             "deleted_facts": (2.0, self._delete_facts),
             "visiting_node": (3.0, self._join_and_remove_node),
+            "machine_ports": (3.0, self._use_ports),
         }
 
     def _pick_machine(self) -> Machine:
@@ -51,6 +53,14 @@ class RouterFaults:
         router = self._pick_machine().router
         yield Wait(router.watch_next_step(), 0.5)
         router.delete_random_facts()
+
+    def _use_ports(self) -> control.Steps:
+        """Let a machine's programs open some of the published ports, and close all others."""
+        machine = self._pick_machine()
+        ports = (port for row in machine.agent.ingress.values() for port in row.ports)
+        used = (Published.of(port) for port in ports if self._rng.random() < 0.5)
+        machine.router.use_ports(frozenset(used))
+        yield 0.0
 
     def _join_and_remove_node(self) -> control.Steps:
         """Add a drained node whose agent never connects, and remove it again."""

@@ -24,6 +24,7 @@ from swarm.worker.core.network.facts import (
     link_device,
     strip_prefix,
 )
+from swarm.worker.core.network.reservations import Published
 from swarm.worker.runtime.port import TaskRun
 
 if TYPE_CHECKING:
@@ -41,6 +42,8 @@ class Router:
         self.facts_by_key: dict[Hashable, Fact] = {}
         self.task_id_by_link: dict[str, str] = {}
         self.step_count = 0
+        # The published ports that programs of the machine use.
+        self.machine_ports: frozenset[Published] = frozenset()
         # The probability that reading or changing the router's entries fails.
         self.failure_rate = 0.0
         # The last time that a router change failed or another program deleted router entries.
@@ -114,6 +117,15 @@ class Router:
         self.damaged_at = self._cluster.loop.now
         agent = self.machine.agent
         agent.call_later(self._rng.uniform(0.001, 0.05), agent.submit, events.RouterDisturbed())
+
+    def use_ports(self, ports: frozenset[Published]) -> None:
+        """Let programs of the machine use exactly these ports, and notify the agent if it runs."""
+        if self.machine.agent.core is not None:
+            self.machine_ports = ports
+            self.report_ports()
+
+    def report_ports(self) -> None:
+        self.machine.agent.submit(events.PortsReserved(self.machine_ports, self.machine_ports))
 
     def watch_next_step(self) -> Signal:
         """Return a signal that is set after the next change to the router."""

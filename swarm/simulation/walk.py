@@ -6,7 +6,7 @@ tasks at random, so a trace returns one outcome for each task that it could pick
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Set
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network
 from typing import NamedTuple
@@ -24,7 +24,8 @@ from swarm.worker.core.network.facts import (
     Route,
     Rule,
 )
-from swarm.worker.core.network.rules import parse_network_chain
+from swarm.worker.core.network.reservations import Published
+from swarm.worker.core.network.rules import name_home_chain, parse_network_chain
 
 OUTSIDE_ADDRESS = "203.0.113.1"  # RFC 5737 reserves this address for examples.
 _TUNNELS = (facts.VXLAN, facts.ENCRYPTED_VXLAN, facts.LAN)
@@ -45,8 +46,11 @@ class Outcome(NamedTuple):
 class RouterFacts:
     """One node's routes and nftables entries, indexed for fast lookup."""
 
-    def __init__(self, node: api.PeerNode, found: Iterable[Fact]) -> None:
+    def __init__(
+        self, node: api.PeerNode, found: Iterable[Fact], machine_ports: Set[Published] = frozenset()
+    ) -> None:
         self.node = node
+        self.machine_ports = machine_ports
         self.facts = frozenset(found)
         self._routes: dict[tuple[int, str], Route] = {}
         self._maps: dict[str, dict[Fields, Fields]] = {}
@@ -82,6 +86,12 @@ def walk_from_task(routers: Routers, node_id: str, source: str, destination: str
     router = routers[node_id]
     if router.find_value("own", router.find_route(source).device, source) is None:
         return [router.stop_packet(destination, f"no link may send from {source}")]
+    home = router.find_value("homes", source)
+    around = [(f"jump {name_home_chain(prefix)}",) for prefix in _list_prefixes(destination)]
+    if home is not None and home not in around:
+        if fault := _filter_packet(router, source, destination, facts.UPLINK):
+            return [router.stop_packet(destination, fault)]
+        return [Outcome(node_id, facts.UPLINK, destination)]
     targets = _list_targets(router, "vips", "slots", (destination,)) or [destination]
     return [_deliver_packet(routers, router, source, target) for target in targets]
 
@@ -136,7 +146,8 @@ def _deliver_packet(routers: Routers, router: RouterFacts, source: str, target: 
 
 def _filter_packet(router: RouterFacts, source: str, target: str, device: str) -> str:
     """Return the reason why the router drops a new connection, or "" if it is forwarded."""
-    if not device.startswith("vx") and router.find_value("leaving", target) is not None:
+    is_here = device not in (*_TUNNELS, facts.UPLINK)
+    if is_here and router.find_value("leaving", target) is not None:
         return f"the task at {target} is stopping"
     if device == facts.VXLAN and any(
         router.find_by_subnet("secret", address) is not None for address in (source, target)

@@ -105,6 +105,7 @@ class Agent:
             self._send_warning,
             lambda faults: self.deliver(events.PortFaultsChanged(faults)),
             dependencies.localhost_lock,
+            lambda ports, unrouted: self.deliver(events.PortsReserved(ports, unrouted)),
         )
         self._network = NodeNetwork(ports, dependencies.router, self.deliver)
         self._inbox: deque[events.Event] = deque()

@@ -273,6 +273,7 @@ class Process:
         agent = self._agent = Agent(core, dependencies, self._on_notice)
         description = self._describe_node()
         description.volumes.extend(volumes)
+        description.routes.extend(sorted(self._router.machine_routes) if self._router else ())
         background = Background()
         control = LocalControl(  # pyright: ignore[reportAbstractUsage]
             core.tasks,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import ipaddress
 import os
 import re
 import secrets
@@ -36,6 +37,7 @@ TIMEOUT_S = 30
 VXLAN_PORT = 2378
 VIRTUAL_ADDRESS = "10.0.1.2"
 CLIENT = "192.0.2.100"
+IP_FORWARD = "/proc/sys/net/ipv4/ip_forward"
 
 
 class Place:
@@ -129,6 +131,7 @@ class Site:
         self.client = Place(stack)
         self.client.run(f"ip link add sw up type bridge; ip addr add {CLIENT}/24 dev sw")
         self.network = api.Network(id="front", subnet="10.0.1.0/24", gateway="10.0.1.1")
+        self.networks = [self.network]
         self.service = api.IngressService(
             service_id="web",
             addresses=[api.NetworkAddress(network_id="front", address=f"{VIRTUAL_ADDRESS}/24")],
@@ -139,7 +142,12 @@ class Site:
         )
 
     async def add_node(
-        self, *, beside: Node | None = None, mtu: int = 1500, ipv6: bool = False
+        self,
+        *,
+        beside: Node | None = None,
+        mtu: int = 1500,
+        ipv6: bool = False,
+        is_router: bool = False,
     ) -> Node:
         number = len(self.nodes) + 1
         machine = beside.machine if beside else Place(self._stack)
@@ -148,6 +156,7 @@ class Site:
                 f"ip link add m{number} up master sw type veth peer eth0 netns {machine.name}"
             )
             machine.run(f"ip link set eth0 up mtu {mtu}; ip link set lo up")
+            machine.run(f"echo {int(is_router)} >{IP_FORWARD}")
         address = f"2001:db8::{number}" if ipv6 else f"192.0.2.{number}"
         machine.run(f"ip addr add {address}/24 dev eth0 {'nodad' if ipv6 else ''}")
         identity = Identity(self._cluster_id, f"node{number}")
@@ -157,27 +166,57 @@ class Site:
         self.nodes.append(node)
         return node
 
-    async def add_task(self, node: Node, address: str, *, ready: bool = False) -> Task:
-        task = Task(self._stack)
-        link = api.NetworkAddress(network_id="front", address=f"{address}/24", primary=True)
+    async def add_task(
+        self, node: Node, address: str, *, ready: bool = False, network: api.Network | None = None
+    ) -> Task:
+        task, network = Task(self._stack), network or self.network
+        link = api.NetworkAddress(network_id=network.id, address=f"{address}/24", primary=True)
         node.plan.set_task(task.name, [link])
         self.service.backends.add(
             task_id=task.name, node_id=node.identity.node_id, addresses=[link], ready=ready
         )
-        network = TaskNetwork("front", "front", link.address, "10.0.1.1", 1450)
-        device = facts.link_device(task.name, "front")
-        await node.router.create_link(device, network, "eth0", str(NAMESPACES / task.name))
+        joined = TaskNetwork(network.id, network.id, link.address, network.gateway, 1450)
+        device = facts.link_device(task.name, network.id)
+        await node.router.create_link(device, joined, "eth0", str(NAMESPACES / task.name))
         task.run(
             f"ip addr add {link.address} dev eth0; ip link set eth0 up;"
-            "ip route add default via 10.0.1.1"
+            f"ip route add default via {network.gateway}"
         )
         task.listen()
         return task
 
-    async def converge(self) -> None:
-        assignments = api.Assignments(
-            complete=True, networks=[self.network], ingress=[self.service]
+    def add_private_host(self, node: Node, address: str = "172.31.0.2") -> Task:
+        """Add a host on the node's second network. The client has a route to it through the node."""
+        host, subnet = Task(self._stack), ipaddress.ip_network(f"{address}/24", strict=False)
+        node.machine.run(
+            f"ip link add private up type veth peer eth0 netns {host.name};"
+            f"ip addr add {subnet[254]}/24 dev private"
         )
+        host.run(
+            f"ip addr add {address}/24 dev eth0; ip link set eth0 up;"
+            f"ip route add default via {subnet[254]}"
+        )
+        self.client.run(f"ip route append {subnet} via {node.address}")
+        host.listen()
+        return host
+
+    def is_routed(self, node: Node, address: str = "172.31.0.2", device: str = "private") -> bool:
+        """Return True if a datagram from the client to `address` leaves through a node's device."""
+        node.machine.run(
+            "nft 'table ip probe { chain out { type filter hook postrouting priority 0; "
+            f"oifname {device} udp dport 8080 counter; }}; }}'"
+        )
+        sender = self.client.open_socket(socket.SOCK_DGRAM)
+        marker = node.machine.open_socket(socket.SOCK_DGRAM)
+        sender.sendto(b"x", (address, 8080))
+        # The arrival of a later datagram shows that the machine has handled the first one.
+        sender.sendto(b"y", (node.address, marker.getsockname()[1]))
+        marker.recv(1)
+        listing = node.machine.run("nft list table ip probe; nft delete table ip probe")
+        return "packets 0" not in listing
+
+    async def converge(self) -> None:
+        assignments = api.Assignments(complete=True, networks=self.networks, ingress=[self.service])
         for node in self.nodes:
             assignments.nodes.add(
                 node_id=node.identity.node_id, number=node.number, data_path=node.router.data_path
@@ -380,8 +419,12 @@ async def test_routers_share_a_machine_and_leave_nothing(site: Site) -> None:
 
     await first.remove()
     assert (NAMESPACES / first.names.lan_namespace).exists()
+    is_forwarding = "cat /proc/sys/net/ipv4/conf/eth0/forwarding"
+    assert first.machine.run(is_forwarding) == "1\n"
     await second.remove()
     assert "swarm" not in first.machine.run("ip link; nft list tables; iptables -S")
+    assert len(first.machine.run("ip rule").splitlines()) == 3
+    assert first.machine.run(is_forwarding) == "0\n"
     assert not (NAMESPACES / first.names.lan_namespace).exists()
     assert not (NAMESPACES / first.names.namespace).exists()
     assert not first.names.key_file.exists()
@@ -417,6 +460,136 @@ async def test_damage_is_reported_and_repaired(site: Site) -> None:
     first.machine.run(f"{inside} ip link show vx0")
 
 
+async def test_neighbour_reaches_only_published_ports(site: Site) -> None:
+    node = await site.add_node()
+    private = site.add_private_host(node)
+    caller, server = await site.start_pair(node, node)
+    assert private.take_call(caller, "172.31.0.2") == "172.31.0.254"
+    assert server.take_call(site.client, node.address, 8080) == CLIENT
+    assert server.take_call(private, "172.31.0.254", 8080) == "172.31.0.2"
+    assert not site.is_routed(node)
+    site.client.run(f"ip route add 198.18.0.0/15 via {node.address}")
+    assert not site.is_routed(node, "198.18.128.1", "swarm0")
+
+    # Each part of the guard holds without the other one, and a new agent restores both.
+    for damage in (
+        "nft flush ruleset",
+        "ip rule delete iif eth0",
+        "ip rule add lookup main priority 5",
+    ):
+        await node.router.close()
+        node.machine.run(damage)
+        assert not site.is_routed(node), damage
+        await node.open()
+        assert "iif eth0 blackhole" in node.machine.run("ip rule")
+
+
+async def test_machine_that_was_a_router_stays_one(site: Site) -> None:
+    node = await site.add_node(is_router=True)
+    site.add_private_host(node)
+    await site.converge()
+    assert site.is_routed(node)
+    await node.remove()
+    assert site.is_routed(node)
+
+
+async def test_later_program_can_make_the_machine_a_router(site: Site) -> None:
+    node = await site.add_node()
+    site.add_private_host(node)
+    await site.converge()
+    for is_router in (True, False, True):
+        node.machine.run(f"echo {int(is_router)} >{IP_FORWARD}")
+        await node.router.check_machine()
+        assert site.is_routed(node) == is_router
+    await node.remove()
+    assert site.is_routed(node)
+
+
+async def test_bridge_of_the_machine_keeps_passing_packets(site: Site) -> None:
+    node = await site.add_node()
+    guest = site.add_private_host(node, "192.0.2.50")
+    node.machine.run(
+        "ip link add br0 up type bridge nf_call_iptables 1; ip addr add 192.0.2.9/24 dev br0;"
+        "ip link set eth0 master br0; ip link set private master br0"
+    )
+    await node.repair()
+    assert guest.take_call(site.client, "192.0.2.50") == CLIENT
+
+
+async def test_listener_of_the_machine_wins_without_an_agent(site: Site) -> None:
+    node = await site.add_node()
+    _, server = await site.start_pair(node, node)
+    await node.router.close()
+    with node.machine.namespace.entered():
+        own = socket.create_server(("", 8080), family=socket.AF_INET6, dualstack_ipv6=True)
+    with own, node.machine.open_socket(socket.SOCK_DGRAM, 8080) as own_udp:
+        own.settimeout(TIMEOUT_S)
+        site.client.start_connecting((node.address, 8080))
+        own.accept()[0].close()
+        site.client.open_socket(socket.SOCK_DGRAM).sendto(b"x", (node.address, 8080))
+        assert own_udp.recv(1) == b"x"
+    assert server.take_call(site.client, node.address, 8080) == CLIENT
+
+
+@pytest.mark.parametrize("address", ["10.0.2.1", "10.0.2.2", "10.0.2.12", "10.0.2.50"])
+async def test_other_network_hides_no_outside_host(site: Site, address: str) -> None:
+    """The addresses are the other network's gateway, its service's, its task's and a free one."""
+    node = await site.add_node()
+    database = site.add_private_host(node, address)
+    caller = await site.add_task(node, "10.0.1.11")
+    site.networks.append(api.Network(id="back", subnet="10.0.2.0/24", gateway="10.0.2.1"))
+    site.service.addresses.add(network_id="back", address="10.0.2.2/24")
+    await site.add_task(node, "10.0.2.12", ready=True, network=site.networks[1])
+    await site.converge()
+    assert database.take_call(caller, address) == "10.0.2.254"
+
+
+async def test_machine_settings_are_repaired_and_named(site: Site) -> None:
+    node = await site.add_node(is_router=True)
+    _, server = await site.start_pair(node, node)
+    disturbed = asyncio.Event()
+    node.router.watch(disturbed.set)
+    assert not await node.router.check_machine()
+
+    table, name = f"inet swarm_{node.names.mark}", node.names.namespace
+    for damage, repair in {
+        f"echo 0 >{IP_FORWARD}": "forwarding on eth0",
+        "echo 0 >/proc/sys/net/ipv4/conf/swarm0/forwarding": "forwarding on swarm0",
+        "echo 0 >/proc/sys/net/ipv6/conf/swarm0/disable_ipv6": "swarm0.disable_ipv6",
+        "ip rule delete priority 32763": "the routing rule for the router",
+        "ip rule delete iif eth0": "the routing rule for eth0",
+        "ip link set swarm0 down": "the device swarm0",
+        "ip link set swarm0 mtu 600": "the device swarm0",
+        "ip addr flush dev swarm0": "the device swarm0",
+        "ip route flush dev swarm0": "the device swarm0",
+        "nft delete table ip swarm_forwarding": "swarm_forwarding",
+        f"nft flush chain {table} in": table,
+        f"nft 'add table {table} {{ flags dormant; }}'": table,
+        "iptables -P FORWARD DROP": "FORWARD",
+        "iptables -I FORWARD -j DROP": "FORWARD",
+        f"nsenter --net={NAMESPACES / name} sh -c 'echo 0 >{IP_FORWARD}'": "ip_forward",
+        f"ip netns delete {name}": name,
+    }.items():
+        disturbed.clear()
+        node.machine.run(damage)
+        if not await node.router.check_machine():
+            await asyncio.wait_for(disturbed.wait(), TIMEOUT_S)
+        await node.repair()
+        assert repair in ", ".join(await node.router.take_repairs()), damage
+        assert server.take_call(site.client, node.address, 8080) == CLIENT, damage
+        assert not await node.router.check_machine(), damage
+
+
+async def test_routes_of_all_tables_are_listed_except_ours(site: Site) -> None:
+    node = await site.add_node()
+    node.machine.run(
+        f"ip route add default via {CLIENT}; ip route add 0.0.0.0/1 via {CLIENT};"
+        f"ip route add 10.8.0.0/16 via {CLIENT} table 52; ip route add 10.9.0.7 via {CLIENT}"
+    )
+    await node.router.check_machine()
+    assert sorted(node.router.machine_routes) == ["10.8.0.0/16", "10.9.0.7/32", "192.0.2.0/24"]
+
+
 async def test_empty_namespace_file_of_a_crash_is_replaced(site: Site) -> None:
     node = await site.add_node()
     await node.remove()
@@ -440,6 +613,7 @@ async def test_taken_vxlan_port_fails_only_the_tunnel(site: Site) -> None:
 async def test_forgotten_udp_flow_reaches_the_new_task(site: Site) -> None:
     node = await site.add_node()
     proxy = node.machine.open_socket(socket.SOCK_DGRAM, 8080)
+    proxy.setsockopt(socket.IPPROTO_IP, socket.IP_TRANSPARENT, 1)
     sender = site.client.open_socket(socket.SOCK_DGRAM)
 
     def expect_datagram_at(receiver: socket.socket) -> None:

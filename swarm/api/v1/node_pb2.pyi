@@ -267,6 +267,7 @@ class NodeDescription(_message.Message):
     VOLUMES_FIELD_NUMBER: _builtins.int
     DATA_PATH_FIELD_NUMBER: _builtins.int
     PORT_FAULTS_FIELD_NUMBER: _builtins.int
+    ROUTES_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     @_builtins.property
     def platform(self) -> _types_pb2.Platform: ...
@@ -284,6 +285,10 @@ class NodeDescription(_message.Message):
     def data_path(self) -> _network_pb2.DataPath: ...
     @_builtins.property
     def port_faults(self) -> _containers.RepeatedCompositeFieldContainer[Global___PortFault]: ...
+    @_builtins.property
+    def routes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The IPv4 subnets, such as "10.0.0.0/16", to which the machine has routes. Networks avoid them."""
+
     def __init__(
         self,
         *,
@@ -295,10 +300,11 @@ class NodeDescription(_message.Message):
         volumes: _abc.Iterable[Global___NodeVolume] | None = ...,
         data_path: _network_pb2.DataPath | None = ...,
         port_faults: _abc.Iterable[Global___PortFault] | None = ...,
+        routes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "engine", b"engine", "images", b"images", "platform", b"platform", "resources", b"resources"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "platform", b"platform", "port_faults", b"port_faults", "resources", b"resources", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "platform", b"platform", "port_faults", b"port_faults", "resources", b"resources", "routes", b"routes", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

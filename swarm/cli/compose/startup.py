@@ -12,12 +12,12 @@ import click
 from swarm import api
 from swarm.cli.compose.state import ServiceState, ended_task_ids, follow_states
 from swarm.cli.framework.errors import CliError
+from swarm.cli.service.port_faults import warn_of_port_faults
 from swarm.cli.service.wait import (
     DEFAULT_TIMEOUT_S,
     Convergence,
     progress_of,
     timeout_message,
-    warn_of_port_faults,
 )
 from swarm.client import Client
 from swarm.model.tasks import has_exited, is_healthy, slot_key
@@ -91,7 +91,7 @@ class Startup:
             progress = self._progress(state)
             if self._has_started(state, progress):
                 self._started.add(state.name)
-                warn_of_port_faults(state.name, progress)
+                warn_of_port_faults(state.name, progress.port_faults)
             self._print_progress(state, progress)
         return [state for state in states if state.name not in self._started]
 

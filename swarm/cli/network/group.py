@@ -20,6 +20,7 @@ from swarm.cli.service.values import to_map
 from swarm.client import Client, InUseError, NotFoundError
 from swarm.model.docker.json_values import ApiError
 from swarm.model.docker.network import ENCRYPTED_OPTION, check_driver
+from swarm.model.networks import OVERLAP_OPTION
 
 network = DockerGroup(
     "network", commands=[connect, disconnect, doctor, inspect, ls], help="Manage networks"
@@ -88,7 +89,7 @@ def create(
     if len(subnet) > 1:
         raise CliError("A network can have only one subnet.")
     options = to_map(opt)
-    for key in sorted(options.keys() - {ENCRYPTED_OPTION}):
+    for key in sorted(options.keys() - {ENCRYPTED_OPTION, OVERLAP_OPTION}):
         click.echo(f"warning: --opt {key} has no effect. Only --opt encrypted has one.", err=True)
     spec = api.NetworkSpec(
         annotations=api.Annotations(name=name, labels=to_map(label)),

@@ -11,6 +11,7 @@ from swarm.cli.framework.command import DockerCommand
 from swarm.cli.framework.errors import CliError, find_each
 from swarm.cli.framework.session import Session
 from swarm.cli.service.list import warn_of_quarantine
+from swarm.cli.service.port_faults import warn_of_port_faults
 from swarm.cli.service.tasks import list_tasks, task_flags
 
 
@@ -30,5 +31,7 @@ def ps(session: Session, services: tuple[str, ...], **flags: Any) -> None:
         request = api.ListTasksRequest(service_ids=[view.service.id for view in found])
         list_tasks(session.client, request, **flags)
         warn_of_quarantine(found)
+        for view in found:
+            warn_of_port_faults(view.service.name, view.port_faults)
     if errors:
         raise CliError("\n".join(error.reason for error in errors))

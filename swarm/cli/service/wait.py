@@ -22,6 +22,7 @@ import click
 from swarm import api
 from swarm.cli.framework.errors import CliError
 from swarm.cli.output.progress import ServiceProgress, ServiceView, SlotView
+from swarm.cli.service.port_faults import warn_of_port_faults
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.model import defaults
 from swarm.model.docker.enum_names import TASK_STATE
@@ -391,17 +392,8 @@ def wait_for_service(
     progress.finish("job complete" if seen.view.job else f"verify: Service {name} converged")
     if quiet and seen.view.message:
         click.echo(f"service {name}: {seen.view.message}", err=True)
-    warn_of_port_faults(name, seen)
+    warn_of_port_faults(name, seen.port_faults)
     return True
-
-
-def warn_of_port_faults(name: str, seen: Convergence) -> None:
-    """Print a warning for each node that can't listen on one of the service's published ports."""
-    for fault in seen.port_faults:
-        click.echo(
-            f"WARNING: service {name}: {fault}. Stop that program, or publish another port.",
-            err=True,
-        )
 
 
 def _poll_service(

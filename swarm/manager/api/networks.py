@@ -1,12 +1,13 @@
 """Control API methods for networks."""
 
+import asyncio
 from dataclasses import dataclass
 
 from swarm import api
 from swarm.manager.agents import Agents, examine_networks
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests, on_leader
-from swarm.manager.core.network_diagnosis import list_faults
+from swarm.manager.core.network_diagnosis import list_conflicts, list_faults
 from swarm.manager.core.validate import networks, resolve
 from swarm.model.networks import predefined_networks
 
@@ -54,8 +55,10 @@ class NetworkMethods(ControlRequests):
         await self.read(context)
         nodes = list(self.store.nodes())
         focus = {node.id for node in nodes}
+        names = {row.id: row.name for row in self.store.services() if row.ports}
         if request.service:
             service = resolve.service(self.store, request.service)
+            names = {service.id: service.name}
             # Report only on the nodes that run the service. The exception is a service with an
             # ingress port, because every node publishes that port.
             if not any(port.publish_mode == api.PUBLISH_MODE_INGRESS for port in service.ports):
@@ -65,4 +68,9 @@ class NetworkMethods(ControlRequests):
                 # them all.
                 focus = focus if "" in placed else placed
         reports = await examine_networks(self.agents, nodes)
-        return api.DiagnoseNetworksResponse(faults=list_faults(nodes, reports, focus))
+        focused = [node for node in nodes if node.id in focus]
+        rows = list(self.store.rows(api.Network))
+        # Comparing every node's routes with every network can take long, so do it in a thread.
+        conflicts = await asyncio.to_thread(list_conflicts, focused, rows, names)
+        faults = [*list_faults(nodes, reports, focus), *conflicts]
+        return api.DiagnoseNetworksResponse(faults=sorted(faults, key=lambda each: each.hostname))

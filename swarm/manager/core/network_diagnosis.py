@@ -6,12 +6,15 @@ to whichever of its two nodes has more failures, or to both in a tie.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence, Set
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
+from functools import cache
 
 from swarm import api
-from swarm.model.networks import has_networks
+from swarm.manager.core.store.objects import is_down
+from swarm.model.networks import describe_overlaps, has_networks
 
 _NAMES_SHOWN = 5
+_OVERLAPS_SHOWN = 5
 
 Reports = Mapping[str, api.ExamineNetworkResponse]
 
@@ -38,6 +41,25 @@ def list_faults(
                 problem = f"Tests with {peers} failed. {fault.problem}"
                 faults.append(_build_fault(hostnames[node_id], problem, fault.command))
     return sorted(faults, key=lambda fault: fault.hostname)
+
+
+def list_conflicts(
+    nodes: Iterable[api.Node], networks: Sequence[api.Network], name_by_service: Mapping[str, str]
+) -> list[api.NetworkFault]:
+    """Return the nodes' routes that networks hide, and the ports that these services don't get."""
+    faults: list[api.NetworkFault] = []
+    overlaps = cache(lambda *routes: list(describe_overlaps(networks, routes))[:_OVERLAPS_SHOWN])
+    for node in nodes:
+        description = node.description
+        ports = (
+            f"The node {fault.message}. Service {name} can't be reached there. Stop that program, "
+            "or publish another port."
+            for fault in description.port_faults
+            if (name := name_by_service.get(fault.service_id)) and not is_down(node)
+        )
+        problems = (*overlaps(*description.routes), *ports)
+        faults += (_build_fault(description.hostname or node.id, each, "") for each in problems)
+    return faults
 
 
 def _explain_silence(node: api.Node) -> api.NetworkFault:

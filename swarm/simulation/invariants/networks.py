@@ -9,6 +9,7 @@ from swarm import api
 from swarm.manager.core.store import StoreChange
 from swarm.model.networks import ip_of
 from swarm.model.tasks import is_terminal
+from swarm.simulation.overlays import MACHINE_ROUTE
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 
@@ -25,12 +26,16 @@ class NetworkInvariants:
         self._owner_by_address: dict[str, str] = {}
         # Removed nodes are remembered, because a partitioned node may still have routes to them.
         self._node_id_by_number: dict[int, str] = {}
+        # The routes in every description of a node so far. A request can't have missed them.
+        self._routes_by_node: dict[str, set[str]] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
         for change in changes:
             match change.old, change.new:
                 case _, api.Node() as node:
                     self._check_node(node)
+                case api.Node() as node, None:
+                    self._routes_by_node.pop(node.id, None)
                 case None, api.Network() as network:
                     self._check_subnet(network)
                 case api.Network() as network, None:
@@ -44,6 +49,8 @@ class NetworkInvariants:
                     pass
 
     def _check_node(self, node: api.Node) -> None:
+        routes = set(node.description.routes)
+        self._routes_by_node[node.id] = self._routes_by_node.get(node.id, routes) & routes
         if node.status.state == api.NODE_STATE_DOWN:
             self.lost_node_ids.add(node.id)
         owner = self._node_id_by_number.setdefault(node.number, node.id)
@@ -57,6 +64,9 @@ class NetworkInvariants:
         for other in self._subnet_by_network.values():
             if subnet.overlaps(other):
                 raise Violation("subnets don't overlap", f"{subnet} overlaps {other}")
+        for node_id, routes in self._routes_by_node.items():
+            if MACHINE_ROUTE in routes and subnet.overlaps(IPv4Network(MACHINE_ROUTE)):
+                raise Violation("subnets avoid the nodes' routes", f"{subnet} on {node_id}")
         self._subnet_by_network[network.id] = subnet
 
     def _check_address(self, link: api.NetworkAddress, row_id: str) -> None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from swarm import api
 from swarm.manager.core.store import Store
-from swarm.model.networks import LOCAL_SUBNET, LOCALHOST, ip_of
+from swarm.model.networks import LOCAL_SUBNET, LOCALHOST, SPARE_LOCAL_SUBNET, ip_of
 from swarm.model.tasks import is_terminal
 from swarm.simulation.host_access import ADDRESSES
 from swarm.simulation.invariants.networks import ONE_OWNER
@@ -24,6 +24,7 @@ from swarm.simulation.walk import (
 )
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Element, Fact, Route, Step, link_device, strip_prefix
+from swarm.worker.core.network.reservations import Published
 from swarm.worker.runtime.port import TaskRun
 
 if TYPE_CHECKING:
@@ -138,7 +139,7 @@ def find_routing_problems(cluster: Cluster, store: Store) -> Iterator[str]:
         node = api.PeerNode(
             node_id=name, hostname=name, number=router.node_number, data_path=router.data_path
         )
-        routers[name] = RouterFacts(node, router.facts)
+        routers[name] = RouterFacts(node, router.facts, router.machine_ports)
     yield from _find_leftovers(routers, _list_links(cluster, with_unstarted=True), store)
     for link in links:
         yield from _walk_to_tasks(routers, link, links, store)
@@ -154,14 +155,15 @@ def _find_leftovers(routers: Routers, links: list[_Link], store: Store) -> Itera
     }
     addresses |= {ip_of(link) for service in store.services() for link in service.addresses}
     addresses |= {facts.inner_address(node.number) for node in store.nodes()}
-    subnets = {LOCAL_SUBNET, "0.0.0.0/0", *(row.subnet for row in store.rows(api.Network))}
+    subnets = {LOCAL_SUBNET, SPARE_LOCAL_SUBNET, "0.0.0.0/0"}
+    subnets |= {row.subnet for row in store.rows(api.Network)}
     ports = {port.published_port for service in store.services() for port in service.ports}
     for name, router in routers.items():
         for fact in sorted(router.facts, key=repr):
             match fact:
                 case Route(destination):
                     is_needed = destination in subnets or strip_prefix(destination) in addresses
-                case Element("vips" | "selves", key):
+                case Element("vips" | "selves" | "homes", key):
                     is_needed = key[0] in addresses
                 case Element("published" | "published_at", key):
                     is_needed = key[1] in ports
@@ -188,9 +190,12 @@ def _walk_to_tasks(
         device = routers[source.node_id].find_route(target.address).device
         if is_allowed and network.spec.encrypted and device == facts.VXLAN:
             yield f"a packet from {source} to {target} isn't encrypted"
-    (outcome,) = walk_from_task(routers, source.node_id, source.address, OUTSIDE_ADDRESS)
-    if (outcome.device == facts.UPLINK) == network.spec.internal:
-        yield f"a packet from {source} to the outside ends as {outcome}"
+    # An outside host may have an address that is also in the subnet of another network.
+    others = [row.gateway for row in store.rows(api.Network) if row.id != network.id]
+    for address in (OUTSIDE_ADDRESS, *others):
+        (outcome,) = walk_from_task(routers, source.node_id, source.address, address)
+        if (outcome.device == facts.UPLINK) == network.spec.internal:
+            yield f"a packet from {source} to the outside ends as {outcome}"
 
 
 def _walk_to_service(
@@ -234,7 +239,10 @@ def _walk_to_port(
     }
     for name, address in product(routers, ADDRESSES if port.host_ip else ADDRESSES[:1]):
         found = sorted(walk_from_outside(routers, name, "tcp", port.published_port, address))
-        if port.host_ip not in ("", address):
+        if Published.of(port) in routers[name].machine_ports:
+            if found and not others:
+                yield f"{service.name} has taken a port that the machine {name} uses"
+        elif port.host_ip not in ("", address):
             if found and address not in others:
                 yield f"the port of {service.name} is open at {address} on {name}"
         # If another service uses this port number on a different IP, the userspace proxy may handle

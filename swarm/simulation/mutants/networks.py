@@ -3,13 +3,14 @@
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Iterator, Set
 from itertools import count
 
 from swarm import api
-from swarm.manager.core.allocator import addresses
+from swarm.manager.core.allocator import addresses, subnets
 from swarm.manager.core.dispatcher.subscriptions import Subscriptions
 from swarm.manager.core.store import View, address_index
+from swarm.manager.core.validate import networks
 from swarm.model.messages import copy_with
 from swarm.model.tasks import is_desired_running
 from swarm.simulation.patching import Real, mutant, stub
@@ -27,6 +28,12 @@ stub("network-changes-unsent", Subscriptions.mark_changed, returns=())
 stub("failed-step-not-retried", RouterSync._schedule_retry, returns=[])
 # This planted bug doesn't recompute a service's routes when a node, network or task changes.
 stub("plan-ignores-inputs", Plan._mark_dependents, returns=None)
+# With this planted bug, the address pool ignores the nodes' routes.
+stub("pool-ignores-routes", subnets._parse_routes, returns=[])
+# This planted bug accepts a subnet that the user chose although it hides a node's route.
+stub("subnet-hides-route", networks._check_routes, returns=None)
+# With this planted bug, the router takes the traffic of a port that the machine uses.
+stub("machine-port-taken", Plan.set_machine_ports, returns=None)
 
 
 @mutant(address_index.holds_addresses)
@@ -113,3 +120,10 @@ def encryption_ignored(real: Real, self: Topology, node_id: str, **options: bool
 def internal_network_open(real: Real, network: api.Network) -> str:
     """Plant a bug that lets tasks on an internal network connect to the outside world."""
     return real(network).replace("internal", "open")
+
+
+@mutant(Topology.plan_task)
+def subnet_hidden_from_all(real: Real, self: Topology, task_id: str) -> Iterator[Fact]:
+    """Plant a bug that keeps all tasks from reaching outside hosts in any network's subnet."""
+    planned: Iterator[Fact] = real(self, task_id)
+    return (fact for fact in planned if not (isinstance(fact, Element) and fact.map == "homes"))

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from swarm import api
 from swarm.worker.core.events import Row
 from swarm.worker.core.network.facts import Step
+from swarm.worker.core.network.reservations import Published
 from swarm.worker.runtime.port import Endpoint, Port, TaskRun
 
 
@@ -176,6 +177,13 @@ class UpdateIngress:
 
 
 @dataclass(frozen=True, slots=True)
+class ReservePorts:
+    """Keep these ports for the programs that used them when the agent last ran."""
+
+    ports: Sequence[Published]
+
+
+@dataclass(frozen=True, slots=True)
 class UpdateTopology:
     """Send the current list of networks and nodes to the DNS server and the proxy."""
 
@@ -324,7 +332,13 @@ TaskEffect = Prepare | CancelPrepare | Start | Wait | WatchHealth | Stop | Remov
 RouterEffect = ReadRouter | ChangeRouter | ForgetConnections | WatchPeers | WaitUntilQuiet
 
 NetworkEffect = (
-    OpenPorts | ClosePorts | UpdateIngress | UpdateTopology | SetLocalTask | RouterEffect
+    OpenPorts
+    | ClosePorts
+    | ReservePorts
+    | UpdateIngress
+    | UpdateTopology
+    | SetLocalTask
+    | RouterEffect
 )
 
 Effect = (

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.worker.core.network.facts import Fact
+from swarm.worker.core.network.reservations import Published
 from swarm.worker.runtime.port import Exit, Found, Health, Started
 
 
@@ -128,6 +129,21 @@ class DataPathChanged:
     """The node's overlay network settings, such as its MTU or WireGuard key, have changed."""
 
     data_path: api.DataPath
+
+
+@dataclass(frozen=True, slots=True)
+class RoutesChanged:
+    """The list of subnets to which the machine has routes has changed."""
+
+    routes: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
+class PortsReserved:
+    """The ports that are kept for the machine's programs have changed. See `Reservations`."""
+
+    ports: frozenset[Published]
+    unrouted: frozenset[Published]
 
 
 @dataclass(frozen=True, slots=True)
@@ -260,7 +276,10 @@ class TaskQuiet:
 
 @dataclass(frozen=True, slots=True)
 class RouterRead:
+    """The router's entries. `repairs` names the settings that had to be restored first."""
+
     facts: Set[Fact]
+    repairs: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -317,7 +336,7 @@ TaskEvent = (
 
 RouterResult = RouterRead | RouterChanged | RouterFailed
 
-NetworkEvent = RouterResult | RouterDisturbed | PeersSilent
+NetworkEvent = RouterResult | RouterDisturbed | PeersSilent | PortsReserved
 
 Event = (
     Loaded
@@ -335,6 +354,7 @@ Event = (
     | CertificateRenewed
     | Described
     | DataPathChanged
+    | RoutesChanged
     | PortFaultsChanged
     | StopAll
     | Deregister

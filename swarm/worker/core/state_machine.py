@@ -188,6 +188,9 @@ class AgentCore:
             case events.PortFaultsChanged(faults):
                 self._port_faults = faults
                 self._set_description(self._description, now, now_ns)
+            case events.RoutesChanged(routes):
+                self._network.set_routes(routes)
+                self._set_description(self._description, now, now_ns)
             case events.DataPathChanged(data_path):
                 description = deepcopy(self._description)
                 description.data_path.CopyFrom(data_path)
@@ -215,13 +218,14 @@ class AgentCore:
             machine.node = self._facts
 
     def _set_description(self, description: api.NodeDescription, now: float, now_ns: int) -> None:
-        """Send the node's description, with its volumes and port faults, to the manager."""
+        """Send the node's description, with its volumes, port faults and routes, to the manager."""
         self._description = api.NodeDescription()
         self._description.CopyFrom(description)
         del self._description.volumes[:]
         self._description.volumes.extend(self._volumes.known)
         del self._description.port_faults[:]
         self._description.port_faults.extend(self._port_faults)
+        self._description.routes[:] = self._network.routes
         self._volumes.changed = False
         self._serve_session(
             self._session.handle(events.Described(self._description), now), now, now_ns

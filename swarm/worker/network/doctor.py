@@ -10,7 +10,7 @@ from contextlib import closing
 from swarm import api
 from swarm.api.v1.network_pb2_grpc import NetworkNodeServicer
 from swarm.worker.core.network import facts
-from swarm.worker.core.network.facts import Fact, Peer, Port, Route
+from swarm.worker.core.network.facts import Fact, Peer, Port
 from swarm.worker.core.network.plan import Plan
 from swarm.worker.core.network.ruleset import find_forward_faults, suggest_opening
 from swarm.worker.measuring import Context, Guard
@@ -45,18 +45,24 @@ class Doctor:
         return report
 
     async def _examine_router(self) -> list[api.NetworkFault]:
-        wrong = await self._find_wrong_facts()
+        try:
+            wrong = await self._find_wrong_facts()
+        except OSError as error:
+            return [api.NetworkFault(problem=f"The node's network can't be repaired: {error}.")]
         if wrong:
             self._request_repair()
             await asyncio.sleep(REPAIR_WAIT_S)
             wrong &= await self._find_wrong_facts()
         faults = list(self._find_lost_links(wrong))
         # Ignore task interfaces here, because they don't exist yet while an image is downloading.
-        if others := [fact for fact in wrong if not _is_about_link(fact)]:
+        if others := [fact for fact in wrong if not facts.is_about_link(fact)]:
             problem = (
                 "The router differs from the cluster's state, for example in "
                 f"{min(map(repr, others))}. The node's log says why it can't be repaired."
             )
+            faults.append(api.NetworkFault(problem=problem))
+        if reason := self._router.firewall_fault:
+            problem = f"The firewall may block published ports and the tasks' way out: {reason}."
             faults.append(api.NetworkFault(problem=problem))
         return faults
 
@@ -137,10 +143,6 @@ class Doctor:
         command = ("ip", "-oneline", "address", "show", "to", self._router.data_path.address)
         words = (await asyncio.to_thread(run_program, *command)).split()
         return words[1] if words else "INTERFACE"
-
-
-def _is_about_link(fact: Fact) -> bool:
-    return isinstance(fact, Port | Route) and fact.device.startswith(facts.LINK_PREFIX)
 
 
 class NetworkNode(NetworkNodeServicer):

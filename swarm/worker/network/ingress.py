@@ -12,32 +12,10 @@ from enum import Enum
 from typing import NamedTuple
 
 from swarm import api
-from swarm.model.networks import format_host_port, primary_ip_of
+from swarm.model.networks import primary_ip_of
+from swarm.worker.core.network.reservations import Published
 
 SUSPECT_S = 3.0
-
-PROTOCOL_NAMES: dict[int, str] = {api.PROTOCOL_TCP: "tcp", api.PROTOCOL_UDP: "udp"}
-
-
-class Published(NamedTuple):
-    """A port published on every node. If `host` is empty, the node's listen address is used."""
-
-    protocol: api.Protocol.ValueType
-    port: int
-    host: str = ""
-
-    @classmethod
-    def of(cls, port: api.PortConfig) -> Published:
-        return cls(port.protocol, port.published_port, port.host_ip)
-
-    @property
-    def is_udp(self) -> bool:
-        return self.protocol == api.PROTOCOL_UDP
-
-    def __str__(self) -> str:
-        return (
-            f"{format_host_port(self.host, self.port)}/{PROTOCOL_NAMES.get(self.protocol, 'sctp')}"
-        )
 
 
 class RouterLocation(NamedTuple):

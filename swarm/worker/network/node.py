@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import socket
+import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -12,11 +13,12 @@ from typing import TYPE_CHECKING, Any
 from swarm import api
 from swarm.model.runtimes import CONTAINERS_HINT
 from swarm.worker.core import effects, events
+from swarm.worker.core.network.machine_routes import MachineRoutes
 from swarm.worker.core.network.names import NameTable
 from swarm.worker.network.kernel.open_requests import has_open_requests
 from swarm.worker.network.peers import PeerWatcher
 from swarm.worker.network.ports import NodePorts, PortError
-from swarm.worker.network.router import Router, RouterForbidden
+from swarm.worker.network.router import CHECK_PERIOD_S, Router, RouterForbidden
 from swarm.worker.runtime.port import Capabilities, Identity, Runtime
 
 if TYPE_CHECKING:
@@ -84,6 +86,7 @@ class NodeNetwork:
         if router is not None:
             ports.set_router(router.namespace_path, router.inner_address)
             router.watch(lambda: deliver(events.RouterDisturbed()))
+            self._spawn(self._watch_machine(router))
 
     def perform_effect(self, effect: effects.NetworkEffect) -> None:
         match effect:
@@ -91,6 +94,8 @@ class NodeNetwork:
                 self._spawn(self._open_ports(effect))
             case effects.ClosePorts():
                 self._spawn(self._close_ports(effect))
+            case effects.ReservePorts(ports):
+                self._ports.restore_reservations(ports)
             case effects.UpdateIngress(complete, services):
                 self._ports.update_services(services, complete=complete)
                 if self._router is not None:
@@ -135,6 +140,24 @@ class NodeNetwork:
         self._running.add(task)
         task.add_done_callback(self._running.discard)
 
+    async def _watch_machine(self, router: Router) -> None:
+        """Keep the machine's settings repaired, and report changes to its routes."""
+        routes, reported = MachineRoutes(), sorted(router.machine_routes)
+        has_failed = False
+        while True:
+            await asyncio.sleep(CHECK_PERIOD_S)
+            try:
+                is_disturbed, has_failed = await router.check_machine(), False
+            except OSError:
+                # The full check reports the error, and is repeated until it succeeds.
+                is_disturbed, has_failed = not has_failed, True
+            if is_disturbed:
+                self._deliver(events.RouterDisturbed())
+            current = routes.update_routes(router.machine_routes, time.monotonic())
+            if current != reported:
+                reported = current
+                self._deliver(events.RoutesChanged(current))
+
     async def _open_ports(self, effect: effects.OpenPorts) -> None:
         try:
             endpoints = await self._ports.open_task(effect.task_id, effect.ports)
@@ -168,7 +191,7 @@ class NodeNetwork:
             self._ports.set_router(router.namespace_path, router.inner_address)
             self._restart_pings(router)
             self._inner_address = router.inner_address
-        return events.RouterRead(await router.read_facts())
+        return events.RouterRead(await router.read_facts(), await router.take_repairs())
 
     def _restart_pings(self, router: Router) -> None:
         icmp = router.create_socket(socket.SOCK_RAW, socket.IPPROTO_ICMP)

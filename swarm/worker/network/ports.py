@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import socket
+import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
@@ -22,8 +23,10 @@ from swarm.model.limits import PORT_FAULTS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.networks import LOCALHOST, has_networks
 from swarm.worker.core.effects import ClosePorts, TaskPort
+from swarm.worker.core.network.reservations import Published, Reservations
+from swarm.worker.core.network.topology import is_routable
 from swarm.worker.core.run import protocol_number
-from swarm.worker.network.ingress import Paths, Published, RouterLocation
+from swarm.worker.network.ingress import Paths, RouterLocation
 from swarm.worker.network.localhost import LocalhostLock, add_localhost_ports
 from swarm.worker.network.port_holder import holder_of
 from swarm.worker.network.proxy_commands import (
@@ -43,7 +46,9 @@ IDLE_EXIT_S = 60.0
 # These errors mean that the port is served by another node, which owns the address or holds the
 # localhost lock.
 _SERVED_ELSEWHERE = (errno.EADDRNOTAVAIL, errno.EWOULDBLOCK)
+_RESERVED = "a program was just using it, and may be restarting"
 
+_Ports = frozenset[Published]
 _Bound = list[tuple[TaskPort, socket.socket]]
 
 
@@ -56,6 +61,7 @@ class NodePorts:
 
     `report_faults` receives the ingress ports that can't be bound, whenever that list changes.
     `localhost_lock` is set on the nodes of a `swarmctl local` cluster (see localhost.py).
+    `report_reserved` receives `Reservations.ports` and `.unrouted` whenever they change.
     """
 
     def __init__(
@@ -66,12 +72,16 @@ class NodePorts:
         warn: Callable[[str], None],
         report_faults: Callable[[list[api.PortFault]], None] = lambda _: None,
         localhost_lock: str = "",
+        report_reserved: Callable[[_Ports, _Ports], None] = lambda *_: None,
     ) -> None:
         self._node_id = node_id
         self._listen_host = listen_host
         self._advertise_host = advertise_host
         self._warn = warn
         self._report_faults = report_faults
+        self._report_reserved = report_reserved
+        self._reservations = Reservations()
+        self._pending_report: asyncio.Handle | None = None
         self._lock = LocalhostLock(Path(localhost_lock)) if localhost_lock else None
         self._adds_localhost = bool(localhost_lock) and listen_host != LOCALHOST
         self._reason_by_failed_port: dict[Published, str] = {}
@@ -91,6 +101,10 @@ class NodePorts:
     def set_router(self, namespace_path: str, inner_address: str) -> None:
         """Tell the proxy which network namespace and source address to use for reaching tasks."""
         self._set_paths(replace(self._paths, router=RouterLocation(namespace_path, inner_address)))
+
+    def restore_reservations(self, ports: Iterable[Published]) -> None:
+        """Keep these ports for the machine's programs, which may not have started yet."""
+        self._reservations.restore_ports(ports, time.monotonic())
 
     def update_nodes(self, nodes: Iterable[api.PeerNode]) -> None:
         """Update the peer nodes to which the proxy forwards traffic if this node has no router."""
@@ -114,13 +128,9 @@ class NodePorts:
         for published in touched:
             if published not in self._service_id_by_port:
                 self._release_port(published)
+                self._end_reservation(published)
             elif published not in self._socket_by_port and published not in self._retry_by_port:
-                try:
-                    self._serve_port(published, self._bind_ingress(published))
-                except OSError:
-                    self._retry_by_port[published] = asyncio.create_task(
-                        self._retry_port(published)
-                    )
+                self._open_port(published)
         if not touched.isdisjoint(self._reason_by_failed_port):
             # Resend the bind errors, because a failed port may now belong to a different service.
             self._send_faults()
@@ -131,9 +141,16 @@ class NodePorts:
 
         If one port can't be bound, close the others and raise PortError.
         """
+        # Give a program that has just closed one of the ports the time to open it again.
+        now = time.monotonic()
+        waits = [self._reservations.compute_wait(_name_host_port(port), now) for port in ports]
+        if any(waits) and all(map(self._is_free, map(_name_host_port, ports))):
+            await asyncio.sleep(max(waits))
         with ExitStack() as undo:
             bound = [(port, undo.enter_context(await self._bind_task_port(port))) for port in ports]
             undo.pop_all()
+        for port in ports:
+            self._end_reservation(_name_host_port(port))
         bound += self._bind_localhost(bound)
         self._sockets_by_task[task_id] = bound
         for port, sock in bound:
@@ -234,7 +251,19 @@ class NodePorts:
 
     def _bind_port(self, published: Published) -> socket.socket:
         host = published.host or self._listen_host
-        return (bind_datagrams if published.is_udp else bind)(host, published.port)
+        sock = (bind_datagrams if published.is_udp else bind)(host, published.port)
+        if self._paths.router is not None:
+            # This tells the socket from those of the machine's programs. See MACHINE_SOCKET_RULE.
+            with suppress(PermissionError):
+                sock.setsockopt(socket.IPPROTO_IP, socket.IP_TRANSPARENT, 1)
+        return sock
+
+    def _is_free(self, published: Published) -> bool:
+        try:
+            self._bind_port(published).close()
+        except OSError:
+            return False
+        return True
 
     def _bind_ingress(self, published: Published) -> socket.socket:
         if self._lock is not None and (published.host or self._listen_host == LOCALHOST):
@@ -257,8 +286,7 @@ class NodePorts:
             await self._proxy.run_command(Flush(), REPLY_TIMEOUT_S)
 
     async def _bind_task_port(self, port: TaskPort) -> socket.socket:
-        protocol = protocol_number(port.port)
-        wanted = Published(protocol, port.host_port or 0, port.host_ip)
+        wanted = _name_host_port(port)
         with suppress(OSError):
             is_forwarder = port.host_port is None
             return self._bind_port(wanted._replace(port=port.preferred) if is_forwarder else wanted)
@@ -266,6 +294,7 @@ class NodePorts:
         try:
             return self._bind_port(wanted)
         except OSError as error:
+            self._record_use(wanted, error)
             if error.errno != errno.EADDRINUSE:
                 message = f"cannot listen on port {wanted} of this node: {error.strerror}"
                 raise PortError(message) from None
@@ -274,7 +303,46 @@ class NodePorts:
             "program, or publish another port."
         )
 
+    def _record_use(self, published: Published, error: OSError) -> None:
+        """Reserve the port for the machine if the error means that one of its programs uses it."""
+        # The nodes of a local cluster pass ports to each other.
+        if error.errno != errno.EADDRINUSE or self._lock:
+            return
+        now = time.monotonic()
+        is_foreign = self._reservations.compute_wait(published, now) or not self._is_own(published)
+        if is_foreign and self._reservations.record_use(published, now):
+            self._send_reservations()
+
+    def _is_own(self, published: Published) -> bool:
+        """Return True if we listen on this port number ourselves, at any address."""
+        of_tasks = (_name_host_port(port) for b in self._sockets_by_task.values() for port, _ in b)
+        return any(
+            (own.protocol, own.port) == (published.protocol, published.port)
+            for own in (*self._socket_by_port, *of_tasks)
+        )
+
+    def _end_reservation(self, published: Published) -> None:
+        if self._reservations.release_port(published):
+            self._send_reservations()
+
+    def _send_reservations(self) -> None:
+        """Report the reserved ports soon, so that a whole range of ports needs only one report."""
+        if self._pending_report is not None:
+            self._pending_report.cancel()
+        self._pending_report = asyncio.get_running_loop().call_soon(
+            lambda: self._report_reserved(self._reservations.ports, self._reservations.unrouted)
+        )
+
+    def _open_port(self, published: Published) -> None:
+        """Listen on an ingress port now if possible. Otherwise keep trying."""
+        if not self._reservations.compute_wait(published, time.monotonic()):
+            with suppress(OSError):
+                self._serve_port(published, self._bind_ingress(published))
+                return
+        self._retry_by_port[published] = asyncio.create_task(self._retry_port(published))
+
     def _serve_port(self, published: Published, sock: socket.socket) -> None:
+        self._end_reservation(published)
         self._socket_by_port[published] = sock
         self._send_command(ServePort(published), sock)
 
@@ -293,18 +361,34 @@ class NodePorts:
         while True:
             try:
                 sock = self._bind_ingress(published)
-                break
             except OSError as error:
-                if published not in self._reason_by_failed_port:
+                self._record_use(published, error)
+                if self._reason_by_failed_port.get(published, _RESERVED) == _RESERVED:
                     await self._note_failure(published, error)
+            else:
+                if not self._reservations.compute_wait(published, time.monotonic()):
+                    break
+                sock.close()
+                self._note_vacancy(published)
             await asyncio.sleep(RETRY_BIND_S)
+        self._note_recovery(published)
+        del self._retry_by_port[published]
+        self._serve_port(published, sock)
+
+    def _note_vacancy(self, published: Published) -> None:
+        """Handle a port that is free, but that its program may still want back."""
+        if self._paths.router is None or not is_routable(published):
+            self._set_fault(published, _RESERVED)
+        elif self._reservations.record_vacancy(published, time.monotonic()):
+            self._send_reservations()
+            self._note_recovery(published)
+
+    def _note_recovery(self, published: Published) -> None:
         if published in self._reason_by_failed_port:
             self._warn(
                 f"Service {self._name_service(published)} can now be reached on port {published}."
             )
         self._set_fault(published, "")
-        del self._retry_by_port[published]
-        self._serve_port(published, sock)
 
     async def _note_failure(self, published: Published, error: OSError) -> None:
         # Local clusters also bind each port on localhost as a convenience. The user didn't request
@@ -330,10 +414,12 @@ class NodePorts:
 
     def _set_fault(self, published: Published, reason: str) -> None:
         """Record why a port can't be bound, or clear the record if `reason` is empty."""
+        if reason == self._reason_by_failed_port.get(published, ""):
+            return
         if reason:
             self._reason_by_failed_port[published] = reason
-        elif self._reason_by_failed_port.pop(published, None) is None:
-            return
+        else:
+            del self._reason_by_failed_port[published]
         self._send_faults()
 
     def _send_faults(self) -> None:
@@ -387,6 +473,11 @@ class NodePorts:
 
 def _list_ports(service: api.IngressService) -> list[Published]:
     return [Published.of(port) for port in service.ports]
+
+
+def _name_host_port(port: TaskPort) -> Published:
+    """Return the port on the machine for a task's port. Its number is 0 if any will do."""
+    return Published(protocol_number(port.port), port.host_port or 0, port.host_ip)
 
 
 def _is_loopback(host: str) -> bool:

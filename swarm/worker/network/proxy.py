@@ -18,8 +18,9 @@ from swarm import api
 from swarm.daemon.sockets.datagrams import DatagramRelay
 from swarm.daemon.sockets.listener import Listener
 from swarm.daemon.sockets.relay import reset
+from swarm.worker.core.network.reservations import Published
 from swarm.worker.network.dialer import Dialer
-from swarm.worker.network.ingress import Backend, IngressTable, Paths, Published, Via
+from swarm.worker.network.ingress import Backend, IngressTable, Paths, Via
 from swarm.worker.network.task_ports import TaskPorts, connect_to_forwarder
 
 CONNECT_TIMEOUT_S = 1.0

@@ -11,7 +11,8 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.worker.core.effects import ClosePorts, TaskPort
-from swarm.worker.network.ingress import Paths, Published
+from swarm.worker.core.network.reservations import Published
+from swarm.worker.network.ingress import Paths
 
 _LENGTH = struct.Struct("!I")
 

@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
+# A check of an unchanged machine takes less than a millisecond.
+CHECK_PERIOD_S = 1.0
+
 _BIT_BY_CAPABILITY = {"CAP_NET_ADMIN": 12, "CAP_SYS_ADMIN": 21}
 
 
@@ -105,12 +108,33 @@ class Router:
     def namespace_path(self) -> str:
         return str(NAMESPACES / _name_router(self._identity).namespace)
 
+    @property
+    def machine_routes(self) -> Sequence[str]:
+        """The subnets to which the machine had routes at the last `check_machine`."""
+        return self._kernel.routes
+
+    @property
+    def firewall_fault(self) -> str:
+        """The reason why the machine's firewall can't be told to let our packets pass, or ""."""
+        return self._kernel.firewall_fault
+
     async def configure(self, number: int, port: int) -> None:
         """Set the node number and VXLAN port used for tunnels to other nodes.
 
         Do nothing if `number` is 0. Existing tunnels are updated by the next call to `read_facts`.
         """
         await self._run(self._kernel.configure, number, port)
+
+    async def check_machine(self) -> bool:
+        """Repair the settings that `watch` doesn't cover. Call this every `CHECK_PERIOD_S`.
+
+        Return True if `take_repairs` has news. The whole router should then be checked.
+        """
+        return await self._run(self._kernel.check_machine)
+
+    async def take_repairs(self) -> list[str]:
+        """Return a description of each setting that was repaired since the last call."""
+        return await self._run(self._kernel.take_repairs)
 
     def watch(self, on_disturbed: Callable[[], None]) -> None:
         """Call `on_disturbed` whenever another program may have changed the router."""

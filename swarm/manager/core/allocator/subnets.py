@@ -1,7 +1,7 @@
 """Choose the subnets of new networks from the cluster's address pools."""
 
 import hashlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import IPv4Network
 
 from swarm import api
@@ -10,11 +10,13 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.ids import id_from_number
 from swarm.model.limits import TASKS_MAX
 from swarm.model.networks import (
+    DEFAULT_ADDRESS_POOL,
     INGRESS_NAME,
     INGRESS_SUBNET,
     LOCAL_SUBNET,
     ROUTER_SUBNET,
     fill_settings,
+    parse_route,
     parse_subnet,
 )
 
@@ -27,17 +29,30 @@ RESERVED_RANGES = {
     ROUTER_SUBNET: "the nodes' routers",
     "224.0.0.0/3": "multicast and broadcast",
 }
+# These ranges are used if the nodes have routes to all of the default pool.
+_SPARE_POOLS = ("172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10")
+_INGRESS_LENGTH = 16
+# If the nodes' routes leave no room, workers' routes that are wider than this are ignored first.
+_NARROW_ROUTE_LENGTH = 16
 
 
-def default_ingress(cluster_id: str) -> api.Network:
-    """Return the ingress network that a cluster starts with."""
+def default_ingress(cluster_id: str, routes: Iterable[str] = ()) -> api.Network:
+    """Return the ingress network that a cluster starts with. `routes` are its first node's."""
     digest = hashlib.sha256(f"{cluster_id}:{INGRESS_NAME}".encode()).digest()
+    subnet = _find_ingress_subnet([*_parse_subnets(RESERVED_RANGES), *_parse_routes(routes)])
     return api.Network(
         id=id_from_number(int.from_bytes(digest[:16])),
         spec=api.NetworkSpec(annotations=api.Annotations(name=INGRESS_NAME), ingress=True),
-        subnet=INGRESS_SUBNET,
-        gateway=str(IPv4Network(INGRESS_SUBNET)[1]),
+        subnet=str(subnet),
+        gateway=str(subnet[1]),
     )
+
+
+def pick_ingress_subnet(view: View) -> IPv4Network:
+    """Return the subnet for a new ingress network."""
+    networks = (row.subnet for row in view.rows(api.Network))
+    routes = next(_list_route_sets(view))
+    return _find_ingress_subnet([*_parse_subnets([*RESERVED_RANGES, *networks]), *routes])
 
 
 def pick_subnet(view: View, members: Iterable[api.ServiceSpec] = ()) -> IPv4Network:
@@ -50,19 +65,67 @@ def pick_subnet(view: View, members: Iterable[api.ServiceSpec] = ()) -> IPv4Netw
     addresses_min = sum(2 + 2 * (spec.replicated.replicas or nodes) for spec in members)
     settings = fill_settings((view.cluster() or api.Cluster()).network)
     length = min(settings.subnet_length, 32 - min(addresses_min, TASKS_MAX).bit_length())
-    size = 1 << (32 - length)
-    taken = sorted((int(s.network_address), int(s.broadcast_address)) for s in _taken_ranges(view))
-    for pool in map(IPv4Network, settings.address_pools):
-        start = int(pool.network_address)
-        for first, last in taken:
-            if first < start + size and start <= last:
-                start = (last // size + 1) * size
-        if start + size - 1 <= int(pool.broadcast_address):
-            return IPv4Network((start, length))
+    taken = list(_taken_ranges(view))
+    for routes in _list_route_sets(view):
+        if subnet := _find_free(_list_pools(settings), length, [*taken, *routes]):
+            return subnet
     raise AddressUnavailable(
         f"The address pool {', '.join(settings.address_pools)} has no free /{length} subnet. "
         "Choose a subnet yourself, or run `swarmctl network prune`."
     )
+
+
+def find_hidden_pool(settings: api.NetworkSettings, routes: Iterable[str]) -> str | None:
+    """Return a pool that the user chose and in which the routes leave no room, or None."""
+    taken = _parse_routes(routes)
+    pools = () if _has_default_pool(settings) else settings.address_pools
+    return next((p for p in pools if not _find_free([p], settings.subnet_length, taken)), None)
+
+
+def _has_default_pool(settings: api.NetworkSettings) -> bool:
+    return settings.address_pools == [DEFAULT_ADDRESS_POOL]
+
+
+def _list_pools(settings: api.NetworkSettings) -> list[str]:
+    return [*settings.address_pools, *(_SPARE_POOLS if _has_default_pool(settings) else ())]
+
+
+def _list_route_sets(view: View) -> Iterator[list[IPv4Network]]:
+    """Yield the routes to avoid, and then ever fewer of them.
+
+    Workers aren't trusted, so their routes must never keep the cluster from creating networks.
+    """
+    of_managers: set[str] = set()
+    of_workers: set[str] = set()
+    for node in view.nodes():
+        is_manager = node.role == api.NODE_ROLE_MANAGER
+        (of_managers if is_manager else of_workers).update(node.description.routes)
+    trusted, others = _parse_routes(of_managers), _parse_routes(of_workers)
+    yield trusted + others
+    yield trusted + [route for route in others if route.prefixlen >= _NARROW_ROUTE_LENGTH]
+    yield trusted
+
+
+def _find_ingress_subnet(taken: Sequence[IPv4Network]) -> IPv4Network:
+    # The last spare pool comes first, because Docker's own bridges soon fill the others.
+    pools = (INGRESS_SUBNET, *reversed(_SPARE_POOLS), DEFAULT_ADDRESS_POOL)
+    return _find_free(pools, _INGRESS_LENGTH, taken) or IPv4Network(INGRESS_SUBNET)
+
+
+def _find_free(
+    pools: Iterable[str], length: int, taken: Iterable[IPv4Network]
+) -> IPv4Network | None:
+    """Return the pools' first subnet with this prefix length that overlaps nothing in `taken`."""
+    size = 1 << (32 - length)
+    spans = sorted((int(each.network_address), int(each.broadcast_address)) for each in taken)
+    for pool in map(IPv4Network, pools):
+        start = int(pool.network_address)
+        for first, last in spans:
+            if first < start + size and start <= last:
+                start = (last // size + 1) * size
+        if start + size - 1 <= int(pool.broadcast_address):
+            return IPv4Network((start, length))
+    return None
 
 
 def _taken_ranges(view: View) -> Iterator[IPv4Network]:
@@ -71,5 +134,13 @@ def _taken_ranges(view: View) -> Iterator[IPv4Network]:
         # Treat each address as a single host (/32). Otherwise a node could block a whole address
         # pool by reporting a subnet as its address.
         texts += [f"{node.status.address}/32", f"{node.description.data_path.address}/32"]
-    yield from filter(None, map(parse_subnet, texts))
+    yield from _parse_subnets(texts)
     yield from view.addresses.subnets_in_use()
+
+
+def _parse_subnets(texts: Iterable[str]) -> list[IPv4Network]:
+    return list(filter(None, map(parse_subnet, texts)))
+
+
+def _parse_routes(texts: Iterable[str]) -> list[IPv4Network]:
+    return list(filter(None, map(parse_route, texts)))

@@ -70,7 +70,7 @@ def bootstrap(
 ) -> api.Transaction:
     """Build the transaction that creates the cluster, its first manager and the ingress network."""
     network = fill_settings(network or api.NetworkSettings())
-    networks.check_settings(network)
+    networks.check_settings(network, description.routes)
     cluster = api.Cluster(
         id=cluster_id,
         spec=spec,
@@ -82,13 +82,14 @@ def bootstrap(
     )
     node = new_node(node_id, api.NODE_ROLE_MANAGER, description, availability, address, now_ns)
     node.number = 1
+    ingress = default_ingress(cluster_id, description.routes)
     return api.Transaction(
         who=f"node {node_id}",
         changes=[
             api.Change(create=api.Object(cluster=cluster)),
             api.Change(create=api.Object(node=node)),
             api.Change(create=api.Object(member=member)),
-            api.Change(create=api.Object(network=default_ingress(cluster_id))),
+            api.Change(create=api.Object(network=ingress)),
         ],
     )
 

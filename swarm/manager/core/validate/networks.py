@@ -5,7 +5,12 @@ from ipaddress import IPv4Network
 
 from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable
-from swarm.manager.core.allocator.subnets import RESERVED_RANGES, pick_subnet
+from swarm.manager.core.allocator.subnets import (
+    RESERVED_RANGES,
+    find_hidden_pool,
+    pick_ingress_subnet,
+    pick_subnet,
+)
 from swarm.manager.core.store import Draft, Ids, View
 from swarm.manager.core.store.address_index import network_conflict, subnets_overlap
 from swarm.manager.core.upgrade import is_upgrading, outdated_nodes
@@ -137,8 +142,8 @@ def update(network: api.Network, spec: api.NetworkSpec, who: str) -> api.Transac
     return objects.replace(updated, who)
 
 
-def check_settings(settings: api.NetworkSettings) -> None:
-    """Raise InvalidRequest if the network settings of a new cluster are invalid."""
+def check_settings(settings: api.NetworkSettings, routes: Iterable[str]) -> None:
+    """Raise InvalidRequest if a new cluster's settings are invalid or hide its node's routes."""
     for pool in settings.address_pools:
         shortest = _require_subnet("default-addr-pool", pool).prefixlen
         if not shortest <= settings.subnet_length <= networks.PREFIX_LENGTH_MAX:
@@ -146,6 +151,11 @@ def check_settings(settings: api.NetworkSettings) -> None:
                 f"default-addr-pool-mask-length must be from {shortest} to "
                 f"{networks.PREFIX_LENGTH_MAX} for the pool {pool}"
             )
+    if pool := find_hidden_pool(settings, routes):
+        raise InvalidRequest(
+            f"default-addr-pool {pool} overlaps with this machine's routes, so tasks couldn't "
+            "reach the hosts there. Choose a range that `ip route` doesn't list, or leave it out."
+        )
     if not _DATA_PATH_PORT_MIN <= settings.data_path_port <= PORT_MAX:
         raise InvalidRequest(f"data-path-port must be from {_DATA_PATH_PORT_MIN} to {PORT_MAX}")
 
@@ -219,12 +229,29 @@ def _check_cluster(view: View) -> None:
 def _choose_subnet(
     view: View, spec: api.NetworkSpec, members: Iterable[api.ServiceSpec]
 ) -> IPv4Network:
-    if spec.subnet or spec.ingress:
-        return IPv4Network(spec.subnet or networks.INGRESS_SUBNET)
+    if spec.subnet:
+        _check_routes(view, spec)
+        return IPv4Network(spec.subnet)
+    if spec.ingress:
+        return pick_ingress_subnet(view)
     try:
         return pick_subnet(view, members)
     except AddressUnavailable as error:
         raise InvalidRequest(str(error), ErrorCode.FAILED_PRECONDITION) from None
+
+
+def _check_routes(view: View, spec: api.NetworkSpec) -> None:
+    """Raise InvalidRequest if the subnet hides a node's route, unless the user allows that."""
+    for node in () if networks.OVERLAP_OPTION in spec.options else view.nodes():
+        if route := networks.find_overlap(spec.subnet, node.description.routes):
+            raise InvalidRequest(
+                f"subnet {spec.subnet} overlaps with the route to {route} on node "
+                f"{node.description.hostname}, so the network's tasks couldn't reach the hosts "
+                "there. Choose another subnet, or leave it out. To use it anyway, add "
+                f"`--opt {networks.OVERLAP_OPTION}`, or `driver_opts: "
+                f'{{{networks.OVERLAP_OPTION}: ""}}` in a Compose file.',
+                ErrorCode.FAILED_PRECONDITION,
+            )
 
 
 def _check_joinable(network: api.Network, spec: api.ServiceSpec) -> None:

@@ -11,9 +11,10 @@ from collections.abc import Hashable, Iterator, Set
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.model.networks import LOCAL_SUBNET
+from swarm.model.networks import LOCAL_SUBNET, SPARE_LOCAL_SUBNET
 
 UPLINK = "up"  # This device connects the router's namespace to the host.
+UPLINK_PREFIX = "swarm"  # The host's end of that device has this prefix and a number.
 VOID = "void"  # Packets for unassigned addresses are routed to this device and rejected.
 VXLAN = "vx0"  # This device carries unencrypted traffic to other hosts.
 ENCRYPTED_VXLAN = "vxe"  # This device carries traffic to other hosts over WireGuard.
@@ -26,9 +27,14 @@ DNS_ADDRESS = "198.18.0.1"  # Every router's DNS server has the same address.
 DOCKER_DNS_ADDRESS = "127.0.0.11"
 MAIN_TABLE = 254  # The ID of the main routing table in Linux.
 NODE_MARK_MASK = 0xFFFF0000  # These bits of a packet's firewall mark store a node number.
+# A packet that leaves its sender's network gets this mark. Its table leads only to the host.
+OUTSIDE_MARK = 0x80000000
+OUTSIDE_TABLE = 999
 
 # Tasks that aren't attached to any network use this node-local default network.
 LOCAL_NETWORK = api.Network(id="local", subnet=LOCAL_SUBNET, gateway="10.213.0.1")
+# The same network has this subnet instead if the machine has a route to the usual one.
+SPARE_LOCAL_NETWORK = api.Network(id="local", subnet=SPARE_LOCAL_SUBNET, gateway="198.18.64.1")
 
 VXLAN_HEADER_BYTES = 50
 WIREGUARD_HEADER_BYTES = 60
@@ -183,6 +189,11 @@ def identify_fact(fact: Fact) -> Hashable:
             return Peer, fact.key
         case Port() | Chain() | Rule():
             return fact
+
+
+def is_about_link(fact: Fact) -> bool:
+    """Return True for a task's link or its route, which exist only while its container does."""
+    return isinstance(fact, Port | Route) and fact.device.startswith(LINK_PREFIX)
 
 
 def _rank_fact(fact: Fact) -> tuple[int, str]:

@@ -9,6 +9,7 @@ from typing import NamedTuple, TypeVar
 from swarm import api
 from swarm.model.networks import ip_of
 from swarm.worker.core.network.facts import LOCAL_NETWORK, Fact, identify_fact, strip_prefix
+from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.topology import LocalTask, Topology, is_routable, name_port
 
 _Row = TypeVar("_Row")
@@ -106,6 +107,14 @@ class Plan:
             self._mark_dependents(node_id)
         self.topology.silent_node_ids = silent
 
+    def set_machine_ports(self, ports: frozenset[Published]) -> None:
+        """Set the ports that programs of the machine use, and that services therefore don't get."""
+        known = self.topology
+        for port in ports ^ known.machine_ports:
+            users = known.users_by_port.get(name_port(port), ())
+            self._dirty.update((known.plan_service, row_id) for row_id, _ in users)
+        known.machine_ports = ports
+
     def _store_service(self, service_id: str, service: api.IngressService | None) -> None:
         known = self.topology
         if service is not None and not service.backends:
@@ -135,7 +144,7 @@ class Plan:
     def _list_inputs(self, row: object) -> Iterator[str]:
         """Yield the IDs, addresses and ports that affect the routes for a node, task or service."""
         own_id = self.topology.node_id
-        yield from (name_port(port) for port in _list_routable_ports(row) if port.host_ip)
+        yield from (name_port(port) for port, _ in _list_routable_ports(row) if port.host)
         if isinstance(row, api.PeerNode):
             yield own_id
         elif isinstance(row, LocalTask):
@@ -153,7 +162,7 @@ class Plan:
         """Update `users_by_port` for a changed service or task, and mark dependents as dirty."""
         users = self.topology.users_by_port
         before, after = (
-            {(name_port(port), port.target_port) for port in _list_routable_ports(row)}
+            {(name_port(port), target) for port, target in _list_routable_ports(row)}
             for row in (old, new)
         )
         for name, target in before ^ after:
@@ -189,10 +198,13 @@ class Plan:
                 self._facts_by_part[part] = new
 
 
-def _list_routable_ports(row: object) -> Iterable[api.PortConfig]:
-    if isinstance(row, LocalTask):
-        return filter(is_routable, row.host_ports)
-    return filter(is_routable, row.ports) if isinstance(row, api.IngressService) else ()
+def _list_routable_ports(row: object) -> list[tuple[Published, int]]:
+    """Return the ports of a task or service that the router can serve, with their target ports."""
+    if not isinstance(row, LocalTask | api.IngressService):
+        return []
+    ports = row.host_ports if isinstance(row, LocalTask) else row.ports
+    pairs = ((Published.of(port), port.target_port) for port in ports)
+    return [(published, target) for published, target in pairs if is_routable(published)]
 
 
 def _list_ready_node_ids(service: api.IngressService | None) -> list[str]:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Set
+from collections.abc import Iterable, Sequence, Set
 
 from swarm.worker.core import effects, events
-from swarm.worker.core.network.facts import Element, Fact, Route, steps, strip_prefix
+from swarm.worker.core.network.facts import Element, Fact, Route, is_about_link, steps, strip_prefix
 from swarm.worker.core.network.plan import Changes, Plan
 
 # Netlink doesn't report every external change, so the agent also checks the router periodically.
@@ -29,6 +29,8 @@ class RouterSync:
         self._is_reading = False
         self._is_read_outdated = False
         self._has_read = False
+        # True if the kernel should have everything that the plan had at the last round.
+        self._is_in_sync = False
         self._repair_at = 0.0
         self._retry_s = RETRY_MIN_S
         # The changes that are being applied to the router, or None if none are in flight.
@@ -62,7 +64,7 @@ class RouterSync:
         Reading the router also creates its devices. If a read is in progress, it uses the old
         number and port, so its result is ignored.
         """
-        self._is_read_outdated = True
+        self._is_read_outdated, self._is_in_sync = True, False
         self.request_repair()
 
     def trust_plan(self) -> None:
@@ -96,19 +98,32 @@ class RouterSync:
         """Process the result of ReadRouter or ChangeRouter."""
         self._is_reading = False
         match result:
-            case events.RouterRead(facts):
-                return [] if self._is_read_outdated else self._start_repair(facts)
+            case events.RouterRead(facts, repairs) if self._is_read_outdated:
+                return _report_repairs(repairs)
+            case events.RouterRead(facts, repairs):
+                damage = self._describe_damage(facts)
+                return [*_report_repairs([*repairs, *damage]), *self._start_repair(facts)]
             case events.RouterChanged():
                 assert self._changes is not None
                 self._doubtful -= self._changes.added
                 return self._end_round()
             case events.RouterFailed(error):
-                self._is_repair = False
+                self._is_repair = self._is_in_sync = False
                 return [*self._end_round(), *self._schedule_retry(error, now)]
 
     @property
     def _is_busy(self) -> bool:
         return self._is_reading or self._changes is not None
+
+    def _describe_damage(self, found: Set[Fact]) -> list[str]:
+        """Describe the entries that another program has added or deleted, if there are any."""
+        if not self._is_in_sync:
+            return []
+        pending = self._plan.take_changes()
+        wrong = (found ^ self._plan.facts) - pending.added - pending.removed
+        # The links of tasks come and go with their containers.
+        count = sum(not is_about_link(fact) for fact in wrong)
+        return [f"{count} of the router's routes and rules"] if count else []
 
     def _start_repair(self, found: Set[Fact]) -> list[effects.Effect]:
         self._has_read = True
@@ -140,6 +155,7 @@ class RouterSync:
         changes, self._changes = self._changes, None
         self.ended_round = self._started_round
         if self._is_repair:
+            self._is_in_sync = True
             self._retry_s, self._last_error = RETRY_MIN_S, ""
         return _forget_outdated_connections(changes) if changes else []
 
@@ -150,6 +166,12 @@ class RouterSync:
             return []
         self._last_error = error
         return [effects.Warn(f"Can't update the node's router: {error.rstrip('.')}. Trying again.")]
+
+
+def _report_repairs(repairs: Sequence[str]) -> list[effects.Effect]:
+    if not repairs:
+        return []
+    return [effects.Warn(f"The machine's network has changed. Repaired {', '.join(repairs)}.")]
 
 
 def _forget_outdated_connections(changes: Changes) -> list[effects.Effect]:

@@ -6,12 +6,14 @@ connection doesn't grow with the number of services.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from swarm import api
 from swarm.worker.core.network.facts import (
     LINK_PREFIX,
+    OUTSIDE_MARK,
+    UPLINK_PREFIX,
     Chain,
     Element,
     Fact,
@@ -21,6 +23,10 @@ from swarm.worker.core.network.facts import (
 )
 
 ROUTER_TABLE = "ip swarm"
+GUARD_TABLE = "ip swarm_forwarding"
+# This rule matches if a program of the machine listens on a packet's destination. The agent marks
+# its own sockets as transparent.
+MACHINE_SOCKET_RULE = "socket transparent 0 return"
 # VXLAN uses its standard port inside WireGuard. Keep this in sync with the `guard` chain below.
 ENCRYPTED_VXLAN_PORT = 4789
 
@@ -40,6 +46,8 @@ table ip swarm {
   map nodes { type ether_addr : mark; }
   # Each link of a task on this node is listed with the address that it may send from.
   set own { type ifname . ipv4_addr; }
+  # Each address of a task on this node leads to the chain that knows its subnet.
+  map homes { type ipv4_addr : verdict; }
   # Each address of a task on this node is paired with itself, as nft can't compare two fields.
   set selves { type ipv4_addr . ipv4_addr; }
   # The tasks with these addresses are stopping or have just ended.
@@ -60,6 +68,12 @@ table ip swarm {
     iifname { "vx0", "vxl" } ct state new ct mark set ether saddr map @nodes
     iifname "t-*" ct direction reply ct mark != 0 meta mark set ct mark
   }
+  # To a task, an address outside its own subnet is outside the cluster, even if another network
+  # has the same address. Such packets get a mark that routes them to the machine.
+  chain way_out {
+    type filter hook prerouting priority mangle;
+    iifname "t-*" ct direction original ip daddr != { 127.0.0.11, 198.18.0.1 } ip saddr vmap @homes
+  }
   # The router's own resets and ICMP errors must also return through the node that the client used.
   chain way_back_of_errors {
     type route hook output priority mangle;
@@ -73,7 +87,7 @@ table ip swarm {
   chain balance {
     type nat hook prerouting priority dstnat;
     iifname "up" meta l4proto . th dport vmap @ports
-    iifname "t-*" ip daddr vmap @vips
+    iifname "t-*" meta mark 0 ip daddr vmap @vips
     # Tasks also reach the DNS server at Docker's address for it.
     iifname "t-*" ip daddr 127.0.0.11 dnat to 198.18.0.1
   }
@@ -89,7 +103,7 @@ table ip swarm {
     oifname "up" tcp flags & syn == syn tcp option maxseg size set rt mtu
     # A client that gets no answer sends its SYN again, and then reaches another task.
     # If the route leads to another node, a new task there has already taken over the address.
-    ct state new oifname != "vx*" ip daddr @leaving drop
+    ct state new oifname != "vx*" oifname != "up" ip daddr @leaving drop
     # Encrypted networks never send or accept clear text, whatever the routes say.
     oifname "vx0" ip saddr @secret drop
     oifname "vx0" ip daddr @secret drop
@@ -155,7 +169,14 @@ def host_table(mark: str) -> str:
 
 
 def format_host_rules(
-    mark: str, *, device: str, router_address: str, listen_address: str, vxlan_port: int
+    mark: str,
+    *,
+    device: str,
+    host_address: str,
+    router_address: str,
+    listen_address: str,
+    vxlan_port: int,
+    can_match_sockets: bool,
 ) -> str:
     """Return the host's nftables rules, which connect the router to external networks.
 
@@ -166,6 +187,7 @@ def format_host_rules(
     is_for_node = f"ip daddr {listen_address}" if listen_address else "fib daddr type local"
     is_published = "meta nfproto ipv4 meta l4proto . th dport @published"
     is_published_at = "meta l4proto . th dport . ip daddr @published_at"
+    link_addresses = f"{{ {host_address}, {router_address} }}"
     tunnel_ports = f"{{ {wireguard_port(vxlan_port)}, {vxlan_port} }}" if vxlan_port else "0"
     return f"""
 table {host_table(mark)} {{
@@ -194,6 +216,8 @@ table {host_table(mark)} {{
     ip daddr 127.0.0.0/8 return
     # A service that publishes a tunnel's port must not receive the other nodes' packets.
     udp dport {tunnel_ports} return
+    # A port that the machine uses stays the machine's, even while no agent runs.
+    {MACHINE_SOCKET_RULE if can_match_sockets else ""}
     {is_published} {is_for_node} dnat ip to {router_address}
     {is_published_at} fib daddr type local dnat ip to {router_address}
   }}
@@ -214,14 +238,36 @@ table {host_table(mark)} {{
   chain guard_others {{
     type filter hook forward priority filter;
     iifname "{device}" udp dport {vxlan_port} ct direction original drop
-    # Neighbours must not bypass the chain `in` by routing packets to the router's own address.
-    oifname "{device}" ct state new ct status & dnat == 0 drop
+    # The router gets only answers, and the packets that the chain `in` has sent to it.
+    oifname "{device}" ct state established,related accept
+    oifname "{device}" ct status dnat accept
+    oifname "{device}" drop
+  }}
+  # Neighbours must not route packets to the addresses of the link to the router.
+  chain guard_link {{
+    type filter hook prerouting priority raw;
+    ip daddr {link_addresses} iifname != "lo" iifname != "{UPLINK_PREFIX}*" drop
   }}
   # If a task could send from a tunnel's port, it would receive other nodes' packets as answers.
   # This chain comes after `out`, which can change the source port.
   chain guard_source_ports {{
     type filter hook postrouting priority srcnat + 1;
     udp sport {tunnel_ports} ct direction original ct original ip saddr {router_address} drop
+  }}
+}}
+"""
+
+
+def format_guard_rules(devices: Collection[str]) -> str:
+    """Return the host's rules that let these devices forward only to the nodes' routers."""
+    # With br_netfilter, bridged packets pass this chain too. They leave through the same device.
+    drops = "\n".join(f'iifname "{each}" oifname != "{each}" drop' for each in sorted(devices))
+    return f"""
+table {GUARD_TABLE} {{
+  chain guard {{
+    type filter hook forward priority filter;
+    oifname "{UPLINK_PREFIX}*" accept
+    {drops}
   }}
 }}
 """
@@ -241,6 +287,11 @@ def name_network_chain(network: api.Network) -> str:
     return f"net_{network.subnet.replace('/', '_')}_{kind}"
 
 
+def name_home_chain(subnet: str) -> str:
+    """Return the name of the chain that marks packets for addresses outside the subnet."""
+    return f"home_{subnet.replace('/', '_')}"
+
+
 def parse_network_chain(name: str) -> Access:
     """Parse the subnet and access policy from a chain name such as "net_10.0.1.0_24_open"."""
     _, address, length, kind = name.split("_")
@@ -258,6 +309,8 @@ def chain_rules(name: str) -> list[str]:
         case ["port", "of", count]:
             slot = "meta l4proto . th dport . meta mark"
             return [f"{choose} {count}", f"dnat ip to {slot} map @port_slots"]
+        case ["home", address, length]:
+            return [f"ip daddr != {address}/{length} meta mark set {OUTSIDE_MARK}"]
         case ["net", _, _, _]:
             access = parse_network_chain(name)
             return [

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from swarm import api
 from swarm.model.containers import compose_container_name, resolves_to_itself
-from swarm.model.networks import has_networks, ip_of, predefined_network_of
+from swarm.model.networks import describe_overlaps, has_networks, ip_of, predefined_network_of
 from swarm.worker.core import effects, events
 from swarm.worker.core.journal import Journal
 from swarm.worker.core.network.facts import Element, link_device, overlay_mtu
@@ -62,6 +62,16 @@ class NetworkCore:
         self._watched_id_by_number: dict[int, str] = {}
         self._out: list[effects.Effect | Connected] = []
 
+    @property
+    def routes(self) -> Sequence[str]:
+        """The subnets to which the machine has routes."""
+        return self._stored.routes
+
+    def set_routes(self, routes: Sequence[str]) -> None:
+        added = [route for route in routes if route not in self._stored.routes]
+        self._stored.routes = routes
+        self._warn_of_overlaps(self.list_networks(), added)
+
     def list_networks(self) -> list[api.Network]:
         """Return the cluster's networks, as a manager last sent them."""
         return list(self._stored.networks.rows.values())
@@ -77,11 +87,17 @@ class NetworkCore:
         self._data_path = loaded.description.data_path
         self.has_router = has_networks(self._data_path)
         stored = self._stored.load_assignments(list(loaded.rows))
+        self._stored.routes = list(loaded.description.routes)
+        if ports := self._stored.list_machine_ports():
+            self.plan.set_machine_ports(frozenset(ports))
+            self._out.append(effects.ReservePorts(ports))
         if stored.ingress or stored.nodes:
             self._spread_assignments(stored)
 
     def apply_assignments(self, assignments: api.Assignments) -> None:
         settings = self._get_router_settings()
+        known = self._stored.networks.rows
+        self._warn_of_overlaps([n for n in assignments.networks if n.id not in known], self.routes)
         self._stored.store_assignments(assignments)
         self._spread_assignments(assignments)
         self._sync.trust_plan()
@@ -93,6 +109,10 @@ class NetworkCore:
             case events.RouterDisturbed():
                 self._trust_stored_rows()
                 self._sync.request_repair()
+            case events.PortsReserved(ports, unrouted):
+                self._stored.store_machine_ports(ports)
+                self.plan.set_machine_ports(unrouted)
+                self._trust_stored_rows()
             case events.PeersSilent(numbers):
                 watched = self._watched_id_by_number
                 self.plan.set_silent_nodes(watched[each] for each in numbers if each in watched)
@@ -136,6 +156,9 @@ class NetworkCore:
             self._out += self._release_waiting_tasks()
         outputs, self._out = self._out, []
         return outputs
+
+    def _warn_of_overlaps(self, networks: Sequence[api.Network], routes: Sequence[str]) -> None:
+        self._out += map(effects.Warn, describe_overlaps(networks, routes))
 
     def _get_router_settings(self) -> tuple[int, int]:
         """Return the node number and the VXLAN port, with 0 for a value that isn't known yet."""

@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import ipaddress
 import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Generic, TypeVar
 
 from google.protobuf.message import Message
 
 from swarm import api
+from swarm.model.networks import LOCAL_SUBNET, SPARE_LOCAL_SUBNET, find_overlap
 from swarm.worker.core.events import Row
 from swarm.worker.core.journal import Journal
 from swarm.worker.core.network.facts import LOCAL_NETWORK
+from swarm.worker.core.network.reservations import Published
 
-ROW_KINDS = ("ingress", "network", "node", "network_settings", "local_address")
+ROW_KINDS = ("ingress", "network", "node", "network_settings", "local_address", "machine_port")
 
-_LOCAL_SUBNET = ipaddress.IPv4Network(LOCAL_NETWORK.subnet)
 _Message = TypeVar("_Message", bound=Message)
 
 
@@ -62,6 +63,9 @@ class StoredNetwork:
         self.nodes = Table(journal, "node", api.PeerNode)
         # IP addresses on the node-local network, keyed by task ID.
         self.local_addresses = Table(journal, "local_address", api.NetworkAddress)
+        # The subnets to which the machine has routes. They aren't saved.
+        self.routes: Sequence[str] = ()
+        self._machine_ports = Table(journal, "machine_port", api.PortConfig)
         self._settings = Table(journal, "network_settings", api.NetworkSettings)
 
     @property
@@ -73,7 +77,7 @@ class StoredNetwork:
     def load_assignments(self, rows: list[Row]) -> api.Assignments:
         """Load the saved network state and return it as a complete `Assignments` message."""
         tables = self.services, self.networks, self.nodes, self.local_addresses, self._settings
-        for table in tables:
+        for table in (*tables, self._machine_ports):
             table.load_rows(rows)
         return api.Assignments(
             complete=True,
@@ -94,6 +98,19 @@ class StoredNetwork:
         if news.data_path_port:
             self._settings.put_row("", api.NetworkSettings(data_path_port=news.data_path_port))
 
+    def list_machine_ports(self) -> list[Published]:
+        return [Published.of(row) for row in self._machine_ports.rows.values()]
+
+    def store_machine_ports(self, ports: Iterable[Published]) -> None:
+        """Save which published ports are kept for the machine's own programs."""
+        rows = {
+            str(port): api.PortConfig(
+                protocol=port.protocol, published_port=port.port, host_ip=port.host
+            )
+            for port in sorted(ports)
+        }
+        self._machine_ports.update_rows(rows, (), complete=True)
+
     def lists_task(self, task: api.Task) -> bool:
         """Return True if the task is among the backends of its service."""
         service = self.services.rows.get(task.service_id, api.IngressService())
@@ -109,12 +126,13 @@ class StoredNetwork:
         if task_id in stored:
             return stored[task_id]
         taken = {row.address for row in stored.values()}
+        is_hidden = find_overlap(LOCAL_SUBNET, self.routes) is not None
+        subnet = ipaddress.IPv4Network(SPARE_LOCAL_SUBNET if is_hidden else LOCAL_SUBNET)
         # Exclude the network, gateway and broadcast addresses.
-        count = _LOCAL_SUBNET.num_addresses - 3
+        count = subnet.num_addresses - 3
         start = zlib.crc32(task_id.encode())
         candidates = (
-            f"{_LOCAL_SUBNET[2 + (start + step) % count]}/{_LOCAL_SUBNET.prefixlen}"
-            for step in range(count)
+            f"{subnet[2 + (start + step) % count]}/{subnet.prefixlen}" for step in range(count)
         )
         address = next(each for each in candidates if each not in taken)
         return api.NetworkAddress(network_id=LOCAL_NETWORK.id, address=address, primary=True)

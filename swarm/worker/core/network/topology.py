@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
-from swarm.model.networks import has_networks, ip_of
+from swarm.model.networks import has_networks, ip_of, parse_subnet
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import (
     Chain,
@@ -19,7 +19,8 @@ from swarm.worker.core.network.facts import (
     Route,
     Rule,
 )
-from swarm.worker.core.network.rules import name_network_chain
+from swarm.worker.core.network.reservations import Published
+from swarm.worker.core.network.rules import name_home_chain, name_network_chain
 
 
 @dataclass(frozen=True)
@@ -41,6 +42,8 @@ class Topology:
     tasks: dict[str, LocalTask] = field(default_factory=dict[str, LocalTask])
     leaving_addresses: frozenset[str] = frozenset()
     silent_node_ids: frozenset[str] = frozenset()
+    # Programs of the machine use these ports, so the router must not take their traffic.
+    machine_ports: frozenset[Published] = frozenset()
     # Maps each published port to the (service or task ID, target port) pairs that use it.
     users_by_port: dict[str, set[tuple[str, int]]] = field(
         default_factory=dict[str, "set[tuple[str, int]]"]
@@ -80,17 +83,11 @@ class Topology:
 
     def plan_network(self, network_id: str) -> Iterator[Fact]:
         """Yield the route and nftables entries that isolate a network from other networks."""
-        is_local = network_id == facts.LOCAL_NETWORK.id
-        network = facts.LOCAL_NETWORK if is_local else self.networks.get(network_id)
-        if network is None:
-            return
-        chain = name_network_chain(network)
-        yield Chain(chain)
-        yield Route(network.subnet, "", facts.VOID)
-        yield Element("nets", (network.subnet,), (f"jump {chain}",))
-        yield Element("subnets", (network.subnet,))
-        if network.spec.encrypted:
-            yield Element("secret", (network.subnet,))
+        if network_id == facts.LOCAL_NETWORK.id:
+            yield from _plan_subnet(facts.LOCAL_NETWORK)
+            yield from _plan_subnet(facts.SPARE_LOCAL_NETWORK)
+        elif network := self.networks.get(network_id):
+            yield from _plan_subnet(network)
 
     def plan_task(self, task_id: str) -> Iterator[Fact]:
         """Yield the kernel entries for a local task's interfaces and host-mode ports."""
@@ -103,6 +100,9 @@ class Topology:
             yield Route(f"{address}/32", "", device)
             yield Element("own", (device, address))
             yield Element("selves", (address, address))
+            home = name_home_chain(str(parse_subnet(link.address)))
+            yield Chain(home)
+            yield Element("homes", (address,), (f"jump {home}",))
             if link.primary and address not in self.leaving_addresses:
                 for port in task.host_ports:
                     yield from self._plan_port(port, [address])
@@ -130,13 +130,14 @@ class Topology:
         # Let the kernel balance the load if it can reach every task. Otherwise use the proxy.
         if targets and len(targets) == len(backends):
             for port in service.ports:
-                yield from self._plan_port(port, targets)
+                if Published.of(port) not in self.machine_ports:
+                    yield from self._plan_port(port, targets)
 
     def _plan_port(self, port: api.PortConfig, targets: list[str]) -> Iterator[Fact]:
         # After DNAT, the router can't tell which host IP a client connected to. So if a port number
         # has different backends on different IPs, the userspace proxy handles it instead.
-        is_shared = len(self.users_by_port.get(name_port(port), ())) > 1
-        if not is_routable(port) or (port.host_ip and is_shared):
+        is_shared = len(self.users_by_port.get(name_port(Published.of(port)), ())) > 1
+        if not is_routable(Published.of(port)) or (port.host_ip and is_shared):
             return
         key = ("udp" if port.protocol == api.PROTOCOL_UDP else "tcp", port.published_port)
         yield Chain(f"port_of_{len(targets)}")
@@ -197,21 +198,31 @@ class Topology:
         return Route(destination, facts.inner_address(node.number), device, table, mtu)
 
 
-def name_port(port: api.PortConfig) -> str:
+def name_port(port: Published) -> str:
     """Return the key of a published port in `Topology.users_by_port`."""
-    return f"{port.published_port}/{port.protocol}"
+    return f"{port.port}/{port.protocol}"
 
 
-def is_routable(port: api.PortConfig) -> bool:
+def is_routable(port: Published) -> bool:
     """Return True if the router can forward traffic for the published port.
 
     Ports on a loopback or IPv6 address must go through the userspace proxy instead.
     """
-    return not port.host_ip.startswith("127.") and ":" not in port.host_ip
+    return not port.host.startswith("127.") and ":" not in port.host
 
 
 def _has_router(node: api.PeerNode) -> bool:
     return bool(node.number) and has_networks(node.data_path)
+
+
+def _plan_subnet(network: api.Network) -> Iterator[Fact]:
+    chain = name_network_chain(network)
+    yield Chain(chain)
+    yield Route(network.subnet, "", facts.VOID)
+    yield Element("nets", (network.subnet,), (f"jump {chain}",))
+    yield Element("subnets", (network.subnet,))
+    if network.spec.encrypted:
+        yield Element("secret", (network.subnet,))
 
 
 def _plan_tunnel(node: api.PeerNode, device: str) -> Iterator[Fact]:

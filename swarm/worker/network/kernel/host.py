@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import ipaddress
 import os
+import re
 import socket
 from contextlib import suppress
 from pathlib import Path
@@ -12,16 +13,19 @@ from typing import NamedTuple
 
 from swarm.worker.core.network import facts
 from swarm.worker.network.kernel.namespace import SYSCTLS
-from swarm.worker.network.kernel.netlink import Netlink
+from swarm.worker.network.kernel.netlink import EXISTING, Netlink
 
 # Each veth pair between the host and a router is assigned a /31 subnet from this range.
-_UPLINK_RANGE = ipaddress.IPv4Network("198.18.128.0/17")
-_UPLINK_PREFIX = "swarm"
+UPLINK_RANGE = ipaddress.IPv4Network("198.18.128.0/17")
 _ETHERNET_MTU = 1500
 _LOOPBACK_INDEX = 1
+_RT_SCOPE_LINK = 253
 # Raise the size limit of the ARP table, which all network namespaces share. With the default of
 # 1,024 entries, a node with many tasks would drop packets.
-_ARP_TABLE_LIMITS = {"gc_thresh2": 16_384, "gc_thresh3": 32_768}
+_ARP_TABLE_LIMITS = {
+    "ipv4/neigh/default/gc_thresh2": 16_384,
+    "ipv4/neigh/default/gc_thresh3": 32_768,
+}
 
 
 class Underlay(NamedTuple):
@@ -40,15 +44,20 @@ class Uplink(NamedTuple):
     @property
     def device(self) -> str:
         """The name of the host-side interface, such as "swarm0"."""
-        return f"{_UPLINK_PREFIX}{self.number}"
+        return f"{facts.UPLINK_PREFIX}{self.number}"
 
     @property
     def host_address(self) -> str:
-        return str(_UPLINK_RANGE[2 * self.number])
+        return str(UPLINK_RANGE[2 * self.number])
 
     @property
     def router_address(self) -> str:
-        return str(_UPLINK_RANGE[2 * self.number + 1])
+        return str(UPLINK_RANGE[2 * self.number + 1])
+
+    @property
+    def sysctls(self) -> dict[str, int]:
+        """The host's kernel settings for its end of the pair."""
+        return {f"ipv6/conf/{self.device}/disable_ipv6": 1}
 
 
 def identify_machine(host: Netlink) -> str:
@@ -80,14 +89,20 @@ def find_underlay(host: Netlink, name: str) -> Underlay:
     return Underlay(str(address), bool(owners), mtu)
 
 
-def prepare_machine(host: Netlink) -> None:
-    """Enable IP forwarding and raise the size limit of the ARP table."""
-    host.namespace.set_sysctls({"ipv4/ip_forward": 1})
-    for name, limit in _ARP_TABLE_LIMITS.items():
-        path = SYSCTLS / "ipv4/neigh/default" / name
-        with suppress(OSError):  # The ARP table limits can't be changed from inside a container.
-            if int(path.read_text()) < limit:
-                path.write_text(str(limit))
+def raise_arp_limits(host: Netlink) -> list[str]:
+    """Raise the size limits of the ARP table. Return the names of those that were too low."""
+    # The limits are missing or read-only inside a container.
+    too_low = {
+        name: limit
+        for name, limit in _ARP_TABLE_LIMITS.items()
+        if os.access(SYSCTLS / name, os.W_OK) and (host.namespace.read_sysctl(name) or 0) < limit
+    }
+    return host.namespace.set_sysctls(too_low)
+
+
+def is_uplink(device: str) -> bool:
+    """Return True if this device of the host leads to the router of any node."""
+    return re.fullmatch(rf"{facts.UPLINK_PREFIX}\d+", device) is not None
 
 
 def find_uplink(host: Netlink, router: Netlink) -> Uplink | None:
@@ -95,21 +110,32 @@ def find_uplink(host: Netlink, router: Netlink) -> Uplink | None:
     if not router.find_index(facts.UPLINK):
         return None
     name = host.list_devices().get(router.read_device(facts.UPLINK).get("IFLA_LINK"), "")
-    number = name.removeprefix(_UPLINK_PREFIX)
-    return Uplink(int(number)) if number.isdigit() else None
+    return Uplink(int(name.removeprefix(facts.UPLINK_PREFIX))) if is_uplink(name) else None
 
 
-def ensure_uplink(host: Netlink, router: Netlink, mtu: int) -> Uplink:
-    """Ensure that the router has a veth pair to the host and a default route through it."""
+def ensure_uplink(host: Netlink, router: Netlink, mtu: int, repairs: list[str]) -> Uplink:
+    """Ensure that the router has a veth pair to the host and default routes through it.
+
+    If the host's end was missing or wrong, append its description to `repairs`.
+    """
     uplink = find_uplink(host, router) or _create_uplink(host, router)
-    host.namespace.set_sysctls({f"ipv6/conf/{uplink.device}/disable_ipv6": 1})
-    for netlink, device, address in (
-        (host, uplink.device, uplink.host_address),
-        (router, facts.UPLINK, uplink.router_address),
-    ):
-        netlink.add_address(device, f"{address}/31")
-        netlink.set_device(device, mtu=mtu, state="up")
-    router.request("route", "replace", dst="0.0.0.0/0", gateway=uplink.host_address)
+    host.namespace.set_sysctls(uplink.sysctls)
+    # Set the MAC explicitly, or udev may change it and leave a stale ARP entry.
+    wanted = {"mtu": mtu, "address": facts.task_mac(uplink.host_address)}
+    found = host.read_device(uplink.device)
+    is_changed = found["state"] != "up" or wanted != {name: found.get(name) for name in wanted}
+    if is_changed:
+        host.set_device(uplink.device, state="up", **wanted)
+    is_changed |= host.add_address(uplink.device, f"{uplink.host_address}/31")
+    route = {"dst": f"{uplink.host_address}/31", "oif": found["index"], "scope": _RT_SCOPE_LINK}
+    if host.request("route", "add", ignore=EXISTING, **route) or is_changed:
+        repairs.append(f"the device {uplink.device}")
+    router.add_address(facts.UPLINK, f"{uplink.router_address}/31")
+    router.set_device(facts.UPLINK, mtu=mtu, state="up")
+    for table in (facts.MAIN_TABLE, facts.OUTSIDE_TABLE):
+        router.request(
+            "route", "replace", dst="0.0.0.0/0", gateway=uplink.host_address, table=table
+        )
     return uplink
 
 
@@ -120,7 +146,7 @@ def _create_uplink(host: Netlink, router: Netlink) -> Uplink:
     """
     router.delete_device(facts.UPLINK)
     taken = {str(each.address.ip) for each in host.list_addresses()}
-    for uplink in map(Uplink, range(_UPLINK_RANGE.num_addresses // 2)):
+    for uplink in map(Uplink, range(UPLINK_RANGE.num_addresses // 2)):
         if taken.isdisjoint((uplink.host_address, uplink.router_address)):
             with suppress(FileExistsError):
                 host.request(
@@ -128,9 +154,8 @@ def _create_uplink(host: Netlink, router: Netlink) -> Uplink:
                     "add",
                     kind="veth",
                     ifname=uplink.device,
-                    # Set the MAC explicitly, or udev may change it and leave a stale ARP entry.
                     address=facts.task_mac(uplink.host_address),
                     peer={"ifname": facts.UPLINK, "net_ns_fd": router.namespace.descriptor},
                 )
                 return uplink
-    raise OSError(errno.EADDRINUSE, f"all addresses of {_UPLINK_RANGE} are in use")
+    raise OSError(errno.EADDRINUSE, f"all addresses of {UPLINK_RANGE} are in use")

@@ -5,13 +5,11 @@ These nodes can't use VXLAN, because the kernel drops routed VXLAN packets that 
 
 from __future__ import annotations
 
-import fcntl
-import os
 from collections.abc import Generator
 from contextlib import closing, contextmanager
 
 from swarm.worker.core.network import facts
-from swarm.worker.network.kernel.names import ROUTER_FILES, RouterNames
+from swarm.worker.network.kernel.names import RouterNames, lock_machine
 from swarm.worker.network.kernel.namespace import Namespace, namespace_exists, remove_namespace
 from swarm.worker.network.kernel.netlink import EXISTING, Netlink
 
@@ -48,14 +46,9 @@ def leave_lan(names: RouterNames) -> None:
 @contextmanager
 def _open_lan(names: RouterNames) -> Generator[Netlink]:
     """Open the bridge's namespace under a lock, so that no other agent creates or removes it."""
-    ROUTER_FILES.mkdir(exist_ok=True)
-    lock = os.open(ROUTER_FILES / "lan.lock", os.O_RDWR | os.O_CREAT, 0o600)
-    try:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        with (
-            closing(Namespace.ensure(names.lan_namespace)) as namespace,
-            closing(Netlink(namespace)) as lan,
-        ):
-            yield lan
-    finally:
-        os.close(lock)
+    with (
+        lock_machine(),
+        closing(Namespace.ensure(names.lan_namespace)) as namespace,
+        closing(Netlink(namespace)) as lan,
+    ):
+        yield lan

@@ -1,5 +1,9 @@
 """The names of the namespaces, devices and files that belong to a node's router."""
 
+import fcntl
+import os
+from collections.abc import Generator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -36,3 +40,15 @@ class RouterNames:
     def key_file(self) -> Path:
         """The path of the node's WireGuard private key."""
         return ROUTER_FILES / f"{self.mark}.key"
+
+
+@contextmanager
+def lock_machine() -> Generator[None]:
+    """Keep the machine's other agents from changing the settings that all its nodes share."""
+    ROUTER_FILES.mkdir(exist_ok=True)
+    lock = os.open(ROUTER_FILES / "machine.lock", os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(lock)

@@ -35,12 +35,14 @@ class Namespace:
             run_program("ip", "netns", "add", name)
         return cls(NAMESPACES / name)
 
-    def restore_name(self) -> None:
-        """Restore the namespace's name if deleted, so the namespace outlives this process."""
-        if not self._path.exists():
-            with self.entered():
-                thread = str(threading.get_native_id())
-                run_program("ip", "netns", "attach", self._path.name, thread)
+    def restore_name(self) -> bool:
+        """Restore the name that lets the namespace outlive us. Return True if it was missing."""
+        if namespace_exists(self._path.name):
+            return False
+        remove_namespace(self._path.name)
+        with self.entered():
+            run_program("ip", "netns", "attach", self._path.name, str(threading.get_native_id()))
+        return True
 
     @contextmanager
     def entered(self) -> Generator[None]:
@@ -55,16 +57,23 @@ class Namespace:
             finally:
                 _set_namespace(previous.descriptor)
 
-    def set_sysctls(self, values: Mapping[str, int]) -> None:
-        """Change kernel settings, named by their paths below /proc/sys/net.
+    def read_sysctl(self, name: str) -> int | None:
+        """Return a kernel setting, named by its path below /proc/sys/net, or None if missing."""
+        with self.entered():
+            return _read_sysctl(name)
+
+    def set_sysctls(self, values: Mapping[str, int]) -> list[str]:
+        """Change kernel settings, and return the names of those that had another value.
 
         Settings of features that the kernel lacks, such as IPv6, are skipped.
         """
+        changed: list[str] = []
         with self.entered():
             for name, value in values.items():
-                path = SYSCTLS / name
-                if path.exists() and int(path.read_text()) != value:
-                    path.write_text(str(value))
+                if _read_sysctl(name) not in (value, None):
+                    (SYSCTLS / name).write_text(str(value))
+                    changed.append(f"net.{name.replace('/', '.')}")
+        return changed
 
     def close(self) -> None:
         os.close(self.descriptor)
@@ -81,6 +90,13 @@ def remove_namespace(name: str) -> None:
     """Delete a named network namespace if it exists. The kernel frees it asynchronously."""
     if (NAMESPACES / name).exists():
         run_program("ip", "netns", "delete", name)
+
+
+def _read_sysctl(name: str) -> int | None:
+    try:
+        return int((SYSCTLS / name).read_bytes())
+    except FileNotFoundError:
+        return None
 
 
 def _set_namespace(descriptor: int) -> None:

@@ -125,10 +125,10 @@ class Netlink:
             if message["family"] in (socket.AF_INET, socket.AF_INET6)
         ]
 
-    def add_address(self, device: str, address: str, **settings: object) -> None:
-        """Add an address such as "10.0.1.31/24" to a device, unless it is already assigned."""
+    def add_address(self, device: str, address: str, **settings: object) -> bool:
+        """Add an address such as "10.0.1.31/24" to a device. Return False if it already has it."""
         interface = ipaddress.IPv4Interface(address)
-        self.request(
+        answer = self.request(
             "addr",
             "add",
             index=self.index_of(device),
@@ -137,3 +137,4 @@ class Netlink:
             ignore=EXISTING,
             **settings,
         )
+        return answer is not None

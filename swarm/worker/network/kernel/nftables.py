@@ -38,12 +38,21 @@ def load_library() -> ctypes.CDLL:
     return library
 
 
+def has_nftables() -> bool:
+    try:
+        load_library()
+    except OSError:
+        return False
+    return True
+
+
 class Table:
     """An nftables table with static rules plus dynamically managed chains and set elements."""
 
     def __init__(self, namespace: Namespace, name: str) -> None:
         self._namespace = namespace
         self._name = name
+        self._rules = ""
         self._elements: set[Element] = set()
         self._library = load_library()
         with namespace.entered():
@@ -55,18 +64,39 @@ class Table:
     def close(self) -> None:
         self._library.nft_ctx_free(self._context)
 
-    def ensure_rules(self, rules: str) -> set[Fact]:
-        """Reload the static rules if they changed, and return the dynamic chains and elements."""
-        listing = self._list_table()
+    def supports_rule(self, rule: str) -> bool:
+        """Return True if the kernel has everything that this rule needs."""
+        table = f"{self._name}_probe"
+        try:
+            self._run_commands(
+                f"add table {table}",
+                f"add chain {table} probe",
+                f"add rule {table} probe {rule}",
+                f"delete table {table}",
+            )
+        except OSError:
+            return False
+        return True
+
+    def ensure_rules(self, rules: str, repairs: list[str]) -> set[Fact]:
+        """Reload the static rules if they changed, and return the dynamic chains and elements.
+
+        If another program has changed the rules, append the table's description to `repairs`.
+        """
+        listing = self.list_rules()
         chains = dict(_CHAIN.findall(listing))
         elements = set(_parse_elements(listing))
         fixed = re.findall(r"chain (\w+) \{", rules)
-        if Element(_CHECKSUM_SET, (_compute_checksum(rules, fixed, chains),)) not in elements:
+        checksum = Element(_CHECKSUM_SET, (_compute_checksum(rules, fixed, chains),))
+        if checksum not in elements or "flags dormant" in listing:
+            if rules == self._rules:
+                repairs.append(f"the nftables table {self._name}")
             self._load_rules(rules, [name for name in fixed if name in chains])
-            listing = self._list_table()
+            listing = self.list_rules()
             chains = dict(_CHAIN.findall(listing))
             elements = set(_parse_elements(listing))
             self._store_checksum(_compute_checksum(rules, fixed, chains))
+        self._rules = rules
         self._elements = {element for element in elements if element.map != _CHECKSUM_SET}
         complete = (
             Chain(name)
@@ -74,6 +104,13 @@ class Table:
             if name not in fixed and not _is_damaged(name, body)
         )
         return {*self._elements, *complete}
+
+    def list_rules(self) -> str:
+        """Return the table in the syntax of `nft`, or "" if it doesn't exist."""
+        try:
+            return self._run_commands(f"list table {self._name}")
+        except FileNotFoundError:
+            return ""
 
     def perform_step(self, step: Step) -> None:
         """Apply a change as one nftables transaction, ignoring removals of missing entries."""
@@ -90,6 +127,7 @@ class Table:
 
     def delete(self) -> None:
         """Delete the table if it exists."""
+        self._rules = ""
         self._run_commands(f"add table {self._name}", f"delete table {self._name}")
 
     def _load_rules(self, rules: str, existing_chains: list[str]) -> None:
@@ -112,12 +150,6 @@ class Table:
             f"flush set {name}",
             f"add element {name} {{ {checksum} }}",
         )
-
-    def _list_table(self) -> str:
-        try:
-            return self._run_commands(f"list table {self._name}")
-        except FileNotFoundError:
-            return ""
 
     def _run_commands(self, *commands: str) -> str:
         text = "\n".join(commands).encode()

@@ -7,19 +7,22 @@ restart, and repairs one that is incomplete or damaged.
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Sequence
+import time
+from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 from swarm import api
+from swarm.daemon.routes import read_routes
 from swarm.worker.core.network import facts, rules
 from swarm.worker.core.network.facts import Chain, Element, Fact, Peer, Route, Rule, Step
 from swarm.worker.network.kernel import conntrack, firewall, host, routing, watch
+from swarm.worker.network.kernel.forwarding import Forwarding, revoke_forwarding
 from swarm.worker.network.kernel.lan import leave_lan
 from swarm.worker.network.kernel.names import RouterNames
 from swarm.worker.network.kernel.namespace import CURRENT, Namespace, remove_namespace
 from swarm.worker.network.kernel.netlink import EXISTING, Netlink
-from swarm.worker.network.kernel.nftables import Table
+from swarm.worker.network.kernel.nftables import Table, has_nftables
 from swarm.worker.network.kernel.tunnels import TUNNELS, Tunnels, read_vxlan_setting
 from swarm.worker.network.kernel.wireguard import WireGuard
 from swarm.worker.runtime.port import TaskNetwork
@@ -27,6 +30,8 @@ from swarm.worker.runtime.port import TaskNetwork
 log = logging.getLogger(__name__)
 
 _RT_SCOPE_HOST = 254
+# The older iptables reports no changes, and reading its rules takes a new process.
+_LEGACY_IPTABLES_PERIOD_S = 5.0
 _SYSCTLS = {
     "ipv4/ip_forward": 1,
     # Reset sysctls inherited from the host, which could break policy routing and proxy ARP.
@@ -35,6 +40,8 @@ _SYSCTLS = {
         for devices in ("all", "default")
         for name in ("rp_filter", "send_redirects", "arp_ignore", "arp_filter")
     },
+    # An outside host may have the same address as the gateway of a network.
+    f"ipv4/conf/{facts.UPLINK}/accept_local": 1,
     # Disable ICMP rate limiting, so that rejected connections always fail immediately.
     "ipv4/icmp_ratemask": 0,
     "ipv6/conf/default/disable_ipv6": 1,
@@ -56,6 +63,10 @@ class KernelRouter:
         self._checked_tunnels: set[str] = set()
         self._fixed_device_indexes: set[int] = set()
         self._listen_address = _choose_listen_address(listen_host)
+        self._repairs: list[str] = []
+        self._legacy_check_at = 0.0
+        # The reason why our rules can't be added to the machine's firewall, or "".
+        self.firewall_fault = ""
         watch.mark_thread_as_ours()
         with ExitStack() as stack:
             machine = stack.enter_context(closing(Namespace(CURRENT)))
@@ -70,7 +81,12 @@ class KernelRouter:
             self._router = stack.enter_context(closing(Netlink(self.namespace)))
             self._table = stack.enter_context(closing(Table(self.namespace, rules.ROUTER_TABLE)))
             self._wireguard = WireGuard(self._host, self._router, names)
+            self._forwarding = stack.enter_context(closing(Forwarding(self._host)))
+            self._can_match_sockets = self._table.supports_rule(rules.MACHINE_SOCKET_RULE)
+            self._machine_watch = stack.enter_context(closing(watch.watch_machine(machine)))
+            self.routes = read_routes()
             self._restore_base()
+            self._repairs.clear()
             self.watches = [stack.enter_context(closing(each)) for each in self._open_watches()]
             self._resources = stack.pop_all()
 
@@ -112,6 +128,28 @@ class KernelRouter:
         self._restore_tunnels()
         return {*in_tables, *routing.read_facts(self._router), *self._wireguard.read_peers()}
 
+    def check_machine(self) -> bool:
+        """Repair the settings that no watch in `watches` covers. Return True if there are repairs.
+
+        If the machine hasn't changed, this only reads a few small files.
+        """
+        self._restore_settings()
+        if self._machine_watch.read_reports():
+            self.routes = read_routes()
+            self._restore_uplink()
+            self._repairs += self._forwarding.restore()
+        if time.monotonic() >= self._legacy_check_at:
+            self._legacy_check_at = time.monotonic() + _LEGACY_IPTABLES_PERIOD_S
+            if firewall.has_legacy_iptables():
+                self._restore_firewall(firewall.allow_in_iptables)
+        return bool(self._repairs)
+
+    def take_repairs(self) -> list[str]:
+        """Return a description of each setting that was repaired since the last call."""
+        repairs = list(dict.fromkeys(self._repairs))
+        self._repairs.clear()
+        return repairs
+
     def perform_steps(self, steps: Sequence[Step]) -> None:
         failures: list[str] = []
         for step in steps:
@@ -136,10 +174,7 @@ class KernelRouter:
             self._router.request(
                 "link", "add", kind="veth", ifname=device, mtu=network.mtu, peer=other_end
             )
-        # Enable proxy ARP without a delay, so that traffic between tasks goes through the router.
-        self.namespace.set_sysctls(
-            {f"ipv4/conf/{device}/proxy_arp": 1, f"ipv4/neigh/{device}/proxy_delay": 0}
-        )
+        self.namespace.set_sysctls(_list_link_sysctls(device))
         # Add the gateway address, so that the router's packets come from the task's own subnet.
         self._router.add_address(device, f"{network.gateway}/32")
         address = facts.strip_prefix(network.address)
@@ -165,33 +200,56 @@ class KernelRouter:
     def _open_watches(self) -> list[watch.Watch]:
         _, host_table = rules.host_table(self._names.mark).split()
         _, table = rules.ROUTER_TABLE.split()
+        _, guard_table = rules.GUARD_TABLE.split()
         is_fixed = self._fixed_device_indexes.__contains__
         return [
-            watch.watch_nftables(self._host.namespace, host_table, "FORWARD", "firewalld"),
+            watch.watch_nftables(
+                self._host.namespace, host_table, guard_table, "FORWARD", "firewalld"
+            ),
             watch.watch_nftables(self.namespace, table),
             watch.watch_routing(self.namespace, self._router.port_id, is_fixed),
         ]
 
     def _restore_base(self) -> set[Fact]:
         """Set up the router's basic devices and rules, and return its current nftables entries."""
-        self.namespace.restore_name()
         self._wireguard_key = self._wireguard.ensure_key()
         # Load the firewall rules before enabling forwarding, so that no packet goes unfiltered.
-        in_router = self._table.ensure_rules(rules.ROUTER_RULES)
-        self.namespace.set_sysctls(_SYSCTLS)
+        in_router = self._table.ensure_rules(rules.ROUTER_RULES, self._repairs)
         self._restore_loopback()
         self._router.request("link", "add", kind="bridge", ifname=facts.VOID, ignore=EXISTING)
         self._router.set_device(facts.VOID, state="up")
-        routing.add_unmarked_rule(self._router)
-        host.prepare_machine(self._host)
-        self.uplink = host.ensure_uplink(self._host, self._router, self._underlay.mtu)
+        routing.add_fixed_rules(self._router)
+        self._restore_uplink()
         on_host = self._restore_host_table()
-        try:
-            firewall.allow_forwarding(self.uplink.device, self._names.namespace)
-        except OSError as error:
-            log.warning("The machine's firewall may block published ports: %s", error)
+        self._restore_settings()
+        for device in self._router.list_devices().values():
+            if device.startswith(facts.LINK_PREFIX):
+                self._repairs += self.namespace.set_sysctls(_list_link_sysctls(device))
+        self._repairs += self._forwarding.restore()
+        self._restore_firewall(firewall.allow_forwarding)
         self._watch_devices("lo", facts.VOID, facts.UPLINK)
         return in_router | {fact for fact in on_host if isinstance(fact, Element)}
+
+    def _restore_settings(self) -> None:
+        """Restore the sysctls and the namespace's name. The kernel reports no changes to them."""
+        if self.namespace.restore_name():
+            self._repairs.append(f"the name of the namespace {self._names.namespace}")
+        self._repairs += [f"the router's {name}" for name in self.namespace.set_sysctls(_SYSCTLS)]
+        self._repairs += self._host.namespace.set_sysctls(self.uplink.sysctls)
+        self._repairs += host.raise_arp_limits(self._host)
+
+    def _restore_uplink(self) -> None:
+        mtu = self._underlay.mtu
+        self.uplink = host.ensure_uplink(self._host, self._router, mtu, self._repairs)
+
+    def _restore_firewall(self, allow: Callable[[str, str], list[str]]) -> None:
+        try:
+            self._repairs += allow(self.uplink.device, self._names.namespace)
+            self.firewall_fault = ""
+        except OSError as error:
+            if not self.firewall_fault:
+                log.warning("The machine's firewall may block published ports: %s", error)
+            self.firewall_fault = str(error)
 
     def _restore_loopback(self) -> None:
         self._router.set_device("lo", state="up")
@@ -208,10 +266,13 @@ class KernelRouter:
             rules.format_host_rules(
                 self._names.mark,
                 device=self.uplink.device,
+                host_address=self.uplink.host_address,
                 router_address=self.uplink.router_address,
                 listen_address=self._listen_address,
                 vxlan_port=int(port),
-            )
+                can_match_sockets=self._can_match_sockets,
+            ),
+            self._repairs,
         )
 
     def _restore_tunnels(self) -> None:
@@ -275,7 +336,14 @@ def dismantle_router(names: RouterNames) -> None:
         with suppress(OSError), closing(Table(machine, rules.host_table(names.mark))) as table:
             table.delete()
         router.delete_device(facts.UPLINK)
+        if has_nftables():
+            revoke_forwarding(outside)
     remove_namespace(names.namespace)
+
+
+def _list_link_sysctls(device: str) -> dict[str, int]:
+    # Enable proxy ARP without a delay, so that traffic between tasks goes through the router.
+    return {f"ipv4/conf/{device}/proxy_arp": 1, f"ipv4/neigh/{device}/proxy_delay": 0}
 
 
 def _choose_listen_address(listen_host: str) -> str:

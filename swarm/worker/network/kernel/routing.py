@@ -15,19 +15,30 @@ RoutingFact = Port | Neighbour | Forward | Rule | Route
 # Our routes are tagged with this protocol number, which no routing daemon uses.
 ROUTE_PROTOCOL = 77
 # The kernel evaluates routing rules with lower priority numbers first.
+_OUTSIDE_RULE_PRIORITY = 10
+_LOCAL_RULE_PRIORITY = 20
 _UNMARKED_RULE_PRIORITY = 100
 _NODE_RULE_PRIORITY = 200
 
+_LOCAL_TABLE = 255
 _NTF_SELF = 0x2
 _NUD_PERMANENT = 0x80
 _RTNH_F_ONLINK = 0x4
 _RT_SCOPE_LINK = 253
 
 
-def add_unmarked_rule(netlink: Netlink) -> None:
-    """Add a rule that lets unmarked packets skip the routing rules for each node."""
-    rule = _describe_rule(Rule(0, facts.MAIN_TABLE), _UNMARKED_RULE_PRIORITY)
-    netlink.request("rule", "add", ignore=EXISTING, **rule)
+def add_fixed_rules(netlink: Netlink) -> None:
+    """Add the routing rules that don't depend on the cluster's state."""
+    # Unmarked packets skip the routing rules for each node.
+    unmarked = _describe_rule(Rule(0, facts.MAIN_TABLE), _UNMARKED_RULE_PRIORITY)
+    outside = _describe_rule(Rule(facts.OUTSIDE_MARK, facts.OUTSIDE_TABLE), _OUTSIDE_RULE_PRIORITY)
+    # The router has the gateway addresses of networks, but an outside host may have the same one.
+    # So the kernel's rule for the router's own addresses moves behind the rule for the outside.
+    local = {"table": _LOCAL_TABLE, "priority": _LOCAL_RULE_PRIORITY}
+    for rule in (unmarked, outside, local):
+        netlink.request("rule", "add", ignore=EXISTING, **rule)
+    if any(not rule.get("FRA_PRIORITY") for rule in netlink.dump("rule", family=socket.AF_INET)):
+        netlink.request("rule", "del", table=_LOCAL_TABLE, priority=0)
 
 
 def read_facts(netlink: Netlink) -> Iterator[RoutingFact]:

@@ -30,6 +30,8 @@ _NFTABLES_GROUP = 1 << 6
 _NFT_MSG_NEWGEN = 0x0A0F
 # Subscribe to netlink notifications for links, neighbours, addresses, routes and rules.
 _ROUTING_GROUPS = 0x01 | 0x04 | 0x10 | 0x40 | 0x80
+# On the machine, we skip neighbours and add the devices' IPv4 settings, such as forwarding.
+_MACHINE_GROUPS = 0x01 | 0x10 | 0x40 | 0x80 | 1 << 23
 _RTM_NEWLINK, _RTM_DELLINK, _RTM_DELADDR, _RTM_DELNEIGH = 16, 17, 21, 29
 _ROUTE_AND_RULE_TYPES = (24, 25, 32, 33)
 _IFF_UP = 0x1
@@ -116,6 +118,11 @@ def watch_routing(namespace: Namespace, own_port: int, is_fixed: Callable[[int],
         return False
 
     return Watch(namespace, socket.NETLINK_ROUTE, _ROUTING_GROUPS, is_foreign)
+
+
+def watch_machine(namespace: Namespace) -> Watch:
+    """Watch for any change to the machine's devices, addresses, routes and forwarding."""
+    return Watch(namespace, socket.NETLINK_ROUTE, _MACHINE_GROUPS, lambda _: True)
 
 
 def _split_reports(datagram: bytes) -> Iterator[Report]:

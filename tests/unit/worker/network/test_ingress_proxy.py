@@ -17,8 +17,8 @@ from swarm import api
 from swarm.daemon.sockets import relay
 from swarm.daemon.sockets.listener import allow_many_connections
 from swarm.worker.core.effects import TaskPort
+from swarm.worker.core.network.reservations import Published
 from swarm.worker.network import ports, proxy, proxy_process, task_ports
-from swarm.worker.network.ingress import Published
 from swarm.worker.network.ports import NodePorts, PortError
 from swarm.worker.network.proxy_commands import Flush
 from swarm.worker.network.task_ports import READY
