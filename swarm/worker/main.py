@@ -138,7 +138,6 @@ class EventWriter:
             case effects.RootChanged(pem):
                 self.write_event(event="root", pem=pem.decode())
             case effects.Warn(message):
-                log.warning("%s", message)
                 self.write_event(event="warning", message=message)
             case Stopping(task_id, within_s):
                 self.write_event(event="stopping", task_id=task_id, within_s=within_s)

@@ -186,7 +186,7 @@ class Site:
         return task
 
     def add_private_host(self, node: Node, address: str = "172.31.0.2") -> Task:
-        """Add a host on the node's second network. The client has a route to it through the node."""
+        """Add a host on the node's second network, and route the client to it through the node."""
         host, subnet = Task(self._stack), ipaddress.ip_network(f"{address}/24", strict=False)
         node.machine.run(
             f"ip link add private up type veth peer eth0 netns {host.name};"
@@ -558,6 +558,7 @@ async def test_machine_settings_are_repaired_and_named(site: Site) -> None:
         "echo 0 >/proc/sys/net/ipv6/conf/swarm0/disable_ipv6": "swarm0.disable_ipv6",
         "ip rule delete priority 32763": "the routing rule for the router",
         "ip rule delete iif eth0": "the routing rule for eth0",
+        "ip link set eth0 down; ip link set eth0 name wan up": "the routing rule for wan",
         "ip link set swarm0 down": "the device swarm0",
         "ip link set swarm0 mtu 600": "the device swarm0",
         "ip addr flush dev swarm0": "the device swarm0",

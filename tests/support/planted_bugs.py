@@ -117,6 +117,7 @@ BUGS = {
     "learner-counts": Bug(*LOST),
     "log-counted-in-entries": Bug(CONVERGES, needs="hostile_worker"),
     "lost-disk-comes-back": Bug("a lost or damaged log is refused", *LOST, needs="lost_disk"),
+    "machine-port-taken": Bug(CONVERGES, needs="machine_ports ports"),
     "max-replicas-ignored": Bug("replicas-max-per-node is respected", needs="placement"),
     "missing-not-logged": Bug(*REFUSED),
     "missing-started-again": Bug(*STARTED, needs="agent_crash"),
@@ -137,6 +138,7 @@ BUGS = {
         "a placement update keeps tasks on suitable nodes", needs="placement"
     ),
     "plan-ignores-inputs": Bug(UNROUTED, CONVERGES, needs="networks"),
+    "pool-ignores-routes": Bug("subnets avoid the nodes' routes", needs="networks"),
     "port-address-given-twice": Bug("a port has one owner on each address", needs="host_access"),
     "port-on-every-address": Bug(CONVERGES, needs="host_access networks"),
     "pre-vote-clears-vote": Bug("a vote stands for its term", "core does not fail", *LOST),
@@ -183,6 +185,8 @@ BUGS = {
     "step-lost": Bug("a task starts after its router is ready", CONVERGES, needs="networks"),
     "stop-awaited-a-minute": Bug(OVERLAP, needs="long_stops"),
     "stop-not-awaited": Bug(OVERLAP),
+    "subnet-hidden-from-all": Bug(CONVERGES, needs="networks"),
+    "subnet-hides-route": Bug("subnets avoid the nodes' routes", needs="networks"),
     "subnet-inside-another": Bug("subnets don't overlap", needs="networks"),
     "templated-volume-pruned": Bug(
         "a volume that a service needs is never pruned", needs="volumes"

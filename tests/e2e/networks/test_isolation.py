@@ -6,7 +6,7 @@ import itertools
 import re
 import socket
 import struct
-from collections.abc import Generator, Iterator
+from collections.abc import Generator
 from contextlib import contextmanager, suppress
 
 import pytest
@@ -25,18 +25,6 @@ VXLAN_PORT = 2378
 INBOX_PORT = 9000
 # Python's socket module lacks these two constants of Linux.
 ETH_P_ALL, SO_RCVBUFFORCE = 3, 33
-
-
-@pytest.fixture
-def refusing_machines(lab: Lab) -> Iterator[None]:
-    """Let the machines refuse connections to the first subnets, which would otherwise time out."""
-    machines = {node.machine.name: node for node in lab.nodes}.values()
-    rule = "type filter hook prerouting priority 0; ip daddr 10.0.0.0/16 reject with tcp reset;"
-    for node in machines:
-        node.run(f"nft 'table ip refuse {{ chain in {{ {rule} }}; }}'")
-    yield
-    for node in machines:
-        node.run("nft delete table ip refuse")
 
 
 @pytest.mark.usefixtures("refusing_machines")

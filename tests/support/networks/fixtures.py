@@ -40,3 +40,15 @@ def lab(shared_lab: Lab) -> Iterator[Lab]:
     with check_new_logs({node.name: node.path(f"{STATE}/swarmd.log") for node in shared_lab.nodes}):
         yield shared_lab
         remove_objects(shared_lab.client)
+
+
+@pytest.fixture
+def refusing_machines(lab: Lab) -> Iterator[None]:
+    """Let the machines refuse connections to the first subnets, which would otherwise time out."""
+    machines = {node.machine.name: node for node in lab.nodes}.values()
+    rule = "type filter hook prerouting priority 0; ip daddr 10.0.0.0/16 reject with tcp reset;"
+    for node in machines:
+        node.run(f"nft 'table ip refuse {{ chain in {{ {rule} }}; }}'")
+    yield
+    for node in machines:
+        node.run("nft delete table ip refuse")

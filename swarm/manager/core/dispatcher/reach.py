@@ -16,7 +16,7 @@ from swarm.manager.core.store import RowKey, StoreChange, View, is_down
 from swarm.manager.core.store.address_index import addresses_held_by, subnets_overlap
 from swarm.model.containers import compose_container_name, has_virtual_addresses
 from swarm.model.messages import copy_with
-from swarm.model.networks import ingress_ports, overlay_networks_of
+from swarm.model.networks import OVERLAP_OPTION, ingress_ports, overlay_networks_of
 
 
 class ReachTable:
@@ -183,6 +183,8 @@ def _without_labels(network: api.Network) -> api.Network:
     bare = copy_with(network)
     bare.ClearField("meta")
     bare.spec.ClearField("options")
+    if OVERLAP_OPTION in network.spec.options:
+        bare.spec.options[OVERLAP_OPTION] = ""
     bare.spec.annotations.ClearField("labels")
     return bare
 

@@ -54,7 +54,8 @@ class Forwarding:
     def __init__(self, host: Netlink) -> None:
         self._host = host
         self._table = Table(host.namespace, rules.GUARD_TABLE)
-        self._guarded: set[str] = set()
+        # An index still finds its device after a rename.
+        self._guarded_indexes: set[int] = set()
 
     def close(self) -> None:
         self._table.close()
@@ -75,9 +76,9 @@ class Forwarding:
             guarded |= {device for device in off if not is_uplink(device)}
             repairs = self._set_guards(found, guarded, is_router=is_router)
             self._host.namespace.set_sysctls(dict.fromkeys(map(_name_sysctl, off), 1))
-        if is_router and self._guarded and not guarded:
+        if is_router and self._guarded_indexes and not guarded:
             log.warning("Another program has switched ip_forward on, so swarm no longer limits it.")
-        self._guarded = guarded
+        self._guarded_indexes = {index for index, name in devices.items() if name in guarded}
         repairs += [f"the routing rule for {device}" for device in sorted(lost)]
         return repairs + [f"forwarding on {device}" for device in sorted(off)]
 
@@ -112,7 +113,9 @@ class Forwarding:
             return {guard.device for guard in found if guard.priority == _PRIORITY_IF_ROUTER}
         # Another program may have deleted one or both parts of a guard.
         in_table = re.findall(r'iifname "(.+?)"', self._table.list_rules())
-        return {*in_table, *self._guarded, *(guard.device for guard in found)}
+        devices = self._host.list_devices()
+        known = (devices[index] for index in self._guarded_indexes & devices.keys())
+        return {*in_table, *known, *(guard.device for guard in found)}
 
     def _set_guards(
         self, found: set[_Guard], devices: Collection[str], *, is_router: bool

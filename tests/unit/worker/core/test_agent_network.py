@@ -8,6 +8,7 @@ from swarm import api
 from swarm.model.stacks import COMPOSE_LABEL, STACK_LABEL
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.facts import DNS_ADDRESS, Element, Forward
+from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.router_sync import REPAIR_PERIOD_S, RETRY_MAX_S
 from swarm.worker.core.network.state_machine import LEAVING_AFTER_END_S
 from swarm.worker.runtime.port import TaskNetwork
@@ -290,3 +291,33 @@ def test_damage_is_repaired_on_notice_and_periodically(node) -> None:
     node.kernel = set()
     node.pass_time(REPAIR_PERIOD_S + 1)
     assert node.kernel == before
+
+
+def test_port_of_the_machine_stays_its_own_after_a_restart(node):
+    used = frozenset({Published(api.PROTOCOL_UDP, 53)})
+    node.give(events.PortsReserved(used, used))
+    node.settle()
+    assert not list_elements(node, "published")
+    restart_agent(node, manager_up=True)
+    assert effects.ReservePorts(list(used)) in node.done
+    assert not list_elements(node, "published")
+    node.give(events.PortsReserved(used, frozenset()))
+    node.settle()
+    assert list_elements(node, "published")
+
+
+def test_repair_is_one_line_in_the_log(node):
+    node.kernel -= set(list_elements(node, "port_slots"))
+    for _ in range(2):
+        node.give(events.RouterDisturbed())
+        node.settle()
+    (line,) = (effect.message for effect in node.done if isinstance(effect, effects.Warn))
+    assert "Repaired 2 of the router's routes and rules" in line
+
+
+def test_task_without_network_avoids_the_machines_routes(node):
+    node.give(events.RoutesChanged(["10.0.0.0/8"]))
+    node.assign("t2")
+    node.pass_time(1)
+    assert any(str(each.key[0]).startswith("198.18.") for each in list_elements(node, "homes"))
+    assert any("network front overlaps" in str(effect) for effect in node.done)

@@ -110,7 +110,8 @@ def test_task_reaches_only_what_its_network_allows(flags, reached) -> None:
     plans["n1"].set_task("other", [make_link(7, network=2)])
     for target in ("10.0.1.2", "10.0.2.7", "198.19.0.2", OUTSIDE_ADDRESS):
         (outcome,) = walk_from_task(index_plans(plans), "n1", "10.0.1.1", target)
-        assert (not outcome.fault) == (target in reached), outcome
+        is_misled = outcome.device == "up" and target != OUTSIDE_ADDRESS
+        assert (not outcome.fault and not is_misled) == (target in reached), outcome
 
 
 def test_walk_notices_each_missing_fact_of_a_tunnel() -> None:

@@ -5,7 +5,9 @@ import random
 import pytest
 
 from swarm import api
+from swarm.manager.core.allocator.subnets import default_ingress
 from swarm.manager.core.cluster_events import events_of
+from swarm.manager.core.network_diagnosis import list_conflicts
 from swarm.manager.core.store import RandomIds
 from swarm.manager.core.validate import InvalidRequest, networks, objects, service
 from swarm.model.networks import fill_settings
@@ -45,6 +47,67 @@ def test_chosen_subnet_avoids_networks_and_nodes(store):
         apply(store, objects.create(api.Node(id=address, status={"address": address}), ""))
     network = create(store)
     assert (network.subnet, network.gateway) == ("10.0.3.0/24", "10.0.3.1")
+
+
+def add_node(store, routes, role=api.NODE_ROLE_MANAGER):
+    name = f"node{len(store.nodes())}"
+    node = api.Node(id=name, role=role, description={"hostname": name, "routes": routes})
+    apply(store, objects.create(node, ""))
+
+
+PRIVATE = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10"]
+
+
+@pytest.mark.parametrize(
+    ("of_manager", "of_worker", "subnet"),
+    [
+        (["10.0.0.0/16"], ["10.1.0.0/24"], "10.1.1.0/24"),
+        (["0.0.0.0/0", "0.0.0.0/1", "nonsense"], [], "10.0.0.0/24"),
+        (["10.0.0.0/8"], ["172.16.0.0/16"], "172.17.0.0/24"),
+        (["10.0.0.0/16"], [*PRIVATE, "10.1.0.0/16"], "10.2.0.0/24"),
+    ],
+)
+def test_chosen_subnet_avoids_the_routes_of_nodes(store, of_manager, of_worker, subnet):
+    add_node(store, of_manager)
+    add_node(store, of_worker, api.NODE_ROLE_WORKER)
+    assert create(store).subnet == subnet
+
+
+def test_worker_cannot_block_a_small_pool(store):
+    pool = api.NetworkSettings(address_pools=["172.30.0.0/20"])
+    apply(store, objects.create(api.Cluster(id="c", network=pool), ""))
+    add_node(store, ["172.30.0.0/20"], api.NODE_ROLE_WORKER)
+    assert create(store).subnet == "172.30.0.0/24"
+
+
+def test_ingress_avoids_the_routes_of_nodes(store):
+    assert default_ingress("c", ["10.0.0.0/16"]).subnet == "10.255.0.0/16"
+    assert default_ingress("c", ["10.0.0.0/8"]).subnet == "100.64.0.0/16"
+    add_node(store, ["10.255.3.0/24"])
+    assert create(store, "ingress", ingress=True).subnet == "100.64.0.0/16"
+
+
+def test_subnet_that_hides_a_route_needs_permission(store):
+    add_node(store, ["10.0.0.0/16"], api.NODE_ROLE_WORKER)
+    with pytest.raises(InvalidRequest, match=r"10\.0\.0\.0/16 on node node0.*--opt allow-overlap"):
+        create(store, subnet="10.0.1.0/24")
+    allowed = create(store, subnet="10.0.1.0/24", options={"allow-overlap": ""})
+    assert not list_conflicts(store.nodes(), [allowed], {})
+
+
+def test_doctor_reports_the_route_of_a_later_node(store):
+    network = create(store)
+    add_node(store, ["10.0.0.0/16"])
+    (fault,) = list_conflicts(store.nodes(), [network], {})
+    assert "10.0.0.0/24 of network back overlaps" in fault.problem
+
+
+def test_pool_is_refused_only_if_routes_fill_it():
+    settings = fill_settings(api.NetworkSettings(address_pools=["172.30.0.0/16"]))
+    networks.check_settings(settings, ["172.30.0.0/24"])
+    networks.check_settings(fill_settings(api.NetworkSettings()), ["10.0.0.0/8"])
+    with pytest.raises(InvalidRequest, match="overlaps with this machine's routes"):
+        networks.check_settings(settings, ["172.16.0.0/12"])
 
 
 def test_address_pools_are_used_in_order_until_full(store):
@@ -136,4 +199,4 @@ def test_invalid_reference_is_refused(store, fields, message):
 )
 def test_invalid_cluster_settings_are_refused(fields):
     with pytest.raises(InvalidRequest):
-        networks.check_settings(fill_settings(api.NetworkSettings(**fields)))
+        networks.check_settings(fill_settings(api.NetworkSettings(**fields)), ())
