@@ -122,7 +122,7 @@ def _parse_spec(
         notes.append(fields.note("enable_ipv6", "is ignored: networks have only IPv4"))
     options = fields.text_map("driver_opts")
     notes += [
-        fields.note("driver_opts", f"{key} is ignored: only encrypted has an effect")
+        fields.note("driver_opts", f"{key} is ignored: only encrypted and allow-overlap count")
         for key in options
         if key not in (ENCRYPTED_OPTION, OVERLAP_OPTION)
     ]

@@ -90,7 +90,10 @@ def create(
         raise CliError("A network can have only one subnet.")
     options = to_map(opt)
     for key in sorted(options.keys() - {ENCRYPTED_OPTION, OVERLAP_OPTION}):
-        click.echo(f"warning: --opt {key} has no effect. Only --opt encrypted has one.", err=True)
+        click.echo(
+            f"warning: --opt {key} has no effect. Only encrypted and allow-overlap have one.",
+            err=True,
+        )
     spec = api.NetworkSpec(
         annotations=api.Annotations(name=name, labels=to_map(label)),
         subnet=subnet[0] if subnet else "",

@@ -34,14 +34,13 @@ _RT_SCOPE_HOST = 254
 _LEGACY_IPTABLES_PERIOD_S = 5.0
 _SYSCTLS = {
     "ipv4/ip_forward": 1,
-    # Reset sysctls inherited from the host, which could break policy routing and proxy ARP.
+    # Reset sysctls inherited from the host, which could break policy routing and proxy ARP, or
+    # open the host's loopback to tasks.
     **{
         f"ipv4/conf/{devices}/{name}": 0
         for devices in ("all", "default")
-        for name in ("rp_filter", "send_redirects", "arp_ignore", "arp_filter")
+        for name in ("rp_filter", "send_redirects", "arp_ignore", "arp_filter", "route_localnet")
     },
-    # An outside host may have the same address as the gateway of a network.
-    f"ipv4/conf/{facts.UPLINK}/accept_local": 1,
     # Disable ICMP rate limiting, so that rejected connections always fail immediately.
     "ipv4/icmp_ratemask": 0,
     "ipv6/conf/default/disable_ipv6": 1,
@@ -134,6 +133,7 @@ class KernelRouter:
         If the machine hasn't changed, this only reads a few small files.
         """
         self._restore_settings()
+        self._repairs += self._host.namespace.set_sysctls(self.uplink.sysctls)
         if self._machine_watch.read_reports():
             self.routes = read_routes()
             self._restore_uplink()
@@ -215,13 +215,13 @@ class KernelRouter:
         self._wireguard_key = self._wireguard.ensure_key()
         # Load the firewall rules before enabling forwarding, so that no packet goes unfiltered.
         in_router = self._table.ensure_rules(rules.ROUTER_RULES, self._repairs)
+        self._restore_settings()
         self._restore_loopback()
         self._router.request("link", "add", kind="bridge", ifname=facts.VOID, ignore=EXISTING)
         self._router.set_device(facts.VOID, state="up")
         routing.add_fixed_rules(self._router)
         self._restore_uplink()
         on_host = self._restore_host_table()
-        self._restore_settings()
         for device in self._router.list_devices().values():
             if device.startswith(facts.LINK_PREFIX):
                 self._repairs += self.namespace.set_sysctls(_list_link_sysctls(device))
@@ -235,7 +235,6 @@ class KernelRouter:
         if self.namespace.restore_name():
             self._repairs.append(f"the name of the namespace {self._names.namespace}")
         self._repairs += [f"the router's {name}" for name in self.namespace.set_sysctls(_SYSCTLS)]
-        self._repairs += self._host.namespace.set_sysctls(self.uplink.sysctls)
         self._repairs += host.raise_arp_limits(self._host)
 
     def _restore_uplink(self) -> None:
