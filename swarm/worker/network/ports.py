@@ -72,7 +72,7 @@ class NodePorts:
         warn: Callable[[str], None],
         report_faults: Callable[[list[api.PortFault]], None] = lambda _: None,
         localhost_lock: str = "",
-        report_reserved: Callable[[_Ports, _Ports], None] = lambda *_: None,
+        report_reserved: Callable[[_Ports, _Ports], None] = lambda _ports, _unrouted: None,
     ) -> None:
         self._node_id = node_id
         self._listen_host = listen_host
