@@ -66,16 +66,14 @@ class Table:
 
     def supports_rule(self, rule: str) -> bool:
         """Return True if the kernel has everything that this rule needs."""
-        table = f"{self._name}_probe"
+        # In a dry run, the kernel checks the commands and then undoes them.
+        self._library.nft_ctx_set_dry_run(self._context, True)
         try:
-            self._run_commands(
-                f"add table {table}",
-                f"add chain {table} probe",
-                f"add rule {table} probe {rule}",
-                f"delete table {table}",
-            )
+            self._run_commands(f"table {self._name} {{ chain probe {{ {rule}; }}; }}")
         except OSError:
             return False
+        finally:
+            self._library.nft_ctx_set_dry_run(self._context, False)
         return True
 
     def ensure_rules(self, rules: str, repairs: list[str]) -> set[Fact]:
