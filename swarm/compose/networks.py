@@ -16,6 +16,7 @@ from swarm.model.limits import AUX_ADDRESSES_MAX
 from swarm.model.networks import (
     ALIAS,
     DOCKER_OPTION_PREFIX,
+    OVERLAP_OPTION,
     PREDEFINED,
     PREFIX_LENGTH_MAX,
     is_host_address,
@@ -121,9 +122,9 @@ def _parse_spec(
         notes.append(fields.note("enable_ipv6", "is ignored: networks have only IPv4"))
     options = fields.text_map("driver_opts")
     notes += [
-        fields.note("driver_opts", f"{key} is ignored: only encrypted has an effect")
+        fields.note("driver_opts", f"{key} is ignored: only encrypted and allow-overlap count")
         for key in options
-        if key != ENCRYPTED_OPTION
+        if key not in (ENCRYPTED_OPTION, OVERLAP_OPTION)
     ]
     labels = fields.text_map("labels") | {STACK_LABEL: stack}
     spec = api.NetworkSpec(

@@ -138,7 +138,6 @@ class EventWriter:
             case effects.RootChanged(pem):
                 self.write_event(event="root", pem=pem.decode())
             case effects.Warn(message):
-                log.warning("%s", message)
                 self.write_event(event="warning", message=message)
             case Stopping(task_id, within_s):
                 self.write_event(event="stopping", task_id=task_id, within_s=within_s)
@@ -273,6 +272,7 @@ class Process:
         agent = self._agent = Agent(core, dependencies, self._on_notice)
         description = self._describe_node()
         description.volumes.extend(volumes)
+        description.routes.extend(sorted(self._router.machine_routes) if self._router else ())
         background = Background()
         control = LocalControl(  # pyright: ignore[reportAbstractUsage]
             core.tasks,

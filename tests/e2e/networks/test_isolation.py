@@ -27,6 +27,7 @@ INBOX_PORT = 9000
 ETH_P_ALL, SO_RCVBUFFORCE = 3, 33
 
 
+@pytest.mark.usefixtures("refusing_machines")
 def test_only_tasks_that_share_a_network_reach_each_other(lab: Lab) -> None:
     for network in "abc":
         lab.swarmctl(f"network create -d overlay {network}")
