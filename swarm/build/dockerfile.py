@@ -151,7 +151,7 @@ def base_images(
     stages: set[str] = {"scratch"}
     found: dict[str, None] = {}
     for one in instructions:
-        for source in _sources(one, values):
+        for source in sources_of(one, values):
             if source.lower() not in stages and not source.isdecimal():
                 found[source] = None
         if one.keyword == "FROM":
@@ -159,15 +159,15 @@ def base_images(
     return list(found)
 
 
-def unused_lines(
+def unused_stages(
     instructions: list[Instruction], target: str, values: Mapping[str, str]
-) -> set[int]:
-    """Return the lines after FROM in the stages that the stage `target` doesn't need.
+) -> list[list[Instruction]]:
+    """Return the instructions of each stage that the stage `target` doesn't need.
 
     An empty `target` means the last stage. `values` are the `global_arguments`.
     """
     if any(one.keyword == "ONBUILD" for one in instructions):
-        return set()  # Its trigger could copy from any stage.
+        return []  # Its trigger could copy from any stage.
     stages: list[list[Instruction]] = []
     index_by_name: dict[str, int] = {}
     for one in instructions:
@@ -182,14 +182,14 @@ def unused_lines(
     while pending:
         if (index := pending.pop()) not in needed:
             needed.add(index)
-            for source in (name for one in stages[index] for name in _sources(one, values)):
+            for source in (name for one in stages[index] for name in sources_of(one, values)):
                 if "$" in source:
-                    return set()  # The variable could name any stage.
+                    return []  # The variable could name any stage.
                 pending.append(index_by_name.get(source.lower(), index))
-    return {one.line for at, stage in enumerate(stages) if at not in needed for one in stage[1:]}
+    return [stage for at, stage in enumerate(stages) if at not in needed]
 
 
-def _sources(one: Instruction, values: Mapping[str, str]) -> list[str]:
+def sources_of(one: Instruction, values: Mapping[str, str]) -> list[str]:
     """Return the images and stages that an instruction reads from."""
     flags, arguments = one.split_flags()
     if one.keyword == "FROM":

@@ -21,7 +21,7 @@ from swarm.build.dockerfile import (
     parse,
     split_lines,
     syntax_image,
-    unused_lines,
+    unused_stages,
 )
 from swarm.build.variables import Variables
 
@@ -88,7 +88,9 @@ def downgrade(
     lines = list(original)
     variables = Variables(build_args, automatic)
     values = global_arguments(instructions, build_args, automatic)
-    unused = unused_lines(instructions, target, values)
+    unused = {
+        one.line for stage in unused_stages(instructions, target, values) for one in stage[1:]
+    }
     for one in instructions:
         variables.apply(one)
         if one.line in unused and not all(map(_KNOWN_FLAG.fullmatch, one.split_flags()[0])):

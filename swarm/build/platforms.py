@@ -11,11 +11,14 @@ from collections.abc import Mapping
 from swarm.build.dockerfile import (
     DockerfileError,
     Instruction,
+    base_images,
     expand,
     global_arguments,
     parse,
+    sources_of,
     split_lines,
     split_words,
+    unused_stages,
 )
 from swarm.model.architectures import go_architecture
 
@@ -61,6 +64,30 @@ def pin_platforms(text: str, build_args: Mapping[str, str], automatic: Mapping[s
             blanks = [""] * (one.last_line - one.line)
             lines[one.line - 1 : one.last_line] = [" ".join(["FROM", *words]), *blanks]
     return text if lines == original else "\n".join(lines) + "\n"
+
+
+def needed_images(
+    text: str, build_args: Mapping[str, str], automatic: Mapping[str, str], target: str
+) -> list[tuple[str, str]]:
+    """Return the name and `--platform` of each image that the stage `target` is built from.
+
+    `text` comes from `pin_platforms`. An invalid Dockerfile needs no images.
+    """
+    try:
+        instructions = parse(text)
+    except DockerfileError:
+        return []
+    values = global_arguments(instructions, build_args, automatic)
+    images = set(base_images(instructions, build_args, automatic))
+    unused = {one.line for stage in unused_stages(instructions, target, values) for one in stage}
+    found: dict[tuple[str, str], None] = {}
+    for one in (one for one in instructions if one.line not in unused):
+        flags = [flag for flag in one.split_flags()[0] if flag.startswith(_PLATFORM_FLAG)]
+        platform = flags[0].removeprefix(_PLATFORM_FLAG) if flags else ""
+        for source in sources_of(one, values):
+            if source in images and "$" not in source:
+                found[source, platform] = None
+    return list(found)
 
 
 def _pin_stage(

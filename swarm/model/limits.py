@@ -95,6 +95,8 @@ DOCKERFILE_BYTES_MAX = 8 << 20
 BUILD_CONTEXT_BYTES_MAX = 16 << 30
 # Build secrets are passed to buildah in environment variables, which Linux limits to 128 KiB each.
 BUILD_SECRET_BYTES_MAX = 100 << 10
+# A step that prints faster than this has to wait, so that its output doesn't keep the node busy.
+BUILD_OUTPUT_BYTES_PER_S = 4 << 20
 # The limit for one uploaded image archive or layer. Large machine learning images reach 30 GiB.
 IMAGE_BYTES_MAX = 128 << 30
 # The limit on a pushed image's blobs leaves room for Docker's 127 layers on 16 platforms.

@@ -27,6 +27,7 @@ from swarm.worker.database import Database, DatabaseError
 from swarm.worker.docker_socket import TaskDockerSocket
 from swarm.worker.images.node import NodeImages
 from swarm.worker.logs import send_logs
+from swarm.worker.network.builds import BuildNetworks
 from swarm.worker.network.node import NodeNetwork
 from swarm.worker.network.ports import NodePorts
 from swarm.worker.network.router import Router
@@ -77,6 +78,7 @@ class AgentDependencies:
     images: NodeImages | None = None
     # The caller is responsible for closing the router, which is None if networking is unsupported.
     router: Router | None = None
+    build_networks: BuildNetworks | None = None
     localhost_lock: str = ""
     docker_socket: TaskDockerSocket | None = None
 
@@ -93,6 +95,7 @@ class Agent:
         self._preparing = asyncio.Semaphore(dependencies.parallel_prepares)
         self._database = dependencies.database
         self._images = dependencies.images
+        self._build_networks = dependencies.build_networks
         self._docker_socket = dependencies.docker_socket
         self._notify = report
         self._loop = asyncio.get_running_loop()
@@ -180,6 +183,9 @@ class Agent:
             case effects.KeepImages(keep, forget):
                 if self._images is not None:
                     self._images.keep(keep, forget)
+            case effects.ResumeBuild():
+                assert self._build_networks is not None
+                self._build_networks.resume_build(effect)
             case effects.ReadLogs(subscription_id=subscription_id):
                 self._spawn("logs", subscription_id, self._read_logs(effect))
             case effects.StopLogs(subscription_id):

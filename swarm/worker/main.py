@@ -53,6 +53,7 @@ from swarm.worker.docker_socket import TaskDockerSocket
 from swarm.worker.images.layout import Layout
 from swarm.worker.images.node import NodeImages
 from swarm.worker.local_control import LocalControl
+from swarm.worker.network.builds import BuildNetworks
 from swarm.worker.network.doctor import Doctor
 from swarm.worker.network.node import choose_fallback, open_router
 from swarm.worker.network.router import Router, remove_router
@@ -237,6 +238,7 @@ class Process:
                 parallel_removes=config.parallel_starts,
             ),
         )
+        builds = self._router and BuildNetworks(self._identity, self._router, self._deliver_event)
         images = self._images = NodeImages(
             layout,
             config.cluster_id,
@@ -246,6 +248,7 @@ class Process:
             self._images_changed,
             lambda: self._deliver_event(events.VolumesRemoved()),
             Doctor(self._router, core.network.plan, self._request_repair) if self._router else None,
+            builds.connect_build if builds else None,
         )
         images.managers = lambda: core.managers
         await images.start(config.listen_host, config.advertise_host)
@@ -263,6 +266,7 @@ class Process:
             ),
             images=images,
             router=self._router,
+            build_networks=builds,
             docker_socket=TaskDockerSocket(
                 Path(config.state_dir),
                 {Access(key): Path(path) for key, path in config.docker_sockets.items()},

@@ -254,3 +254,21 @@ async def test_build_from_demo_image_needs_no_registry(tmp_path: Path) -> None:
 
 async def no_manager(digest: str) -> api.FindImageResponse:
     raise AssertionError(digest)
+
+
+@pytest.mark.parametrize("step", ['RUN test -z "$TOKEN"', "COPY $TOKEN /", "USER $TOKEN\nRUN true"])
+async def test_failed_build_shows_no_argument(
+    builder: Builder, base: Path, tmp_path: Path, step: str
+) -> None:
+    await builder.load_base(BASE, base)
+    context = context_of(tmp_path, f"FROM base:1\nARG TOKEN\n{step}\n")
+    settings = api.BuildSettings(build_args={"TOKEN": "hunter2", "UNUSED": "hunter3"})
+    said: list[str] = []
+
+    async def build() -> None:
+        async for text in builder.build(settings, context, tmp_path / "result.tar"):
+            said.append(text)  # noqa: PERF401 - it ends with an error
+
+    with pytest.raises(RuntimeRefused) as refusal:
+        await build()
+    assert "hunter" not in "".join([*said, str(refusal.value)])

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from swarm import api
 from swarm.worker.core.events import Row
 from swarm.worker.core.network.facts import Step
-from swarm.worker.runtime.port import Endpoint, Port, TaskRun
+from swarm.worker.runtime.port import Endpoint, Port, TaskNetwork, TaskRun
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,6 +184,14 @@ class UpdateTopology:
 
 
 @dataclass(frozen=True, slots=True)
+class ResumeBuild:
+    """Let an image build continue, because the router now accepts packets from `network`."""
+
+    build_id: str
+    network: TaskNetwork
+
+
+@dataclass(frozen=True, slots=True)
 class SetLocalTask:
     """Register a local task with the DNS server, or unregister it if `addresses` is empty.
 
@@ -335,6 +343,7 @@ Effect = (
     | Send
     | Disconnect
     | KeepImages
+    | ResumeBuild
     | ReadLogs
     | StopLogs
     | Attach

@@ -296,6 +296,18 @@ class LogsEnded:
     error: str = ""
 
 
+@dataclass(frozen=True, slots=True)
+class BuildStarted:
+    """An image build needs a link to the router. The agent answers with ResumeBuild."""
+
+    build_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class BuildEnded:
+    build_id: str
+
+
 TaskEvent = (
     Prepared
     | PrepareFailed
@@ -317,7 +329,7 @@ TaskEvent = (
 
 RouterResult = RouterRead | RouterChanged | RouterFailed
 
-NetworkEvent = RouterResult | RouterDisturbed | PeersSilent
+NetworkEvent = RouterResult | RouterDisturbed | PeersSilent | BuildStarted | BuildEnded
 
 Event = (
     Loaded

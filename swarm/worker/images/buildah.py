@@ -7,37 +7,48 @@ import os
 import platform
 import re
 import shutil
-from asyncio.subprocess import PIPE, STDOUT
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
-from contextlib import aclosing
+import tempfile
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, nullcontext
+from dataclasses import replace
 from pathlib import Path
 
 from swarm import api
 from swarm.build.archives import UnusableArchive, unpack
 from swarm.build.dockerfile import registries_of
 from swarm.build.downgrade import is_unknown_syntax
-from swarm.build.platforms import automatic_arguments, pin_platforms
-from swarm.model.limits import BUILD_SECRET_BYTES_MAX
-from swarm.model.reference import is_loopback, parse
-from swarm.worker.images.builders import downgrade_for, load_inline_files, read_dockerfile
-from swarm.worker.images.registry import auth_file, decode_logins
-from swarm.worker.images.room import tree_bytes
-from swarm.worker.runtime.monitored.subprocess_exec import kill_process_tree
+from swarm.build.platforms import automatic_arguments, needed_images, pin_platforms
+from swarm.model.limits import BUILD_OUTPUT_BYTES_PER_S, BUILD_SECRET_BYTES_MAX
+from swarm.model.reference import is_demo, is_loopback, parse
+from swarm.worker.images.builders import (
+    ArgumentHider,
+    downgrade_for,
+    load_inline_files,
+    read_dockerfile,
+)
+from swarm.worker.images.registry import decode_logins
+from swarm.worker.images.room import check_more, room_bytes, tree_bytes
+from swarm.worker.images.sandbox import LOGINS, STEP_RUNTIME, Job, Sandbox, remove_tree
+from swarm.worker.runtime.oci.container import BindMount
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from swarm.worker.uninterrupted import uninterrupted
+
+ConnectBuild = Callable[[], AbstractAsyncContextManager[str]]
 
 LINE_BYTES_MAX = 1 << 20
 READ_BYTES = 64 * 1024
+NO_NETWORK_WARNING = "WARNING: This node can't have networks, so RUN and ADD have no network.\n"
+_ROOM_POLL_S = 0.05  # A fast disk fills less than half of the reserved space in this time.
 _REGISTRIES = Path("/etc/containers/registries.conf")
 _SEARCHED = "unqualified-search-registries"
-# buildah copies secrets to /dev/shm or to $TMPDIR, depending on its version. This command prefix
-# puts both on a private tmpfs, which disappears even if buildah is killed.
-_IN_PRIVATE_MEMORY = (
-    "unshare", "--mount", "sh", "-c",
-    'mount -t tmpfs tmpfs /dev/shm && TMPDIR=/dev/shm exec "$@"', "sh",
-)  # fmt: skip
-# buildah stores `RUN --mount=type=cache` data in one of these $TMPDIR folders, depending on its
-# version.
-_CACHE_NAMES = ("buildah-cache", "buildah-cache-0")
+_PROXIES = ("http_proxy", "https_proxy", "no_proxy", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY")
+# Matches the variables that would change how buildah, runc or the C library behave.
+_RESERVED_VARIABLE = re.compile(
+    r"PATH|HOME|TMPDIR|IFS|ENV|PS4|SHELLOPTS|LOCPATH|NOTIFY_SOCKET|DOCKER_(CONFIG|HOST|RAMDISK)"
+    r"|GO(DEBUG|GC|MAXPROCS|MEMLIMIT|TRACEBACK)|STORAGE_(DRIVER|OPTS)|REGISTRY_AUTH_FILE"
+    r"|REGISTRIES_CONFIG_PATH|SOURCE_DATE_EPOCH|LISTEN_(FDS|PID)"
+    r"|(LD|BASH|BUILDAH|CONTAINERS|GCONV|GLIBC|MALLOC|LIBMOUNT|SSL_CERT|XDG|)_.*|.*\W.*"
+)
 # Matches the dumps of internal Go structs in buildah's error messages.
 _INTERNAL_STATE = re.compile(
     r"(error during bulk transfer for copier\.request|&imagebuilder\.Step)\{.*\}:? ?"
@@ -45,147 +56,267 @@ _INTERNAL_STATE = re.compile(
 
 
 class BuildahBuilder:
-    """Builds images with `buildah build`, keeping its storage and cache under `folder`."""
+    """Builds images with `buildah build`, keeping its storage and cache under `folder`.
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    `program` is the OCI runtime. `connect_build` yields the path of a build's network namespace.
+    If it is None, builds have no network.
+    """
+
+    def __init__(
+        self, folder: Path, program: str = "runc", connect_build: ConnectBuild | None = None
+    ) -> None:
+        self.folder = folder
+        self._program = program
+        self._sandbox = Sandbox(folder, program)
+        self._connect_build = connect_build
         self._driver = ""
+        self._builds = 0
+        self._cleaning = asyncio.Lock()
+        # A killed build leaves its containers in the storage. An earlier agent may have left some.
+        self._may_have_containers = True
+
+    def is_usable(self) -> bool:
+        return os.geteuid() == 0 and all(map(shutil.which, ("buildah", self._program)))
+
+    async def remove_leftovers(self) -> None:
+        """Remove the files of builds that an earlier agent didn't finish."""
+        if self.folder.exists():
+            await self._sandbox.remove_leftovers()
+            await remove_tree(self.folder / "builds")
 
     async def prune(self, *, every: bool) -> int:
-        before = await asyncio.to_thread(tree_bytes, self._folder)
+        before = await asyncio.to_thread(tree_bytes, self.folder)
         # Containers left by killed builds keep images in use, so remove them first.
         await self._run_buildah("rm", "--all")
         await self._run_buildah("rmi", "--force", "--all" if every else "--prune")
-        await asyncio.to_thread(shutil.rmtree, self._folder / "cache", ignore_errors=True)
-        return max(0, before - await asyncio.to_thread(tree_bytes, self._folder))
+        await remove_tree(self.folder / "cache")
+        return max(0, before - await asyncio.to_thread(tree_bytes, self.folder))
 
     async def load_base(self, name: str, archive: Path) -> None:
         reference = parse(name).with_default_tag()
-        pulled = await self._run_buildah("pull", f"docker-archive:{archive}")
+        bind = BindMount(str(archive), "/base.tar", read_only=True)
+        pulled = await self._run_buildah("pull", "-q", "docker-archive:/base.tar", binds=[bind])
         names = [name, f"{reference.name}:{reference.tag}"]
         await self._run_buildah("tag", pulled.strip().splitlines()[-1], *dict.fromkeys(names))
 
     async def build(
         self, settings: api.BuildSettings, context: Path, result: Path
-    ) -> AsyncIterator[str]:
-        folder, identity = context.with_name("context"), context.with_name("id")
+    ) -> AsyncGenerator[str]:
         # Always rewrite the Dockerfile in older syntax, because some distributions remove
         # here-document support even from recent versions of buildah.
-        older = await downgrade_for(settings, await read_dockerfile(context, settings))
-        await asyncio.to_thread(self._prepare, older.text, settings, context, folder)
-        await load_inline_files(self, older, context.parent)
-        registries = context.with_name("registries.conf")
-        bases = [base.rpartition("=")[0] for base in settings.bases]
-        await asyncio.to_thread(_write_registries, registries, registries_of(bases))
-        with auth_file(decode_logins(settings.registry_auths)) as logins:
-            argv = [
-                *(_IN_PRIVATE_MEMORY if settings.secrets else ()),
-                *await self._base_argv(), f"--registries-conf={registries}",
-                "build", *_build_flags(settings), f"--authfile={logins}", f"--iidfile={identity}",
-                f"--file={context.with_name('Dockerfile')}", str(folder),
-            ]  # fmt: skip
-            async with aclosing(_run_build(argv, _secrets_env(settings), folder)) as output:
-                async for text in output:
-                    yield text
-        image = await asyncio.to_thread(identity.read_text)
-        await self._run_buildah("push", image.strip(), f"docker-archive:{result}")
+        original = await read_dockerfile(context, settings)
+        older = await downgrade_for(settings, original)
+        hider = ArgumentHider(settings, original)
+        async with self._open_build_folder() as folder:
+            images = await uninterrupted(
+                asyncio.to_thread(_prepare_build, older.text, settings, context, folder)
+            )
+            await load_inline_files(self, older, context.parent)
+            missing = [image for image in images if image[0] != older.files_image]
+            async with aclosing(self._list_jobs(settings, folder, missing)) as jobs:
+                async for job in jobs:
+                    if not (job.netns or job.uses_host_network):
+                        yield NO_NETWORK_WARNING
+                    async with aclosing(self._stream_job(job, hider)) as output:
+                        async for text in output:
+                            yield text
+            image = await asyncio.to_thread((folder / "files" / "id").read_text)
+            binds = [BindMount(str(folder / "files"), "/files")]
+            await self._run_buildah("push", image.strip(), "docker-archive:/files/tar", binds=binds)
+            await asyncio.to_thread(shutil.move, folder / "files" / "tar", result)
 
-    def _prepare(self, text: str, settings: api.BuildSettings, context: Path, folder: Path) -> None:
-        """Extract the build context into `folder`, and write the Dockerfile next to it.
+    async def _list_jobs(
+        self, settings: api.BuildSettings, folder: Path, images: Sequence[tuple[str, str]]
+    ) -> AsyncGenerator[Job]:
+        """Yield a job that pulls each base image, and then the job that builds.
 
-        Also create symlinks to the persistent build cache, so that cache mounts survive between
-        builds.
+        Only the pulls use the machine's network, where a registry or a proxy may be on loopback.
         """
-        unpack_context(context, folder)
-        automatic = automatic_arguments(platform.machine(), settings.platform)
-        text = pin_platforms(text, settings.build_args, automatic)
-        context.with_name("Dockerfile").write_bytes(text.encode(errors="surrogateescape"))
-        (self._folder / "cache").mkdir(parents=True, exist_ok=True)
-        for name in _CACHE_NAMES:
-            context.with_name(name).symlink_to(self._folder / "cache")
+        buildah = [*await self._base_argv(), "--registries-conf=/files/registries.conf"]
+        files = BindMount(str(folder / "files"), "/files")
+        job = Job((), _buildah_env(), [files], decode_logins(settings.registry_auths))
+        for name, image_platform in images:
+            flags = [f"--authfile={LOGINS}", f"--policy={'always' if settings.pull else 'missing'}"]
+            flags += [f"--platform={image_platform}"] if image_platform else []
+            yield replace(job, argv=[*buildah, "pull", *flags, "--", name], uses_host_network=True)
+        async with self._connect_build() if self._connect_build else nullcontext("") as netns:
+            yield replace(
+                job,
+                argv=[*buildah, "build", *_build_flags(settings), "/context"],
+                env=_build_env(settings),
+                binds=[files, BindMount(str(folder / "context"), "/context")],
+                netns=netns,
+                has_secrets=bool(settings.secrets),
+            )
 
-    async def _run_buildah(self, *words: str) -> str:
-        process = await asyncio.create_subprocess_exec(
-            *await self._base_argv(), *words, stdout=PIPE, stderr=PIPE, env=_buildah_env()
-        )
-        out, err = await process.communicate()
+    @asynccontextmanager
+    async def _open_build_folder(self) -> AsyncGenerator[Path]:
+        """Yield a folder for one build. The last build that ends cleans up after killed ones."""
+        builds = self.folder / "builds"
+        async with self._cleaning:
+            builds.mkdir(parents=True, exist_ok=True)
+            folder = Path(tempfile.mkdtemp(dir=builds))
+            self._builds += 1
+        try:
+            yield folder
+        finally:
+            self._builds -= 1
+            await uninterrupted(self._clean_up(folder))
+
+    async def _clean_up(self, folder: Path) -> None:
+        await remove_tree(folder)
+        async with self._cleaning:
+            if self._builds:
+                return
+            if not room_bytes(self.folder):
+                # buildah can't remove anything from a full disk, and all of this is only a cache.
+                for name in ("storage", "cache"):
+                    await remove_tree(self.folder / name)
+            elif self._may_have_containers and self._driver:
+                await self._try_buildah(self._driver, "rm", "--all")
+                self._may_have_containers = False
+
+    async def _stream_job(self, job: Job, hider: ArgumentHider) -> AsyncGenerator[str]:
+        """Run a job of a build and yield its output.
+
+        Raise RuntimeRefused if it fails, and NoRoom if it fills the disk.
+        """
+        last = held = ""
+        async with self._start_job(job) as process:
+            assert process.stdout is not None
+            async for lines in _read_lines(process.stdout):
+                text = held + lines.decode(errors="replace")
+                last = text.rstrip().rpartition("\n")[2] or last
+                # Hold back an error line until more output arrives. If it turns out to be the last
+                # line, we raise it as an exception instead of printing it.
+                cut = text.rindex(last) if last.startswith("Error: ") and last in text else None
+                shown, held = (text, "") if cut is None else (text[:cut], text[cut:])
+                if shown:
+                    yield shown
+                await asyncio.sleep(len(lines) / BUILD_OUTPUT_BYTES_PER_S)
+            code = await process.wait()
+        if code != 0:
+            raise RuntimeRefused(hider.hide_values(_clean_error(last)))
+
+    @asynccontextmanager
+    async def _start_job(self, job: Job) -> AsyncGenerator[asyncio.subprocess.Process]:
+        """Yield a job's process. Kill it and raise NoRoom if only the reserved space is left."""
+
+        async def kill_if_disk_is_full() -> None:
+            while await asyncio.to_thread(room_bytes, self.folder):  # noqa: ASYNC110
+                await asyncio.sleep(_ROOM_POLL_S)
+            if process.returncode is None:
+                process.kill()
+
+        async with self._sandbox.run_job(job) as process:
+            watcher = asyncio.create_task(kill_if_disk_is_full())
+            try:
+                yield process
+                if process.returncode != 0:
+                    check_more(self.folder, 1, "the build")
+            finally:
+                watcher.cancel()
+                self._may_have_containers |= process.returncode != 0
+
+    async def _run_buildah(self, *words: str, binds: Sequence[BindMount] = ()) -> str:
+        """Run a buildah command and return its output, or raise RuntimeFailed."""
+        job = Job([*await self._base_argv(), *words], _buildah_env(), binds)
+        # A command that only removes things must also work on a full disk.
+        async with self._start_job(job) if binds else self._sandbox.run_job(job) as process:
+            output = (await process.communicate())[0].decode(errors="replace")
         if process.returncode != 0:
-            why = err.decode(errors="replace").strip().splitlines() or ["it gave no reason"]
+            why = output.strip().splitlines() or ["it gave no reason"]
             raise RuntimeFailed(f"buildah {words[0]}: {why[-1]}")
-        return out.decode()
+        return output
+
+    async def _try_buildah(self, driver: str, *words: str) -> bool:
+        async with self._sandbox.run_job(Job([*_argv_for(driver), *words], _buildah_env())) as job:
+            await job.communicate()
+        return job.returncode == 0
 
     async def _base_argv(self) -> list[str]:
         """Return the buildah command, using overlay storage if the file system supports it."""
-        if not self._driver:
-            await asyncio.to_thread(_write_registries, self._folder / "registries.conf", ())
         for driver in ("overlay", "vfs"):
-            if not self._driver:
-                process = await asyncio.create_subprocess_exec(
-                    *self._argv_for(driver), "images", stdout=PIPE, stderr=PIPE, env=_buildah_env()
-                )
-                await process.communicate()
-                self._driver = driver if process.returncode == 0 else ""
-        return self._argv_for(self._driver or "vfs")
-
-    def _argv_for(self, driver: str) -> list[str]:
-        root, run = self._folder / driver, self._folder / "run"
-        options = ["--root", str(root), "--runroot", str(run), "--storage-driver", driver]
-        options.append(f"--registries-conf={self._folder / 'registries.conf'}")
-        if driver == "overlay":
-            # Without this option, the storage folder stays mounted and can't be deleted.
-            options += ["--storage-opt", "overlay.skip_mount_home=true"]
-        return ["buildah", *options]
+            if not self._driver and await self._try_buildah(driver, "images"):
+                self._driver = driver
+        return _argv_for(self._driver or "vfs")
 
 
-async def _run_build(
-    argv: Sequence[str], secrets: Mapping[str, str], folder: Path
-) -> AsyncGenerator[str]:
-    """Run `buildah build` on the context in `folder` and yield its output.
+def _argv_for(driver: str) -> list[str]:
+    return [
+        "buildah", f"--root=/storage/{driver}", "--runroot=/storage/run",
+        f"--storage-driver={driver}", "--registries-conf=/dev/null", "--cgroup-manager=cgroupfs",
+        # The machine's mounts.conf would give each step files such as subscription keys.
+        "--default-mounts-file=/dev/null",
+    ]  # fmt: skip
 
-    Raise RuntimeRefused if the build fails.
+
+def _prepare_build(
+    text: str, settings: api.BuildSettings, context: Path, folder: Path
+) -> list[tuple[str, str]]:
+    """Write the context and buildah's other input to `folder`.
+
+    Return the name and platform of each image that may have to be pulled.
     """
-    process = await asyncio.create_subprocess_exec(
-        *argv,
-        stdout=PIPE, stderr=STDOUT, start_new_session=True,
-        # Put temporary layers beside the context, so they are removed even if buildah is
-        # killed.
-        env={**_buildah_env(), **secrets, "TMPDIR": str(folder.parent)},
-    )  # fmt: skip
-    last = held = ""
-    try:
-        assert process.stdout is not None
-        async for line in _read_lines(process.stdout):
-            text = line.decode(errors="replace")
-            last = text.strip() or last
-            # Hold back an error line until more output arrives. If it turns out to be the last
-            # line, we raise it as an exception instead of printing it.
-            shown, held = (held, text) if text.startswith("Error: ") else (held + text, "")
-            if shown:
-                yield shown
-        code = await process.wait()
-    finally:
-        if process.returncode is None:
-            # Killing only buildah would leave RUN steps running.
-            await kill_process_tree(process)
-    if code != 0:
-        raise RuntimeRefused(_clean_error(last, folder))
+    unpack_context(context, folder / "context")
+    automatic = automatic_arguments(platform.machine(), settings.platform)
+    text = pin_platforms(text, settings.build_args, automatic)
+    digest_by_base = dict(base.rpartition("=")[::2] for base in settings.bases)
+    _write_registries(folder / "files" / "registries.conf", registries_of(digest_by_base))
+    (folder / "files" / "Dockerfile").write_bytes(text.encode(errors="surrogateescape"))
+    return [
+        (name, stage_platform or settings.platform)
+        for name, stage_platform in needed_images(
+            text, settings.build_args, automatic, settings.target
+        )
+        if not is_demo(name) and (settings.pull or not digest_by_base.get(name))
+    ]
 
 
 def _build_flags(settings: api.BuildSettings) -> list[str]:
     flags = [
-        "--format=docker", "--isolation=chroot", "--network=host", "--layers", "--force-rm",
-        "--identity-label=false", "--pull-always" if settings.pull else "--pull=false",
+        "--format=docker", "--layers", "--force-rm", "--identity-label=false", "--pull=false",
+        # For buildah, the host is its sandbox.
+        "--isolation=oci", f"--runtime={STEP_RUNTIME}", "--network=host",
+        f"--authfile={LOGINS}", "--iidfile=/files/id", "--file=/files/Dockerfile",
         # The client has already applied the correct .dockerignore file, so buildah must not apply
         # one.
         "--ignorefile=/dev/null",
     ]  # fmt: skip
-    flags += [f"--build-arg={key}={value}" for key, value in settings.build_args.items()]
+    if any("@" in os.environ.get(name, "") for name in _PROXIES):
+        flags.append("--http-proxy=false")  # A step must not learn the proxy's password.
+    # buildah takes a missing value from its environment, which no process list shows.
+    flags += [
+        f"--build-arg={name}={value}"
+        if _RESERVED_VARIABLE.fullmatch(name)
+        else f"--build-arg={name}"
+        for name, value in settings.build_args.items()
+    ]
     flags += [f"--label={key}={value}" for key, value in settings.labels.items()]
-    flags += [f"--secret=id={name},env=SECRET_{name}" for name in settings.secrets]
+    flags += [f"--secret=id={name},env=_SECRET_{name}" for name in settings.secrets]
     flags += [f"--target={settings.target.lower()}"] if settings.target else []
     flags += [f"--platform={settings.platform}"] if settings.platform else []
     flags += ["--no-cache"] if settings.no_cache else []
     return flags
+
+
+def _build_env(settings: api.BuildSettings) -> dict[str, str]:
+    """Return the environment of `buildah build`, without proxies that a build can't reach."""
+    env = {
+        name: value
+        for name, value in _buildah_env().items()
+        if not (name.lower() in ("http_proxy", "https_proxy") and _is_on_loopback(value))
+    }
+    for name, value in settings.build_args.items():
+        if "\0" in name + value:
+            raise RuntimeRefused(f"The build argument {name!r} must not contain a NUL byte.")
+        if not _RESERVED_VARIABLE.fullmatch(name):
+            env[name] = value
+    return env | _secrets_env(settings)
+
+
+def _is_on_loopback(url: str) -> bool:
+    return is_loopback(url.rpartition("://")[2].rpartition("@")[2].partition("/")[0])
 
 
 def _secrets_env(settings: api.BuildSettings) -> dict[str, str]:
@@ -197,21 +328,22 @@ def _secrets_env(settings: api.BuildSettings) -> dict[str, str]:
     for name, content in settings.secrets.items():
         if not re.fullmatch(r"[\w.-]+", name):
             raise RuntimeRefused(f'Invalid secret id "{name}". Use letters, digits, ".", "_", "-".')
-        if b"\0" in content or len(content) > BUILD_SECRET_BYTES_MAX:
+        is_text = content.decode(errors="ignore").encode() == content and b"\0" not in content
+        if not is_text or len(content) > BUILD_SECRET_BYTES_MAX:
             raise RuntimeRefused(
                 f"With buildah, the secret {name} must be text of at most "
                 f"{BUILD_SECRET_BYTES_MAX} bytes. Encode binary data with base64."
             )
-    return {f"SECRET_{name}": os.fsdecode(content) for name, content in settings.secrets.items()}
+    return {f"_SECRET_{name}": content.decode() for name, content in settings.secrets.items()}
 
 
 async def _read_lines(output: asyncio.StreamReader) -> AsyncIterator[bytes]:
-    """Yield lines including their newlines, and split very long lines into chunks."""
+    """Yield the whole lines that have arrived, and split very long lines into chunks."""
     rest = b""
     while data := await output.read(READ_BYTES):
-        *lines, rest = (rest + data).split(b"\n")
-        for line in lines:
-            yield line + b"\n"
+        lines, newline, rest = (rest + data).rpartition(b"\n")
+        if newline:
+            yield lines + newline
         if len(rest) >= LINE_BYTES_MAX:
             yield rest
             rest = b""
@@ -234,7 +366,7 @@ def _write_registries(path: Path, used: Sequence[str]) -> None:
     path.write_text(known)
 
 
-def _clean_error(last: str, context: Path) -> str:
+def _clean_error(last: str) -> str:
     """Turn buildah's last line of output into an error message without internal details."""
     if is_unknown_syntax(last):
         return (
@@ -243,7 +375,7 @@ def _clean_error(last: str, context: Path) -> str:
         )
     text = _INTERNAL_STATE.sub("", last.removeprefix("Error: ").removeprefix("error "))
     text = re.sub(r'^building at STEP ".*?": (?=[a-z])', "", text)
-    return text.replace(f"{context}/", "").replace(str(context), "the build context")
+    return text.replace('"/context"', '"the build context"').replace('"/context/', '"')
 
 
 def unpack_context(archive: Path, folder: Path) -> None:
@@ -257,7 +389,7 @@ def unpack_context(archive: Path, folder: Path) -> None:
 
 
 def _buildah_env() -> Mapping[str, str]:
-    proxies = ("http_proxy", "https_proxy", "no_proxy")
     certificates = ("SSL_CERT_FILE", "SSL_CERT_DIR")  # so that builds trust what pulls trust
-    kept = ("PATH", "HOME", "TMPDIR", *certificates, *proxies, *(name.upper() for name in proxies))
-    return {name: os.environ[name] for name in kept if name in os.environ}
+    kept = ("PATH", *certificates, *_PROXIES)
+    own = {"PATH": os.defpath, "HOME": "/run", "TMPDIR": "/tmp", "CONTAINERS_CONF": "/dev/null"}  # noqa: S108
+    return own | {name: os.environ[name] for name in kept if name in os.environ}

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import platform
-from collections.abc import AsyncIterator
+import re
+from collections.abc import AsyncGenerator
 from pathlib import Path
 from typing import Protocol, cast
 
@@ -16,13 +18,18 @@ from swarm.model.limits import DOCKERFILE_BYTES_MAX
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from swarm.worker.runtime.port import Images, Runtime, RuntimeRefused
 
+# A shorter value is no secret, and hiding it would garble words and exit codes.
+_HIDDEN_LENGTH_MIN = 4
+
 
 class Builder(Protocol):
     async def load_base(self, name: str, archive: Path) -> None:
         """Load a base image from an archive, so that a Dockerfile can refer to it as `name`."""
         ...
 
-    def build(self, settings: api.BuildSettings, context: Path, result: Path) -> AsyncIterator[str]:
+    def build(
+        self, settings: api.BuildSettings, context: Path, result: Path
+    ) -> AsyncGenerator[str]:
         """Build an image into the archive `result`, and yield progress lines.
 
         `context` is a tar archive. Raise RuntimeRefused if the context or Dockerfile is at fault,
@@ -44,6 +51,27 @@ class ImageEngine(Images, Builder, Protocol):
     async def pull(self, reference: str, registry_auth: str) -> None: ...
 
     async def save(self, reference: str, archive: Path) -> None: ...
+
+
+class ArgumentHider:
+    """Replaces the values of build arguments with their names in a builder's own messages."""
+
+    def __init__(self, settings: api.BuildSettings, dockerfile: str) -> None:
+        self._name_by_value = {
+            form: name
+            for name, value in settings.build_args.items()
+            if value not in dockerfile
+            # Builders print a value as it is, as a quoted string, or line by line.
+            for form in (value, json.dumps(value, ensure_ascii=False)[1:-1], *value.splitlines())
+            if len(form) >= _HIDDEN_LENGTH_MIN
+        }
+
+    def hide_values(self, text: str) -> str:
+        if not self._name_by_value:
+            return text
+        longest_first = sorted(self._name_by_value, key=len, reverse=True)
+        pattern = "|".join(map(re.escape, longest_first))
+        return re.sub(pattern, lambda value: f"${self._name_by_value[value[0]]}", text)
 
 
 def image_engine(runtime: Runtime) -> ImageEngine | None:

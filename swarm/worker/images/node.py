@@ -17,6 +17,7 @@ from swarm.model.reference import is_demo, short_name
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel, node_channel
 from swarm.worker.actions import CONTAINER_ACTIONS
+from swarm.worker.images.buildah import BuildahBuilder, ConnectBuild
 from swarm.worker.images.fetcher import ImageFetcher, UnknownImage
 from swarm.worker.images.layout import ImageDamaged, Layout
 from swarm.worker.images.registry import can_pull, pull
@@ -57,6 +58,7 @@ class NodeImages:
         changed: Callable[[], None],
         volumes_removed: Callable[[], None] = lambda: None,
         doctor: Doctor | None = None,
+        connect_build: ConnectBuild | None = None,
     ) -> None:
         self.managers: Callable[[], list[str]] = list
         self.store = ImageStore(layout, changed, lambda: self.keep(self._to_keep, ()))
@@ -69,8 +71,18 @@ class NodeImages:
             lambda digest: self._find_image(api.FindImageRequest(digest=digest)),
             lambda address, node: node_channel(address, node, bundle()),
         )
+        self._buildah = BuildahBuilder(
+            layout.directory.parent / "builder", runtime.oci_program, connect_build
+        )
         self._server = ImageServer(
-            self.store, self._fetcher, runtime, cluster_id, bundle, volumes_removed, doctor
+            self.store,
+            self._fetcher,
+            runtime,
+            cluster_id,
+            bundle,
+            volumes_removed,
+            doctor,
+            self._buildah,
         )
         self._address = ""
         self._keeping: dict[str, asyncio.Task[None]] = {}
@@ -83,6 +95,7 @@ class NodeImages:
     async def start(self, listen_host: str, advertise_host: str) -> None:
         """Start serving images to other nodes, or raise RuntimeFailed if listening fails."""
         await asyncio.to_thread(self.store.clear_scratch)
+        await self._buildah.remove_leftovers()
         self._ageing = asyncio.create_task(self._collect_garbage())
         port = await self._server.start(listen_host)
         self._address = join_host_port(advertise_host, port)

@@ -19,11 +19,14 @@ DISK_FULL_HINT = "Free some space there, for example with `swarmctl image prune`
 
 def tree_bytes(folder: Path) -> int:
     """Return the disk usage of a directory tree, ignoring files that vanish during the scan."""
-    taken = 0
-    for parent, folders, files in os.walk(folder):
-        for name in (*folders, *files):
-            with suppress(OSError):
-                taken += os.lstat(os.path.join(parent, name)).st_blocks * BLOCK_BYTES  # noqa: PTH118
+    # `os.walk` recurses, and a build can create a tree that is deeper than Python's stack.
+    taken, waiting = 0, [str(folder)]
+    while waiting:
+        with suppress(OSError), os.scandir(waiting.pop()) as entries:
+            for entry in entries:
+                with suppress(OSError):
+                    taken += entry.stat(follow_symlinks=False).st_blocks * BLOCK_BYTES
+                    waiting += [entry.path] if entry.is_dir(follow_symlinks=False) else []
     return taken
 
 

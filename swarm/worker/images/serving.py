@@ -7,10 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import os
-import shutil
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -100,6 +98,7 @@ class ImageServer:
         bundle: Callable[[], NodeBundle],
         volumes_removed: Callable[[], None] = lambda: None,
         doctor: Doctor | None = None,
+        buildah: BuildahBuilder | None = None,
     ) -> None:
         guard = _Guard(cluster_id, bundle)
         self._server = grpc.aio.server(options=_OPTIONS)
@@ -111,7 +110,7 @@ class ImageServer:
         if doctor is not None:
             add_NetworkNodeServicer_to_server(NetworkNode(doctor, guard), self._server)
         image_pb2_grpc.add_ImageNodeServicer_to_server(
-            _Node(store, fetcher, runtime, guard), self._server
+            _Node(store, fetcher, runtime, guard, buildah), self._server
         )
         self._credentials = node_server_credentials(bundle)
 
@@ -251,8 +250,14 @@ class _Peer(image_pb2_grpc.ImagePeerServicer):
 
 class _Node(image_pb2_grpc.ImageNodeServicer):
     def __init__(
-        self, store: ImageStore, fetcher: ImageFetcher, runtime: Runtime, guard: _Guard
+        self,
+        store: ImageStore,
+        fetcher: ImageFetcher,
+        runtime: Runtime,
+        guard: _Guard,
+        buildah: BuildahBuilder | None,
     ) -> None:
+        self._buildah = buildah
         self._store = store
         self._fetcher = fetcher
         self._runtime = runtime
@@ -270,14 +275,10 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
             return api.PruneNodeResponse(reclaimed_bytes=freed)
 
     async def _prune_builder(self, *, every: bool) -> int:
-        folder = self._builder_folder()
         async with self._builder_free:
-            if self._builds or not folder.exists():
+            if self._builds or self._buildah is None or not self._buildah.folder.exists():
                 return 0
-            return await builder_of(self._runtime, folder).prune(every=every)
-
-    def _builder_folder(self) -> Path:
-        return self._store.layout.directory.parent / "builder"
+            return await builder_of(self._runtime, self._buildah).prune(every=every)
 
     @asynccontextmanager
     async def _use_builder(self) -> AsyncGenerator[Builder]:
@@ -286,7 +287,7 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
         Raise RuntimeFailed if this node has no builder.
         """
         async with self._builder_free:
-            builder = builder_of(self._runtime, self._builder_folder())
+            builder = builder_of(self._runtime, self._buildah)
             self._builds += 1
         try:
             yield builder
@@ -375,8 +376,9 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
                     )
                 await load_bases(builder, settings, folder, self._store, self._fetcher)
                 result = folder / "result.tar"
-                async for text in builder.build(settings, sent, result):
-                    yield api.ImageProgress(text=text)
+                async with aclosing(builder.build(settings, sent, result)) as output:
+                    async for text in output:
+                        yield api.ImageProgress(text=text)
                 images = await self._store.load(result, list(settings.names))
             yield api.ImageProgress(images=images)
 
@@ -390,7 +392,7 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
             return api.ImageConfigResponse(config=config, layer_bytes=sizes)
 
 
-def builder_of(runtime: Runtime, folder: Path) -> Builder:
+def builder_of(runtime: Runtime, buildah: BuildahBuilder | None) -> Builder:
     """Return this node's image builder, or raise RuntimeFailed if it has none."""
     if engine := image_engine(runtime):
         return engine
@@ -398,11 +400,12 @@ def builder_of(runtime: Runtime, folder: Path) -> Builder:
         raise RuntimeFailed(
             f"This node can't build images, because it has no container runtime. {CONTAINERS_HINT}"
         )
-    if shutil.which("buildah") is not None and os.geteuid() == 0:
-        folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        return BuildahBuilder(folder)
+    if buildah is not None and buildah.is_usable():
+        buildah.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+        return buildah
     raise RuntimeFailed(
-        "This node can't build images. Install buildah on it, or use another manager with -H."
+        "This node can't build images. Install buildah and runc on it and run swarmd as root, or "
+        "use another manager with -H."
     )
 
 

@@ -475,6 +475,11 @@ class Runtime(Protocol):
     def volumes(self) -> Volumes:
         return NoVolumes()
 
+    @property
+    def oci_program(self) -> str:
+        """The OCI runtime in which buildah and its steps run."""
+        return "runc"
+
     async def probe(self) -> str:
         """Run and remove a test container, and return the runtime's version.
 

@@ -98,6 +98,11 @@ class NetworkCore:
                 self.plan.set_silent_nodes(watched[each] for each in numbers if each in watched)
                 if numbers:
                     self._trust_stored_rows()
+            case events.BuildStarted(build_id):
+                self._add_build(build_id)
+            case events.BuildEnded(build_id):
+                self._stored.build_addresses.pop(build_id, None)
+                self._remove_task(build_id, now)
             case _:
                 self._out += self._sync.handle_result(event, now)
 
@@ -169,13 +174,25 @@ class NetworkCore:
             self._watched_id_by_number = watched
             self._defer_effect(effects.WatchPeers(sorted(watched)))
 
-    def _add_task(self, task: api.Task, spec: api.ServiceSpec) -> _Links:
-        links = self._links_by_task[task.id] = self._choose_links(task, spec)
+    def _add_build(self, build_id: str) -> None:
+        """Link an image build to the router like a task that has no networks."""
+        address = self._stored.choose_local_address(build_id)
+        self._stored.build_addresses[build_id] = address
+        self._await_links(build_id, _Links([address], ()))
+        self.plan.set_task(build_id, [address])
+        self._out.append(effects.SetLocalTask(build_id, [address], ()))
+
+    def _await_links(self, task_id: str, links: _Links) -> None:
+        self._links_by_task[task_id] = links
         for address in map(ip_of, links.addresses):
             # Unblock the address, in case it last belonged to a task that has just exited.
             self._leaving_addresses.discard(address)
             self._leaving_ends.set(address, None)
-        self._round_by_waiting_task[task.id] = self._sync.next_round
+        self._round_by_waiting_task[task_id] = self._sync.next_round
+
+    def _add_task(self, task: api.Task, spec: api.ServiceSpec) -> _Links:
+        links = self._choose_links(task, spec)
+        self._await_links(task.id, links)
         is_new = task.status.state < api.TASK_STATE_PREPARING
         if is_new and task.addresses and spec.task.networks and not self._stored.lists_task(task):
             self._early_task_ids.add(task.id)
@@ -223,16 +240,20 @@ class NetworkCore:
         self._trust_stored_rows()
         self._out.append(effects.SetLocalTask(task_id, (), ()))
 
-    def _release_waiting_tasks(self) -> Iterator[Connected]:
+    def _release_waiting_tasks(self) -> Iterator[Connected | effects.ResumeBuild]:
         for task_id, round_number in list(self._round_by_waiting_task.items()):
             if round_number > self._sync.ended_round or task_id in self._early_task_ids:
                 continue
             addresses = self._links_by_task[task_id].addresses
             if any(self._is_link_doubtful(task_id, link) for link in addresses):
                 self._trust_stored_rows()
+                continue
+            del self._round_by_waiting_task[task_id]
+            networks = tuple(map(self._describe_link, addresses))
+            if task_id in self._stored.build_addresses:
+                yield effects.ResumeBuild(task_id, *networks)
             else:
-                del self._round_by_waiting_task[task_id]
-                yield Connected(task_id, tuple(map(self._describe_link, addresses)))
+                yield Connected(task_id, networks)
 
     def _is_link_doubtful(self, task_id: str, link: api.NetworkAddress) -> bool:
         """Return True if the nftables entry that allows a task's traffic may still be missing."""

@@ -62,6 +62,8 @@ class StoredNetwork:
         self.nodes = Table(journal, "node", api.PeerNode)
         # IP addresses on the node-local network, keyed by task ID.
         self.local_addresses = Table(journal, "local_address", api.NetworkAddress)
+        # The same for image builds, keyed by build ID. They end with the agent and aren't saved.
+        self.build_addresses: dict[str, api.NetworkAddress] = {}
         self._settings = Table(journal, "network_settings", api.NetworkSettings)
 
     @property
@@ -108,7 +110,7 @@ class StoredNetwork:
         stored = self.local_addresses.rows
         if task_id in stored:
             return stored[task_id]
-        taken = {row.address for row in stored.values()}
+        taken = {row.address for row in (*stored.values(), *self.build_addresses.values())}
         # Exclude the network, gateway and broadcast addresses.
         count = _LOCAL_SUBNET.num_addresses - 3
         start = zlib.crc32(task_id.encode())

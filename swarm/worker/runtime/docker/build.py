@@ -20,6 +20,7 @@ from swarm.build.dockerfile import syntax_image
 from swarm.build.downgrade import is_unknown_syntax
 from swarm.worker.images.archive import read_chunks
 from swarm.worker.images.builders import (
+    ArgumentHider,
     ImageEngine,
     downgrade_for,
     load_inline_files,
@@ -57,22 +58,28 @@ class DockerBuild:
         Raise RuntimeRefused if the build fails. Raise RuntimeFailed if the connection to Docker is
         lost or Docker returns no image.
         """
+        dockerfile = await read_dockerfile(self._context, self._settings)
+        hider = ArgumentHider(self._settings, dockerfile)
+        self._progress = Progress(hider.hide_values)
         try:
-            await self._adapt_dockerfile()
+            await self._adapt_dockerfile(dockerfile)
             async with self._open_session() as session, aclosing(self._post(session)) as messages:
                 async for message in messages:
                     if text := self._read_message(message):
                         yield text
+        except RuntimeRefused as error:
+            raise RuntimeRefused(hider.hide_values(str(error))) from None
         except (DockerError, aiohttp.ClientError, ConnectionError, ValueError) as error:
+            # aiohttp's errors can quote the request's query, which holds the build arguments.
+            reason = re.sub(r"/build\?\S*", "/build", str(error))
             raise RuntimeFailed(
-                f"The connection to Docker was lost during the build: {error}"
+                f"The connection to Docker was lost during the build: {reason}"
             ) from None
         if not self.image_id:
             raise RuntimeFailed("Docker ended the build without a result.")
 
-    async def _adapt_dockerfile(self) -> None:
+    async def _adapt_dockerfile(self, text: str) -> None:
         """Replace the context's Dockerfile with one in older syntax, if the engine needs that."""
-        text = await read_dockerfile(self._context, self._settings)
         older = await downgrade_for(self._settings, text)
         if older.text != text and not await self._knows_new_syntax(syntax_image(text)):
             await asyncio.to_thread(self._append_dockerfile, older.text)

@@ -9,7 +9,7 @@ import asyncio
 import base64
 import os
 import uuid
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -133,7 +133,9 @@ async def _relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> 
 class Progress:
     """Turns BuildKit's updates into text like that of `docker build --progress plain`."""
 
-    def __init__(self) -> None:
+    def __init__(self, hide_values: Callable[[str], str] = str) -> None:
+        # BuildKit expands the build arguments in a step's name.
+        self._hide_values = hide_values
         self._header_by_digest: dict[str, tuple[int, str]] = {}
         self._finished: set[str] = set()
         self._current = ""
@@ -145,7 +147,8 @@ class Progress:
         text = ""
         for step in status.steps:
             if step.HasField("started") and step.digest not in self._header_by_digest:
-                self._header_by_digest[step.digest] = (len(self._header_by_digest) + 1, step.name)
+                name = self._hide_values(step.name)
+                self._header_by_digest[step.digest] = (len(self._header_by_digest) + 1, name)
                 text += self._switch_to(step.digest)
         for log in status.logs:
             text += self._write(log.step_digest, log.data.decode(errors="replace"))

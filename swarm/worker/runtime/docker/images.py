@@ -126,7 +126,7 @@ class DockerImages(ImageEngine):
 
     async def build(
         self, settings: api.BuildSettings, context: Path, result: Path
-    ) -> AsyncIterator[str]:
+    ) -> AsyncGenerator[str]:
         build = DockerBuild(self._docker, self, settings, context)
         async with self._record_added() as references, aclosing(build.run()) as output:
             async for text in output:

@@ -7,9 +7,9 @@ import os
 import re
 import shutil
 import threading
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -44,6 +44,7 @@ VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
 # With systemd-resolved, /etc/resolv.conf lists only a loopback server that containers can't reach.
 # The real DNS servers are then listed under /run/systemd.
 RESOLV_CONFS = (Path("/etc/resolv.conf"), Path("/run/systemd/resolve/resolv.conf"))
+LOCAL_HOSTS = ("127.0.0.1\tlocalhost", "::1\tlocalhost ip6-localhost ip6-loopback")
 # Stacks such as Portainer's mount this folder, because every machine with Docker has it.
 DOCKERS_VOLUMES = Path("/var/lib/docker/volumes")
 # This file in a bundle maps the source of each bind mount to its path without symlinks.
@@ -137,23 +138,30 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
         read_inside(root, "etc/passwd"),
         read_inside(root, "etc/group"),
     )
-    place = HostSetup(
-        root=str(root),
-        cgroup=inputs.cgroup,
-        netns=inputs.network.netns,
-        hostname=hostname,
-        binds=binds,
-        capabilities=capabilities_of(Path("/proc/self/status").read_text()),
-        limits_swap=cgroup.can_limit_swap(),
-        unified=is_unified(),
-        all_groups=Path("/proc/self/gid_map").read_text().split() == ["0", "0", str(2**32 - 1)],
-        devices=devices,
-    )
-    config = runtime_config(run, inputs.image, account, place)
+    host = describe_host(str(root), inputs.cgroup, inputs.network.netns, hostname, binds)
+    config = runtime_config(run, inputs.image, account, replace(host, devices=devices))
     (directory / "config.json").write_text(json.dumps(config))
     # Resolve symlinks now, because the container may add its own before a later `cp`.
     real_paths = {bind["source"]: os.path.realpath(bind["source"]) for bind in _binds_in(config)}
     (directory / _REAL_PATHS_FILE).write_text(json.dumps(real_paths))
+
+
+def describe_host(
+    root: str, group: str, netns: str, hostname: str, binds: Sequence[BindMount]
+) -> HostSetup:
+    """Return a container's HostSetup, with the features of this machine."""
+    return HostSetup(
+        root=root,
+        cgroup=group,
+        netns=netns,
+        hostname=hostname,
+        binds=binds,
+        capabilities=capabilities_of(Path("/proc/self/status").read_text()),
+        limits_swap=cgroup.can_limit_swap(),
+        default_pids_limit=cgroup.default_pids_limit(),
+        unified=is_unified(),
+        all_groups=Path("/proc/self/gid_map").read_text().split() == ["0", "0", str(2**32 - 1)],
+    )
 
 
 def read_file_system(directory: Path) -> dict[str, Any]:
@@ -241,7 +249,7 @@ def make_volume(path: Path, content: Path | None) -> None:
 
 def _write_etc_files(run: TaskRun, inputs: BundleInputs, hostname: str) -> list[BindMount]:
     directory, network = inputs.directory, inputs.network
-    hosts = ["127.0.0.1\tlocalhost", "::1\tlocalhost ip6-localhost ip6-loopback"]
+    hosts = list(LOCAL_HOSTS)
     for name, address in run.host_entries:
         hosts.append(f"{network.machine_address if address == HOST_GATEWAY else address}\t{name}")
     short = hostname.partition(".")[0]

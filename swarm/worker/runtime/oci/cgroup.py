@@ -5,15 +5,18 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
-from swarm.worker.runtime.measured import CGROUPS
+from swarm.worker.runtime.measured import CGROUPS, is_unified
+
+# One container can use this share of the machine's processes, like a unit of systemd.
+_PIDS_SHARE = 0.15
 
 
-def group_path(netns_name: str) -> str:
-    """Return a task's cgroup path, which is named after its unique network namespace.
+def group_path(name: str) -> str:
+    """Return the cgroup path for a container whose name is unique on the machine.
 
     The cgroup is at the top level, so removing it leaves no empty parent behind.
     """
-    return f"/swarm-{netns_name}"
+    return f"/swarm-{name}"
 
 
 def oom_files(group: str) -> list[str]:
@@ -32,11 +35,30 @@ def can_limit_swap() -> bool:
     return any(Path(place).exists() for place in places)
 
 
-def remove_group(group: str) -> None:
-    """Remove a deleted container's cgroups if they still exist.
+def has_controller(name: str) -> bool:
+    """Return True if the machine's cgroups have this controller, such as "memory"."""
+    if is_unified():
+        return name in (CGROUPS / "cgroup.controllers").read_text().split()
+    return (CGROUPS / name).exists()
+
+
+def default_pids_limit() -> int:
+    """Return the process limit of a container that sets none, or 0 if there can be no limit."""
+    if not has_controller("pids"):
+        return 0
+    limits = (
+        int(Path("/proc/sys/kernel", name).read_text()) for name in ("pid_max", "threads-max")
+    )
+    return int(_PIDS_SHARE * min(limits))
+
+
+def remove_group(group: str) -> bool:
+    """Remove a deleted container's cgroups if they still exist, and return True if none is left.
 
     runc leaves them behind if it is killed while creating the container.
     """
-    for folder in (Path(f"{CGROUPS}{group}"), *CGROUPS.glob(f"*{group}")):
+    folders = (Path(f"{CGROUPS}{group}"), *CGROUPS.glob(f"*{group}"))
+    for folder in folders:
         with suppress(OSError):
             folder.rmdir()
+    return not any(folder.exists() for folder in folders)

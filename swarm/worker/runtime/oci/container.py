@@ -76,6 +76,8 @@ class HostSetup:
     capabilities: Collection[str] = ALL_CAPABILITIES
     # True if this machine's cgroups can limit swap.
     limits_swap: bool = False
+    # The process limit of a container that sets none. The value 0 means no limit.
+    default_pids_limit: int = 0
     # True if this machine uses cgroup v2.
     unified: bool = False
     # True if every group ID is usable. A user namespace maps only some of them.
@@ -249,8 +251,8 @@ def _resources_config(run: TaskRun, host: HostSetup) -> dict[str, Any]:
     if limits.nano_cpus:
         quota = limits.nano_cpus * CPU_PERIOD_US // 1_000_000_000
         resources["cpu"] = {"quota": max(quota, 1000), "period": CPU_PERIOD_US}
-    if run.resources.pids_limit:
-        resources["pids"] = {"limit": run.resources.pids_limit}
+    if pids_limit := run.resources.pids_limit or host.default_pids_limit:
+        resources["pids"] = {"limit": pids_limit}
     return resources
 
 

@@ -107,6 +107,10 @@ class OciRuntime(MonitoredRuntime):
     def volumes(self) -> OciVolumes:
         return self._volumes
 
+    @property
+    def oci_program(self) -> str:
+        return self._program
+
     async def probe(self) -> str:
         if os.geteuid() != 0:
             raise RuntimeFailed("swarmd is not running as root")

@@ -116,7 +116,7 @@ COPIER = (
     [
         ('Error: building at STEP "RUN echo "a" && false": exit status 1', "exit status 1"),
         (
-            'Error: building at STEP "COPY link /x": reading "/n/context/link": ' + COPIER,
+            'Error: building at STEP "COPY link /x": reading "/context/link": ' + COPIER,
             'reading "link": copier: get: lstat "/link"("/etc/passwd"): no such file or directory',
         ),
         (
@@ -129,4 +129,4 @@ COPIER = (
     ],
 )
 def test_failed_step_gets_a_readable_one_line_reason(last: str, reason: str) -> None:
-    assert _clean_error(last, Path("/n/context")) == reason
+    assert _clean_error(last) == reason
