@@ -1,4 +1,4 @@
-"""Raises the daemon's CPU priority, so that busy tasks can't delay heartbeats and elections."""
+"""Raises the daemon's priority, so that tasks can't delay its heartbeats or get it killed."""
 
 import logging
 import os
@@ -7,6 +7,7 @@ from pathlib import Path
 log = logging.getLogger(__name__)
 
 _NICE = -10
+_OOM_SCORE_ADJ = -500  # Docker's daemon has the same value.
 _SESSION = Path("/proc/self/autogroup")
 
 
@@ -22,6 +23,15 @@ def prefer_this_session() -> None:
         _SESSION.write_text(str(_NICE))
     except OSError:
         log.info("Can't raise the CPU priority, so busy tasks may delay heartbeats.")
+
+
+def avoid_oom_killer() -> None:
+    """Make the kernel kill tasks before this process and its children if memory runs out."""
+    score = Path("/proc/self/oom_score_adj")
+    try:
+        score.write_text(str(min(_OOM_SCORE_ADJ, int(score.read_text()))))
+    except OSError:
+        log.info("Can't lower the OOM score, so swarmd may be killed if tasks use up the memory.")
 
 
 def prefer_this_process() -> None:

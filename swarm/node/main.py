@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from swarm.daemon.background import Background
-from swarm.daemon.priority import prefer_this_process, prefer_this_session
+from swarm.daemon.priority import avoid_oom_killer, prefer_this_process, prefer_this_session
 from swarm.daemon.sockets.listener import allow_many_connections
 from swarm.model.host_access import ALLOW_HELP
 from swarm.model.runtimes import RUNTIME_HELP
@@ -165,6 +165,7 @@ def _run_daemon(config: NodeConfig, given: Mapping[str, Any]) -> None:
     logging.getLogger("grpc").setLevel(logging.CRITICAL)
     prefer_this_session()
     prefer_this_process()
+    avoid_oom_killer()
     allow_many_connections()
     with lock:
         sys.exit(asyncio.run(_run_node(config, given, supervisor)))

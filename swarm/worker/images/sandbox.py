@@ -135,7 +135,7 @@ class Sandbox:
         (files / "runtime").write_text(script)
         (files / "runtime").chmod(0o700)
         shutil.copy(step_runtime.__file__, files)
-        (files / "step.json").write_text(json.dumps(_step_template(place)))
+        (files / "step.json").write_text(json.dumps(_step_template(place, program)))
         needed = [*_MACHINE_PATHS, sys.base_prefix, python, program, shutil.which(job.argv[0])]
         needed += [job.env.get("SSL_CERT_FILE"), *job.env.get("SSL_CERT_DIR", "").split(":")]
         binds = [
@@ -190,7 +190,7 @@ def _bind_name_files(job: Job, files: Path) -> list[BindMount]:
     return [BindMount(str(files / name), f"/etc/{name}", True) for name in ("hosts", "resolv.conf")]
 
 
-def _step_template(place: Path) -> dict[str, Any]:
+def _step_template(place: Path, program: str) -> dict[str, Any]:
     """Return the config.json of a step, which stays in the sandbox's network namespace."""
     # This limit stops one `fallocate` from taking the disk faster than the builder can react.
     room = room_bytes(place)
@@ -198,7 +198,7 @@ def _step_template(place: Path) -> dict[str, Any]:
         command=["true"], ulimits=[api.Ulimit(name="fsize", soft=room, hard=room)]
     )
     host = bundle.describe_host("", cgroup.group_path(f"{place.name}-step"), "", "build", ())
-    return _limited_config(container, host)
+    return _limited_config(container, replace(host, program=program))
 
 
 def _sandbox_config(job: Job, place: Path, binds: Sequence[BindMount]) -> dict[str, Any]:

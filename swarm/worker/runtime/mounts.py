@@ -12,7 +12,7 @@ import re
 from collections.abc import Mapping, Sequence
 from copy import deepcopy
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from swarm import api
 from swarm.model.stacks import ANONYMOUS_LABEL
@@ -65,21 +65,35 @@ def volume_names(mounts: Sequence[api.Mount]) -> list[str]:
     return [mount.source for mount in mounts if is_named_volume(mount)]
 
 
-def read_host_mounts() -> dict[Path, str]:
-    """Map this machine's mount points to their file system types (proc(5), mountinfo)."""
+class HostMount(NamedTuple):
+    point: Path
+    file_system: str
+    is_shared: bool
+    is_slave: bool
+
+
+def read_host_mounts() -> dict[Path, HostMount]:
+    """Return this machine's mounts by mount point (proc(5), mountinfo)."""
     table = Path("/proc/self/mountinfo")
-    mounts: dict[Path, str] = {}
+    mounts: dict[Path, HostMount] = {}
     for line in table.read_text(errors="surrogateescape").splitlines() if table.exists() else ():
         # The kernel writes spaces and other special characters in paths as octal escapes.
-        path = re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), line.split(" ")[4])
-        mounts[Path(path)] = line.partition(" - ")[2].split(" ")[0]
+        path = Path(re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), line.split(" ")[4]))
+        head, _, tail = line.partition(" - ")
+        mounts[path] = HostMount(path, tail.split(" ")[0], " shared:" in head, " master:" in head)
     return mounts
+
+
+def find_host_mount(path: Path) -> HostMount | None:
+    """Return the mount that contains the path, or None if it is unknown."""
+    mounts = read_host_mounts()
+    return next((mounts[parent] for parent in (path, *path.parents) if parent in mounts), None)
 
 
 def file_system_type(path: Path) -> str:
     """Return the type of the file system that contains the path, or "" if it is unknown."""
-    mounts = read_host_mounts()
-    return next((mounts[parent] for parent in (path, *path.parents) if parent in mounts), "")
+    mount = find_host_mount(path)
+    return mount.file_system if mount else ""
 
 
 def is_on_local_disk(options: Mapping[str, str]) -> bool:

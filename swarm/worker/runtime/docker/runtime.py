@@ -37,10 +37,12 @@ from swarm.worker.runtime.docker.errors import (
 from swarm.worker.runtime.docker.images import DockerImages
 from swarm.worker.runtime.docker.logs import EngineLog
 from swarm.worker.runtime.docker.networks import DockerNetworks
+from swarm.worker.runtime.docker.read_only import list_read_only_submounts
 from swarm.worker.runtime.docker.stdio import DockerAttachment, DockerExec
 from swarm.worker.runtime.docker.volumes import DockerVolumes
 from swarm.worker.runtime.measured import find_group, measure_container
 from swarm.worker.runtime.mounts import container_mounts, volume_names
+from swarm.worker.runtime.oci.cgroup import default_pids_limit
 from swarm.worker.runtime.task_files import MountedFile, TaskFiles
 from swarm.worker.uninterrupted import uninterrupted
 
@@ -181,7 +183,12 @@ class DockerRuntime(port.Runtime):
         # Make volume names unique per node, because nodes on one machine share a Docker daemon.
         mounts = container_mounts(run, shown.get("Config") or {}, node=str(self._scratch))
         run = run.with_mounts(mounts)
-        config = container_config(run, self._identity, files, image)
+        submounts = await asyncio.to_thread(list_read_only_submounts, mounts)
+        config = container_config(
+            run.with_mounts([*mounts, *submounts]), self._identity, files, image
+        )
+        if pids_limit := default_pids_limit():
+            config["HostConfig"].setdefault("PidsLimit", pids_limit)
         await self._networks.create_networks(run, config)
         async with self._engine_networks.provide(run, config):
             await self._create_container(run, config)

@@ -104,8 +104,8 @@ def _set_up_child(directory: Directory, launch: dict[str, Any], monitor: int) ->
         fcntl.ioctl(0, termios.TIOCSCTTY, 0)
     for number, soft, hard in launch["rlimits"]:
         resource.setrlimit(number, (soft, hard))
-    if launch["oom_score_adj"]:
-        _set_oom_score(launch["oom_score_adj"])
+    # A task must not inherit swarmd's protection from the OOM killer.
+    _set_oom_score(launch["oom_score_adj"])
     if launch["user"]:
         uid, gid, groups = launch["user"]
         os.setgroups(groups)
@@ -119,7 +119,9 @@ def _set_oom_score(adjustment: int) -> None:
     try:
         with open("/proc/self/oom_score_adj", "w") as file:  # noqa: PTH123
             file.write(str(adjustment))
-    except PermissionError:
+    except OSError:
+        if not adjustment:
+            return  # The task keeps swarmd's higher score, as it has asked for none.
         why = f"swarmd is not allowed to set an OOM score adjustment of {adjustment}"
         raise StartError(why) from None
 

@@ -10,12 +10,14 @@ import threading
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 from swarm import api
 from swarm.worker.runtime.builtin_images.demo import is_static
 from swarm.worker.runtime.measured import is_unified
+from swarm.worker.runtime.mounts import find_host_mount
 from swarm.worker.runtime.oci import cgroup, user
 from swarm.worker.runtime.oci.container import (
     BindMount,
@@ -49,6 +51,7 @@ LOCAL_HOSTS = ("127.0.0.1\tlocalhost", "::1\tlocalhost ip6-localhost ip6-loopbac
 DOCKERS_VOLUMES = Path("/var/lib/docker/volumes")
 # This file in a bundle maps the source of each bind mount to its path without symlinks.
 _REAL_PATHS_FILE = "real_paths.json"
+_RECURSIVE_READ_ONLY_KERNEL = (5, 12)  # This version added mount_setattr(2).
 _making_volume = threading.Lock()
 
 
@@ -65,6 +68,7 @@ class BundleInputs:
     files: list[MountedFile]
     network: ContainerNetwork
     cgroup: str
+    program: str
 
 
 def check_supported(run: TaskRun, image: Mapping[str, Any]) -> None:
@@ -139,7 +143,9 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
         read_inside(root, "etc/group"),
     )
     host = describe_host(str(root), inputs.cgroup, inputs.network.netns, hostname, binds)
-    config = runtime_config(run, inputs.image, account, replace(host, devices=devices))
+    config = runtime_config(
+        run, inputs.image, account, replace(host, program=inputs.program, devices=devices)
+    )
     (directory / "config.json").write_text(json.dumps(config))
     # Resolve symlinks now, because the container may add its own before a later `cp`.
     real_paths = {bind["source"]: os.path.realpath(bind["source"]) for bind in _binds_in(config)}
@@ -160,8 +166,20 @@ def describe_host(
         limits_swap=cgroup.can_limit_swap(),
         default_pids_limit=cgroup.default_pids_limit(),
         unified=is_unified(),
+        has_recursive_read_only=_kernel_version() >= _RECURSIVE_READ_ONLY_KERNEL,
+        masked_paths=_list_thermal_counters(),
         all_groups=Path("/proc/self/gid_map").read_text().split() == ["0", "0", str(2**32 - 1)],
     )
+
+
+def _kernel_version() -> tuple[int, ...]:
+    return tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
+
+
+@cache
+def _list_thermal_counters() -> list[str]:
+    """Return the CPUs' counters of overheating, which reveal what other containers compute."""
+    return sorted(map(str, Path("/sys/devices/system/cpu").glob("cpu[0-9]*/thermal_throttle")))
 
 
 def read_file_system(directory: Path) -> dict[str, Any]:
@@ -197,6 +215,7 @@ def _bind_mounts(run: TaskRun, inputs: BundleInputs, root: Path) -> list[BindMou
             if _creates_source(mount):
                 _create_host_folder(Path(mount.source))
             propagation = mount.bind_propagation or "rprivate"
+            _check_propagation(Path(mount.source), propagation)
             binds.append(BindMount(mount.source, mount.target, mount.read_only, propagation))
         elif mount.type == api.MOUNT_TYPE_VOLUME:
             anonymous = inputs.directory / "volumes" / str(number)
@@ -209,6 +228,20 @@ def _bind_mounts(run: TaskRun, inputs: BundleInputs, root: Path) -> list[BindMou
                 path = inputs.volume_mounts.mount(run.task_id, mount, content)
             binds.append(BindMount(str(path), mount.target, mount.read_only))
     return binds
+
+
+def _check_propagation(source: Path, propagation: str) -> None:
+    """Raise RuntimeRefused if the mount that holds `source` can't pass on new mounts."""
+    kind = propagation.removeprefix("r")
+    if kind == "private":
+        return
+    holder = find_host_mount(source.resolve())
+    if holder and not (holder.is_shared or (kind == "slave" and holder.is_slave)):
+        raise RuntimeRefused(
+            f"path {source} is mounted on {holder.point} but it is not a shared mount, which "
+            f"{propagation} needs. Run `mount --make-rshared {holder.point}` on the node.",
+            "mounts",
+        )
 
 
 def _create_host_folder(path: Path) -> None:
@@ -248,7 +281,10 @@ def make_volume(path: Path, content: Path | None) -> None:
 
 
 def _write_etc_files(run: TaskRun, inputs: BundleInputs, hostname: str) -> list[BindMount]:
-    directory, network = inputs.directory, inputs.network
+    network = inputs.network
+    # Programs such as docker-gen find their container's ID in these files' paths, in mountinfo.
+    directory = inputs.directory / "docker" / "containers" / (run.container_id or run.task_id)
+    directory.mkdir(parents=True, exist_ok=True)
     hosts = list(LOCAL_HOSTS)
     for name, address in run.host_entries:
         hosts.append(f"{network.machine_address if address == HOST_GATEWAY else address}\t{name}")

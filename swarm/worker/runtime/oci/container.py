@@ -35,8 +35,9 @@ ALL_CAPABILITIES = (
     "WAKE_ALARM", "BLOCK_SUSPEND", "AUDIT_READ", "PERFMON", "BPF", "CHECKPOINT_RESTORE",
 )  # fmt: skip
 MASKED_PATHS = (
-    "/proc/asound", "/proc/acpi", "/proc/kcore", "/proc/keys", "/proc/latency_stats",
-    "/proc/timer_list", "/proc/timer_stats", "/proc/sched_debug", "/proc/scsi", "/sys/firmware",
+    "/proc/asound", "/proc/acpi", "/proc/interrupts", "/proc/kcore", "/proc/keys",
+    "/proc/latency_stats", "/proc/timer_list", "/proc/timer_stats", "/proc/sched_debug",
+    "/proc/scsi", "/sys/firmware", "/sys/devices/virtual/powercap",
 )  # fmt: skip
 READ_ONLY_PATHS = ("/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger")
 
@@ -82,6 +83,12 @@ class HostSetup:
     unified: bool = False
     # True if every group ID is usable. A user namespace maps only some of them.
     all_groups: bool = False
+    # True if the kernel can make all mounts below a folder read-only.
+    has_recursive_read_only: bool = False
+    # More paths to mask, which only some machines have.
+    masked_paths: Sequence[str] = ()
+    # The OCI runtime that reads the configuration.
+    program: str = "runc"
     devices: DeviceEdits = field(default_factory=DeviceEdits)
 
 
@@ -104,6 +111,7 @@ def runtime_config(
         "hooks": devices.hooks,
         "linux": {
             "cgroupsPath": host.cgroup,
+            "rootfsPropagation": _root_propagation(host.binds),
             "namespaces": [
                 *([] if container.host_pid else [{"type": "pid"}]),
                 *([] if container.host_ipc else [{"type": "ipc"}]),
@@ -121,9 +129,9 @@ def runtime_config(
                 **(PINGS if host.netns and host.all_groups else {}),
                 **run.container.sysctls,
             },
-            "maskedPaths": [] if container.privileged else list(MASKED_PATHS),
+            "maskedPaths": [] if container.privileged else [*MASKED_PATHS, *host.masked_paths],
             "readonlyPaths": [] if container.privileged else list(READ_ONLY_PATHS),
-            "seccomp": _seccomp_config(container, capabilities),
+            "seccomp": _seccomp_config(container, capabilities, host.program),
         },
     }
 
@@ -260,6 +268,8 @@ def _mounts_config(run: TaskRun, host: HostSetup) -> list[dict[str, Any]]:
     mounts: list[tuple[str, str, str, str]] = []
     for bind in host.binds:
         options = f"rbind,{bind.propagation},{'ro' if bind.read_only else 'rw'}"
+        if bind.read_only and host.has_recursive_read_only:
+            options += ",rro"
         mounts.append((bind.source, bind.target, "bind", options))
     mounts += [
         ("tmpfs", mount.target, "tmpfs", format_tmpfs_options(mount))
@@ -274,6 +284,12 @@ def _mounts_config(run: TaskRun, host: HostSetup) -> list[dict[str, Any]]:
     ]
 
 
+def _root_propagation(binds: Sequence[BindMount]) -> str:
+    """Return the propagation that the container's root needs, so that its binds can have theirs."""
+    kinds = {bind.propagation.removeprefix("r") for bind in binds}
+    return "shared" if "shared" in kinds else "rslave" if "slave" in kinds else ""
+
+
 def _standard_mounts(container: api.ContainerSpec) -> Iterator[tuple[str, str, str, str]]:
     for source, target, kind, options in STANDARD_MOUNTS:
         if container.host_ipc and source == "shm":
@@ -285,10 +301,10 @@ def _standard_mounts(container: api.ContainerSpec) -> Iterator[tuple[str, str, s
 
 
 def _seccomp_config(
-    container: api.ContainerSpec, capabilities: Collection[str]
+    container: api.ContainerSpec, capabilities: Collection[str], program: str
 ) -> dict[str, Any] | None:
     if container.privileges.seccomp_mode == "custom":
         return seccomp.convert_profile(container.privileges.seccomp_profile, capabilities)
     if container.privileged or container.privileges.seccomp_mode == "unconfined":
         return None
-    return seccomp.default_profile(capabilities)
+    return seccomp.default_profile(capabilities, program)

@@ -189,6 +189,7 @@ class OciRuntime(MonitoredRuntime):
                 files=self._files.write(run.task_id, run.files),
                 network=network,
                 cgroup=self._cgroup_path(run.task_id),
+                program=self._program,
             )
             bundle.write_bundle(run.with_mounts(mounts), inputs)
             self._volumes.record_options(run.container.mounts)

@@ -2,73 +2,84 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import platform
 from collections.abc import Collection, Mapping, Sequence
 from itertools import chain
+from pathlib import Path
 from typing import Any
 
+from swarm.worker.runtime.oci.system_calls import (
+    ALLOWED_BY_CAPABILITY,
+    ALLOWED_BY_MACHINE,
+    ALWAYS_ALLOWED,
+)
 from swarm.worker.runtime.port import RuntimeRefused
 
-# Docker's default seccomp profile blocks these system calls. Those in CALLS_ALLOWED_BY are allowed
-# with the matching capability (docs.docker.com, "Seccomp security profiles").
-DENIED_CALLS = (
-    "_sysctl", "add_key", "create_module", "get_kernel_syms", "kexec_file_load", "kexec_load",
-    "keyctl", "move_pages", "nfsservctl", "query_module", "request_key", "swapoff", "swapon",
-    "sysfs", "uselib", "userfaultfd", "ustat", "vm86", "vm86old",
-)  # fmt: skip
-CALLS_ALLOWED_BY: Mapping[str, Sequence[str]] = {
-    "CAP_BPF": ("bpf",),
-    "CAP_DAC_READ_SEARCH": ("open_by_handle_at",),
-    "CAP_PERFMON": ("perf_event_open",),
-    "CAP_SYS_ADMIN": (
-        "bpf", "lookup_dcookie", "mount", "perf_event_open", "pivot_root", "quotactl", "setns",
-        "umount", "umount2", "unshare",
-    ),
-    "CAP_SYS_BOOT": ("reboot",),
-    "CAP_SYS_MODULE": ("delete_module", "finit_module", "init_module"),
-    "CAP_SYS_PACCT": ("acct",),
-    "CAP_SYS_PTRACE": ("kcmp",),
-    "CAP_SYS_RAWIO": ("ioperm", "iopl"),
-    "CAP_SYS_TIME": ("clock_adjtime", "clock_settime", "settimeofday", "stime"),
-}  # fmt: skip
 # List the 32-bit architectures too, or seccomp would kill 32-bit programs.
 ARCHITECTURES: Mapping[str, Sequence[str]] = {
     "x86_64": ("SCMP_ARCH_X86_64", "SCMP_ARCH_X86", "SCMP_ARCH_X32"),
     "aarch64": ("SCMP_ARCH_AARCH64", "SCMP_ARCH_ARM"),
 }
-CLONE_NEWUSER = 0x10000000
-ENOSYS = 38
+# These are the CLONE_NEW* flags of clone(2), which create namespaces.
+_NAMESPACE_FLAGS = 0x7E020000
+# A container can open sockets of all families except AF_ALG (38), which exposes the kernel's crypto
+# code, and AF_VSOCK (40), which reaches the hypervisor. The kernel ignores the upper half of the
+# argument, so a rule such as "not 40" could be bypassed.
+_AF_ALG = 38
+_FAMILIES_ABOVE_ALG = (39, 41, 42, 43, 44, 45)
+# personality(2) can choose Linux or Linux32, each with or without UNAME26, or only ask.
+_PERSONALITIES = (0, 0x8, 0x20000, 0x20008, 0xFFFFFFFF)
 # Docker's profiles use Go's names for architectures.
 _GO_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
-def default_profile(capabilities: Collection[str]) -> dict[str, Any]:
-    """Return the filter for a container with these capabilities, such as "CAP_BPF"."""
-    denied = {*DENIED_CALLS, *chain(*CALLS_ALLOWED_BY.values())}
-    for held in capabilities:
-        denied.difference_update(CALLS_ALLOWED_BY.get(held, ()))
+def default_profile(capabilities: Collection[str], program: str = "runc") -> dict[str, Any]:
+    """Return the filter for a container with these capabilities, such as "CAP_BPF".
+
+    Other calls fail with EPERM. Calls that are newer than all listed ones fail with ENOSYS, so that
+    a C library can fall back to an older call. `program` is the OCI runtime.
+    """
+    allowed = ALWAYS_ALLOWED.union(
+        ALLOWED_BY_MACHINE.get(platform.machine(), ()),
+        *(ALLOWED_BY_CAPABILITY.get(name, ()) for name in capabilities),
+    )
     rules: list[dict[str, Any]] = [
-        {"names": sorted(denied), "action": "SCMP_ACT_ERRNO", "errnoRet": 1}
+        {"names": sorted(allowed), "action": "SCMP_ACT_ALLOW"},
+        _allow_if("socket", op="SCMP_CMP_LT", value=_AF_ALG),
+        *(_allow_if("socket", op="SCMP_CMP_EQ", value=family) for family in _FAMILIES_ABOVE_ALG),
+        *(_allow_if("personality", op="SCMP_CMP_EQ", value=value) for value in _PERSONALITIES),
     ]
-    if "CAP_SYS_ADMIN" not in capabilities:
-        flag = {
-            "index": 0,
-            "value": CLONE_NEWUSER,
-            "valueTwo": CLONE_NEWUSER,
-            "op": "SCMP_CMP_MASKED_EQ",
-        }
+    if "clone" not in allowed:
+        index = 1 if platform.machine() == "s390x" else 0
         rules += [
-            {"names": ["clone"], "action": "SCMP_ACT_ERRNO", "errnoRet": 1, "args": [flag]},
+            _allow_if("clone", op="SCMP_CMP_MASKED_EQ", value=_NAMESPACE_FLAGS, index=index),
             # Seccomp can't inspect clone3's flags, so return ENOSYS to make programs use clone
             # instead.
-            {"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS},
+            {"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": errno.ENOSYS},
         ]
+    # Only runc adds a rule for newer calls. With other runtimes, ENOSYS has to be the default.
+    is_runc = Path(program).name == "runc"
+    privileged = set(chain(*ALLOWED_BY_CAPABILITY.values())) - allowed - {"clone", "clone3"}
+    if privileged and not is_runc:
+        rules.append(
+            {"names": sorted(privileged), "action": "SCMP_ACT_ERRNO", "errnoRet": errno.EPERM}
+        )
+    architectures = ARCHITECTURES.get(platform.machine(), ())
     return {
-        "defaultAction": "SCMP_ACT_ALLOW",
-        "architectures": list(ARCHITECTURES.get(platform.machine(), ())),
+        "defaultAction": "SCMP_ACT_ERRNO",
+        "defaultErrnoRet": errno.EPERM if is_runc else errno.ENOSYS,
+        # Hardly any kernel runs x32 programs, and compiling rules for them slows down each start.
+        "architectures": [name for name in architectures if name != "SCMP_ARCH_X32"],
         "syscalls": rules,
     }
+
+
+def _allow_if(name: str, *, op: str, value: int, index: int = 0) -> dict[str, Any]:
+    """Return a rule that allows a call if its argument number `index` passes a comparison."""
+    argument = {"index": index, "value": value, "op": op}
+    return {"names": [name], "action": "SCMP_ACT_ALLOW", "args": [argument]}
 
 
 def convert_profile(text: bytes, capabilities: Collection[str]) -> dict[str, Any]:
