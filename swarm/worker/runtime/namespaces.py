@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from asyncio.subprocess import DEVNULL, PIPE
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
 
 from swarm.worker.core.network.facts import DOCKER_DNS_ADDRESS, link_device, router_mark
-from swarm.worker.network.kernel.namespace import Namespace
+from swarm.worker.network.kernel.namespace import Namespace, create_namespace, remove_namespace
+from swarm.worker.network.kernel.programs import run_program
 from swarm.worker.runtime.port import Identity, RuntimeFailed, TaskLinks, TaskNetwork
 
 NETNS_DIRECTORY = Path("/run/netns")
@@ -29,7 +29,10 @@ class TaskNamespaces:
     async def create(self, task_id: str) -> None:
         """Create an empty network namespace for the task, replacing any stale one."""
         await self.remove(task_id)
-        await run_ip([f"netns add {self.path_of(task_id).name}"])
+        try:
+            await asyncio.to_thread(create_namespace, self.path_of(task_id).name)
+        except OSError as error:
+            raise RuntimeFailed(f"cannot create the task's network: {error}") from None
 
     async def connect(
         self, task_id: str, networks: Sequence[TaskNetwork], links: TaskLinks | None
@@ -47,7 +50,7 @@ class TaskNamespaces:
                 commands.append(f"route add default {via_router}")
                 commands.append(f"route add {DOCKER_DNS_ADDRESS} {via_router} table local")
                 _allow_loopback_routes(path, interface)
-        await run_ip(commands, "-n", path.name)
+        await asyncio.to_thread(_run_ip, commands, path)
 
     async def remove(self, task_id: str) -> None:
         """Remove the task's namespace and its links, if they exist."""
@@ -57,8 +60,11 @@ class TaskNamespaces:
         # Delete the interfaces first, because lingering TCP connections can keep a deleted
         # namespace alive for minutes. Ignore the error if there are no interfaces.
         with suppress(RuntimeFailed):
-            await run_ip([f"link del group {LINK_GROUP}"], "-n", path.name)
-        await run_ip([f"netns del {path.name}"])
+            await asyncio.to_thread(_run_ip, [f"link del group {LINK_GROUP}"], path)
+        try:
+            await asyncio.to_thread(remove_namespace, path.name)
+        except OSError as error:
+            raise RuntimeFailed(f"cannot remove the task's network: {error}") from None
 
 
 def _allow_loopback_routes(path: Path, interface: str) -> None:
@@ -83,14 +89,11 @@ async def create_link(
         raise RuntimeFailed(f"{failure}: {error}") from None
 
 
-async def run_ip(commands: list[str], *options: str) -> None:
+def _run_ip(commands: list[str], netns: Path) -> None:
+    """Run commands of ip(8) in a network namespace, or raise RuntimeFailed."""
     try:
-        process = await asyncio.create_subprocess_exec(
-            "ip", *options, "-batch", "-", stdin=PIPE, stdout=DEVNULL, stderr=PIPE
-        )
-    except FileNotFoundError:
-        raise RuntimeFailed("ip is not installed. Install iproute2.") from None
-    _, err = await process.communicate("".join(f"{line}\n" for line in commands).encode())
-    if process.returncode != 0:
-        said = " ".join(err.decode(errors="replace").split())
-        raise RuntimeFailed(f"ip: {said or process.returncode}")
+        # This is faster than `ip -n`, which also creates a mount namespace.
+        with closing(Namespace(netns)) as namespace, namespace.entered():
+            run_program("ip", "-batch", "-", stdin="".join(f"{line}\n" for line in commands))
+    except OSError as error:
+        raise RuntimeFailed(f"cannot configure the task's network: {error}") from None

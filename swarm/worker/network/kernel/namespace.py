@@ -16,6 +16,8 @@ CURRENT = Path("/proc/thread-self/ns/net")
 SYSCTLS = Path("/proc/sys/net")
 
 _CLONE_NEWNET = 0x40000000
+_MS_BIND = 0x1000
+_MS_SHARED = 0x100000
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -32,7 +34,7 @@ class Namespace:
         if not namespace_exists(name):
             # A crash between creating the file and mounting the namespace leaves an empty file.
             remove_namespace(name)
-            run_program("ip", "netns", "add", name)
+            create_namespace(name)
         return cls(NAMESPACES / name)
 
     def restore_name(self) -> None:
@@ -69,6 +71,26 @@ class Namespace:
     def close(self) -> None:
         os.close(self.descriptor)
         self.descriptor = -1
+
+
+def create_namespace(name: str) -> None:
+    """Create a named network namespace. This is several milliseconds faster than `ip netns add`."""
+    if _libc.mount(None, bytes(NAMESPACES), None, ctypes.c_ulong(_MS_SHARED), None) != 0:
+        # The folder isn't a mount point yet. `ip` makes it one, under a lock that others respect.
+        run_program("ip", "netns", "add", name)
+        return
+    path = NAMESPACES / name
+    path.touch(0, exist_ok=False)
+    with closing(Namespace(CURRENT)) as previous:
+        try:
+            if _libc.unshare(_CLONE_NEWNET) != 0 or (
+                _libc.mount(bytes(CURRENT), bytes(path), None, ctypes.c_ulong(_MS_BIND), None) != 0
+            ):
+                code = ctypes.get_errno()
+                path.unlink()
+                raise OSError(code, f"can't create a network namespace: {os.strerror(code)}")
+        finally:
+            _set_namespace(previous.descriptor)
 
 
 def namespace_exists(name: str) -> bool:

@@ -6,12 +6,12 @@ import subprocess
 TIMEOUT_S = 20.0
 
 
-def run_program(*command: str) -> str:
+def run_program(*command: str, stdin: str = "") -> str:
     """Run a command and return its output. Raise OSError if it is missing, fails or hangs."""
     try:
         done = subprocess.run(
             command,
-            stdin=subprocess.DEVNULL,
+            input=stdin,
             capture_output=True,
             text=True,
             errors="replace",
