@@ -346,6 +346,8 @@ class AgentHost(Restartable):
                 self._submit_after(busy_s, events.PortsDrained(task_id))
             case effects.RoleChanged(role):
                 self.machine.role_changed(role)
+            case effects.ResumeBuild():
+                self.machine.router.resume_build(effect)
             case _ if isinstance(effect, effects.RouterEffect):
                 self.machine.router.perform_effect(effect)
             case _:

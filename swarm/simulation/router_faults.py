@@ -21,12 +21,14 @@ class RouterFaults:
         self._cluster = cluster
         self._rng = cluster.streams.of("router faults")
         self._visitor_count = 0
+        self._build_count = 0
         # Maps each fault's name to its mean interval in seconds and the function that injects it.
         self.faults = {
             "failed_steps": (2.0, self._fail_steps),
             "interrupted_steps": (3.0, self._interrupt_steps),
             "deleted_facts": (2.0, self._delete_facts),
             "visiting_node": (3.0, self._join_and_remove_node),
+            "builds": (2.0, self._build_image),
         }
 
     def _pick_machine(self) -> Machine:
@@ -51,6 +53,14 @@ class RouterFaults:
         router = self._pick_machine().router
         yield Wait(router.watch_next_step(), 0.5)
         router.delete_random_facts()
+
+    def _build_image(self) -> control.Steps:
+        """Link an image build to a node's router for a while."""
+        self._build_count += 1
+        router, build_id = self._pick_machine().router, f"build{self._build_count}"
+        router.start_build(build_id)
+        yield self._rng.uniform(0.0, 3.0)
+        router.end_build(build_id)
 
     def _join_and_remove_node(self) -> control.Steps:
         """Add a drained node whose agent never connects, and remove it again."""

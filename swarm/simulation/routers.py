@@ -41,6 +41,8 @@ class Router:
         self.facts_by_key: dict[Hashable, Fact] = {}
         self.task_id_by_link: dict[str, str] = {}
         self.step_count = 0
+        # A build dies with the agent that started it. This maps build IDs to that agent's epoch.
+        self._epoch_by_build: dict[str, int] = {}
         # The probability that reading or changing the router's entries fails.
         self.failure_rate = 0.0
         # The last time that a router change failed or another program deleted router entries.
@@ -97,6 +99,24 @@ class Router:
         """Delete the network links of a container that has exited."""
         for network in run.networks:
             self._delete_link(link_device(run.task_id, network.network_id))
+
+    def start_build(self, build_id: str) -> None:
+        self._epoch_by_build[build_id] = self.machine.agent.epoch
+        self.machine.agent.submit(events.BuildStarted(build_id))
+
+    def resume_build(self, effect: effects.ResumeBuild) -> None:
+        if self.is_building(effect.build_id):
+            run = TaskRun(effect.build_id, "", api.ContainerSpec(), networks=(effect.network,))
+            self.create_links(run)
+
+    def end_build(self, build_id: str) -> None:
+        """End a build. Its agent, or the next one, must remove the build's link."""
+        if self.is_building(build_id):
+            self.machine.agent.submit(events.BuildEnded(build_id))
+        del self._epoch_by_build[build_id]
+
+    def is_building(self, build_id: str) -> bool:
+        return self._epoch_by_build.get(build_id) == self.machine.agent.epoch
 
     def cut_power(self) -> None:
         """Simulate a power cut, which loses all router entries and the WireGuard key."""

@@ -31,7 +31,7 @@ HOST_ACCESS = "host_access"
 FLAPPING_HEALTH = "flapping_health"
 _HOSTILE = ("hostile_worker", "hostile_client")
 # These faults happen only together with the workload "networks".
-_ROUTER_FAULTS = ("failed_steps", "interrupted_steps", "deleted_facts", "visiting_node")
+_ROUTER_FAULTS = ("failed_steps", "interrupted_steps", "deleted_facts", "visiting_node", "builds")
 
 # Seeds come in blocks of this size. Every fault and workload is on in some seeds of each block.
 _BLOCK = 10

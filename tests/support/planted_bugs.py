@@ -71,6 +71,7 @@ BUGS = {
     ),
     "any-acknowledgement-counts": Bug(*ACKNOWLEDGED),
     "assigned-anew": Bug(*STARTED),
+    "build-link-removed": Bug("a running task keeps its links", needs="builds"),
     "carried-anywhere": Bug("a task kept in place matches the new spec", needs="placement"),
     "commit-old-term": Bug("a leader commits by entries of its own term", "core does not fail"),
     "commit-one-short": Bug(*LOST),

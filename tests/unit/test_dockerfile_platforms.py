@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.build.platforms import automatic_arguments, pin_platforms
+from swarm.build.platforms import automatic_arguments, needed_images, pin_platforms
 
 
 def pinned(text: str, **build_args: str) -> str:
@@ -43,3 +43,14 @@ def test_one_platform_flag_gives_every_stage_its_platform() -> None:
 @pytest.mark.parametrize("text", ["from a  as b\nFROM b", "FROM $UNKNOWN\n", "FROM\n", "WHAT a\n"])
 def test_dockerfile_without_platforms_is_unchanged(text: str) -> None:
     assert pinned(text) == text
+
+
+def test_only_images_of_needed_stages_are_pulled() -> None:
+    text = """
+        FROM unused
+        FROM --platform=linux/arm64 tools AS first
+        FROM scratch
+        COPY --from=first / /
+        RUN --mount=from=data,target=/data true
+    """
+    assert needed_images(text, {}, {}, "") == [("tools", "linux/arm64"), ("data", "")]

@@ -33,3 +33,12 @@ def test_own_session_gets_higher_priority_if_allowed() -> None:
 def test_shared_session_keeps_its_priority() -> None:
     if _AUTOGROUP.exists():
         assert _session(own=False) == _AUTOGROUP.read_text().strip()
+
+
+def test_daemon_lowers_its_oom_score_if_allowed() -> None:
+    score = "/proc/self/oom_score_adj"
+    may = subprocess.run(["sh", "-c", f"echo -500 >{score}"], capture_output=True, check=False)
+    code = "from swarm.daemon.priority import avoid_oom_killer; avoid_oom_killer();"
+    found = subprocess.check_output([sys.executable, "-c", f"{code} print(open('{score}').read())"])
+    inherited = int(Path(score).read_text())
+    assert int(found) == (min(-500, inherited) if may.returncode == 0 else inherited)

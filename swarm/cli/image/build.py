@@ -39,6 +39,7 @@ _STEP = re.compile(
 )
 # BuildKit ends a failed step with this line. Steps of other stages may still print after it.
 _FAILED_STEP = re.compile(r"^#\d+ ERROR$", re.MULTILINE)
+_KEPT_CHARACTERS = 1 << 20  # A step can print without end.
 _FROM_OUTSIDE = ".dockerfile.from-outside-the-context"
 _STDIN = "-"
 
@@ -202,7 +203,7 @@ def _run_build(
         for progress in client.images.build(build_requests(settings, archive)):
             if progress.images:
                 return progress.images[0]
-            output += progress.text
+            output = _shorten_output(output + progress.text)
             if not quiet:
                 click.echo(progress.text, nl=False)
     except SwarmError as error:
@@ -215,6 +216,14 @@ def _run_build(
         shown = " ".join([failed.keyword, *failed.rest.split()])
         raise CliError(f"{source}:{failed.line}: {shown}: {error.reason}") from None
     raise CliError("The build ended without a result. Look in the manager's log.")
+
+
+def _shorten_output(output: str) -> str:
+    """Drop the older part of a long output, except for the line of the step that was running."""
+    if len(output) <= 2 * _KEPT_CHARACTERS:
+        return output
+    steps = list(_STEP.finditer(output[:-_KEPT_CHARACTERS]))
+    return "".join(f"{step[0]}\n" for step in steps[-1:]) + output[-_KEPT_CHARACTERS:]
 
 
 def _find_step(text: str, step: str) -> Instruction | None:

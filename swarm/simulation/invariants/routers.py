@@ -52,13 +52,14 @@ def check_start(router: Router, run: TaskRun) -> None:
 
 
 def check_link_removal(router: Router, device: str) -> None:
-    """Check that the agent never deletes the network link of a task that it still manages.
+    """Check that the agent never deletes the link of a build, or of a task that it still manages.
 
     An orphaned task is exempt, because the managers may have given its address to another task.
     """
     task_id, core = router.task_id_by_link.get(device, ""), router.machine.agent.core
     task = core.tasks.get(task_id) if core is not None else None
-    if task is not None and task.status.state != api.TASK_STATE_ORPHANED:
+    is_managed = task is not None and task.status.state != api.TASK_STATE_ORPHANED
+    if is_managed or router.is_building(task_id):
         raise Violation(
             "a running task keeps its links", f"task {short_id(task_id)} on {router.machine.name}"
         )

@@ -95,6 +95,14 @@ def start_before_router(real: Real, self: NetworkCore) -> object:
     return real(self)
 
 
+@mutant(NetworkCore.apply_assignments)
+def build_link_removed(real: Real, self: NetworkCore, assignments: api.Assignments) -> None:
+    """Plant a bug that removes a running build's link, because no manager has assigned it."""
+    real(self, assignments)
+    for build_id in self._stored.build_addresses.keys() - self._round_by_waiting_task.keys():
+        self.plan.remove_task(build_id)
+
+
 @mutant(Plan.apply_assignments)
 def removed_node_kept(real: Real, self: Plan, assignments: api.Assignments) -> None:
     """Plant a bug that keeps the routes to a node after it is removed from the cluster."""

@@ -27,7 +27,7 @@ from swarm.worker.images.builders import (
     read_dockerfile,
 )
 from swarm.worker.images.registry import decode_logins
-from swarm.worker.images.room import check_more, room_bytes, tree_bytes
+from swarm.worker.images.room import DISK_FULL_HINT, NoRoom, room_bytes, tree_bytes
 from swarm.worker.images.sandbox import LOGINS, STEP_RUNTIME, Job, Sandbox, remove_tree
 from swarm.worker.runtime.oci.container import BindMount
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
@@ -39,6 +39,7 @@ LINE_BYTES_MAX = 1 << 20
 READ_BYTES = 64 * 1024
 NO_NETWORK_WARNING = "WARNING: This node can't have networks, so RUN and ADD have no network.\n"
 _ROOM_POLL_S = 0.05  # A fast disk fills less than half of the reserved space in this time.
+_INODE_RESERVE_SHARE = 0.01
 _REGISTRIES = Path("/etc/containers/registries.conf")
 _SEARCHED = "unqualified-search-registries"
 _PROXIES = ("http_proxy", "https_proxy", "no_proxy", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY")
@@ -76,7 +77,8 @@ class BuildahBuilder:
         self._may_have_containers = True
 
     def is_usable(self) -> bool:
-        return os.geteuid() == 0 and all(map(shutil.which, ("buildah", self._program)))
+        programs = ("buildah", self._program, "setpriv", "unshare")
+        return os.geteuid() == 0 and all(map(shutil.which, programs))
 
     async def remove_leftovers(self) -> None:
         """Remove the files of builds that an earlier agent didn't finish."""
@@ -168,7 +170,7 @@ class BuildahBuilder:
         async with self._cleaning:
             if self._builds:
                 return
-            if not room_bytes(self.folder):
+            if _is_disk_full(self.folder):
                 # buildah can't remove anything from a full disk, and all of this is only a cache.
                 for name in ("storage", "cache"):
                     await remove_tree(self.folder / name)
@@ -203,7 +205,7 @@ class BuildahBuilder:
         """Yield a job's process. Kill it and raise NoRoom if only the reserved space is left."""
 
         async def kill_if_disk_is_full() -> None:
-            while await asyncio.to_thread(room_bytes, self.folder):  # noqa: ASYNC110
+            while not await asyncio.to_thread(_is_disk_full, self.folder):  # noqa: ASYNC110
                 await asyncio.sleep(_ROOM_POLL_S)
             if process.returncode is None:
                 process.kill()
@@ -212,8 +214,8 @@ class BuildahBuilder:
             watcher = asyncio.create_task(kill_if_disk_is_full())
             try:
                 yield process
-                if process.returncode != 0:
-                    check_more(self.folder, 1, "the build")
+                if process.returncode != 0 and (watcher.done() or _is_disk_full(self.folder)):
+                    raise NoRoom(f"This node's disk has no room for the build. {DISK_FULL_HINT}")
             finally:
                 watcher.cancel()
                 self._may_have_containers |= process.returncode != 0
@@ -240,6 +242,12 @@ class BuildahBuilder:
             if not self._driver and await self._try_buildah(driver, "images"):
                 self._driver = driver
         return _argv_for(self._driver or "vfs")
+
+
+def _is_disk_full(folder: Path) -> bool:
+    """Return True if only the reserve of the disk's space or of its inodes is left."""
+    disk = os.statvfs(folder)
+    return not room_bytes(folder) or disk.f_favail < disk.f_files * _INODE_RESERVE_SHARE
 
 
 def _argv_for(driver: str) -> list[str]:

@@ -404,8 +404,8 @@ def builder_of(runtime: Runtime, buildah: BuildahBuilder | None) -> Builder:
         buildah.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         return buildah
     raise RuntimeFailed(
-        "This node can't build images. Install buildah and runc on it and run swarmd as root, or "
-        "use another manager with -H."
+        "This node can't build images. Install buildah, runc and util-linux on it and run swarmd "
+        "as root, or use another manager with -H."
     )
 
 

@@ -12,9 +12,9 @@ from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.docker.runtime import DockerRuntime
 from swarm.worker.runtime.port import Identity, RuntimeRefused
 from tests.integration.test_image_builds import BASE, built, config, files
-from tests.support.needs import needs
+from tests.support.needs import OCI, needs
 
-pytestmark = needs("buildah")
+pytestmark = needs(*OCI, "buildah")
 
 
 DOCKERFILE = """

@@ -3,7 +3,6 @@
 import copy
 import io
 import tarfile
-from pathlib import Path
 
 import pytest
 

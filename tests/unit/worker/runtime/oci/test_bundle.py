@@ -60,6 +60,7 @@ def surroundings(folder: Path, name: str) -> BundleInputs:
         files=[],
         network=ContainerNetwork("/run/netns/t1", "10.0.0.2", "10.0.0.1"),
         cgroup="",
+        program="runc",
     )
 
 
@@ -127,7 +128,9 @@ def test_two_concurrent_tasks_both_find_the_volume_filled(
 def test_container_resolves_its_own_short_hostname(tmp_path: Path) -> None:
     write_bundle(make_run("t1", "t1", "image", hostname="db.example"), surroundings(tmp_path, "t1"))
     write_bundle(make_run("t2", "t2", "image", hostname="db"), surroundings(tmp_path, "t2"))
-    last = [(tmp_path / name / "hosts").read_text().splitlines()[-1] for name in ("t1", "t2")]
+    last = [
+        file.read_text().splitlines()[-1] for file in sorted(tmp_path.glob("t?/docker/*/*/hosts"))
+    ]
     assert last == ["10.0.0.2\tdb.example db", "10.0.0.2\tdb"]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +10,7 @@ import pytest
 
 from swarm import api
 from swarm.model import reference as references
+from swarm.worker.runtime.oci import seccomp
 from swarm.worker.runtime.oci.bundle import resolv_conf
 from swarm.worker.runtime.oci.container import (
     BindMount,
@@ -120,18 +122,29 @@ def test_no_capability_is_given_that_swarmd_lacks():
 
 
 def test_calls_are_denied_unless_their_capability_is_given():
-    def denied(task: TaskRun) -> set[str]:
-        rules = config(task)["linux"]["seccomp"]["syscalls"]
-        return {name for rule in rules for name in rule["names"]}
+    def allowed(*capabilities: str) -> set[str]:
+        first, *_ = config(run(capability_add=capabilities))["linux"]["seccomp"]["syscalls"]
+        return set(first["names"])
 
-    assert {"mount", "keyctl", "clone3"} <= denied(run())
-    assert "mount" not in denied(run(capability_add=("SYS_ADMIN",)))
-    assert "keyctl" in denied(run(capability_add=("SYS_ADMIN",)))
-    # Time servers and profilers need these system calls.
-    assert {"clock_settime", "clock_adjtime", "bpf"} <= denied(run())
-    assert not {"clock_settime", "clock_adjtime"} & denied(run(capability_add=("SYS_TIME",)))
-    assert "bpf" not in denied(run(capability_add=("BPF",)))
-    assert "bpf" not in denied(run(capability_add=("SYS_ADMIN",)))
+    assert not {"mount", "clone", "clone3", "clock_settime", "bpf"} & allowed()
+    assert {"mount", "clone3", "bpf"} <= allowed("SYS_ADMIN")
+    assert allowed("SYS_TIME", "BPF") >= {"clock_settime", "bpf"}
+    assert not {"keyctl", "io_uring_setup", "socket"} & allowed("ALL")
+
+
+def test_newer_calls_fail_with_enosys_under_crun():
+    profile = seccomp.default_profile([], "/usr/bin/crun")
+    assert profile["defaultErrnoRet"] == errno.ENOSYS
+    assert "mount" in profile["syscalls"][-1]["names"]
+    assert profile["syscalls"][-1]["errnoRet"] == errno.EPERM
+
+
+@pytest.mark.parametrize(("asked", "limit"), [(0, 500), (9000, 9000), (-1, -1)])
+def test_container_without_a_pids_limit_gets_the_default(asked: int, limit: int):
+    host = HostSetup("/r", "/swarm-x", "", "host", [], default_pids_limit=500)
+    task = run(resources=api.ResourceRequirements(pids_limit=asked))
+    made = runtime_config(task, {"Cmd": ["serve"]}, ROOT, host)
+    assert made["linux"]["resources"]["pids"] == {"limit": limit}
 
 
 def test_non_root_user_can_ping_if_it_can_be_allowed():
