@@ -383,6 +383,7 @@ def _clean_error(last: str) -> str:
         )
     text = _INTERNAL_STATE.sub("", last.removeprefix("Error: ").removeprefix("error "))
     text = re.sub(r'^building at STEP ".*?": (?=[a-z])', "", text)
+    text = text.removeprefix("while running runtime: ")
     return text.replace('"/context"', '"the build context"').replace('"/context/', '"')
 
 
