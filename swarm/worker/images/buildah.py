@@ -269,7 +269,8 @@ def _prepare_build(
     unpack_context(context, folder / "context")
     automatic = automatic_arguments(platform.machine(), settings.platform)
     text = pin_platforms(text, settings.build_args, automatic)
-    digest_by_base = dict(base.rpartition("=")[::2] for base in settings.bases)
+    bases = (base.rpartition("=") for base in settings.bases)
+    digest_by_base = {name: digest for name, _, digest in bases}
     _write_registries(folder / "files" / "registries.conf", registries_of(digest_by_base))
     (folder / "files" / "Dockerfile").write_bytes(text.encode(errors="surrogateescape"))
     return [

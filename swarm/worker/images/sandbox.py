@@ -40,7 +40,9 @@ STEP_RUNTIME = "/sandbox/runtime"
 _MACHINE_PATHS = (
     "/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc/alternatives", "/etc/ld.so.cache",
     "/etc/nsswitch.conf", "/etc/passwd", "/etc/group", "/etc/ssl", "/etc/pki",
-    "/etc/ca-certificates", "/etc/crypto-policies", "/etc/containers", "/etc/docker/certs.d",
+    "/etc/ca-certificates", "/etc/crypto-policies", "/etc/docker/certs.d",
+    "/etc/containers/certs.d", "/etc/containers/policy.json", "/etc/containers/registries.d",
+    "/etc/containers/registries.conf.d",
 )  # fmt: skip
 # buildah stores `RUN --mount=type=cache` data in one of these folders, depending on its version.
 _CACHES = ("/tmp/buildah-cache", "/tmp/buildah-cache-0")  # noqa: S108

@@ -285,7 +285,7 @@ def _write_etc_files(run: TaskRun, inputs: BundleInputs, hostname: str) -> list[
     # Programs such as docker-gen find their container's ID in these files' paths, in mountinfo.
     directory = inputs.directory / "docker" / "containers" / (run.container_id or run.task_id)
     directory.mkdir(parents=True, exist_ok=True)
-    hosts = list(LOCAL_HOSTS)
+    hosts: list[str] = list(LOCAL_HOSTS)
     for name, address in run.host_entries:
         hosts.append(f"{network.machine_address if address == HOST_GATEWAY else address}\t{name}")
     short = hostname.partition(".")[0]
