@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import io
-import json
 import secrets
 import shutil
 import subprocess
@@ -178,9 +177,11 @@ async def test_step_is_confined_like_a_task(node: Node, monkeypatch: pytest.Monk
 
 async def test_dockerfile_cannot_name_the_nodes_files(node: Node, tmp_path: Path):
     for mount in ("type=bind,source=root", f"type=cache,id=../../..{tmp_path}/made"):
-        with pytest.raises(RuntimeRefused):
+        # An old buildah follows these paths, so the step is refused. A new one stays inside.
+        with suppress(RuntimeRefused):
             await node.build(f"RUN --mount={mount},target=/out ls /out")
-        assert "The source of the mount at /out is outside the build." in node.output
+        assert "usr" not in node.output.split()
+        assert "COMMIT" in node.output or "at /out is outside the build." in node.output
     assert not (tmp_path / "made").exists()
     with pytest.raises(RuntimeRefused, match="no such file"):
         await node.build(f"COPY --from=docker-archive:{tmp_path}/base.tar /bin /stolen")
@@ -207,8 +208,7 @@ async def test_cancelled_build_leaves_nothing(node: Node):
     assert not list_processes_with(word)
     assert not [*node.builder.folder.glob("jobs/*"), *node.builder.folder.glob("builds/*")]
     assert not list_cgroups(job.name)
-    (containers,) = node.builder.folder.glob("storage/*/*-containers/containers.json")
-    assert json.loads(containers.read_text()) == []
+    assert not list(node.builder.folder.glob("storage/*/*-containers/*/userdata"))
 
 
 def list_cgroups(name: str) -> list[Path]:

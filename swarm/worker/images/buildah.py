@@ -8,7 +8,7 @@ import platform
 import re
 import shutil
 import tempfile
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
@@ -398,8 +398,7 @@ def unpack_context(archive: Path, folder: Path) -> None:
         raise RuntimeRefused(f"The build context can't be used: {error}") from None
 
 
-def _buildah_env() -> Mapping[str, str]:
+def _buildah_env() -> dict[str, str]:
     certificates = ("SSL_CERT_FILE", "SSL_CERT_DIR")  # so that builds trust what pulls trust
     kept = ("PATH", *certificates, *_PROXIES)
-    own = {"PATH": os.defpath, "HOME": "/run", "TMPDIR": "/tmp", "CONTAINERS_CONF": "/dev/null"}  # noqa: S108
-    return own | {name: os.environ[name] for name in kept if name in os.environ}
+    return {name: os.environ[name] for name in kept if name in os.environ}

@@ -46,6 +46,13 @@ _MACHINE_PATHS = (
 )  # fmt: skip
 # buildah stores `RUN --mount=type=cache` data in one of these folders, depending on its version.
 _CACHES = ("/tmp/buildah-cache", "/tmp/buildah-cache-0")  # noqa: S108
+_ENV = {
+    "PATH": os.defpath,
+    "HOME": "/run",
+    "TMPDIR": "/tmp",  # noqa: S108
+    "CONTAINERS_CONF": "/dev/null",
+    "CONTAINERS_HELPER_BINARY_DIR": "/sandbox",
+}
 _CPU_SHARES = 256  # A task has 1024.
 _MEMORY_SHARE = 0.75  # A build can use this share of the memory that is available at its start.
 _OOM_SCORE_ADJ = 1000  # The kernel kills a build before any task.
@@ -77,7 +84,7 @@ class Job:
     """A command for the sandbox, with the files and the network that it can use."""
 
     argv: Sequence[str]
-    env: Mapping[str, str] = field(repr=False)
+    env: dict[str, str] = field(repr=False)
     binds: Sequence[BindMount] = ()
     logins: Mapping[str, Login] = field(default_factory=dict[str, Login], repr=False)
     # The path of a network namespace. With "", the job has only a loopback interface.
@@ -136,6 +143,8 @@ class Sandbox:
         )
         (files / "runtime").write_text(script)
         (files / "runtime").chmod(0o700)
+        # Newer versions of buildah don't start without this program, which we never let them use.
+        (files / "netavark").symlink_to("/bin/false")
         shutil.copy(step_runtime.__file__, files)
         (files / "step.json").write_text(json.dumps(_step_template(place, program)))
         needed = [*_MACHINE_PATHS, sys.base_prefix, python, program, shutil.which(job.argv[0])]
@@ -215,7 +224,7 @@ def _sandbox_config(job: Job, place: Path, binds: Sequence[BindMount]) -> dict[s
     host = bundle.describe_host("root", cgroup.group_path(place.name), netns, "build", binds)
     # The steps' cgroup is beside this one, so a cgroup namespace would hide it.
     config = _limited_config(container, replace(host, unified=False))
-    config["process"]["env"] = [f"{name}={value}" for name, value in job.env.items()]
+    config["process"]["env"] = [f"{name}={value}" for name, value in (_ENV | job.env).items()]
     config["mounts"] = [mount for mount in config["mounts"] if mount["type"] != "cgroup"]
     cgroups = str(CGROUPS)
     config["mounts"] += [

@@ -166,14 +166,17 @@ def describe_host(
         limits_swap=cgroup.can_limit_swap(),
         default_pids_limit=cgroup.default_pids_limit(),
         unified=is_unified(),
-        has_recursive_read_only=_kernel_version() >= _RECURSIVE_READ_ONLY_KERNEL,
+        recursive_sources=_list_recursive_sources(binds),
         masked_paths=_list_thermal_counters(),
         all_groups=Path("/proc/self/gid_map").read_text().split() == ["0", "0", str(2**32 - 1)],
     )
 
 
-def _kernel_version() -> tuple[int, ...]:
-    return tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
+def _list_recursive_sources(binds: Sequence[BindMount]) -> list[str]:
+    if tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) < _RECURSIVE_READ_ONLY_KERNEL:
+        return []
+    # crun 1.8 refuses the option `rro` for a file.
+    return [bind.source for bind in binds if bind.read_only and Path(bind.source).is_dir()]
 
 
 @cache

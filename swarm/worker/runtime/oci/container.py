@@ -83,8 +83,8 @@ class HostSetup:
     unified: bool = False
     # True if every group ID is usable. A user namespace maps only some of them.
     all_groups: bool = False
-    # True if the kernel can make all mounts below a folder read-only.
-    has_recursive_read_only: bool = False
+    # The sources of the binds that the kernel can make read-only with all mounts below them.
+    recursive_sources: Collection[str] = ()
     # More paths to mask, which only some machines have.
     masked_paths: Sequence[str] = ()
     # The OCI runtime that reads the configuration.
@@ -168,7 +168,7 @@ def container_env(run: TaskRun, image: Mapping[str, Any], hostname: str, home: s
 def _process_config(
     run: TaskRun, image: Mapping[str, Any], user: ContainerUser, capabilities: list[str]
 ) -> dict[str, Any]:
-    hostname = run.hostname
+    hostname, apparmor_profile = run.hostname, run.container.privileges.apparmor_profile
     return {
         **user_config(user, capabilities),
         "terminal": run.container.tty,
@@ -185,7 +185,8 @@ def _process_config(
         ],
         "oomScoreAdj": run.container.oom_score_adj,
         "noNewPrivileges": run.container.privileges.no_new_privileges,
-        "apparmorProfile": run.container.privileges.apparmor_profile,
+        # crun fails on an empty name if the machine has no AppArmor.
+        **({"apparmorProfile": apparmor_profile} if apparmor_profile else {}),
     }
 
 
@@ -268,7 +269,7 @@ def _mounts_config(run: TaskRun, host: HostSetup) -> list[dict[str, Any]]:
     mounts: list[tuple[str, str, str, str]] = []
     for bind in host.binds:
         options = f"rbind,{bind.propagation},{'ro' if bind.read_only else 'rw'}"
-        if bind.read_only and host.has_recursive_read_only:
+        if bind.read_only and bind.source in host.recursive_sources:
             options += ",rro"
         mounts.append((bind.source, bind.target, "bind", options))
     mounts += [
