@@ -350,6 +350,8 @@ class AgentHost(Restartable):
                 self.machine.role_changed(role)
             case effects.ReservePorts():
                 self.call_later(0.01, self.machine.router.report_ports)
+            case effects.ResumeBuild():
+                self.machine.router.resume_build(effect)
             case _ if isinstance(effect, effects.RouterEffect):
                 self.machine.router.perform_effect(effect)
             case _:

@@ -22,6 +22,7 @@ class RouterFaults:
         self._cluster = cluster
         self._rng = cluster.streams.of("router faults")
         self._visitor_count = 0
+        self._build_count = 0
         # Maps each fault's name to its mean interval in seconds and the function that injects it.
         self.faults = {
             "failed_steps": (2.0, self._fail_steps),
@@ -29,6 +30,7 @@ class RouterFaults:
             "deleted_facts": (2.0, self._delete_facts),
             "visiting_node": (3.0, self._join_and_remove_node),
             "machine_ports": (3.0, self._use_ports),
+            "builds": (2.0, self._build_image),
         }
 
     def _pick_machine(self) -> Machine:
@@ -61,6 +63,14 @@ class RouterFaults:
         used = (Published.of(port) for port in ports if self._rng.random() < 0.5)
         machine.router.use_ports(frozenset(used))
         yield 0.0
+
+    def _build_image(self) -> control.Steps:
+        """Link an image build to a node's router for a while."""
+        self._build_count += 1
+        router, build_id = self._pick_machine().router, f"build{self._build_count}"
+        router.start_build(build_id)
+        yield self._rng.uniform(0.0, 3.0)
+        router.end_build(build_id)
 
     def _join_and_remove_node(self) -> control.Steps:
         """Add a drained node whose agent never connects, and remove it again."""

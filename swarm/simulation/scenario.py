@@ -37,6 +37,7 @@ _ROUTER_FAULTS = (
     "deleted_facts",
     "visiting_node",
     "machine_ports",
+    "builds",
 )
 
 # Seeds come in blocks of this size. Every fault and workload is on in some seeds of each block.

@@ -315,6 +315,18 @@ class LogsEnded:
     error: str = ""
 
 
+@dataclass(frozen=True, slots=True)
+class BuildStarted:
+    """An image build needs a link to the router. The agent answers with ResumeBuild."""
+
+    build_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class BuildEnded:
+    build_id: str
+
+
 TaskEvent = (
     Prepared
     | PrepareFailed
@@ -336,7 +348,9 @@ TaskEvent = (
 
 RouterResult = RouterRead | RouterChanged | RouterFailed
 
-NetworkEvent = RouterResult | RouterDisturbed | PeersSilent | PortsReserved
+NetworkEvent = (
+    RouterResult | RouterDisturbed | PeersSilent | PortsReserved | BuildStarted | BuildEnded
+)
 
 Event = (
     Loaded

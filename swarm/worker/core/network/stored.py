@@ -66,6 +66,8 @@ class StoredNetwork:
         # The subnets to which the machine has routes. They aren't saved.
         self.routes: Sequence[str] = ()
         self._machine_ports = Table(journal, "machine_port", api.PortConfig)
+        # The same for image builds, keyed by build ID. They end with the agent and aren't saved.
+        self.build_addresses: dict[str, api.NetworkAddress] = {}
         self._settings = Table(journal, "network_settings", api.NetworkSettings)
 
     @property
@@ -125,9 +127,9 @@ class StoredNetwork:
         stored = self.local_addresses.rows
         if task_id in stored:
             return stored[task_id]
-        taken = {row.address for row in stored.values()}
         is_hidden = find_overlap(LOCAL_SUBNET, self.routes) is not None
         subnet = ipaddress.IPv4Network(SPARE_LOCAL_SUBNET if is_hidden else LOCAL_SUBNET)
+        taken = {row.address for row in (*stored.values(), *self.build_addresses.values())}
         # Exclude the network, gateway and broadcast addresses.
         count = subnet.num_addresses - 3
         start = zlib.crc32(task_id.encode())

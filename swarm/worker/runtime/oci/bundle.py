@@ -7,15 +7,17 @@ import os
 import re
 import shutil
 import threading
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
 from typing import Any
 
 from swarm import api
 from swarm.worker.runtime.builtin_images.demo import is_static
 from swarm.worker.runtime.measured import is_unified
+from swarm.worker.runtime.mounts import find_host_mount
 from swarm.worker.runtime.oci import cgroup, user
 from swarm.worker.runtime.oci.container import (
     BindMount,
@@ -46,10 +48,12 @@ VOLUME_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
 # With systemd-resolved, /etc/resolv.conf lists only a loopback server that containers can't reach.
 # The real DNS servers are then listed under /run/systemd.
 RESOLV_CONFS = (Path("/etc/resolv.conf"), Path("/run/systemd/resolve/resolv.conf"))
+LOCAL_HOSTS = ("127.0.0.1\tlocalhost", "::1\tlocalhost ip6-localhost ip6-loopback")
 # Stacks such as Portainer's mount this folder, because every machine with Docker has it.
 DOCKERS_VOLUMES = Path("/var/lib/docker/volumes")
 # This file in a bundle maps the source of each bind mount to its path without symlinks.
 _REAL_PATHS_FILE = "real_paths.json"
+_RECURSIVE_READ_ONLY_KERNEL = (5, 12)  # This version added mount_setattr(2).
 _making_volume = threading.Lock()
 
 
@@ -66,6 +70,7 @@ class BundleInputs:
     files: list[MountedFile]
     network: ContainerNetwork
     cgroup: str
+    program: str
 
 
 def check_supported(run: TaskRun, image: Mapping[str, Any]) -> None:
@@ -140,23 +145,47 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
         read_inside(root, "etc/passwd"),
         read_inside(root, "etc/group"),
     )
-    place = HostSetup(
-        root=str(root),
-        cgroup=inputs.cgroup,
-        netns=inputs.network.netns,
-        hostname=hostname,
-        binds=binds,
-        capabilities=capabilities_of(Path("/proc/self/status").read_text()),
-        limits_swap=cgroup.can_limit_swap(),
-        unified=is_unified(),
-        all_groups=Path("/proc/self/gid_map").read_text().split() == ["0", "0", str(2**32 - 1)],
-        devices=devices,
+    host = describe_host(str(root), inputs.cgroup, inputs.network.netns, hostname, binds)
+    config = runtime_config(
+        run, inputs.image, account, replace(host, program=inputs.program, devices=devices)
     )
-    config = runtime_config(run, inputs.image, account, place)
     (directory / "config.json").write_text(json.dumps(config))
     # Resolve symlinks now, because the container may add its own before a later `cp`.
     real_paths = {bind["source"]: os.path.realpath(bind["source"]) for bind in _binds_in(config)}
     (directory / _REAL_PATHS_FILE).write_text(json.dumps(real_paths))
+
+
+def describe_host(
+    root: str, group: str, netns: str, hostname: str, binds: Sequence[BindMount]
+) -> HostSetup:
+    """Return a container's HostSetup, with the features of this machine."""
+    return HostSetup(
+        root=root,
+        cgroup=group,
+        netns=netns,
+        hostname=hostname,
+        binds=binds,
+        capabilities=capabilities_of(Path("/proc/self/status").read_text()),
+        limits_swap=cgroup.can_limit_swap(),
+        default_pids_limit=cgroup.default_pids_limit(),
+        unified=is_unified(),
+        recursive_sources=_list_recursive_sources(binds),
+        masked_paths=_list_thermal_counters(),
+        all_groups=Path("/proc/self/gid_map").read_text().split() == ["0", "0", str(2**32 - 1)],
+    )
+
+
+def _list_recursive_sources(binds: Sequence[BindMount]) -> list[str]:
+    if tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) < _RECURSIVE_READ_ONLY_KERNEL:
+        return []
+    # crun 1.8 refuses the option `rro` for a file.
+    return [bind.source for bind in binds if bind.read_only and Path(bind.source).is_dir()]
+
+
+@cache
+def _list_thermal_counters() -> list[str]:
+    """Return the CPUs' counters of overheating, which reveal what other containers compute."""
+    return sorted(map(str, Path("/sys/devices/system/cpu").glob("cpu[0-9]*/thermal_throttle")))
 
 
 def read_file_system(directory: Path) -> dict[str, Any]:
@@ -192,6 +221,7 @@ def _bind_mounts(run: TaskRun, inputs: BundleInputs, root: Path) -> list[BindMou
             if _creates_source(mount):
                 _create_host_folder(Path(mount.source))
             propagation = mount.bind_propagation or "rprivate"
+            _check_propagation(Path(mount.source), propagation)
             binds.append(BindMount(mount.source, mount.target, mount.read_only, propagation))
         elif mount.type == api.MOUNT_TYPE_VOLUME:
             anonymous = inputs.directory / "volumes" / str(number)
@@ -204,6 +234,20 @@ def _bind_mounts(run: TaskRun, inputs: BundleInputs, root: Path) -> list[BindMou
                 path = inputs.volume_mounts.mount(run.task_id, mount, content)
             binds.append(BindMount(str(path), mount.target, mount.read_only))
     return binds
+
+
+def _check_propagation(source: Path, propagation: str) -> None:
+    """Raise RuntimeRefused if the mount that holds `source` can't pass on new mounts."""
+    kind = propagation.removeprefix("r")
+    if kind == "private":
+        return
+    holder = find_host_mount(source.resolve())
+    if holder and not (holder.is_shared or (kind == "slave" and holder.is_slave)):
+        raise RuntimeRefused(
+            f"path {source} is mounted on {holder.point} but it is not a shared mount, which "
+            f"{propagation} needs. Run `mount --make-rshared {holder.point}` on the node.",
+            "mounts",
+        )
 
 
 def _create_host_folder(path: Path) -> None:
@@ -243,8 +287,11 @@ def make_volume(path: Path, content: Path | None) -> None:
 
 
 def _write_etc_files(run: TaskRun, inputs: BundleInputs, hostname: str) -> list[BindMount]:
-    directory, network = inputs.directory, inputs.network
-    hosts = ["127.0.0.1\tlocalhost", "::1\tlocalhost ip6-localhost ip6-loopback"]
+    network = inputs.network
+    # Programs such as docker-gen find their container's ID in these files' paths, in mountinfo.
+    directory = inputs.directory / "docker" / "containers" / (run.container_id or run.task_id)
+    directory.mkdir(parents=True, exist_ok=True)
+    hosts: list[str] = list(LOCAL_HOSTS)
     for name, address in run.host_entries:
         hosts.append(f"{network.machine_address if address == HOST_GATEWAY else address}\t{name}")
     short = hostname.partition(".")[0]

@@ -35,8 +35,9 @@ ALL_CAPABILITIES = (
     "WAKE_ALARM", "BLOCK_SUSPEND", "AUDIT_READ", "PERFMON", "BPF", "CHECKPOINT_RESTORE",
 )  # fmt: skip
 MASKED_PATHS = (
-    "/proc/asound", "/proc/acpi", "/proc/kcore", "/proc/keys", "/proc/latency_stats",
-    "/proc/timer_list", "/proc/timer_stats", "/proc/sched_debug", "/proc/scsi", "/sys/firmware",
+    "/proc/asound", "/proc/acpi", "/proc/interrupts", "/proc/kcore", "/proc/keys",
+    "/proc/latency_stats", "/proc/timer_list", "/proc/timer_stats", "/proc/sched_debug",
+    "/proc/scsi", "/sys/firmware", "/sys/devices/virtual/powercap",
 )  # fmt: skip
 READ_ONLY_PATHS = ("/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger")
 
@@ -76,10 +77,18 @@ class HostSetup:
     capabilities: Collection[str] = ALL_CAPABILITIES
     # True if this machine's cgroups can limit swap.
     limits_swap: bool = False
+    # The process limit of a container that sets none. The value 0 means no limit.
+    default_pids_limit: int = 0
     # True if this machine uses cgroup v2.
     unified: bool = False
     # True if every group ID is usable. A user namespace maps only some of them.
     all_groups: bool = False
+    # The sources of the binds that the kernel can make read-only with all mounts below them.
+    recursive_sources: Collection[str] = ()
+    # More paths to mask, which only some machines have.
+    masked_paths: Sequence[str] = ()
+    # The OCI runtime that reads the configuration.
+    program: str = "runc"
     devices: DeviceEdits = field(default_factory=DeviceEdits)
 
 
@@ -102,6 +111,7 @@ def runtime_config(
         "hooks": devices.hooks,
         "linux": {
             "cgroupsPath": host.cgroup,
+            "rootfsPropagation": _root_propagation(host.binds),
             "namespaces": [
                 *([] if container.host_pid else [{"type": "pid"}]),
                 *([] if container.host_ipc else [{"type": "ipc"}]),
@@ -119,9 +129,9 @@ def runtime_config(
                 **(PINGS if host.netns and host.all_groups else {}),
                 **run.container.sysctls,
             },
-            "maskedPaths": [] if container.privileged else list(MASKED_PATHS),
+            "maskedPaths": [] if container.privileged else [*MASKED_PATHS, *host.masked_paths],
             "readonlyPaths": [] if container.privileged else list(READ_ONLY_PATHS),
-            "seccomp": _seccomp_config(container, capabilities),
+            "seccomp": _seccomp_config(container, capabilities, host.program),
         },
     }
 
@@ -158,7 +168,7 @@ def container_env(run: TaskRun, image: Mapping[str, Any], hostname: str, home: s
 def _process_config(
     run: TaskRun, image: Mapping[str, Any], user: ContainerUser, capabilities: list[str]
 ) -> dict[str, Any]:
-    hostname = run.hostname
+    hostname, apparmor_profile = run.hostname, run.container.privileges.apparmor_profile
     return {
         **user_config(user, capabilities),
         "terminal": run.container.tty,
@@ -175,7 +185,8 @@ def _process_config(
         ],
         "oomScoreAdj": run.container.oom_score_adj,
         "noNewPrivileges": run.container.privileges.no_new_privileges,
-        "apparmorProfile": run.container.privileges.apparmor_profile,
+        # crun fails on an empty name if the machine has no AppArmor.
+        **({"apparmorProfile": apparmor_profile} if apparmor_profile else {}),
     }
 
 
@@ -249,8 +260,8 @@ def _resources_config(run: TaskRun, host: HostSetup) -> dict[str, Any]:
     if limits.nano_cpus:
         quota = limits.nano_cpus * CPU_PERIOD_US // 1_000_000_000
         resources["cpu"] = {"quota": max(quota, 1000), "period": CPU_PERIOD_US}
-    if run.resources.pids_limit:
-        resources["pids"] = {"limit": run.resources.pids_limit}
+    if pids_limit := run.resources.pids_limit or host.default_pids_limit:
+        resources["pids"] = {"limit": pids_limit}
     return resources
 
 
@@ -258,6 +269,8 @@ def _mounts_config(run: TaskRun, host: HostSetup) -> list[dict[str, Any]]:
     mounts: list[tuple[str, str, str, str]] = []
     for bind in host.binds:
         options = f"rbind,{bind.propagation},{'ro' if bind.read_only else 'rw'}"
+        if bind.read_only and bind.source in host.recursive_sources:
+            options += ",rro"
         mounts.append((bind.source, bind.target, "bind", options))
     mounts += [
         ("tmpfs", mount.target, "tmpfs", format_tmpfs_options(mount))
@@ -272,6 +285,12 @@ def _mounts_config(run: TaskRun, host: HostSetup) -> list[dict[str, Any]]:
     ]
 
 
+def _root_propagation(binds: Sequence[BindMount]) -> str:
+    """Return the propagation that the container's root needs, so that its binds can have theirs."""
+    kinds = {bind.propagation.removeprefix("r") for bind in binds}
+    return "shared" if "shared" in kinds else "rslave" if "slave" in kinds else ""
+
+
 def _standard_mounts(container: api.ContainerSpec) -> Iterator[tuple[str, str, str, str]]:
     for source, target, kind, options in STANDARD_MOUNTS:
         if container.host_ipc and source == "shm":
@@ -283,10 +302,10 @@ def _standard_mounts(container: api.ContainerSpec) -> Iterator[tuple[str, str, s
 
 
 def _seccomp_config(
-    container: api.ContainerSpec, capabilities: Collection[str]
+    container: api.ContainerSpec, capabilities: Collection[str], program: str
 ) -> dict[str, Any] | None:
     if container.privileges.seccomp_mode == "custom":
         return seccomp.convert_profile(container.privileges.seccomp_profile, capabilities)
     if container.privileged or container.privileges.seccomp_mode == "unconfined":
         return None
-    return seccomp.default_profile(capabilities)
+    return seccomp.default_profile(capabilities, program)

@@ -108,6 +108,10 @@ class OciRuntime(MonitoredRuntime):
     def volumes(self) -> OciVolumes:
         return self._volumes
 
+    @property
+    def oci_program(self) -> str:
+        return self._program
+
     async def probe(self) -> str:
         if os.geteuid() != 0:
             raise RuntimeFailed("swarmd is not running as root")
@@ -189,6 +193,7 @@ class OciRuntime(MonitoredRuntime):
                 files=self._files.write(run.task_id, run.files),
                 network=network,
                 cgroup=self._cgroup_path(run.task_id),
+                program=self._program,
             )
             bundle.write_bundle(run.with_mounts(mounts), inputs)
             self._volumes.record_options(run.container.mounts)
