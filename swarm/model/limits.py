@@ -9,6 +9,14 @@ from dataclasses import dataclass, field
 _YEAR_NS = 365 * 24 * 3600 * 1_000_000_000
 
 
+@dataclass(frozen=True, slots=True)
+class Rate:
+    """A rate limit that allows an initial `burst` and then `per_s` events per second."""
+
+    per_s: float
+    burst: float
+
+
 # Durations are capped so that adding two of them to the current time can't overflow an int64.
 DURATION_NS_MAX = 100 * _YEAR_NS
 # Heartbeats can be at most an hour apart. At that rate, it takes 4.5 hours to detect a dead node.
@@ -51,6 +59,9 @@ JOIN_CONNECTION_S = 20.0
 # The other gRPC ports disconnect clients that don't show a certificate within this time. Our own
 # nodes give up on a connection much sooner.
 HANDSHAKE_S = 10.0
+# gRPC needs 44 KiB for each handshake. This rate keeps one address below 30 MiB. A client that
+# exceeds it repeats its first packet after a second.
+CONNECTIONS_PER_ADDRESS = Rate(per_s=20, burst=100)
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,14 +167,6 @@ VOLUME_DEFINITIONS_MAX = 10_000
 NODE_DESCRIPTION_BYTES_MAX = 512 << 10
 # The limit on a task's status leaves room for 1,000 published ports (40 KiB).
 TASK_STATUS_BYTES_MAX = 64 << 10
-
-
-@dataclass(frozen=True, slots=True)
-class Rate:
-    """A rate limit that allows an initial `burst` and then `per_s` events per second."""
-
-    per_s: float
-    burst: float
 
 
 # Node description updates are throttled because each one writes a large Raft entry, and image

@@ -422,6 +422,7 @@ class Node:
             "docker_sockets": {key: str(path) for key, path in config.docker_socket_paths.items()},
             "listen_host": addresses.listen_host,
             "advertise_host": addresses.advertise_host,
+            "node_port": addresses.node_port,
             "data_path_host": self.identity.resolve_data_path(state.data_path_addr),
             **_settings_of_agent(config),
         }

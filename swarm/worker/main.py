@@ -90,6 +90,8 @@ class Config:
     advertise_host: str
     # The IP address for overlay traffic. If it is empty, `advertise_host` is used.
     data_path_host: str = ""
+    # The port on which swarmd serves other nodes while it is a manager.
+    node_port: int = 2378
     labels: dict[str, str] = field(default_factory=dict[str, str])
     runtime: str = "auto"
     # Maps the name of each of the node's Docker sockets (see `Access`) to its path.
@@ -250,7 +252,7 @@ class Process:
             builds.connect_build if builds else None,
         )
         images.managers = lambda: core.managers
-        await images.start(config.listen_host, config.advertise_host)
+        image_port = await images.start(config.listen_host, config.advertise_host)
         dependencies = AgentDependencies(
             node_id=config.node_id,
             runtime=choice.runtime,
@@ -299,6 +301,7 @@ class Process:
                     root_certificate_pem=self._bundle.root_pem,
                     description=description,
                     address=config.advertise_host,
+                    grpc_ports=(config.node_port, image_port),
                 )
             )
             gc.freeze()

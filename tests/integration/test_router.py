@@ -25,7 +25,7 @@ import dns.query
 import pytest
 
 from swarm import api
-from swarm.model.limits import ROUTER_PACKETS_PER_TASK
+from swarm.model.limits import CONNECTIONS_PER_ADDRESS, ROUTER_PACKETS_PER_TASK
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.plan import Plan
 from swarm.worker.network.dns_process import DnsProcess
@@ -490,6 +490,27 @@ async def test_neighbour_reaches_only_published_ports(site: Site) -> None:
         assert not site.is_routed(node), damage
         await node.open()
         assert "iif eth0 blackhole" in node.machine.run("ip rule")
+
+
+async def test_task_cannot_use_up_its_nodes_connections(site: Site) -> None:
+    first, second = await site.add_node(), await site.add_node()
+    second.plan.add_grpc_ports([2378])
+    task, _ = await site.start_pair(first, second)
+    listening = second.machine.open_socket(socket.SOCK_STREAM, 2378)
+    listening.listen(1024)
+    rate, started = CONNECTIONS_PER_ADDRESS, time.monotonic()
+    for _ in range(500):
+        task.start_connecting((second.address, 2378))
+    own = first.machine.start_connecting((second.address, 2378))
+    flooded = 0
+    while (accepted := listening.accept())[1] != own.getsockname():
+        accepted[0].close()
+        flooded += 1
+    accepted[0].close()
+    assert rate.burst <= flooded <= rate.burst + rate.per_s * (time.monotonic() - started) + 1
+    assert first.address in second.machine.run(
+        f"nft list set inet swarm_{second.names.mark} task_callers"
+    )
 
 
 async def test_machine_that_was_a_router_stays_one(site: Site) -> None:

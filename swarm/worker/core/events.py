@@ -30,7 +30,8 @@ class Loaded:
     """The agent's first event, which carries its database rows and the node's description.
 
     `managers` are addresses from the configuration, which are tried along with the stored ones.
-    `address` is the host at which other nodes reach this node.
+    `address` is the host at which other nodes reach this node. `grpc_ports` are the node's ports
+    with mutual TLS.
     """
 
     rows: Sequence[Row]
@@ -39,6 +40,7 @@ class Loaded:
     root_certificate_pem: bytes
     description: api.NodeDescription
     address: str
+    grpc_ports: Sequence[int] = ()
 
 
 @dataclass(frozen=True, slots=True)

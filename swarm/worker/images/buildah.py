@@ -28,10 +28,10 @@ from swarm.worker.images.builders import (
 )
 from swarm.worker.images.registry import decode_logins
 from swarm.worker.images.room import DISK_FULL_HINT, NoRoom, room_bytes
-from swarm.worker.images.sandbox import LOGINS, STEP_RUNTIME, Job, Sandbox, remove_tree
+from swarm.worker.images.sandbox import LOGINS, STEP_RUNTIME, Job, Sandbox
 from swarm.worker.runtime.oci.container import BindMount
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
-from swarm.worker.runtime.trees import tree_bytes
+from swarm.worker.runtime.trees import remove_tree, tree_bytes
 from swarm.worker.uninterrupted import uninterrupted
 
 ConnectBuild = Callable[[], AbstractAsyncContextManager[str]]
@@ -85,14 +85,14 @@ class BuildahBuilder:
         """Remove the files of builds that an earlier agent didn't finish."""
         if self.folder.exists():
             await self._sandbox.remove_leftovers()
-            await remove_tree(self.folder / "builds")
+            await asyncio.to_thread(remove_tree, self.folder / "builds")
 
     async def prune(self, *, every: bool) -> int:
         before = await asyncio.to_thread(tree_bytes, self.folder)
         # Containers left by killed builds keep images in use, so remove them first.
         await self._run_buildah("rm", "--all")
         await self._run_buildah("rmi", "--force", "--all" if every else "--prune")
-        await remove_tree(self.folder / "cache")
+        await asyncio.to_thread(remove_tree, self.folder / "cache")
         return max(0, before - await asyncio.to_thread(tree_bytes, self.folder))
 
     async def load_base(self, name: str, archive: Path) -> None:
@@ -167,14 +167,14 @@ class BuildahBuilder:
             await uninterrupted(self._clean_up(folder))
 
     async def _clean_up(self, folder: Path) -> None:
-        await remove_tree(folder)
+        await asyncio.to_thread(remove_tree, folder)
         async with self._cleaning:
             if self._builds:
                 return
             if _is_disk_full(self.folder):
                 # buildah can't remove anything from a full disk, and all of this is only a cache.
                 for name in ("storage", "cache"):
-                    await remove_tree(self.folder / name)
+                    await asyncio.to_thread(remove_tree, self.folder / name)
             elif self._may_have_containers and self._driver:
                 await self._try_buildah(self._driver, "rm", "--all")
                 self._may_have_containers = False

@@ -92,13 +92,14 @@ class NodeImages:
         self._into_engine = asyncio.Lock()
         self._pulling: dict[str, asyncio.Lock] = {}
 
-    async def start(self, listen_host: str, advertise_host: str) -> None:
-        """Start serving images to other nodes, or raise RuntimeFailed if listening fails."""
+    async def start(self, listen_host: str, advertise_host: str) -> int:
+        """Start serving images to other nodes, and return the port. Raise RuntimeFailed."""
         await asyncio.to_thread(self.store.clear_scratch)
         await self._buildah.remove_leftovers()
         self._ageing = asyncio.create_task(self._collect_garbage())
         port = await self._server.start(listen_host)
         self._address = join_host_port(advertise_host, port)
+        return port
 
     async def close(self) -> None:
         for task in [*self._keeping.values(), self._forgetting, self._ageing]:

@@ -31,6 +31,7 @@ from swarm.worker.runtime.oci import bundle, cgroup
 from swarm.worker.runtime.oci.container import BindMount, HostSetup, runtime_config
 from swarm.worker.runtime.oci.user import ContainerUser
 from swarm.worker.runtime.port import TaskRun
+from swarm.worker.runtime.trees import remove_tree
 from swarm.worker.uninterrupted import uninterrupted
 
 # buildah finds the registry logins and its OCI runtime at these paths.
@@ -161,12 +162,6 @@ class Sandbox:
         return _sandbox_config(job, place, binds)
 
 
-async def remove_tree(folder: Path) -> None:
-    """Delete a folder in which a step has written. `shutil.rmtree` fails on a very deep tree."""
-    process = await asyncio.create_subprocess_exec("rm", "-rf", "--one-file-system", folder)
-    await process.wait()
-
-
 async def _end_job(place: Path, process: Process | None) -> None:
     if process is not None:
         with suppress(ProcessLookupError):
@@ -178,7 +173,7 @@ async def _end_job(place: Path, process: Process | None) -> None:
                 # The kernel needs a moment to kill all processes, and it sends no event.
                 while not await asyncio.to_thread(cgroup.remove_group, group):  # noqa: ASYNC110
                     await asyncio.sleep(_EMPTY_POLL_S)
-    await remove_tree(place)
+    await asyncio.to_thread(remove_tree, place)
 
 
 def _bind_machine_paths(paths: Sequence[str]) -> list[BindMount]:

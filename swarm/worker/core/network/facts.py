@@ -134,7 +134,9 @@ Fact = Port | Chain | Peer | Neighbour | Forward | Rule | Route | Element
 _KINDS = (Port, Chain, Peer, Neighbour, Forward, Rule, Route, Element)
 
 # These nftables sets live in the host's network namespace instead of the router's.
-HOST_SETS = frozenset({"published", "published_at", "machines", "machines6", "subnets"})
+HOST_SETS = frozenset(
+    {"published", "published_at", "machines", "machines6", "subnets", "grpc_ports"}
+)
 
 
 @dataclass(frozen=True, slots=True)

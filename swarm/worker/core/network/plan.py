@@ -107,6 +107,10 @@ class Plan:
             self._mark_dependents(node_id)
         self.topology.silent_node_ids = silent
 
+    def add_grpc_ports(self, ports: Iterable[int]) -> None:
+        """Register the ports on which swarmd and its agent serve mutual TLS."""
+        self._dirty.update((self.topology.plan_grpc_port, str(port)) for port in ports)
+
     def set_machine_ports(self, ports: frozenset[Published]) -> None:
         """Set the ports that programs of the machine use, and that services therefore don't get."""
         known = self.topology

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from swarm import api
-from swarm.model.limits import DNS_QUERY_BYTES_MAX, ROUTER_PACKETS_PER_TASK
+from swarm.model.limits import CONNECTIONS_PER_ADDRESS, DNS_QUERY_BYTES_MAX, ROUTER_PACKETS_PER_TASK
 from swarm.worker.core.network.facts import (
     LINK_PREFIX,
     OUTSIDE_MARK,
@@ -212,6 +212,8 @@ def format_host_rules(
     is_published_at = "meta l4proto . th dport . ip daddr @published_at"
     link_addresses = f"{{ {host_address}, {router_address} }}"
     tunnel_ports = f"{{ {wireguard_port(vxlan_port)}, {vxlan_port} }}" if vxlan_port else "0"
+    rate = CONNECTIONS_PER_ADDRESS
+    is_too_often = f"limit rate over {rate.per_s:.0f}/second burst {rate.burst:.0f} packets"
     return f"""
 table {host_table(mark)} {{
   # The router has tasks for these ports. The agent's proxy serves all other published ports.
@@ -222,6 +224,11 @@ table {host_table(mark)} {{
   set machines {{ type ipv4_addr; }}
   set machines6 {{ type ipv6_addr; }}
   set subnets {{ type ipv4_addr; flags interval; }}
+  # swarmd and its agent serve mutual TLS on these ports.
+  set grpc_ports {{ type inet_service; }}
+  set callers {{ type ipv4_addr; flags dynamic; timeout 10s; size 1024; }}
+  set callers6 {{ type ipv6_addr; flags dynamic; timeout 10s; size 1024; }}
+  set task_callers {{ type ipv4_addr; flags dynamic; timeout 10s; size 1024; }}
 
   # Turn off connection tracking for VXLAN packets. Each connection between tasks has its own VXLAN
   # source port in each direction, so it would add two entries to the machine's tracking table.
@@ -246,6 +253,8 @@ table {host_table(mark)} {{
   }}
   chain out {{
     type nat hook postrouting priority srcnat;
+    # Low source ports keep tasks from using up their node's rate in another node's `limit_callers`.
+    ip saddr {router_address} ip daddr @machines tcp sport >= 32768 masquerade to :1024-32767
     # This includes tasks that call a port of their own node, whose packets return to the router.
     ip saddr {router_address} masquerade
     # The router would mistake a client for a task if its address is in a network's subnet.
@@ -256,6 +265,16 @@ table {host_table(mark)} {{
     type filter hook input priority filter;
     udp dport {vxlan_port} ip saddr != @machines drop
     udp dport {vxlan_port} ip6 saddr != @machines6 drop
+  }}
+  # gRPC can't limit the handshakes of one address, and each of them takes memory (decision 40).
+  chain limit_callers {{
+    type filter hook input priority filter;
+    tcp dport != @grpc_ports accept
+    iifname "lo" accept
+    tcp flags & (syn | ack) != syn accept
+    tcp sport >= 32768 update @callers {{ ip saddr {is_too_often} }} drop
+    tcp sport < 32768 update @task_callers {{ ip saddr {is_too_often} }} drop
+    meta l4proto tcp update @callers6 {{ ip6 saddr {is_too_often} }} drop
   }}
   # A task's packets leave with the machine's address, so other nodes would trust them as VXLAN.
   chain guard_others {{

@@ -88,6 +88,7 @@ class NetworkCore:
         self.has_router = has_networks(self._data_path)
         stored = self._stored.load_assignments(list(loaded.rows))
         self._stored.routes = list(loaded.description.routes)
+        self.plan.add_grpc_ports(loaded.grpc_ports)
         if ports := self._stored.list_machine_ports():
             self.plan.set_machine_ports(frozenset(ports))
             self._out.append(effects.ReservePorts(ports))

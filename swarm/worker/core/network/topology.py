@@ -81,6 +81,10 @@ class Topology:
             address = node.data_path.address
             yield Element("machines6" if ":" in address else "machines", (address,))
 
+    def plan_grpc_port(self, port: str) -> Iterator[Fact]:
+        """Yield the entry that limits the rate of new connections to one of the node's ports."""
+        yield Element("grpc_ports", (int(port),))
+
     def plan_network(self, network_id: str) -> Iterator[Fact]:
         """Yield the route and nftables entries that isolate a network from other networks."""
         if network_id == facts.LOCAL_NETWORK.id:
