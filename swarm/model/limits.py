@@ -76,7 +76,7 @@ class HttpLimits:
 
 
 HTTP_FROM_STRANGERS = HttpLimits()
-# Python's buffers for TLS take up to 768 KiB for each connection.
+# Python's buffers for TLS take about 500 KiB for each connection.
 HTTPS_FROM_STRANGERS = HttpLimits(connections=64)
 # A limited socket has room for four containers that use all their connections.
 HTTP_FROM_TASKS = HttpLimits(connections=256)

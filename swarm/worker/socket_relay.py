@@ -15,7 +15,7 @@ import time
 from contextlib import suppress
 from operator import countOf
 
-_CHUNK_BYTES = 1 << 16
+_CHUNK_BYTES = 1 << 14
 _DELETION_POLL_S = 1.0
 _ACCEPT_PAUSE_S = 0.1  # avoids a busy loop when out of file descriptors or threads
 

@@ -88,6 +88,8 @@ def test_no_tcp_port_is_missing_from_these_tests(manager: Manager) -> None:
 def test_stranger_cannot_block_fill_or_crash_listener(manager: Manager, name: str) -> None:
     address = manager.address_by_name[name]
     until(lambda: is_served(name, address))
+    for pid in manager.measure_memory():
+        Path(f"/proc/{pid}/clear_refs").write_text("5")  # This resets the peak to the current size.
     before = manager.measure_memory()
     plain = partial(strangers.connect, address, timeout_s=WAIT_S)
     speaking = partial(plain, tls=name in TLS_PORTS)

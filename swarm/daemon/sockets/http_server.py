@@ -7,6 +7,8 @@ Here a connection has limits on its number, bytes and time until a handler calls
 from __future__ import annotations
 
 import asyncio
+import gc
+import itertools
 import logging
 import socket
 import ssl
@@ -28,6 +30,13 @@ log = logging.getLogger(__name__)
 
 # When the server stops, requests get this long to finish. A frozen client can't keep it running.
 _SHUTDOWN_S = 1.0
+# A failed request leaves its buffers in reference cycles. Python starts a collection by the number
+# of objects, so it would let hundreds of MiB pile up.
+_CONNECTIONS_PER_COLLECTION = 32
+_closed_count = itertools.count(1)
+# All connections read into this buffer, and copy the bytes immediately.
+_BUFFER = memoryview(bytearray(256 << 10))
+_UNTRUSTED_READ_BYTES = 4 << 10
 _CLIENT_ERRORS = (HttpProcessingError, web.RequestPayloadError, UnicodeError, ConnectionError)
 
 TlsContext = Callable[[], Awaitable[ssl.SSLContext]]
@@ -51,6 +60,7 @@ async def serve_http(
     runner = web.AppRunner(app, handler_cancellation=cancels_handlers, shutdown_timeout=_SHUTDOWN_S)
     await runner.setup()
     untrusted, guards = ConnectionLimit(limits.connections), Background()
+    gc.freeze()  # This keeps the collections short.
 
     def on_accept(accepted: socket.socket) -> None:
         assert runner.server is not None
@@ -78,7 +88,7 @@ async def _prepare_response(request: web.Request, response: web.StreamResponse) 
     cast("_Connection", request.protocol).prepare_response(response)
 
 
-class _Connection(web.RequestHandler):
+class _Connection(web.RequestHandler, asyncio.BufferedProtocol):
     def __init__(self, server: web.Server, accepted: socket.socket, limits: HttpLimits) -> None:
         super().__init__(
             server,
@@ -113,6 +123,8 @@ class _Connection(web.RequestHandler):
     def close_unless_trusted(self) -> None:
         if self._is_trusted:
             return
+        if next(_closed_count) % _CONNECTIONS_PER_COLLECTION == 0:
+            gc.collect()
         if self._opened is None:
             self._socket.close()
         else:
@@ -141,13 +153,16 @@ class _Connection(web.RequestHandler):
         self._opened = cast("asyncio.Transport", transport)
         super().connection_made(transport)
 
-    def data_received(self, data: bytes) -> None:
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return _BUFFER if self._is_trusted else _BUFFER[:_UNTRUSTED_READ_BYTES]
+
+    def buffer_updated(self, nbytes: int) -> None:
         # One total covers long headers, bodies, and requests that are sent ahead of their turn.
-        if self._is_full and data:
+        if self._is_full:
             self.close_unless_trusted()
             return
-        self._received_bytes += len(data)
-        super().data_received(data)
+        self._received_bytes += nbytes
+        self.data_received(bytes(_BUFFER[:nbytes]))
         # An upload can arrive before its client has been authenticated, so it isn't an error yet.
         if self._is_full and self.transport is not None:
             self.transport.pause_reading()

@@ -100,7 +100,9 @@ def check_unharmed_during(lab: Lab, attack: Callable[[], object]) -> None:
     # The registry's process starts with its first client.
     lab.outside.run(f"curl -sk https://{lab.nodes[0].address}:2381/v2/")
     offsets = [len(node.read_log()) for node in lab.nodes]
-    before = measure_memory(lab, "VmRSS")
+    for process in find_programs(lab).values():
+        (process / "clear_refs").write_text("5")  # This resets the peak to the current size.
+    before = measure_peaks(lab)
     slowest_s, started = 0.0, time.monotonic()
     with ThreadPoolExecutor(1) as thread:
         attacking = thread.submit(attack)
@@ -110,7 +112,7 @@ def check_unharmed_during(lab: Lab, attack: Callable[[], object]) -> None:
             time.sleep(0.1)
         attacking.result()
     assert time.monotonic() - started > ATTACK_S, "the attack ended early"
-    peaks = measure_memory(lab, "VmHWM")
+    peaks = measure_peaks(lab)
     growth = {name: round(peaks[name] / kib, 2) for name, kib in before.items()}
     print(f"slowest answer of an agent or manager: {slowest_s:.3f} s\nmemory growth: {growth}")
     assert slowest_s < HEARTBEAT_S
@@ -142,15 +144,18 @@ def use_node(lab: Lab, node: Node, victim: Task) -> float:
     return time.monotonic() - started
 
 
-def measure_memory(lab: Lab, field: str) -> dict[str, int]:
-    """Return a memory figure in KiB for each of swarm's processes."""
-    found: dict[str, int] = {}
+def find_programs(lab: Lab) -> dict[str, Path]:
+    """Return the /proc folders of swarm's processes, by node, pid and module."""
+    found: dict[str, Path] = {}
     for node in lab.nodes:
         for process in node.find_processes("swarm"):
             with suppress(OSError):
-                command = (process / "cmdline").read_text()
-                if program := re.search(r"swarm[./]([\w./]+)", command):
-                    status = (process / "status").read_text()
-                    name = f"{node.name} {process.name} {program[1]}"
-                    found[name] = int(status.split(f"{field}:")[1].split()[0])
+                if module := re.search(r"swarm[./]([\w./]+)", (process / "cmdline").read_text()):
+                    found[f"{node.name} {process.name} {module[1]}"] = process
     return found
+
+
+def measure_peaks(lab: Lab) -> dict[str, int]:
+    """Return the peak memory of swarm's processes, in KiB."""
+    statuses = {name: (path / "status").read_text() for name, path in find_programs(lab).items()}
+    return {name: int(text.split("VmHWM:")[1].split()[0]) for name, text in statuses.items()}
