@@ -78,14 +78,12 @@ class HttpLimits:
 HTTP_FROM_STRANGERS = HttpLimits()
 # Python's buffers for TLS take about 500 KiB for each connection.
 HTTPS_FROM_STRANGERS = HttpLimits(connections=64)
-# A limited socket has room for four containers that use all their connections.
-HTTP_FROM_TASKS = HttpLimits(connections=256)
 # The certificate service sends configs of up to 64 KiB, encoded in base64.
-HTTP_FROM_CERTIFICATE_SERVICE = HttpLimits(connections=256, received_bytes=256 << 10)
+HTTP_FROM_CERTIFICATE_SERVICE = HttpLimits(received_bytes=256 << 10)
 # Docker allows 1 MiB of headers, because `docker service ps` puts every service in the URL.
 HTTP_FROM_ADMINISTRATORS = HttpLimits(connections=1024, received_bytes=2 << 20)
-# One container can't take more of a limited socket's connections. A proxy needs fewer than ten.
-SOCKET_CONNECTIONS_PER_CONTAINER_MAX = 64
+# One container gets a quarter of a limited socket's connections. A proxy needs fewer than ten.
+SOCKET_CONNECTIONS_PER_CONTAINER_MAX = 32
 
 
 # A manager takes a snapshot after this many bytes of log or after `snapshot_interval` entries,
@@ -196,9 +194,9 @@ NOTICE_PERIOD_S = 600.0
 # A container's packets to its router, which are mostly DNS queries. Traffic to other containers and
 # to the outside doesn't count. The router drops the excess, so that other containers get answers.
 ROUTER_PACKETS_PER_TASK = Rate(per_s=2_000, burst=2_000)
-# The seconds of CPU time that the DNS server spends on one container. Ordinary lookups stay below
+# The seconds that the DNS server spends on one container. Ordinary lookups stay below
 # it up to about 1,000 per second.
-DNS_CPU_S_PER_TASK = Rate(per_s=0.3, burst=0.5)
+DNS_SECONDS_PER_TASK = Rate(per_s=0.3, burst=0.5)
 # A DNS query with the longest name and the usual options has less than half this size.
 DNS_QUERY_BYTES_MAX = 1232
 # A forwarded answer is parsed only to shorten it. For a larger one, the client must use TCP.

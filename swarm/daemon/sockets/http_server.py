@@ -153,7 +153,7 @@ class _Connection(web.RequestHandler, asyncio.BufferedProtocol):
         self._opened = cast("asyncio.Transport", transport)
         super().connection_made(transport)
 
-    def get_buffer(self, sizehint: int) -> memoryview:
+    def get_buffer(self, sizehint: int) -> memoryview:  # noqa: ARG002
         return _BUFFER if self._is_trusted else _BUFFER[:_UNTRUSTED_READ_BYTES]
 
     def buffer_updated(self, nbytes: int) -> None:

@@ -18,6 +18,7 @@ from contextlib import suppress
 
 import dns.rdata
 
+from swarm.daemon.priority import prefer_this_process, prefer_this_session
 from swarm.worker.core.network.names import NameTable
 from swarm.worker.network.dns_server import UPSTREAM_TIMEOUT_S, DnsServer
 from swarm.worker.runtime import jail
@@ -69,6 +70,8 @@ class _Feed:
 
 async def _serve(udp: int, tcp: int, marker: int) -> None:
     stop = asyncio.Event()
+    prefer_this_session()
+    prefer_this_process()
     # The user `nobody` may not be able to read the modules that dnspython loads on demand.
     dns.rdata.load_all_types()
     jail.become_nobody()

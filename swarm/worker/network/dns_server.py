@@ -32,6 +32,7 @@ from swarm.worker.network.dns_messages import TCP_BYTES_MAX, build_answer, udp_b
 UPSTREAM_PORT = 53
 UPSTREAM_TIMEOUT_S = 2.0
 _DATAGRAMS_PER_TURN = 256
+_CHARGE_S_MAX = 0.1  # A longer query means that the machine was paused.
 _LENGTH_BYTES = 2  # Over TCP, each message follows its length.
 
 
@@ -69,7 +70,7 @@ class DnsServer:
         self._servers = servers
         self._answering = Background()
         self._open_by_sender: Counter[str] = Counter()
-        self._cpu_time_of = functools.lru_cache(limits.TASKS_PER_NODE_MAX)(_create_bucket)
+        self._allowance_of = functools.lru_cache(limits.TASKS_PER_NODE_MAX)(_create_bucket)
         self._listener = Listener(tcp, self._accept_client)
         asyncio.get_running_loop().add_reader(udp, self._read_datagrams)
 
@@ -155,14 +156,17 @@ class DnsServer:
 
     @contextmanager
     def _charge_to(self, sender: str) -> Generator[None]:
-        """Count the block's CPU time towards the sender's limit. The block must not `await`."""
-        started = time.thread_time()
+        """Count the block's duration towards the sender's limit. The block must not `await`.
+
+        CPU time wouldn't do, because a sender can take the CPU from the server at the same time.
+        """
+        started = time.monotonic()
         yield
-        self._cpu_time_of(sender).borrow(time.thread_time() - started)
+        self._allowance_of(sender).borrow(min(time.monotonic() - started, _CHARGE_S_MAX))
 
     def _find_delay_s(self, sender: str) -> float:
-        """Return how long the sender has to wait because it has used too much CPU time."""
-        return self._cpu_time_of(sender).wait_s(time.monotonic(), 0)
+        """Return how long the sender has to wait because it has used too much of our time."""
+        return self._allowance_of(sender).wait_s(time.monotonic(), 0)
 
     async def _wait_for_turn(self, sender: str) -> None:
         await asyncio.sleep(0)
@@ -201,7 +205,7 @@ def answer_locally(table: NameTable, query: Message, sender: str, bytes_max: int
 
 
 def _create_bucket(_sender: str) -> TokenBucket:
-    return TokenBucket(limits.DNS_CPU_S_PER_TASK)
+    return TokenBucket(limits.DNS_SECONDS_PER_TASK)
 
 
 async def _ask_server(

@@ -21,6 +21,7 @@ from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from tests.support import strangers
 from tests.support.leftovers import check_log
 from tests.support.needs import needs
+from tests.support.networks.callers import QUERY_TIMEOUT_S
 from tests.support.networks.lab import STATE, Lab, Node, Task, start_lab
 from tests.support.waiting import WAIT_S
 
@@ -131,7 +132,8 @@ def use_node(lab: Lab, node: Node, victim: Task) -> float:
     The agent answers on the event loop that sends its heartbeats, and the manager on the loop that
     receives them. A heartbeat is therefore no later than these answers.
     """
-    victim.ask("victim")
+    # With this timeout, a lost query isn't repeated.
+    victim.ask(victim.resolve("victim", QUERY_TIMEOUT_S)[0])
     for name in LIMITED_SOCKETS:
         with strangers.connect(str(victim.process / "root/sockets" / name)) as connection:
             connection.sendall(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n")

@@ -263,8 +263,8 @@ async def test_open_queries_of_one_task_leave_room_for_others(table, upstream, m
         second.close()
 
 
-async def test_task_without_cpu_time_is_ignored_alone(table, monkeypatch):
-    monkeypatch.setattr(limits, "DNS_CPU_S_PER_TASK", limits.Rate(per_s=1e-12, burst=0))
+async def test_only_the_task_that_used_its_time_is_ignored(table, monkeypatch):
+    monkeypatch.setattr(limits, "DNS_SECONDS_PER_TASK", limits.Rate(per_s=1e-12, burst=0))
     table.set_task("greedy", [api.NetworkAddress(network_id="front", address="127.0.0.2/8")])
     async with serve(table) as port:
         with socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as greedy:
