@@ -22,7 +22,7 @@ from swarm.worker.core.journal import Journal
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.state_machine import NetworkCore
 from swarm.worker.images import room
-from swarm.worker.images.buildah import NO_NETWORK_WARNING, BuildahBuilder
+from swarm.worker.images.buildah import NO_NETWORK_WARNING, PROXY_WARNING, BuildahBuilder
 from swarm.worker.images.sandbox import Sandbox
 from swarm.worker.network.builds import BuildNetworks
 from swarm.worker.network.router import Router
@@ -159,6 +159,7 @@ async def test_step_is_confined_like_a_task(node: Node, monkeypatch: pytest.Monk
     lines = await node.build(CONFINED)
     assert {
         NO_NETWORK_WARNING.strip(),
+        PROXY_WARNING.strip(),
         "pid=1",
         "links=lo",
         "CapEff:\t00000000a80425fb",
@@ -185,6 +186,21 @@ async def test_dockerfile_cannot_name_the_nodes_files(node: Node, tmp_path: Path
     assert not (tmp_path / "made").exists()
     with pytest.raises(RuntimeRefused, match="no such file"):
         await node.build(f"COPY --from=docker-archive:{tmp_path}/base.tar /bin /stolen")
+
+
+async def test_step_cannot_replace_dev_null(node: Node):
+    """The link leads to a setting of the step's own namespace, so a failure harms no machine."""
+    cache = "--mount=type=cache,id=d,target"
+    steps = f"""
+        RUN {cache}=/c ln -s /dev /x; ln -s /proc/sys/kernel/domainname /c/null
+        RUN {cache}=/x [ -c /dev/null ] && echo safe
+        RUN --mount=type=tmpfs,target=/dev/shm,tmpfs-size=100m fallocate -l 80m /dev/shm/a
+        RUN {cache}=/dev/shm/a true
+    """
+    with pytest.raises(RuntimeRefused):
+        await node.build(steps)
+    assert "safe" in node.output.splitlines()
+    assert "can't have a mount at /dev/shm/a" in node.output
 
 
 def list_processes_with(word: str) -> list[Path]:

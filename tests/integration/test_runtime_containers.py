@@ -8,6 +8,7 @@ import dataclasses
 import itertools
 import json
 import os
+import shutil
 import socket
 import tarfile
 import time
@@ -937,3 +938,36 @@ async def test_image_whose_users_never_end_is_refused(runtime: Runtime, tmp_path
     await runtime.images.load(tmp_path / "image.tar")
     with pytest.raises(RuntimeRefused, match="/etc/passwd is not a regular file"):
         await runtime.prepare(make_run("endless", "endless", "endless:1"))
+
+
+# This setting belongs to the container's own namespace, so a failing test doesn't harm the machine.
+SETTING = "/proc/sys/kernel/domainname"
+
+
+@pytest.mark.parametrize(
+    ("volume", "entries"),
+    [
+        ("/x", [Entry("x", link="/dev"), Entry("dev"), Entry("dev/null", link=SETTING)]),
+        ("/dev", [Entry("dev"), Entry("dev/null", link=SETTING)]),
+        ("/x", [Entry("dev", link="/x/dev"), Entry("x"), Entry("x/dev")]),
+    ],
+    ids=["volume-through-a-link", "volume-at-dev", "dev-is-a-link"],
+)
+async def test_image_cannot_replace_dev_null(
+    runtime: Runtime, tmp_path: Path, volume: str, entries: list[Entry]
+):
+    """The runtime opens /dev/null before /proc/sys is read-only, and may use it as stdout."""
+    busybox = Entry(
+        "busybox", await asyncio.to_thread(Path(shutil.which("busybox") or "").read_bytes)
+    )
+    script = "[ ! -L /dev ] && [ ! -L /dev/null ] && [ -c /dev/null ] && echo safe"
+    config = {"Cmd": ["/busybox", "sh", "-c", script], "Volumes": {volume: {}}}
+    write_archive(tmp_path / "image.tar", "links:1", [busybox, *entries], config)
+    await runtime.images.load(tmp_path / "image.tar")
+    try:
+        await runtime.prepare(make_run("links", "links", "links:1"))
+        await runtime.start("links")
+    except (RuntimeRefused, RuntimeFailed) as error:
+        assert "/dev" in str(error)  # noqa: PT017 - a runtime may also run the task safely
+    else:
+        assert await first_line(runtime, "links") == b"safe\n"

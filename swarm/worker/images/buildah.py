@@ -39,6 +39,10 @@ ConnectBuild = Callable[[], AbstractAsyncContextManager[str]]
 LINE_BYTES_MAX = 1 << 20
 READ_BYTES = 64 * 1024
 NO_NETWORK_WARNING = "WARNING: This node can't have networks, so RUN and ADD have no network.\n"
+PROXY_WARNING = (
+    "WARNING: RUN steps don't get this node's proxy, because it has a password or is on loopback. "
+    "If they need a proxy, pass one with --build-arg https_proxy=URL.\n"
+)
 _ROOM_POLL_S = 0.05  # A fast disk fills less than half of the reserved space in this time.
 _INODE_RESERVE_SHARE = 0.01
 _REGISTRIES = Path("/etc/containers/registries.conf")
@@ -110,6 +114,8 @@ class BuildahBuilder:
         original = await read_dockerfile(context, settings)
         older = await downgrade_for(settings, original)
         hider = ArgumentHider(settings, original)
+        if _withholds_proxy(settings):
+            yield PROXY_WARNING
         async with self._open_build_folder() as folder:
             images = await uninterrupted(
                 asyncio.to_thread(_prepare_build, older.text, settings, context, folder)
@@ -323,6 +329,13 @@ def _build_env(settings: api.BuildSettings) -> dict[str, str]:
         if not _RESERVED_VARIABLE.fullmatch(name):
             env[name] = value
     return env | _secrets_env(settings)
+
+
+def _withholds_proxy(settings: api.BuildSettings) -> bool:
+    """Return True if the node has a proxy that steps don't get, and the user has named no other."""
+    urls = (os.environ.get(name, "") for name in _PROXIES if name.lower() != "no_proxy")
+    is_withheld = any("@" in url or _is_on_loopback(url) for url in urls if url)
+    return is_withheld and not any(name in settings.build_args for name in _PROXIES)
 
 
 def _is_on_loopback(url: str) -> bool:

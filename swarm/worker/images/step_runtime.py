@@ -9,6 +9,7 @@ template. This script runs in the builder's sandbox, so it imports only the stan
 from __future__ import annotations
 
 import json
+import os
 import re
 import sys
 from collections.abc import Iterator
@@ -22,6 +23,7 @@ _MOUNTABLE = re.compile(
     r"(/.*)?",
     re.DOTALL,
 )
+_SHARED_MEMORY = "/dev/shm"  # noqa: S108
 
 
 class Mount(NamedTuple):
@@ -39,17 +41,30 @@ def confine_step(
     process = {key: wanted["process"][key] for key in ("user", "args", "env", "cwd")}
     if process["user"]["uid"] != 0:
         process["capabilities"] = {"bounding": template["process"]["capabilities"]["bounding"]}
+    # As for a task, the mounts of /dev come last, so that no link can lead another mount over them.
+    mounts = [mount for mount in template["mounts"] if not _is_in_dev(mount)]
+    of_dev = {mount["destination"]: mount for mount in template["mounts"] if _is_in_dev(mount)}
     standard = {mount["destination"] for mount in template["mounts"]}
-    mounts = [
-        mount if mount["type"] == "tmpfs" else _check_bind(mount, bundle, table)
-        for mount in wanted["mounts"]
-        if mount["destination"] not in standard
-    ]
+    for mount in wanted["mounts"]:
+        if mount["destination"] == _SHARED_MEMORY and mount["type"] == "tmpfs":
+            of_dev[_SHARED_MEMORY] = mount  # The step may have chosen another size.
+        elif mount["destination"] in standard:
+            continue
+        elif _is_in_dev(mount):
+            raise PermissionError(f"A step can't have a mount at {mount['destination']}.")
+        else:
+            mounts.append(mount if mount["type"] == "tmpfs" else _check_bind(mount, bundle, table))
+    [check_dev] = template["hooks"]["createContainer"]
+    check_dev["args"][-1] = str(bundle / wanted["root"]["path"])
     return template | {
         "process": template["process"] | process,
         "root": wanted["root"],
-        "mounts": template["mounts"] + mounts,
+        "mounts": [*mounts, *of_dev.values()],
     }
+
+
+def _is_in_dev(mount: dict[str, Any]) -> bool:
+    return os.path.normpath(f"/{mount['destination']}").strip("/").split("/")[0] == "dev"
 
 
 def _check_bind(mount: dict[str, Any], bundle: Path, table: list[Mount]) -> dict[str, Any]:

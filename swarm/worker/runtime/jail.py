@@ -64,6 +64,9 @@ def run_helper(module: str) -> None:
         _, hard = resource.getrlimit(resource.RLIMIT_DATA)
         if hard == resource.RLIM_INFINITY or hard > MEMORY_BYTES_MAX:
             resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
+        # Don't inherit swarmd's protection from the kernel's OOM killer.
+        with suppress(OSError), open("/proc/self/oom_score_adj", "w") as score:  # noqa: PTH123
+            score.write("500")
         # Looking up a user's name would make glibc load libraries. tarfile manages without.
         sys.modules.update(pwd=None, grp=None)  # pyright: ignore
         main = importlib.import_module(module).main

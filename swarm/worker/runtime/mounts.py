@@ -34,6 +34,9 @@ def container_mounts(
     declared = dict.fromkeys(map(_clean_path, image.get("Volumes") or ()))
     if len(declared) > IMAGE_VOLUMES_MAX:
         raise RuntimeRefused(f"The image has more than {IMAGE_VOLUMES_MAX} VOLUME paths.", "image")
+    for target in declared:
+        if target != "/dev/shm" and f"{target}/".startswith("/dev/"):  # noqa: S108
+            raise RuntimeRefused(f"An image can't have a VOLUME at {target[:100]}.", "image")
     own = [
         api.Mount(type=api.MOUNT_TYPE_VOLUME, target=target)
         for target in declared

@@ -18,6 +18,7 @@ from aiodocker import Docker, DockerError
 from aiodocker.containers import DockerContainer
 from aiodocker.execs import Exec
 
+from swarm import api
 from swarm.model.docker.versions import PLATFORM_NAME
 from swarm.model.reference import is_demo
 from swarm.worker.actions import CONTAINER_ACTIONS, count_health_check
@@ -196,6 +197,8 @@ class DockerRuntime(port.Runtime):
         async with self._engine_networks.provide(run, config):
             await self._create_container(run, config)
         await self._check_image(shown["Id"], self._container_ids[run.task_id])
+        if any(mount.type == api.MOUNT_TYPE_VOLUME for mount in mounts):
+            await DockerContents(self._docker, self._container_ids[run.task_id]).check_dev_null()
         return volume_names(mounts)
 
     async def _check_image(self, image_id: str, container_id: str) -> None:

@@ -5,6 +5,7 @@ The default capabilities, masked paths, mounts and devices match Docker's.
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -101,6 +102,7 @@ def runtime_config(
     """
     container, devices = run.container, host.devices
     capabilities = _resolve_capabilities(run, host.capabilities)
+    creation_hooks = devices.hooks.get("createContainer", ())
     image = {**image, "Env": [*(image.get("Env") or ()), *devices.env]}
     return {
         "ociVersion": "1.0.2",
@@ -108,7 +110,7 @@ def runtime_config(
         "root": {"path": host.root, "readonly": run.container.read_only},
         "hostname": host.hostname,
         "mounts": _mounts_config(run, host) + devices.mounts,
-        "hooks": devices.hooks,
+        "hooks": {**devices.hooks, "createContainer": [_check_dev(host.root), *creation_hooks]},
         "linux": {
             "cgroupsPath": host.cgroup,
             "rootfsPropagation": _root_propagation(host.binds),
@@ -279,10 +281,23 @@ def _mounts_config(run: TaskRun, host: HostSetup) -> list[dict[str, Any]]:
     ]
     # Sort mounts by depth, so that parent directories are mounted before their children.
     mounts.sort(key=lambda mount: mount[1].rstrip("/").count("/"))
+    mounts = [*_standard_mounts(run.container), *mounts]
+    # An image can link any target to /dev. runc would then open the volume's "null" as the task's
+    # output, and that can be a link to a setting of the kernel. So /dev covers all other mounts.
+    mounts.sort(key=lambda mount: posixpath.normpath(mount[1]).strip("/").split("/")[0] == "dev")
     return [
         {"destination": target, "type": kind, "source": source, "options": options.split(",")}
-        for source, target, kind, options in (*_standard_mounts(run.container), *mounts)
+        for source, target, kind, options in mounts
     ]
+
+
+def _check_dev(root: str) -> dict[str, Any]:
+    """Return a hook that fails if /dev is a link, which could lead past our mount.
+
+    Only a hook can tell, because a volume can cover the whole root.
+    """
+    script = '[ ! -L "$0/dev" ] || { echo "The image\'s /dev must not be a link." >&2; exit 1; }'
+    return {"path": "/bin/sh", "args": ["sh", "-c", script, root]}
 
 
 def _root_propagation(binds: Sequence[BindMount]) -> str:

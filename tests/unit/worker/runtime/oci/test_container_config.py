@@ -218,7 +218,7 @@ def test_mounts_come_parents_first():
             api.Mount(type=api.MOUNT_TYPE_TMPFS, target="/a"),
         )
     )
-    mounts = config(task)["mounts"][7:]
+    mounts = config(task)["mounts"][3:6]
     assert [mount["destination"] for mount in mounts] == ["/a", "/a/b", "/a/b/c"]
     assert "size=5" in mounts[2]["options"]
     assert config(run(read_only=True))["root"] == {"path": "/r", "readonly": True}
