@@ -8,9 +8,12 @@ from copy import deepcopy
 import pytest
 
 from swarm import api
+from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
 from swarm.simulation.cluster import Cluster
 from swarm.simulation.containers import BROKEN_IMAGE
 from swarm.simulation.control import Steps
+from swarm.simulation.convergence import why_not_converged
+from swarm.simulation.host_access import ADDRESSES
 from swarm.simulation.loop import spawn
 from swarm.simulation.mutants import MUTANTS
 from swarm.simulation.new_cluster import force_new_cluster
@@ -19,7 +22,7 @@ from swarm.simulation.scenario import Scenario
 from swarm.simulation.trace import Trace
 from swarm.simulation.violation import Violation
 from swarm.simulation.workload import Client
-from tests.support.planted_bugs import BUGS, OVERLAP, WITH_VOLUME
+from tests.support.planted_bugs import BUGS, CONVERGES, OVERLAP, WITH_VOLUME
 
 SECOND_NS = 1_000_000_000
 
@@ -46,6 +49,15 @@ def update(user: Client, change: Callable[[api.ServiceSpec], object]) -> Steps:
     change(spec)
     yield from user._replace_spec(service_id, version, spec)
     return service_id
+
+
+def await_convergence(cluster: Cluster) -> Steps:
+    """Raise a Violation unless the cluster converges within eight seconds."""
+    deadline = cluster.loop.now + 8.0
+    while problem := why_not_converged(cluster):
+        if cluster.loop.now > deadline:
+            raise Violation(CONVERGES, problem)
+        yield 0.25
 
 
 def roll_back_while_tasks_wait(cluster: Cluster, user: Client) -> Steps:
@@ -108,21 +120,62 @@ def recover_after_a_promotion(cluster: Cluster, user: Client) -> Steps:
     yield from force_new_cluster(cluster, cluster.streams.of("recovery"))
 
 
+def start_task_while_disks_are_full(cluster: Cluster, user: Client) -> Steps:
+    """Make a new task wait for a write that fails. No restart or update rescues the task later."""
+    agents = [machine.agent for machine in cluster.machines.values()]
+    for agent in agents:
+        agent.is_disk_full = True
+    yield from user.create_service(new_spec(replicas=1))
+    while not any(agent.task_ids for agent in agents):
+        yield 0.001
+    # The task waits for its router during the first write, so the retry must fail too.
+    yield 2.5
+    for agent in agents:
+        agent.is_disk_full = False
+    yield from await_convergence(cluster)
+
+
+def forge_huge_description(cluster: Cluster, user: Client) -> Steps:
+    """Let a worker send one description that is too large for a log entry."""
+    worker = next(machine for machine in cluster.machines.values() if machine.manager is None)
+    description = worker.full_description()
+    count = 3 * NODE_DESCRIPTION_BYTES_MAX // 4_000
+    description.engine.labels.update({str(number): "x" * 4_000 for number in range(count)})
+    worker.agent.forge_message(api.AgentMessage(description=description))
+    yield 1.0
+
+
+def publish_port_on_two_addresses(cluster: Cluster, user: Client) -> Steps:
+    """Let two services publish the same port number, each on its own address."""
+    for number, address in enumerate(ADDRESSES):
+        spec = new_spec(replicas=1)
+        spec.annotations.name = f"web-{number}"
+        spec.endpoint.ports.add(target_port=80, published_port=8080, host_ip=address)
+        yield from user.create_service(spec)
+    yield 2.0
+    yield from await_convergence(cluster)
+
+
 # Maps each planted bug to its script and the invariant that it must violate.
 SCRIPTS: dict[str, tuple[Script, str]] = {
     "start-after-rollback": (roll_back_while_tasks_wait, OVERLAP),
     "late-volume-ignored": (report_volume_while_task_waits, WITH_VOLUME),
     "history-forgets-volume": (update_while_home_is_paused, WITH_VOLUME),
     "recover-without-members": (recover_after_a_promotion, "equal tables at an equal index"),
+    "failed-save-forgotten": (start_task_while_disks_are_full, CONVERGES),
+    "node-says-anything": (forge_huge_description, "an entry is small enough for every manager"),
+    "shared-port-mixed": (publish_port_on_two_addresses, CONVERGES),
 }
 
 
 def run_script(script: Script) -> None:
-    cluster = Cluster(Scenario(seed=0, task_history_limit=1), Trace())
+    # The workload "networks" gives each node a router.
+    scenario = Scenario(seed=0, workloads=frozenset({"networks"}), task_history_limit=1)
+    cluster = Cluster(scenario, Trace())
     cluster.start_machines()
     cluster.loop.run_until(3.0)
     running = spawn(cluster.loop, script(cluster, Client(cluster, 0)))
-    cluster.loop.run_until(15.0)
+    cluster.loop.run_until(20.0)
     assert running.done.is_set
 
 
