@@ -7,9 +7,11 @@ server whose certificate is signed by that root.
 import asyncio
 import logging
 import random
+import re
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
+from ssl import SSLEOFError
 
 import grpc
 import grpc.aio
@@ -44,6 +46,9 @@ _CALL_TIMEOUT_S = 15.0
 _TRY_TIMEOUT_S = 5.0
 # If the managers are busy, retry the join after each of these delays (30 seconds in total).
 _BUSY_BACKOFF_S = (1.0, 2.0, 4.0, 8.0, 15.0)
+# A full join port closes connections. So does the wrong port, which shouldn't take long to report.
+_CUT_OFF_RETRIES = 2
+_CUT_OFF = re.compile("connect to all addresses|Socket closed|Stream removed")
 _RETRYABLE_CODES = (
     grpc.StatusCode.UNAVAILABLE,
     grpc.StatusCode.DEADLINE_EXCEEDED,
@@ -56,6 +61,10 @@ class _ManagerBusyError(JoinError):
     """A manager is reachable but is handling too many joins."""
 
 
+class _CutOffError(JoinError):
+    """A server accepted the connection, but it ended before the answer."""
+
+
 async def join_cluster(
     remotes: Sequence[str], request: api.JoinClusterRequest, keys: certificates.Request
 ) -> tuple[NodeBundle, api.JoinClusterResponse]:
@@ -64,13 +73,14 @@ async def join_cluster(
     Retry with backoff while the managers are busy. Raise JoinError if one refuses or none is
     reachable, and SecurityError if the token doesn't match the cluster.
     """
-    pauses_s = iter(_BUSY_BACKOFF_S)
+    pauses_s, cut_off_count = iter(_BUSY_BACKOFF_S), 0
     while True:
         try:
             return await _join_any(remotes, request, keys)
-        except _ManagerBusyError as error:
+        except (_ManagerBusyError, _CutOffError) as error:
             pause_s = next(pauses_s, None)
-            if pause_s is None:
+            cut_off_count += isinstance(error, _CutOffError)
+            if pause_s is None or cut_off_count > _CUT_OFF_RETRIES:
                 raise
             log.info("%s", error)
             await asyncio.sleep(pause_s * random.SystemRandom().uniform(0.5, 1.5))
@@ -89,6 +99,10 @@ async def _join_any(
             return await _join_at(host, port, request, keys)
         except Unreachable as error:
             unreachable.append(str(error))
+            if kind is JoinError and isinstance(
+                error.__cause__, SSLEOFError | ConnectionResetError
+            ):
+                kind = _CutOffError
         except grpc.aio.AioRpcError as error:
             if TOO_MANY in (error.details() or ""):
                 kind = _ManagerBusyError
@@ -97,6 +111,8 @@ async def _join_any(
                 raise JoinError(error.details() or str(error.code())) from None
             else:
                 unreachable.append(explain_failure(target, error))
+                if kind is JoinError and _CUT_OFF.search(error.details() or ""):
+                    kind = _CutOffError
     raise kind("; ".join(unreachable))
 
 

@@ -199,7 +199,7 @@ async def test_join_waits_when_hundreds_of_machines_join(
 ) -> None:
     nothing = grpc.aio.Metadata()
     refusals = [
-        (grpc.StatusCode.RESOURCE_EXHAUSTED, "Concurrent RPC limit exceeded!"),
+        (grpc.StatusCode.UNAVAILABLE, "Socket closed"),
         (
             grpc.StatusCode.UNAVAILABLE,
             "Too many nodes are joining at the same time. Try again in a moment.",
@@ -218,6 +218,6 @@ async def test_join_waits_when_hundreds_of_machines_join(
     root = create_root("c1", now=datetime.now(UTC))
     request = api.JoinClusterRequest(token=generate_token(root.certificate_pem))
     assert await joining.join_cluster(["m1"], request, keys) == "joined"
-    refusals += 3 * [(grpc.StatusCode.RESOURCE_EXHAUSTED, "Concurrent RPC limit exceeded!")]
+    refusals += 3 * [(grpc.StatusCode.UNAVAILABLE, joining.TOO_MANY)]
     with pytest.raises(JoinError, match="Too many nodes are joining at the same time"):
         await joining.join_cluster(["m1"], request, keys)
