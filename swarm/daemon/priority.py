@@ -31,7 +31,7 @@ def avoid_oom_killer() -> None:
     try:
         score.write_text(str(min(_OOM_SCORE_ADJ, int(score.read_text()))))
     except OSError:
-        log.info("Can't lower the OOM score, so swarmd may be killed if tasks use up the memory.")
+        log.debug("Can't lower the OOM score, so swarmd may be killed if tasks use up the memory.")
 
 
 def prefer_this_process() -> None:

@@ -465,6 +465,15 @@ async def _run_process(config_path: str) -> None:
     await Process(config).run(stdin)
 
 
+def _is_worth_logging(record: logging.LogRecord) -> bool:
+    """Return False if asyncio only complains that a child process didn't read all of its input.
+
+    Python 3.11.2 reports this when it collects the child's pipe, even if we have handled the error.
+    """
+    is_broken_pipe = record.exc_info and isinstance(record.exc_info[1], BrokenPipeError)
+    return not (is_broken_pipe and record.getMessage().startswith("Future exception was never"))
+
+
 def main() -> int:
     gc.freeze()
     gc.enable()
@@ -474,6 +483,7 @@ def main() -> int:
     faulthandler.enable()
     end_with_parent()
     prefer_this_process()
+    logging.getLogger("asyncio").addFilter(_is_worth_logging)
     allow_many_connections()
     try:
         asyncio.run(_run_process(arguments.config))
