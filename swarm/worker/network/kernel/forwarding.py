@@ -56,6 +56,7 @@ class Forwarding:
         self._table = Table(host.namespace, rules.GUARD_TABLE)
         # An index still finds its device after a rename.
         self._guarded_indexes: set[int] = set()
+        self._addressed_indexes: set[int] = set()
 
     def close(self) -> None:
         self._table.close()
@@ -80,7 +81,10 @@ class Forwarding:
             log.warning("Another program has switched ip_forward on, so swarm no longer limits it.")
         self._guarded_indexes = {index for index, name in devices.items() if name in guarded}
         repairs += [f"the routing rule for {device}" for device in sorted(lost)]
-        return repairs + [f"forwarding on {device}" for device in sorted(off)]
+        # Setting up a new device, such as a VPN's, isn't a repair.
+        known = {devices.get(index) for index in self._addressed_indexes}
+        self._addressed_indexes = indexes
+        return repairs + [f"forwarding on {device}" for device in sorted(off & known)]
 
     def revoke(self) -> None:
         """Undo `restore`, unless another node's router is still connected to the machine."""
