@@ -10,6 +10,7 @@ from tests.support.waiting import WAIT_S
 
 _LIST_LINKS = "ip -brief link | cut -d' ' -f1 | cut -d@ -f1"
 _LIST_ROUTING = "ip -4 route show table all; ip rule; ip neigh show nud permanent"
+_FILLED_BY_KERNEL = ("senders", "callers", "callers6", "task_callers")
 
 
 def read_state(node: Node) -> set[str]:
@@ -20,8 +21,11 @@ def read_state(node: Node) -> set[str]:
         for entry in json.loads(run("nft --json list ruleset"))["nftables"]:
             ((kind, row),) = entry.items()
             if kind in ("chain", "map", "set") and row["table"].startswith("swarm"):
-                # The kernel fills the set `senders` by itself, whenever a task looks up a name.
-                items = [""] if row["name"] == "senders" else row.get("elem", [""])
+                items = row.get("elem", [""])
+                if row["name"] in _FILLED_BY_KERNEL:
+                    items = [""]
+                elif row["name"] == "grpc_ports":
+                    items = [len(items)]  # A restarted agent listens on another port.
                 lines += [f"{kind} {row['name']} {item}" for item in items]
     return set(lines)
 
