@@ -146,9 +146,9 @@ def write_bundle(run: TaskRun, inputs: BundleInputs) -> None:
         read_inside(root, "etc/group"),
     )
     host = describe_host(str(root), inputs.cgroup, inputs.network.netns, hostname, binds)
-    config = runtime_config(
-        run, inputs.image, account, replace(host, program=inputs.program, devices=devices)
-    )
+    may_be_link = bool(run.container.mounts) or run.keeps_files or (root / "dev").is_symlink()
+    host = replace(host, program=inputs.program, devices=devices, dev_may_be_link=may_be_link)
+    config = runtime_config(run, inputs.image, account, host)
     (directory / "config.json").write_text(json.dumps(config))
     # Resolve symlinks now, because the container may add its own before a later `cp`.
     real_paths = {bind["source"]: os.path.realpath(bind["source"]) for bind in _binds_in(config)}

@@ -91,6 +91,8 @@ class HostSetup:
     # The OCI runtime that reads the configuration.
     program: str = "runc"
     devices: DeviceEdits = field(default_factory=DeviceEdits)
+    # If this is False, the start saves a few milliseconds for checking /dev.
+    dev_may_be_link: bool = True
 
 
 def runtime_config(
@@ -102,7 +104,9 @@ def runtime_config(
     """
     container, devices = run.container, host.devices
     capabilities = _resolve_capabilities(run, host.capabilities)
-    creation_hooks = devices.hooks.get("createContainer", ())
+    hooks = dict(devices.hooks)
+    if host.dev_may_be_link:
+        hooks["createContainer"] = [_check_dev(host.root), *hooks.get("createContainer", ())]
     image = {**image, "Env": [*(image.get("Env") or ()), *devices.env]}
     return {
         "ociVersion": "1.0.2",
@@ -110,7 +114,7 @@ def runtime_config(
         "root": {"path": host.root, "readonly": run.container.read_only},
         "hostname": host.hostname,
         "mounts": _mounts_config(run, host) + devices.mounts,
-        "hooks": {**devices.hooks, "createContainer": [_check_dev(host.root), *creation_hooks]},
+        "hooks": hooks,
         "linux": {
             "cgroupsPath": host.cgroup,
             "rootfsPropagation": _root_propagation(host.binds),
