@@ -91,7 +91,7 @@ async def _join_any(
 ) -> tuple[NodeBundle, api.JoinClusterResponse]:
     parse_token(request.token)
     unreachable: list[str] = []
-    kind = JoinError
+    is_busy = is_cut_off = False
     for remote in remotes:
         host, port = split_host_port(remote, JOIN_PORT)
         target = join_host_port(host, port)
@@ -99,20 +99,17 @@ async def _join_any(
             return await _join_at(host, port, request, keys)
         except Unreachable as error:
             unreachable.append(str(error))
-            if kind is JoinError and isinstance(
-                error.__cause__, SSLEOFError | ConnectionResetError
-            ):
-                kind = _CutOffError
+            is_cut_off |= isinstance(error.__cause__, SSLEOFError | ConnectionResetError)
         except grpc.aio.AioRpcError as error:
             if TOO_MANY in (error.details() or ""):
-                kind = _ManagerBusyError
+                is_busy = True
                 unreachable.append(f"{target}: {TOO_MANY}")
             elif error.code() not in _RETRYABLE_CODES:
                 raise JoinError(error.details() or str(error.code())) from None
             else:
                 unreachable.append(explain_failure(target, error))
-                if kind is JoinError and _CUT_OFF.search(error.details() or ""):
-                    kind = _CutOffError
+                is_cut_off |= bool(_CUT_OFF.search(error.details() or ""))
+    kind = _ManagerBusyError if is_busy else _CutOffError if is_cut_off else JoinError
     raise kind("; ".join(unreachable))
 
 

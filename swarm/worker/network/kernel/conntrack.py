@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from swarm.worker.network.kernel.messages import (
     NESTED,
+    NETLINK_NETFILTER,
     dump_messages,
     pack_attribute,
     send_request,
@@ -23,7 +24,6 @@ from swarm.worker.network.kernel.messages import (
 )
 from swarm.worker.network.kernel.namespace import Namespace
 
-_NETLINK_NETFILTER = 12
 _GET, _DELETE = 0x101, 0x102
 _IPV4 = struct.pack("=B3x", socket.AF_INET)  # Each message starts with a `struct nfgenmsg`.
 # These are the types of an entry's attributes, and of the attributes that are nested in them.
@@ -104,7 +104,7 @@ def _delete_entries(
     `kernel_filter` is only an optimization, because kernels before 5.15 ignore some filters.
     """
     with namespace.entered():
-        netlink = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER)
+        netlink = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER)
     with netlink:
         messages = dump_messages(netlink, _GET, _IPV4 + kernel_filter)
         entries = (_Entry(message[len(_IPV4) :]) for message in messages)

@@ -14,7 +14,7 @@ from __future__ import annotations
 import logging
 import re
 import socket
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import closing
 from typing import NamedTuple
 
@@ -72,7 +72,7 @@ class Forwarding:
             addressed = {devices[index] for index in indexes & devices.keys()} - {"lo"}
             off = {device for device in addressed if not self._is_forwarding(device)}
             found = self._list_guards()
-            guarded = self._keep_guards(found, is_router=is_router) & set(devices.values())
+            guarded = self._keep_guards(found, devices, is_router=is_router) & set(devices.values())
             lost = guarded - {guard.device for guard in found}
             guarded |= {device for device in off if not is_uplink(device)}
             repairs = self._set_guards(found, guarded, is_router=is_router)
@@ -89,10 +89,11 @@ class Forwarding:
     def revoke(self) -> None:
         """Undo `restore`, unless another node's router is still connected to the machine."""
         with lock_machine():
-            if any(map(is_uplink, self._host.list_devices().values())):
+            devices = self._host.list_devices()
+            if any(map(is_uplink, devices.values())):
                 return
             found, is_router = self._list_guards(), self._is_router()
-            guarded = self._keep_guards(found, is_router=is_router)
+            guarded = self._keep_guards(found, devices, is_router=is_router)
             self._host.namespace.set_sysctls(dict.fromkeys(map(_name_sysctl, guarded), 0))
             self._set_guards(found, (), is_router=is_router)
 
@@ -110,14 +111,15 @@ class Forwarding:
             and (rule["action"], rule.get("FRA_PROTOCOL")) == (_FR_ACT_BLACKHOLE, _RTPROT_KERNEL)
         }
 
-    def _keep_guards(self, found: set[_Guard], *, is_router: bool) -> set[str]:
+    def _keep_guards(
+        self, found: set[_Guard], devices: Mapping[int, str], *, is_router: bool
+    ) -> set[str]:
         """Return the devices that must stay guarded."""
         if is_router:
             # A program that has switched `ip_forward` on since wants all devices to forward.
             return {guard.device for guard in found if guard.priority == _PRIORITY_IF_ROUTER}
         # Another program may have deleted one or both parts of a guard.
         in_table = re.findall(r'iifname "(.+?)"', self._table.list_rules())
-        devices = self._host.list_devices()
         known = (devices[index] for index in self._guarded_indexes & devices.keys())
         return {*in_table, *known, *(guard.device for guard in found)}
 

@@ -7,6 +7,7 @@ import socket
 import struct
 from collections.abc import Iterator
 
+NETLINK_NETFILTER = 12
 NESTED = 0x8000  # This flag marks an attribute that contains attributes.
 
 _HEADER = struct.Struct("=IHH8x")  # The length, type and flags fields of `struct nlmsghdr`.

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from swarm.daemon.sockets.listener import enlarge_receive_buffer
+from swarm.worker.network.kernel.messages import NETLINK_NETFILTER
 from swarm.worker.network.kernel.namespace import Namespace
 
 # nftables notifications include the thread name, which lets us recognize our own changes.
@@ -27,7 +28,6 @@ _DATAGRAM_BYTES_MAX = 65_536
 # Read at most this many notifications at a time, so that a flood can't stall the event loop.
 _DATAGRAMS_PER_READ = 256
 
-_NETLINK_NETFILTER = 12
 _NFTABLES_GROUP = 1 << 6
 _NFT_MSG_NEWGEN = 0x0A0F
 # Subscribe to netlink notifications for links, neighbours, addresses, routes and rules.
@@ -98,7 +98,7 @@ def watch_nftables(namespace: Namespace, *names: str) -> Watch:
         was_touched, touched = touched, False
         return was_touched and _THREAD_NAME not in report.body
 
-    return Watch(namespace, _NETLINK_NETFILTER, _NFTABLES_GROUP, is_foreign)
+    return Watch(namespace, NETLINK_NETFILTER, _NFTABLES_GROUP, is_foreign)
 
 
 def watch_routing(namespace: Namespace, own_port: int, is_fixed: Callable[[int], bool]) -> Watch:
