@@ -125,7 +125,7 @@ def test_relay_limits_the_connections_of_a_container(manager: Manager) -> None:
 
 
 def takes_16_mib(connection: socket.socket, start: bytes, part: bytes) -> bool:
-    """Return False if the server hangs up or stops reading before it has received that much."""
+    """Return True if the server reads 16 MiB without hanging up or pausing."""
     with connection, suppress(OSError):
         connection.settimeout(0.5)
         connection.sendall(start + part * ((16 << 20) // len(part)))

@@ -93,7 +93,7 @@ class NodeImages:
         self._pulling: dict[str, asyncio.Lock] = {}
 
     async def start(self, listen_host: str, advertise_host: str) -> int:
-        """Start serving images to other nodes, and return the port. Raise RuntimeFailed."""
+        """Serve images to other nodes and return the port. Raise RuntimeFailed if it can't open."""
         await asyncio.to_thread(self.store.clear_scratch)
         await self._buildah.remove_leftovers()
         self._ageing = asyncio.create_task(self._collect_garbage())

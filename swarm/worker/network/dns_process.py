@@ -101,7 +101,7 @@ class DnsProcess:
             await _drain(self._writer)
 
     async def close(self) -> None:
-        """Stop feeding the server. It keeps running if the node has tasks."""
+        """Stop sending changes to the server. End it too, unless the node has tasks."""
         if self._supervising is not None:
             self._supervising.cancel()
             await asyncio.gather(self._supervising, return_exceptions=True)

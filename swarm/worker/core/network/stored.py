@@ -63,11 +63,11 @@ class StoredNetwork:
         self.nodes = Table(journal, "node", api.PeerNode)
         # IP addresses on the node-local network, keyed by task ID.
         self.local_addresses = Table(journal, "local_address", api.NetworkAddress)
+        # The same for image builds, keyed by build ID. They end with the agent and aren't saved.
+        self.build_addresses: dict[str, api.NetworkAddress] = {}
         # The subnets to which the machine has routes. They aren't saved.
         self.routes: Sequence[str] = ()
         self._machine_ports = Table(journal, "machine_port", api.PortConfig)
-        # The same for image builds, keyed by build ID. They end with the agent and aren't saved.
-        self.build_addresses: dict[str, api.NetworkAddress] = {}
         self._settings = Table(journal, "network_settings", api.NetworkSettings)
 
     @property

@@ -16,7 +16,7 @@ _LEGACY_TABLES = Path("/proc/thread-self/net/ip_tables_names")
 
 
 def allow_forwarding(device: str, owner: str) -> list[str]:
-    """Add rules that allow forwarding through `device`, tagged with `owner`. Return what lacked.
+    """Allow forwarding through `device` with rules tagged `owner`, and return the repairs.
 
     Docker and ufw both block forwarding by default. The new rules go last, so that the
     administrator's rules, such as those in DOCKER-USER, take precedence.

@@ -116,7 +116,7 @@ class Forwarding:
     ) -> set[str]:
         """Return the devices that must stay guarded."""
         if is_router:
-            # A program that has switched `ip_forward` on since wants all devices to forward.
+            # If `ip_forward` was switched on after we added a guard, that device should forward.
             return {guard.device for guard in found if guard.priority == _PRIORITY_IF_ROUTER}
         # Another program may have deleted one or both parts of a guard.
         in_table = re.findall(r'iifname "(.+?)"', self._table.list_rules())

@@ -130,7 +130,7 @@ def ensure_uplink(host: Netlink, router: Netlink, mtu: int, repairs: list[str]) 
     route = {"dst": f"{uplink.host_address}/31", "oif": found["index"], "scope": _RT_SCOPE_LINK}
     if host.request("route", "add", ignore=EXISTING, **route) or is_changed:
         repairs.append(f"the device {uplink.device}")
-    # An outside host may have the same address as the gateway of a network.
+    # Accept packets from an outside host that has the same address as one of our gateways.
     router.namespace.set_sysctls({f"ipv4/conf/{facts.UPLINK}/accept_local": 1})
     router.add_address(facts.UPLINK, f"{uplink.router_address}/31")
     router.set_device(facts.UPLINK, mtu=mtu, state="up")

@@ -91,7 +91,7 @@ class HostSetup:
     # The OCI runtime that reads the configuration.
     program: str = "runc"
     devices: DeviceEdits = field(default_factory=DeviceEdits)
-    # If this is False, the start saves a few milliseconds for checking /dev.
+    # If this is True, a hook checks that /dev isn't a link. That takes a few milliseconds.
     dev_may_be_link: bool = True
 
 
