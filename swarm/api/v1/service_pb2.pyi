@@ -1228,7 +1228,7 @@ class ServiceSpec(_message.Message):
     def endpoint(self) -> Global___EndpointSpec: ...
     @_builtins.property
     def depends_on(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceDependency]:
-        """Dependencies are awaited when the service is created, and when it starts again after a stop."""
+        """Dependencies are awaited before the service starts, and before an update replaces its tasks."""
 
     @_builtins.property
     def aliases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1395,6 +1395,8 @@ class Service(_message.Message):
     PENDING_FIELD_NUMBER: _builtins.int
     UPDATE_FIELD_NUMBER: _builtins.int
     HELD_FIELD_NUMBER: _builtins.int
+    STABLE_REVISION_FIELD_NUMBER: _builtins.int
+    RUN_SKIPPED_FIELD_NUMBER: _builtins.int
     REGISTRY_AUTH_FIELD_NUMBER: _builtins.int
     QUARANTINE_FIELD_NUMBER: _builtins.int
     ADDRESSES_FIELD_NUMBER: _builtins.int
@@ -1415,8 +1417,16 @@ class Service(_message.Message):
     update that changed nothing.
     """
     held: _builtins.bool
-    """True while the service waits for its dependencies and has no tasks. An update of a stopped
-    or finished service sets it again.
+    """True while the service waits for its dependencies. No task of `task_revision` is created
+    meanwhile, and the tasks of `stable_revision` keep running.
+    """
+    stable_revision: _builtins.int
+    """The task revision that an unfinished update replaces, or 0 if there is none. New tasks get this
+    revision while the update is held or paused.
+    """
+    run_skipped: _builtins.bool
+    """True if a stack's rollback has restored this job. It has succeeded with this spec before, so it
+    counts as complete and doesn't run again. The next update clears this.
     """
     registry_auth: _builtins.str
     """Registry credentials (Docker's X-Registry-Auth), kept until they are replaced. They are hidden
@@ -1465,6 +1475,8 @@ class Service(_message.Message):
         pending: Global___PendingReason | None = ...,
         update: Global___UpdateStatus | None = ...,
         held: _builtins.bool = ...,
+        stable_revision: _builtins.int = ...,
+        run_skipped: _builtins.bool = ...,
         registry_auth: _builtins.str = ...,
         quarantine: _types_pb2.Quarantine | None = ...,
         addresses: _abc.Iterable[_network_pb2.NetworkAddress] | None = ...,
@@ -1474,7 +1486,7 @@ class Service(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "pending", b"pending", "quarantine", b"quarantine", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "held", b"held", "id", b"id", "meta", b"meta", "name", b"name", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "held", b"held", "id", b"id", "meta", b"meta", "name", b"name", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run_skipped", b"run_skipped", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -197,6 +197,8 @@ class Task(_message.Message):
     EVICTED_FIELD_NUMBER: _builtins.int
     ADDRESSES_FIELD_NUMBER: _builtins.int
     STOP_FIELD_NUMBER: _builtins.int
+    FAILURES_FIELD_NUMBER: _builtins.int
+    FAILING_SINCE_NS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     service_name: _builtins.str
@@ -221,6 +223,10 @@ class Task(_message.Message):
     """During a rolling drain, the id of the old task that keeps running until this task is up."""
     evicted: _builtins.str
     """Explains why the task was evicted from its node. It is not in `status`, which the agent owns."""
+    failures: _builtins.int
+    """The number of tasks of this replica that failed in a row before this one. It sets the backoff."""
+    failing_since_ns: _builtins.int
+    """The time of the first of these failures."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -266,10 +272,12 @@ class Task(_message.Message):
         evicted: _builtins.str = ...,
         addresses: _abc.Iterable[_network_pb2.NetworkAddress] | None = ...,
         stop: Global___StopOptions | None = ...,
+        failures: _builtins.int = ...,
+        failing_since_ns: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "status", b"status", "stop", b"stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "assigned_generic", b"assigned_generic", "by_update", b"by_update", "desired_state", b"desired_state", "evicted", b"evicted", "id", b"id", "meta", b"meta", "node_id", b"node_id", "replaces", b"replaces", "restarts_at_ns", b"restarts_at_ns", "revision", b"revision", "running_at_ns", b"running_at_ns", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "start_after_ns", b"start_after_ns", "status", b"status", "stop", b"stop"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "assigned_generic", b"assigned_generic", "by_update", b"by_update", "desired_state", b"desired_state", "evicted", b"evicted", "failing_since_ns", b"failing_since_ns", "failures", b"failures", "id", b"id", "meta", b"meta", "node_id", b"node_id", "replaces", b"replaces", "restarts_at_ns", b"restarts_at_ns", "revision", b"revision", "running_at_ns", b"running_at_ns", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "start_after_ns", b"start_after_ns", "status", b"status", "stop", b"stop"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
