@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable
 
 import click
@@ -10,7 +9,7 @@ import click
 from swarm import api
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import time_ago
+from swarm.cli.output.tables import failed_times, time_ago, time_left
 from swarm.cli.service.plan import replica_name, waiting_lines
 from swarm.client import Client, SwarmError
 from swarm.model import units
@@ -105,8 +104,8 @@ def _task_name(placed: api.PlacedTask) -> str:
 
 
 def _failure_lines(slot: api.FailingSlot) -> Iterable[str]:
-    yield f"{replica_name(slot.service_name, slot.slot)} failed. The last attempts:"
-    now_ns = time.time_ns()
+    failed = failed_times(slot.failures, slot.failing_since_ns) if slot.failures > 1 else "failed"
+    yield f"{replica_name(slot.service_name, slot.slot)} {failed}. The last attempts:"
     for attempt in slot.attempts:
         status = attempt.status
         ago = time_ago(status.timestamp_ns).lower()
@@ -115,10 +114,12 @@ def _failure_lines(slot: api.FailingSlot) -> Iterable[str]:
         shown = "" if code is None or f"({code})" in reason else f", exit code {code}"
         yield f"    {ago} on {attempt.hostname}: {' '.join(reason.split())}{shown}"
     if slot.next_attempt_at_ns:
-        seconds = -(-max(0, slot.next_attempt_at_ns - now_ns) // units.NS_PER_SECOND)
-        yield f"    It restarts in {units.format_duration(seconds * units.NS_PER_SECOND)}."
+        yield f"    It restarts in {time_left(slot.next_attempt_at_ns)}."
     else:
         yield f"    {slot.outlook}"
+    if slot.first_task_id and slot.failures > 1:
+        first = units.truncate_id(slot.first_task_id)
+        yield f"    See the first failure with `swarmctl service logs {first}`."
 
 
 def _last_lines(client: Client, task_id: str) -> list[str]:

@@ -175,7 +175,7 @@ def _count_desired(service: api.Service, spec: api.ServiceSpec, store: Store) ->
     `service ls` keeps showing 0/1 for work that has ended as planned. That must not raise an alert.
     """
     wanted = store.task_count(service.id).wanted
-    if is_job(spec) or is_container(spec):
+    if is_job(spec) or is_container(spec) or service.run_skipped:
         return wanted
     desired = desired_tasks(spec, wanted)
     if spec.task.restart.condition == api.RESTART_CONDITION_ANY:

@@ -2,15 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
 from swarm import api
 from swarm.model import defaults
 from swarm.model.modes import is_job
-from swarm.model.tasks import SlotKey, is_terminal, slot_key
+from swarm.model.tasks import SlotKey, has_failed, is_terminal, slot_key
 from swarm.model.units import NS_PER_SECOND
 
 _START_NS = NS_PER_SECOND  # Scheduling and starting a task takes about this long.
+# A replica has recovered from its failures once a task has run for this long.
+RECOVERED_AFTER_NS = 60 * NS_PER_SECOND
+# This many restarts in a row use the policy's own delay. Later ones back off.
+_PLAIN_RESTARTS = 2
+# More doublings than this exceed every limit that a duration can express.
+_DOUBLINGS_MAX = 64
+
+
+class FailureStreak(NamedTuple):
+    """The number of a replica's tasks that failed in a row, and the time of the first failure."""
+
+    failures: int = 0
+    since_ns: int = 0
 
 
 def should_restart(task: api.Task, policy: api.RestartPolicy) -> bool:
@@ -40,6 +54,8 @@ def has_run(service: api.Service, spec: api.ServiceSpec, tasks: Iterable[api.Tas
     of_service = list(tasks)
     if not all(map(is_terminal, of_service)):
         return False
+    if service.run_skipped:
+        return True
     last = furthest_per_slot(t for t in of_service if t.revision == service.task_revision)
     done = [
         task
@@ -69,6 +85,41 @@ def furthest_per_slot(tasks: Iterable[api.Task]) -> list[api.Task]:
 def delay_ns(policy: api.RestartPolicy) -> int:
     """Return the policy's restart delay, or the default if it has none."""
     return policy.delay_ns if policy.HasField("delay_ns") else defaults.RESTART_DELAY_NS
+
+
+def backoff_ns(policy: api.RestartPolicy, failures: int, limit_ns: int) -> int:
+    """Return the restart delay after this many failures in a row, such as 5, 5, 10, 20 and 40 s.
+
+    The delay doubles up to `limit_ns`, and a delay of 0 grows from one second. With `max_attempts`
+    it stays constant, because the attempts would otherwise not fit into their window.
+    """
+    delay = delay_ns(policy)
+    if failures <= _PLAIN_RESTARTS or policy.max_attempts:
+        return delay
+    doublings = min(failures - _PLAIN_RESTARTS, _DOUBLINGS_MAX)
+    return max(delay, min((delay or NS_PER_SECOND // 2) << doublings, limit_ns))
+
+
+def streak_of(task: api.Task, now_ns: int) -> FailureStreak:
+    """Return the replica's failures in a row, up to and including this task.
+
+    An exit code of 0 or a long run ends a streak. The loss of a node neither ends nor extends it.
+    """
+    until_ns = _ended_at_ns(task) if is_terminal(task) else now_ns
+    has_recovered = 0 < task.running_at_ns <= until_ns - RECOVERED_AFTER_NS
+    streak = FailureStreak()
+    if not has_recovered and task.status.state != api.TASK_STATE_COMPLETE:
+        streak = FailureStreak(task.failures, task.failing_since_ns)
+    if has_failed(task):
+        return FailureStreak(streak.failures + 1, streak.since_ns or until_ns)
+    return streak
+
+
+def first_failure(tasks: Sequence[api.Task]) -> api.Task | None:
+    """Return the task that began a replica's failures in a row. `tasks` are oldest first."""
+    since_ns = tasks[-1].failing_since_ns
+    earlier = (task for task in reversed(tasks) if task.failing_since_ns != since_ns)
+    return next(filter(has_failed, earlier), None) if since_ns else None
 
 
 def restarts_after(task: api.Task, policy: api.RestartPolicy, now_ns: int) -> list[int]:

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core.orchestrator.jobs import is_complete
-from swarm.manager.core.orchestrator.update_status import in_progress, is_paused
 from swarm.manager.core.raft.storage import NO_LIMIT
 from swarm.manager.core.scheduler.constraint import matches, parse_all
 from swarm.manager.core.scheduler.demand import amounts_of, demand_of, names_of
@@ -15,11 +14,13 @@ from swarm.manager.core.store import Store, View
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job
 from swarm.model.tasks import SlotKey, has_failed, is_desired_running, is_terminal, slot_key
+from swarm.model.updates import in_progress, is_paused
 from swarm.simulation.containers import JOB_IMAGE
 from swarm.simulation.health import health_problem
 from swarm.simulation.invariants import files, ingress
 from swarm.simulation.invariants.routers import find_routing_problems
 from swarm.simulation.invariants.tasks import status_problem
+from swarm.simulation.releases import MIGRATION
 from swarm.simulation.trace import short_id, state
 from swarm.worker.core.volumes import REMOVED_SERVICE
 
@@ -113,7 +114,9 @@ def _about_to_end(service: api.Service, store: Store) -> str | None:
 def _service_problem(service: api.Service, spec: api.ServiceSpec, store: Store) -> str | None:
     if problem := _update_problem(service, spec):
         return f"service {service.name} {problem}"
-    if is_job(spec):
+    if service.held or (service.stable_revision and not is_paused(service)):
+        return f"service {service.name} hasn't finished its update"
+    if is_job(spec) or service.name == MIGRATION:
         problem = _job_problem(service, spec, store)
         return f"job {service.name} {problem}" if problem else None
     tasks = store.tasks_of_service(service.id)
@@ -214,13 +217,12 @@ def _job_problem(service: api.Service, spec: api.ServiceSpec, view: View) -> str
     slots: dict[SlotKey, list[api.Task]] = {}
     for task in tasks:
         slots.setdefault(slot_key(task), []).append(task)
+    expected = spec.replicated_job.total_completions or spec.replicated.replicas
     complete = sum(
         is_complete(service, mine)
         for slot, mine in slots.items()
-        if slot.slot <= spec.replicated_job.total_completions
-        and (slot.slot or slot.node_id in _open_nodes(view))
+        if slot.slot <= expected and (slot.slot or slot.node_id in _open_nodes(view))
     )
-    expected = spec.replicated_job.total_completions
     if spec.HasField("global_job"):
         expected = len(_open_nodes(view))
     if complete != expected:

@@ -98,6 +98,7 @@ WORKLOADS = {
     "jobs": 3,
     "runs": 3,
     "containers": 2,
+    "releases": 2,
     "volumes": 4,
     "secrets": 4,
     "ports": 4,

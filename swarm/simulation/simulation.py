@@ -16,6 +16,7 @@ from swarm.simulation.invariants.refusals import check_indexes
 from swarm.simulation.loop import spawn
 from swarm.simulation.nemesis import Nemesis
 from swarm.simulation.patching import patched
+from swarm.simulation.releases import ReleaseUser
 from swarm.simulation.scenario import Scenario
 from swarm.simulation.trace import Trace
 from swarm.simulation.violation import Violation
@@ -95,6 +96,8 @@ def _run_scenario(cluster: Cluster, nemesis: Nemesis) -> None:
         spawn(loop, client.run(scenario.fault_period_s))
     if "containers" in scenario.workloads:
         spawn(loop, cluster.container_user.run(scenario.fault_period_s))
+    users = [ReleaseUser(cluster)] if "releases" in scenario.workloads else []
+    awaited = [spawn(loop, user.run(scenario.fault_period_s)) for user in users]
     spawn(loop, ingress.watch_backends(cluster))
     spawn(loop, files.watch_usage(cluster))
     nemesis.start_faults()
@@ -104,8 +107,8 @@ def _run_scenario(cluster: Cluster, nemesis: Nemesis) -> None:
     def is_busy() -> bool:
         return any(c.busy for c in clients) or loop.now < cluster.container_user.busy_until
 
-    settled = spawn(loop, nemesis.make_satisfiable(is_busy))
-    _await_convergence(cluster, lambda: settled.done.is_set)
+    awaited.append(spawn(loop, nemesis.make_satisfiable(is_busy)))
+    _await_convergence(cluster, lambda: all(process.done.is_set for process in awaited))
     _stay_quiet(cluster)
     if scenario.has_networks:
         _restart_idle_agent(cluster)

@@ -6,13 +6,13 @@ import random
 from copy import deepcopy
 
 from swarm import api
-from swarm.manager.core.orchestrator.update_status import is_paused
 from swarm.manager.core.scheduler.volumes import volumes_in_use
 from swarm.manager.core.store import View
 from swarm.model.host_access import needed_access
+from swarm.model.settings import RESTART_MAX_DELAY
 from swarm.model.stacks import STACK_LABEL
-from swarm.model.tasks import is_desired_running
 from swarm.model.units import NS_PER_SECOND
+from swarm.model.updates import is_paused
 from swarm.simulation.containers import BROKEN_IMAGE, JOB_IMAGE
 from swarm.simulation.host_access import clear_needs
 from swarm.simulation.scenario import CPU, GIB
@@ -46,18 +46,24 @@ def draw_updates(rng: random.Random, spec: api.ServiceSpec, *, rolls_back: bool)
         spec.update.failure_action = api.UPDATE_FAILURE_ACTION_ROLLBACK
 
 
-def stuck_updates(view: View) -> list[tuple[str, int, api.ServiceSpec]]:
-    """Return (ID, version, spec) for each service whose paused update left broken tasks."""
-    stuck: list[tuple[str, int, api.ServiceSpec]] = []
-    for service in view.services():
-        spec = view.spec(service.id, service.revision)
-        if spec is None or not is_paused(service):
-            continue
-        revisions = {t.revision for t in view.tasks_of_service(service.id) if is_desired_running(t)}
-        specs = [view.spec(service.id, revision) for revision in revisions]
-        if any(s is not None and s.task.container.image == BROKEN_IMAGE for s in specs):
-            stuck.append((service.id, service.meta.version, deepcopy(spec)))
-    return stuck
+def draw_restart_delay(rng: random.Random, spec: api.ServiceSpec) -> None:
+    """Give the spec a short restart delay, and a limit for its backoff."""
+    spec.task.restart.delay_ns = rng.choice((0, NS_PER_SECOND // 5, NS_PER_SECOND))
+    spec.annotations.labels[RESTART_MAX_DELAY.label] = rng.choice(("0", "1s", "4s"))
+
+
+def paused_updates(view: View) -> list[tuple[str, int, api.ServiceSpec]]:
+    """Return (ID, version, spec) for each paused update, with a spec that starts it again.
+
+    A paused service runs an older spec, which may be broken or may not fit on the nodes.
+    """
+    paused: list[tuple[str, int, api.ServiceSpec]] = []
+    for service in filter(is_paused, view.services()):
+        spec = deepcopy(view.spec(service.id, service.revision))
+        if spec is not None:
+            spec.task.force_update += 1
+            paused.append((service.id, service.meta.version, spec))
+    return paused
 
 
 def fix_image(spec: api.ServiceSpec) -> None:

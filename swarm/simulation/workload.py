@@ -20,6 +20,7 @@ from swarm.simulation.files import ClientFiles
 from swarm.simulation.health import add_advisory_check
 from swarm.simulation.inspections import inspect_cluster
 from swarm.simulation.invariants.history import WRITER, IntendedWrite, writer_of
+from swarm.simulation.releases import release_of
 from swarm.simulation.scenario import FLAPPING_HEALTH, HOST_ACCESS
 
 if TYPE_CHECKING:
@@ -156,7 +157,7 @@ class Client:
             self._networks = found.answer
 
     def _list_services(self) -> control.Steps:
-        """Return (ID, version, spec) for each service except containers, or None on a timeout."""
+        """Return (ID, version, spec) for the clients' services, or None on a timeout."""
         history = self._cluster.invariants.history
         operation = history.begin_operation(self.name, "lists")
         found = yield from self._caller.read(_read_services)
@@ -170,7 +171,7 @@ class Client:
             {row[0]: row[3] for row in rows},
             {row[2].annotations.name: writer_of(row[2]) for row in rows},
         )
-        return [(row[0], row[1], row[2]) for row in rows if not is_container(row[2])]
+        return [(row[0], row[1], row[2]) for row in rows if _is_own(row[2])]
 
     def _create_random(self) -> control.Steps:
         name = f"web-{self.name}-{self._requests}"
@@ -189,7 +190,7 @@ class Client:
     def _update_service(
         self, service_id: str, version: int, old: api.ServiceSpec, concerns: Iterable[str]
     ) -> control.Steps:
-        """Draw parts of a spec again. An unchanged spec reruns a job or resumes a paused update."""
+        """Draw parts of a spec again. An unchanged spec reruns a job."""
         spec = deepcopy(old)
         if is_job(spec):
             specs.change_job(self._rng_of("jobs"), spec)
@@ -389,11 +390,11 @@ class Client:
                     surplus.append((service_id, version, old, True))
                 elif spec != old:
                     surplus.append((service_id, version, spec, False))
-            stuck = yield from self._caller.read(specs.stuck_updates)
+            stuck = yield from self._caller.read(specs.paused_updates)
             if not isinstance(stuck, control.Done):
                 continue
             if not surplus:
-                surplus = [(*row, False) for row in stuck.answer]
+                surplus = [(*row, False) for row in stuck.answer if _is_own(row[2])]
             if not surplus:
                 return
             for service_id, version, spec, goes in surplus:
@@ -441,11 +442,16 @@ class Client:
         spec.annotations.name = name
         spec.task.container.image = "image:0"
         spec.task.container.stop_grace_period_ns = NS_PER_SECOND
-        spec.task.restart.delay_ns = rng.choice((0, 200_000_000, 1_000_000_000))
+        specs.draw_restart_delay(rng, spec)
         spec.replicated.replicas = rng.randint(1, _REPLICAS_MAX)
         specs.draw_updates(rng, spec, rolls_back="rollbacks" in self._switched_on)
         self._draw_parts(spec, _PARTS_OF_NEW_SPEC)
         return spec
+
+
+def _is_own(spec: api.ServiceSpec) -> bool:
+    """Return False for the containers and the stack that other simulated users look after."""
+    return not is_container(spec) and not release_of(spec)
 
 
 def _read_services(view: View) -> list[tuple[str, int, api.ServiceSpec | None, int]]:

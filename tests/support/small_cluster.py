@@ -7,6 +7,7 @@ from collections.abc import Callable
 from swarm import api
 from swarm.manager.core.allocator.addresses import pick_node_number
 from swarm.manager.core.allocator.revision import next_revision
+from swarm.manager.core.orchestrator.depends_on import must_wait
 from swarm.manager.core.quarantine import Failure
 from swarm.manager.core.raft import Role, Status
 from swarm.manager.core.reconciler import Budget, Reconciler, ReconcilerOutput
@@ -199,7 +200,9 @@ class SmallCluster:
         self.propose(write)
 
     def update_service(self, name: str, spec: api.ServiceSpec) -> None:
-        service, row = next_revision(self.store, self.store.service(name), spec, "user")
+        old = self.store.service(name)
+        service, row = next_revision(self.store, old, spec, "user")
+        service.held = must_wait(self.store, old, service, spec)
         self._write_service(service, row)
 
     def keep_tasks(self, limit: int) -> None:
@@ -254,6 +257,12 @@ class SmallCluster:
         applied = self.apply([api.Transaction(changes=[api.Change(task_status=change)])])
         self.commit(self.handle(applied.changes))
 
+    def prepare(self) -> None:
+        """Let the workers prepare the tasks that must not start yet."""
+        for task in list(self.store.tasks()):
+            if self._next_state(task) == api.TASK_STATE_READY:
+                self.report(task, api.TASK_STATE_READY)
+
     def obey(self, most: int = 10_000) -> int:
         """Let all responsive workers move their tasks to the desired state."""
         self.run()
@@ -274,11 +283,8 @@ class SmallCluster:
         on_worker = task.status.state >= api.TASK_STATE_ASSIGNED and not is_terminal(task)
         if not on_worker or task.node_id in self.silent or not self.store.node(task.node_id):
             return None
-        if (
-            task.desired_state == api.TASK_STATE_RUNNING
-            and task.status.state < api.TASK_STATE_RUNNING
-        ):
-            return api.TASK_STATE_RUNNING
+        if task.status.state < task.desired_state <= api.TASK_STATE_RUNNING:
+            return task.desired_state
         return api.TASK_STATE_SHUTDOWN if task.desired_state >= api.TASK_STATE_SHUTDOWN else None
 
     # Queries
@@ -287,10 +293,12 @@ class SmallCluster:
         return list(self.store.tasks_of_service(service))
 
     def live(self, service: str) -> list[api.Task]:
-        return [task for task in self.tasks(service) if is_desired_running(task)]
+        """Return the tasks that should run, except those that wait only for their successor."""
+        return [t for t in self.tasks(service) if is_desired_running(t) and not t.outgoing]
 
     def running(self, service: str) -> list[api.Task]:
-        return [t for t in self.live(service) if t.status.state == api.TASK_STATE_RUNNING]
+        desired = filter(is_desired_running, self.tasks(service))
+        return [task for task in desired if task.status.state == api.TASK_STATE_RUNNING]
 
     def spread(self, service: str) -> dict[str, int]:
         return dict(sorted(Counter(task.node_id for task in self.live(service)).items()))

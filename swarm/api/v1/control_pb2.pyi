@@ -1433,6 +1433,9 @@ class FailingSlot(_message.Message):
     ATTEMPTS_FIELD_NUMBER: _builtins.int
     OUTLOOK_FIELD_NUMBER: _builtins.int
     NEXT_ATTEMPT_AT_NS_FIELD_NUMBER: _builtins.int
+    FAILURES_FIELD_NUMBER: _builtins.int
+    FAILING_SINCE_NS_FIELD_NUMBER: _builtins.int
+    FIRST_TASK_ID_FIELD_NUMBER: _builtins.int
     service_name: _builtins.str
     slot: _builtins.int
     node_id: _builtins.str
@@ -1440,6 +1443,10 @@ class FailingSlot(_message.Message):
     """A description of what happens to the slot next."""
     next_attempt_at_ns: _builtins.int
     """When the next attempt starts. It is 0 unless the slot is waiting for a restart delay."""
+    failures: _builtins.int
+    """The number of failures in a row, the time of the first one, and its task if that is still kept."""
+    failing_since_ns: _builtins.int
+    first_task_id: _builtins.str
     @_builtins.property
     def attempts(self) -> _containers.RepeatedCompositeFieldContainer[Global___TaskAttempt]:
         """The failed attempts, newest first."""
@@ -1453,10 +1460,13 @@ class FailingSlot(_message.Message):
         attempts: _abc.Iterable[Global___TaskAttempt] | None = ...,
         outlook: _builtins.str = ...,
         next_attempt_at_ns: _builtins.int = ...,
+        failures: _builtins.int = ...,
+        failing_since_ns: _builtins.int = ...,
+        first_task_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempts", b"attempts", "next_attempt_at_ns", b"next_attempt_at_ns", "node_id", b"node_id", "outlook", b"outlook", "service_name", b"service_name", "slot", b"slot"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempts", b"attempts", "failing_since_ns", b"failing_since_ns", "failures", b"failures", "first_task_id", b"first_task_id", "next_attempt_at_ns", b"next_attempt_at_ns", "node_id", b"node_id", "outlook", b"outlook", "service_name", b"service_name", "slot", b"slot"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1426,7 +1426,7 @@ class Service(_message.Message):
     """
     run_skipped: _builtins.bool
     """True if a stack's rollback has restored this job. It has succeeded with this spec before, so it
-    counts as complete and doesn't run again. The next update clears this.
+    counts as complete and doesn't run again until an update changes its tasks.
     """
     registry_auth: _builtins.str
     """Registry credentials (Docker's X-Registry-Auth), kept until they are replaced. They are hidden

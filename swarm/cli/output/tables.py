@@ -5,12 +5,13 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
 from itertools import groupby
 from typing import NamedTuple
 
 from swarm.cli.output.row_templates import render_lines
 from swarm.model.gotemplate import to_json
-from swarm.model.units import display_width, human_duration
+from swarm.model.units import NS_PER_SECOND, display_width, format_duration, human_duration
 
 _MINIMUM_WIDTH = 10
 _PADDING = 3
@@ -126,6 +127,19 @@ def label_fields(labels: Mapping[str, str]) -> dict[str, object]:
         return labels.get(name, "")
 
     return {"Labels": ",".join(f"{key}={labels[key]}" for key in sorted(labels)), "Label": label}
+
+
+def failed_times(failures: int, since_ns: int) -> str:
+    """Return a text such as "failed 4,312 times since 23:14", with the date if that is long ago."""
+    since = datetime.fromtimestamp(since_ns // NS_PER_SECOND).astimezone()
+    is_recent = datetime.now().astimezone() - since < timedelta(days=1)
+    return f"failed {failures:,} times since {since:{'%H:%M' if is_recent else '%Y-%m-%d %H:%M'}}"
+
+
+def time_left(until_ns: int) -> str:
+    """Return the time until `until_ns` in whole seconds, such as "40s"."""
+    seconds = -(-max(0, until_ns - time.time_ns()) // NS_PER_SECOND)
+    return format_duration(seconds * NS_PER_SECOND)
 
 
 def time_ago(unix_ns: int) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
@@ -10,14 +11,15 @@ import click
 from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.output.ports import format_port
-from swarm.cli.output.tables import Column, print_list, time_ago
+from swarm.cli.output.tables import Column, failed_times, print_list, time_ago, time_left
 from swarm.client import Client
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import hostnames, natural_key
 from swarm.model.docker.enum_names import TASK_STATE
 from swarm.model.docker.task_status import desired_state, error_of, host_ports
 from swarm.model.reference import display_image
-from swarm.model.tasks import health_remark
+from swarm.model.restart import streak_of
+from swarm.model.tasks import health_remark, is_desired_running, task_name
 from swarm.model.units import ellipsis, truncate_id
 
 task_flags = flags.option_group(
@@ -86,6 +88,7 @@ def print_tasks(
     print_list(rows, columns, format=format, quiet=quiet, no_trunc=no_trunc or quiet)
     if not (format or quiet or no_trunc):
         _explain_waiting(view.task for _, view in named)
+        _explain_failing(view.task for _, view in named)
 
 
 def _explain_waiting(tasks: Iterable[api.Task]) -> None:
@@ -95,10 +98,29 @@ def _explain_waiting(tasks: Iterable[api.Task]) -> None:
         click.echo(line, err=True)
 
 
+def _explain_failing(tasks: Iterable[api.Task]) -> None:
+    """Print how often the worst replica of each service has failed in a row."""
+    failing = sorted(filter(_describe_failures, tasks), key=lambda task: task.failures)
+    for task in {task.service_id: task for task in failing}.values():
+        click.echo(f"{task_name(task)} {_describe_failures(task)}", err=True)
+
+
+def _describe_failures(task: api.Task) -> str:
+    """Return a text such as "failed 5 times since 23:14, next try in 40s", or "" if all is well."""
+    now_ns = time.time_ns()
+    streak = streak_of(task, now_ns)
+    if streak.failures < 2 or not is_desired_running(task):
+        return ""
+    is_delayed = task.start_after_ns > now_ns
+    next_try = f", next try in {time_left(task.start_after_ns)}" if is_delayed else ""
+    return failed_times(*streak) + next_try
+
+
 def _task_row(view: api.TaskView, name: str, node: str) -> dict[str, object]:
     task, error = view.task, " ".join(error_of(view.task).split())
     if view.node_down and task.status.state <= api.TASK_STATE_RUNNING:
         error = error or "its node is down"
+    error = error or _describe_failures(task)
     return {
         "ID": task.id,
         "Name": name,

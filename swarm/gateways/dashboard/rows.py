@@ -21,6 +21,7 @@ from swarm.model.docker.enum_names import (
     EnumNames,
 )
 from swarm.model.docker.json_values import Json
+from swarm.model.restart import streak_of
 from swarm.model.stacks import stack_of
 from swarm.model.units import NS_PER_MS, ellipsis
 
@@ -140,6 +141,7 @@ def _revision_row(revision: api.ServiceRevision) -> Json:
 
 def _task_row(task: api.Task) -> tuple[object, ...]:
     """Return a task's fields without their names, because a cluster has many tasks."""
+    streak = streak_of(task, task.meta.updated_at_ns)
     return (
         task.service_id,
         task.slot,
@@ -151,6 +153,8 @@ def _task_row(task: api.Task) -> tuple[object, ...]:
         task.running_at_ns // NS_PER_MS,
         task.status.timestamp_ns // NS_PER_MS,
         ellipsis(task.status.err, _ERROR_WIDTH_MAX) if task.status.err else "",
+        streak.failures,
+        streak.since_ns // NS_PER_MS,
     )
 
 

@@ -52,6 +52,8 @@ def service_view(service: api.Service, store: Store) -> api.ServiceView:
     if is_job(answer.spec):
         answer.completed_tasks = store.completed_slots(service.id, service.task_revision)
     answer.desired_tasks = desired_tasks(answer.spec, count.wanted)
+    if service.run_skipped and is_job(answer.spec):
+        answer.completed_tasks = answer.spec.replicated_job.total_completions
     answer.waits_for.extend(waited_for(store, service))
     return answer
 

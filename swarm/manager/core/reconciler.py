@@ -24,7 +24,7 @@ from swarm.manager.core.orchestrator.image_placement import ImagePlacement
 from swarm.manager.core.orchestrator.reaper import prune_revisions
 from swarm.manager.core.orchestrator.services import clear_slot, plan_service, reconcile_slot
 from swarm.manager.core.orchestrator.update import Rollouts
-from swarm.manager.core.orchestrator.update_status import in_progress, was_paused, was_resumed
+from swarm.manager.core.orchestrator.update_status import was_paused, was_resumed
 from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
 from swarm.manager.core.quarantine import Failure, Quarantine, subject_of
 from swarm.manager.core.raft import Status
@@ -38,6 +38,7 @@ from swarm.model.modes import is_per_node
 from swarm.model.rate_limit import RateLimit
 from swarm.model.tasks import SlotKey, is_terminal, slot_key
 from swarm.model.units import NS_PER_SECOND
+from swarm.model.updates import in_progress
 
 # Checking a healthy replica takes about a tenth of the time needed to repair a broken one.
 CHECKS_PER_REPAIR = 10
@@ -315,6 +316,8 @@ class Reconciler:
                 self._work_queue.cancel_wait(new.id)
             self._work_queue.add_slot(slot_key(new))
             self._queue_dependents(new.service_name)
+        elif old.status.state != new.status.state == new.desired_state == api.TASK_STATE_READY:
+            self._work_queue.add_slot(slot_key(new))  # An outgoing task may be waiting for this.
         elif old.status.container.health != new.status.container.health:
             # A container with a health check has started when it first reports its health.
             self._work_queue.add_slot(slot_key(new))

@@ -23,6 +23,7 @@ from swarm.simulation.invariants.overlap import OverlapInvariants
 from swarm.simulation.invariants.placement import KeepInPlaceInvariants, PlacementInvariants
 from swarm.simulation.invariants.raft import RaftInvariants
 from swarm.simulation.invariants.refusals import RejectionInvariants
+from swarm.simulation.invariants.releases import ReleaseInvariants
 from swarm.simulation.invariants.states import States
 from swarm.simulation.invariants.tasks import StatusInvariants, TaskInvariants
 from swarm.simulation.invariants.updates import UpdateInvariants
@@ -49,6 +50,7 @@ class Invariants:
         self.ports = PortInvariants(mirror)
         self.files = FileInvariants()
         self.updates = UpdateInvariants(mirror)
+        self.releases = ReleaseInvariants(mirror)
         self.jobs = JobInvariants(mirror)
         self.drains = DrainInvariants(mirror)
         self.expiry = ExpiryInvariants(mirror)
@@ -117,6 +119,7 @@ class Invariants:
         self.expiry.check_entry(changes, {revision for _, revision in effects})
         for check in (self.files, self.updates, self.jobs, self.overlap, self.history, self.delays):
             check.check_entry(changes)
+        self.releases.check_entry(changes)
         self.networks.check_entry(changes)
         self.ports.check_entry()
         self.statuses.check_entry(changes)

@@ -12,7 +12,10 @@ from collections.abc import Sequence
 from swarm import api
 from swarm.manager.core.orchestrator.update_status import config_of, monitor_ns
 from swarm.manager.core.store import StoreChange
-from swarm.model.tasks import SlotKey, is_desired_running, slot_key
+from swarm.model.restart import RECOVERED_AFTER_NS
+from swarm.model.settings import RESTART_MAX_DELAY
+from swarm.model.tasks import SlotKey, has_failed, is_desired_running, slot_key
+from swarm.model.units import NS_PER_SECOND
 from swarm.simulation.invariants.mirror import EXITED_STATES, Mirror, split_transactions
 from swarm.simulation.loop import Loop
 from swarm.simulation.trace import short_id
@@ -90,6 +93,24 @@ class DelayInvariants:
                 f"task {short_id(task.id)} of {task.service_name} is to start "
                 f"{(task.start_after_ns - since_ns) / 1e9:g} s after the end of "
                 f"{short_id(before.id)}, not {delay_ns / 1e9:g} s",
+            )
+        if has_failed(before) and not policy.max_attempts:
+            self._check_backoff(before, task, delay_ns, at_ns)
+
+    def _check_backoff(self, before: api.Task, task: api.Task, delay_ns: int, at_ns: int) -> None:
+        limit_ns = max(delay_ns, RESTART_MAX_DELAY.value_in(self._mirror.spec_of(task)))
+        ran_ns = before.meta.updated_at_ns - (before.running_at_ns or before.meta.updated_at_ns)
+        least_ns = 0
+        if before.failures >= 2 and ran_ns < RECOVERED_AFTER_NS:
+            least_ns = min(limit_ns, (2 * delay_ns or NS_PER_SECOND) << (before.failures - 2))
+        earliest_ns = min(before.meta.updated_at_ns, at_ns) + least_ns
+        if (
+            least_ns and task.start_after_ns < earliest_ns
+        ) or task.start_after_ns > at_ns + limit_ns:
+            raise Violation(
+                "restarts back off up to their limit",
+                f"task {short_id(task.id)} of {task.service_name} is to start in "
+                f"{(task.start_after_ns - at_ns) / 1e9:g} s, after {before.failures + 1} failures",
             )
 
     def _check_service(self, old: api.Service | None, new: api.Service) -> None:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator.update_status import is_paused
 from swarm.manager.core.store import StoreChange
 from swarm.model.modes import is_job
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
+from swarm.model.updates import is_paused
 from swarm.simulation.invariants.mirror import EXITED_STATES, Mirror, split_transactions
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation

@@ -16,7 +16,7 @@ from swarm.manager.core.allocator.revision import run_the_same
 from swarm.manager.core.orchestrator.node_rules import keeps_tasks
 from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of, demand_of
 from swarm.manager.core.store import StoreChange
-from swarm.model.tasks import is_desired_running
+from swarm.model.tasks import is_desired_running, slot_key
 from swarm.simulation.invariants.mirror import Mirror, created_tasks, task_updates
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
@@ -32,6 +32,8 @@ class PlacementInvariants:
         # Tasks scheduled together can span several log entries, so group them by timestamp.
         self._decided_at_ns = 0
         self._together: list[api.Task] = []
+        # The ids of the tasks that have been outgoing while a successor was placed on their node.
+        self._shared: set[str] = set()
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
         placed: list[api.Task] = []
@@ -52,6 +54,9 @@ class PlacementInvariants:
                         placed.append(after)
                     elif before.revision != after.revision:
                         carried.append(after)
+        for task in placed:
+            of_slot = self._mirror.tasks[slot_key(task)].values()
+            self._shared |= {t.id for t in of_slot if t.outgoing and t.node_id == task.node_id}
         for task in placed:
             self._check_placed(task)
         if changes and changes[0].at_ns != self._decided_at_ns:
@@ -95,7 +100,7 @@ class PlacementInvariants:
         for task in placed:
             of_place.setdefault((task.node_id, task.service_id), []).append(task)
         for (node_id, service_id), tasks in of_place.items():
-            there = [t for t in self._on[node_id].values() if t.service_id == service_id]
+            there = [t for t in self._claimants(node_id) if t.service_id == service_id]
             count = sum(map(is_desired_running, there)) - sum(map(is_desired_running, tasks))
             for task in sorted(tasks, key=self._limit_of):
                 count += is_desired_running(task)
@@ -118,7 +123,7 @@ class PlacementInvariants:
         """
         has, room = node.description.resources, amounts_of(node.description.resources)
         wish = self._demand_of(placed)
-        demands = [self._demand_of(task) for task in self._on[node.id].values()]
+        demands = [self._demand_of(task) for task in self._claimants(node.id)]
         generic: Counter[str] = Counter()
         for demand in demands:
             generic.update(dict(demand.generic))
@@ -128,8 +133,12 @@ class PlacementInvariants:
             and all(generic[kind] <= room.get(kind, 0) for kind, _ in wish.generic)
         )
 
+    def _claimants(self, node_id: str) -> list[api.Task]:
+        """Return the node's tasks, but only one of an outgoing task and its successor."""
+        return [task for task in self._on[node_id].values() if task.id not in self._shared]
+
     def _check_names(self, node_id: str) -> None:
-        held = [g for task in self._on[node_id].values() for g in task.assigned_generic]
+        held = [g for task in self._claimants(node_id) for g in task.assigned_generic]
         given = Counter((generic.kind, name) for generic in held for name in generic.names)
         twice = [name for name, count in given.items() if count > 1]
         if twice:

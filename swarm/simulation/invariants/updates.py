@@ -7,12 +7,11 @@ from collections.abc import Sequence
 from swarm import api
 from swarm.manager.core.orchestrator.update_status import (
     config_of,
-    in_progress,
-    is_paused,
     monitor_ns,
 )
 from swarm.manager.core.store import StoreChange
 from swarm.model.tasks import SlotKey, is_desired_running, slot_key
+from swarm.model.updates import in_progress, is_paused
 from swarm.simulation.invariants.mirror import EXITED_STATES, Mirror, created_tasks, task_updates
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation

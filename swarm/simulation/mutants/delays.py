@@ -10,8 +10,10 @@ from swarm.manager.core.orchestrator import expiry, update_status
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.update import Rollouts, updating_until_ns
+from swarm.model import restart
 from swarm.model.units import NS_PER_SECOND
-from swarm.simulation.patching import Real, mutant
+from swarm.model.updates import in_progress
+from swarm.simulation.patching import Real, mutant, stub
 from swarm.worker.core.task import TaskStateMachine
 
 
@@ -36,8 +38,8 @@ def monitor_from_begin(
     real: Real, self: Rollouts, work: PassContext, service: api.Service, spec: api.ServiceSpec
 ) -> bool:
     """Plant a bug that times an update's monitoring period from the start of the update."""
-    if not update_status.in_progress(service):
-        return True
+    if not in_progress(service):
+        return real(self, work, service, spec)
     watched_ns = update_status.monitor_ns(update_status.config_of(service, spec))
     at_ns = service.update.started_at_ns + watched_ns
     if work.now_ns < self._complete_at.setdefault(service.id, at_ns):
@@ -78,3 +80,7 @@ def grace_from_start(real: Real, self: TaskStateMachine, now: float, now_ns: int
     if self._stop_began is None:
         self._stop_began = now
     real(self, now, now_ns)
+
+
+# This planted bug occasionally forgets how often a replica has failed, as a new leader might.
+stub("failures-forgotten", restart.streak_of, returns=restart.FailureStreak(), every=4)

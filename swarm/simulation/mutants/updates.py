@@ -3,7 +3,6 @@
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
 
-from copy import deepcopy
 from typing import Any
 
 from swarm import api
@@ -13,7 +12,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.update import Rollout
 from swarm.manager.core.reconciler import Reconciler
 from swarm.model.tasks import SlotKey
-from swarm.simulation.patching import Real, mutant, stub
+from swarm.simulation.patching import Patch, Real, mutant, patched, stub
 
 
 @mutant(Rollout.next_batch)
@@ -47,13 +46,10 @@ def stop_awaited_a_minute(real: Real, work: PassContext, task: api.Task) -> floa
 
 
 @mutant(slots.start_if_due)
-def start_after_rollback(
-    real: Real, work: PassContext, service: api.Service, key: SlotKey, current: api.Task
-) -> None:
+def start_after_rollback(real: Real, *args: Any) -> None:
     """Plant a bug that starts a waiting task of a reverted update next to the old task."""
-    unreverted = deepcopy(service)
-    unreverted.task_revision = current.revision
-    real(work, unreverted, key, current)
+    with patched([Patch(slots.is_filled, lambda *_: False)]):
+        real(*args)
 
 
 @mutant(expiry._finished_at_ns)

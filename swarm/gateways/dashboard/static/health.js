@@ -1,6 +1,6 @@
 // Says in one sentence how a service, a node or the managers are doing.
 
-import { ago, compareText, count, duration, sentence } from "./format.js";
+import { ago, compareText, count, duration, sentence, timeOfDay } from "./format.js";
 import {
   cluster,
   hasFailed,
@@ -32,6 +32,7 @@ export const RANK = { bad: 0, busy: 1, good: 2 };
 const STEADY_MS = 10_000;
 // Managers report once a second, so an older report no longer says who is up.
 const REPORT_AGE_MAX_MS = 3000;
+const DAY_MS = 86_400_000;
 
 /** @type {Map<string, ServiceHealth>} */
 const healthByService = new Map();
@@ -106,6 +107,13 @@ function findFailure(
   return isSteady && current.revision === service.taskRevision ? undefined : last;
 }
 
+/** Return a text such as "4,312 times since 23:14, last " if the task's replica keeps failing. */
+function describeStreak(/** @type {Task} */ { failures, failingSince }) {
+  if (failures < 2) return "";
+  const day = now() - failingSince < DAY_MS ? "" : `${new Date(failingSince).toLocaleDateString()} `;
+  return `${failures.toLocaleString("en")} times since ${day}${timeOfDay(failingSince).slice(0, 5)}, last `;
+}
+
 /** @returns {[Level, string] | undefined} */
 function findProblem(
   /** @type {Service} */ service,
@@ -116,7 +124,7 @@ function findProblem(
   const isPaused = service.updateState.endsWith("paused");
   const paused = `The ${service.updateState === "paused" ? "update" : "rollback"} is paused`;
   if (failure) {
-    const failed = `${nameOfTask(failure)} failed on ${nameOfNode(failure.nodeId)}`;
+    const failed = `${nameOfTask(failure)} failed ${describeStreak(failure)}on ${nameOfNode(failure.nodeId)}`;
     return [
       "bad",
       sentence(

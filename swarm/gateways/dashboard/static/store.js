@@ -13,7 +13,7 @@ import { connect, open } from "./socket.js";
  *   nanoCpus: number, memoryBytes: number, monitorMs: number, createdAt: number}} Spec
  * @typedef {{id: string, serviceId: string, slot: number, nodeId: string, revision: number,
  *   state: string, desiredState: string, createdAt: number, runningAt: number, changedAt: number,
- *   error: string}} Task
+ *   error: string, failures: number, failingSince: number}} Task
  * @typedef {{id: string, name: string, isVoter: boolean, isReachable: boolean, role: string,
  *   term: number, commitIndex: number, appliedIndex: number, logBytes: number,
  *   silentMs: number}} Manager
@@ -198,7 +198,7 @@ function putTask(id, row, change) {
     change.serviceIds.add(old.serviceId);
   }
   if (!row) return void cluster.tasks.delete(id);
-  const [serviceId, slot, nodeId, revision, state, desiredState, createdAt, runningAt, changedAt, error] =
+  const [serviceId, slot, nodeId, revision, state, desiredState, createdAt, runningAt, changedAt, error, failures, failingSince] =
     row;
   const task = {
     id,
@@ -212,6 +212,8 @@ function putTask(id, row, change) {
     runningAt,
     changedAt,
     error,
+    failures,
+    failingSince,
   };
   cluster.tasks.set(id, task);
   addTo(tasksByService, serviceId, task);

@@ -14,6 +14,7 @@ from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
 from swarm.model.networks import ingress_ports, predefined_network_of
 from swarm.model.tasks import is_desired_running
+from swarm.model.updates import is_paused
 
 
 def next_revision(
@@ -30,6 +31,8 @@ def next_revision(
     service.task_revision = number if is_job(spec) else task_revision(view, current.id, spec)
     service.task_revision = service.task_revision or number
     _record_update(view, current, service)
+    if _stays_paused(view, current, service, spec):
+        service.update.CopyFrom(current.update)
     return service, revision_row(view, service.id, number, spec, who)
 
 
@@ -46,22 +49,51 @@ def same_revision(view: View, current: api.Service, spec: api.ServiceSpec) -> ap
 
 
 def _record_update(view: View, current: api.Service, service: api.Service) -> None:
-    """Set the rollback target of the updated `service`, and clear the last update's status."""
+    """Set the revisions that `service` can return to, and clear the last update's status."""
     if not _keeps_rollback_target(view, current, service):
         service.previous_revision = current.revision
     service.ClearField("update")
+    if service.task_revision != current.task_revision:
+        service.stable_revision = _stable_revision(view, current, service)
+        service.run_skipped = False
+
+
+def _stable_revision(view: View, current: api.Service, service: api.Service) -> int:
+    """Return the revision that new tasks get if the update to `service` has to wait, or 0."""
+    spec = view.spec(current.id, current.revision)
+    if spec is None or is_job(spec) or is_container(spec):
+        return 0
+    if not any(map(is_desired_running, view.tasks_of_service(current.id))):
+        return 0
+    stable = current.stable_revision
+    if not stable or (is_paused(current) and _runs_everywhere(view, current)):
+        stable = current.task_revision
+    return 0 if stable == service.task_revision else stable
+
+
+def _stays_paused(
+    view: View, current: api.Service, service: api.Service, spec: api.ServiceSpec
+) -> bool:
+    """Return True if the service is paused, and `spec` changes neither its tasks nor its update."""
+    old = view.spec(current.id, current.revision) if is_paused(current) else None
+    return (
+        old is not None
+        and service.task_revision == current.task_revision
+        and (old.update, old.rollback) == (spec.update, spec.rollback)
+    )
 
 
 def _keeps_rollback_target(view: View, current: api.Service, service: api.Service) -> bool:
     """Return True if a later rollback should skip the spec that is now being replaced.
 
-    A spec is skipped if its rollout failed. It is also skipped if its rollout is unfinished and the
-    new spec runs the same tasks, as when the service is only scaled.
+    A spec is skipped if its rollout failed or never began. It is also skipped if its rollout is
+    unfinished and the new spec runs the same tasks, as when the service is only scaled.
     """
     state, same_tasks = current.update.state, service.task_revision == current.task_revision
     failed = state == api.UPDATE_STATE_PAUSED and not _runs_everywhere(view, current)
+    never_began = current.held and current.stable_revision > 0
     return current.previous_revision > 0 and (
-        failed or (state == api.UPDATE_STATE_UPDATING and same_tasks)
+        failed or never_began or (state == api.UPDATE_STATE_UPDATING and same_tasks)
     )
 
 

@@ -16,13 +16,17 @@ from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Draft, Ids
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
+from swarm.model.restart import FailureStreak, backoff_ns
+from swarm.model.settings import RESTART_MAX_DELAY
 from swarm.model.tasks import SlotKey
+from swarm.model.updates import is_waiting, last_started, writes_data
 
 PENDING_MESSAGE = "pending task scheduling"
 ORPHANED_MESSAGE = "its node was removed"
 # Large services are scanned in batches of this many tasks or replicas. A batch takes about 3 ms.
 SLICE = 500
 
+_NO_FAILURES = FailureStreak()
 _T = TypeVar("_T")
 
 
@@ -55,6 +59,23 @@ class PassContext:
         """Return a context manager that quarantines the service on an exception."""
         return self.quarantine.guard(api.TABLE_SERVICE, service_id)
 
+    def target_revision(self, key: SlotKey) -> int:
+        """Return the revision for a replica's new tasks.
+
+        While an update waits, this is the stable revision. But a replica with data keeps the
+        revision that started last, because an older program could damage newer files.
+        """
+        # Read the service again, because this pass may just have paused its update.
+        service = self.draft.service(key.service_id)
+        assert service is not None, "only an existing service gets tasks"
+        if not (service.stable_revision and is_waiting(service)):
+            return service.task_revision
+        last = last_started(self.draft.tasks_of_slot(*key))
+        spec = self.draft.spec(service.id, last.revision) if last is not None else None
+        if last is not None and spec is not None and writes_data(spec):
+            return last.revision
+        return service.stable_revision
+
     def create_task(
         self,
         service: api.Service,
@@ -64,8 +85,9 @@ class PassContext:
         restarts_at_ns: list[int],
         by_update: bool = False,
         replaces: str = "",
+        streak: FailureStreak = _NO_FAILURES,
     ) -> api.Task:
-        """Create a pending task from the service's current spec.
+        """Create a pending task with the revision that `target_revision` returns.
 
         A global service's task has its node id set in advance, but still goes through scheduling.
         """
@@ -80,13 +102,15 @@ class PassContext:
             service_name=service.name,
             slot=key.slot,
             node_id=key.node_id,
-            revision=service.task_revision,
+            revision=self.target_revision(key),
             desired_state=desired,
             status=status,
             start_after_ns=start_after_ns,
             restarts_at_ns=restarts_at_ns,
             by_update=by_update,
             replaces=replaces,
+            failures=streak.failures,
+            failing_since_ns=streak.since_ns,
         )
         self.changes += 1
         self.draft.create(task)
@@ -97,11 +121,11 @@ class PassContext:
         self, task: api.Task, state: api.TaskState.ValueType, evicted: str = ""
     ) -> None:
         """Set a task's desired state. `evicted` is the reason for an eviction, if any."""
-        self._replace_task(copy_with(task, desired_state=state, evicted=evicted))
+        self._replace_task(copy_with(task, desired_state=state, evicted=evicted, outgoing=False))
 
     def orphan_task(self, task: api.Task) -> None:
         """Mark a task as ORPHANED, because its node will never report a final state."""
-        changed = copy_with(task, desired_state=api.TASK_STATE_SHUTDOWN)
+        changed = copy_with(task, desired_state=api.TASK_STATE_SHUTDOWN, outgoing=False)
         changed.status.state = api.TASK_STATE_ORPHANED
         changed.status.timestamp_ns = self.now_ns
         changed.status.message = ORPHANED_MESSAGE
@@ -110,6 +134,12 @@ class PassContext:
     def set_revision(self, task: api.Task, revision: int) -> api.Task:
         """Move a task to an equivalent revision of its service's spec, without restarting it."""
         changed = copy_with(task, revision=revision)
+        self._replace_task(changed)
+        return changed
+
+    def set_outgoing(self, task: api.Task, *, outgoing: bool) -> api.Task:
+        """Set whether the task runs only until its successor is prepared."""
+        changed = copy_with(task, outgoing=outgoing)
         self._replace_task(changed)
         return changed
 
@@ -141,6 +171,11 @@ class PassContext:
             # A job never restarts a completed task (SwarmKit's restart.go).
             return copy_with(policy, condition=api.RESTART_CONDITION_ON_FAILURE)
         return policy
+
+    def restart_delay_ns(self, service: api.Service, task: api.Task, failures: int) -> int:
+        """Return the delay before an ended task is replaced, after this many failures in a row."""
+        spec = self.draft.spec(service.id, service.revision) or api.ServiceSpec()
+        return backoff_ns(self.restart_policy(task), failures, RESTART_MAX_DELAY.value_in(spec))
 
     def demand(self, service_id: str, revision: int) -> Demand:
         """Return the placement constraints and resource reservations of a service revision."""

@@ -1,13 +1,14 @@
-"""Implement `depends_on`: delay a service's tasks until its dependencies are ready.
+"""Implement `depends_on`: delay a service's new tasks until its dependencies are ready.
 
-A service waits when it is created, and when it is started again after all its tasks have ended.
-Later failures of a dependency don't affect the service.
+A service waits when it is created, when it is started again after all its tasks have ended, and
+before an update replaces its tasks. Later failures of a dependency don't affect the service.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from graphlib import CycleError, TopologicalSorter
+from itertools import takewhile
 
 from swarm import api
 from swarm.manager.core.store import View
@@ -20,34 +21,40 @@ from swarm.model.tasks import (
     is_terminal,
     slot_key,
 )
+from swarm.model.updates import is_paused, was_rolled_back
 
 
-def unmet_dependencies(view: View, spec: api.ServiceSpec) -> Iterator[api.ServiceDependency]:
-    """Yield the dependencies that aren't ready yet. Removed services are skipped."""
-    for dependency in spec.depends_on:
-        service = view.service_by_name(dependency.service_name)
-        its_spec = view.spec(service.id, service.revision) if service is not None else None
-        if service is None or its_spec is None:
+def unmet_dependencies(view: View, service: api.Service) -> Iterator[api.ServiceDependency]:
+    """Yield the service's dependencies that aren't ready yet. Removed services are skipped."""
+    spec = view.spec(service.id, service.revision)
+    for dependency in spec.depends_on if spec is not None else ():
+        other = view.service_by_name(dependency.service_name)
+        its_spec = view.spec(other.id, other.revision) if other is not None else None
+        if other is None or its_spec is None or other.run_skipped:
             continue
-        if not _is_met(view, service, its_spec, dependency):
+        if _blocks_by_update(view, other, service, dependency) or not _is_met(
+            view, other, its_spec, dependency
+        ):
             yield dependency
 
 
-def must_wait_again(view: View, service_id: str, spec: api.ServiceSpec) -> bool:
-    """Return True if an updated service must wait for its dependencies again.
+def must_wait(view: View, old: api.Service, new: api.Service, spec: api.ServiceSpec) -> bool:
+    """Return True if a service must wait for its dependencies after an update from `old` to `new`.
 
-    This is the case if all its tasks have ended, and the new spec has dependencies and isn't scaled
-    to 0.
+    `spec` is the new spec. Scaling a running service neither starts nor ends a wait.
     """
-    if is_scaled_to_zero(spec) or not spec.depends_on:
+    if not spec.depends_on:
         return False
-    return all(map(is_terminal, view.tasks_of_service(service_id)))
+    if new.task_revision != old.task_revision and (new.stable_revision or is_job(spec)):
+        return True
+    if old.held and new.stable_revision:
+        return True
+    return not is_scaled_to_zero(spec) and all(map(is_terminal, view.tasks_of_service(old.id)))
 
 
 def waited_for(view: View, service: api.Service) -> list[str]:
     """Describe each unmet dependency of a service, for example "db to be healthy"."""
-    spec = view.spec(service.id, service.revision) if service.held else None
-    return [] if spec is None else [_describe_wait(d) for d in unmet_dependencies(view, spec)]
+    return [_describe_wait(d) for d in unmet_dependencies(view, service)] if service.held else []
 
 
 def _describe_wait(dependency: api.ServiceDependency) -> str:
@@ -74,14 +81,28 @@ def find_cycle(specs: Sequence[api.ServiceSpec]) -> list[str]:
     return []
 
 
+def _blocks_by_update(
+    view: View, service: api.Service, dependent: api.Service, dependency: api.ServiceDependency
+) -> bool:
+    """Return True if the service's update is unfinished, or has failed while `dependent` waited.
+
+    After an earlier failure, the service's old tasks are as good a dependency as any.
+    """
+    awaits_end = dependency.condition == api.DEPENDENCY_CONDITION_COMPLETED
+    if not was_rolled_back(service) and (awaits_end or not is_paused(service)):
+        return bool(service.stable_revision) and not awaits_end
+    began_with = dependent.task_revision if dependent.stable_revision else dependent.revision
+    row = view.revision_row(dependent.id, began_with)
+    return row is not None and row.meta.version < service.meta.version
+
+
 def _is_met(
     view: View, service: api.Service, spec: api.ServiceSpec, dependency: api.ServiceDependency
 ) -> bool:
     if service.held:
         return False
     tasks = view.tasks_of_service(service.id)
-    # Ignore tasks that completed under an older version of the service's spec.
-    of_newest = [task for task in tasks if task.revision == service.task_revision]
+    of_newest = [task for task in tasks if _is_of_latest_run(view, service, task)]
     ready = _slots_in_state(of_newest, api.TASK_STATE_COMPLETE)
     if dependency.condition != api.DEPENDENCY_CONDITION_COMPLETED:
         # Count outdated running tasks too, since a service with a paused update still works.
@@ -101,6 +122,13 @@ def _is_met(
             slot_key(task) in ready for task in tasks if is_desired_running(task)
         )
     return len(ready) >= replicas_of(spec)
+
+
+def _is_of_latest_run(view: View, service: api.Service, task: api.Task) -> bool:
+    """Return True if the task has the service's newest spec, and no other spec has run since."""
+    in_slot = reversed(list(view.tasks_of_slot(*slot_key(task))))
+    latest = takewhile(lambda other: other.revision == service.task_revision, in_slot)
+    return any(other.id == task.id for other in latest)
 
 
 def _slots_in_state(tasks: Iterable[api.Task], state: api.TaskState.ValueType) -> set[SlotKey]:

@@ -14,11 +14,11 @@ from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.update import Progress, Rollout
-from swarm.manager.core.orchestrator.update_status import in_progress
 from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
 from swarm.manager.core.store import is_down
 from swarm.model import restart
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
+from swarm.model.updates import in_progress
 
 
 class Drains:
@@ -101,7 +101,7 @@ def is_under_way(ctx: PassContext, tasks: Sequence[api.Task]) -> bool:
 
 def start_move(ctx: PassContext, service: api.Service, key: SlotKey, old: api.Task) -> None:
     """Create a replacement for a task, leaving the old task running for now."""
-    restarts = list(old.restarts_at_ns) if old.revision == service.task_revision else []
+    restarts = list(old.restarts_at_ns) if old.revision == ctx.target_revision(key) else []
     ctx.create_task(service, key, api.TASK_STATE_RUNNING, 0, restarts, replaces=old.id)
 
 

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from swarm import api
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.orchestrator.update_status import is_paused
 from swarm.manager.core.store import precondition
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
+from swarm.model.updates import is_paused
 
 
 def slot_of(service_id: str) -> SlotKey:

@@ -47,7 +47,7 @@ def reconcile_slot(
     """
     node = ctx.draft.node(key.node_id)
     slots.clean_up_stopped(ctx, tasks)
-    if not node_rules.keeps_tasks(node, ctx.demand(service.id, service.task_revision)):
+    if not node_rules.keeps_tasks(node, ctx.demand(service.id, ctx.target_revision(key))):
         slots.stop_tasks(ctx, tasks)
     elif node is not None and is_down(node):
         _reconcile_down_node(ctx, tasks)
@@ -72,7 +72,7 @@ def _reconcile_up_node(
     tasks: Sequence[api.Task],
 ) -> None:
     config = config_of(service, spec)
-    fits = why_unfit(node, ctx.demand(service.id, service.task_revision)) is None
+    fits = why_unfit(node, ctx.demand(service.id, ctx.target_revision(key))) is None
     tasks = keep_in_place(ctx, service, tasks)
     current = slots.newest_desired(tasks)
     if current is not None:

@@ -8,7 +8,11 @@ from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import View, precondition, revision_id
 from swarm.manager.core.store.retention import prunable_revisions
+from swarm.model.restart import first_failure
 from swarm.model.tasks import is_desired_running, is_terminal
+
+# The history needs room for the latest failure and its replacement before anything else.
+_TASKS_OF_LAST_RESTART = 2
 
 
 def reap_slot(
@@ -25,6 +29,8 @@ def reap_slot(
     if max_attempts:
         limit = max(limit, max_attempts + 1)
     surplus = len(tasks) - limit
+    if surplus > 0 and limit > _TASKS_OF_LAST_RESTART:
+        kept = [*kept, first_failure(tasks)]  # Its log often shows the cause.
     for task in tasks[:-1]:
         if surplus <= 0:
             return

@@ -23,6 +23,7 @@ from swarm.manager.core.store import precondition
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job, is_per_node
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
+from swarm.model.updates import in_progress, is_waiting, last_started
 
 
 def plan_service(ctx: PassContext, rollouts: Rollouts, drains: Drains, service_id: str) -> None:
@@ -34,16 +35,17 @@ def plan_service(ctx: PassContext, rollouts: Rollouts, drains: Drains, service_i
     if service is None:
         drains.forget_service(service_id)
         plan = _plan_removal(service_id)
-    elif service.held:
-        plan = None
-        _release_if_ready(ctx, service)
     else:
+        if service.held:
+            _release_if_ready(ctx, service)
+        if _is_frozen(service):
+            return
         spec = ctx.draft.spec(service_id, service.revision)
         plan = _plan_by_mode(rollouts, service, spec) if spec is not None else None
         if service.transition or (spec is not None and spec.HasField("remove_after_ns")):
             ctx.work_queue.add_slot(expiry.slot_of(service_id))
         drains.requeue_slots(ctx.work_queue, service_id)
-        if update_status.in_progress(service):
+        if in_progress(service) or service.stable_revision:
             rollouts.mark_dirty(service_id)
     if plan is not None:
         next(plan)
@@ -66,9 +68,9 @@ def reconcile_slot(
             slots.remove_tasks(ctx, tasks)
         return
     spec = ctx.draft.spec(service.id, service.revision)
-    if spec is None or service.held:
+    if spec is None or _is_frozen(service):
         return
-    if intent is Intent.UPDATE and update_status.is_paused(service):
+    if intent is Intent.UPDATE and is_waiting(service):
         intent = Intent.CHECK
     before, stored = ctx.changes, slots.stored_tasks_of(ctx, key)
     preconditions = [precondition(service)]
@@ -82,19 +84,25 @@ def reconcile_slot(
         if service.transition and containers.finish_transition(ctx, service, spec):
             ctx.work_queue.add_slot(key)  # Check the replica again with the changed service.
             return
-        if spec.WhichOneof("mode") == "replicated":
+        if service.run_skipped:
+            slots.clean_up_stopped(ctx, tasks)
+            slots.stop_tasks(ctx, tasks)
+        elif spec.WhichOneof("mode") == "replicated":
             replicated.reconcile_slot(ctx, service, spec, key, intent, tasks)
         elif spec.WhichOneof("mode") == "global_service":
             global_.reconcile_slot(ctx, service, spec, key, intent, tasks)
         else:
             jobs.reconcile_slot(ctx, service, key, intent, spec)
         if ctx.changes != before:
+            slots.reinstate_outgoing(ctx, key)
             tasks = slots.tasks_of(ctx, key)
         # Never delete a job's completed task, because it is the only record of the completion.
         history = [t for t in tasks if not (is_job(spec) and jobs.is_complete(service, [t]))]
         # Don't delete old tasks that restarts, updates and the scheduler still need.
         kept = [slots.current_task(ctx, tasks), slots.newest_assigned(tasks)]
-        if update_status.in_progress(service):
+        if service.stable_revision:
+            kept.append(last_started(tasks))
+        if in_progress(service):
             kept.append(last_update_task(service, tasks))
             if spec.task.restart.condition != api.RESTART_CONDITION_ANY:
                 kept.append(update_status.reference_task(service.task_revision, tasks))
@@ -105,6 +113,8 @@ def reconcile_slot(
     now = ctx.draft.service(service.id)
     if now is not None and now.revision != service.revision:
         rollouts.suspend_service(service.id)
+    elif service.run_skipped:
+        rollouts.set_progress(key, Progress.DONE)
     else:
         look = jobs.progress_of if is_job(spec) else progress_of
         at_work = is_job(spec) and jobs.has_active_task(service, stored)
@@ -133,10 +143,14 @@ def clear_slot(ctx: PassContext, key: SlotKey) -> None:
         ctx.changes += 1
 
 
+def _is_frozen(service: api.Service) -> bool:
+    """Return True if the service waits for its dependencies, and has no older spec to run."""
+    return service.held and not service.stable_revision
+
+
 def _release_if_ready(ctx: PassContext, service: api.Service) -> None:
-    """Allow a waiting service to start if all its dependencies are ready."""
-    spec = ctx.draft.spec(service.id, service.revision)
-    if spec is None or any(depends_on.unmet_dependencies(ctx.draft, spec)):
+    """Allow a waiting service to start or update its tasks if all its dependencies are ready."""
+    if any(depends_on.unmet_dependencies(ctx.draft.base, service)):
         return
     released = copy_with(service, held=False)
     with ctx.draft.group(("release", service.id)):

@@ -7,7 +7,7 @@ orchestrators choose an action for each task from its state:
     -------  ---------------------------------  ---------------------------  ----------------
     none     the slot should be filled          create a task                replace_task
     current  READY, delay over, others stopped  set desired state RUNNING    start_if_due
-    current  READY, older task is up to date    stop                         start_if_due
+    current  READY, its update is called off    replace, unless filled       start_if_due
     current  exited, policy allows a restart    replace after the delay      restart_task
     current  exited, policy allows no restart   stop, leave the slot idle    restart_task
     current  evicted (see may_stay)             replace immediately          replace_task
@@ -15,6 +15,7 @@ orchestrators choose an action for each task from its state:
     current  outdated, next in the update       replace with new revision    update_task
     current  next in a rolling drain            start a second task          drain.start_move
     older    its replacement isn't running yet  keep (start-first or drain)  stop_older
+    older    its successor isn't prepared yet   keep (stop-first)            stop_older
     older    a rollback restored its revision   keep                         stop_older
     older    anything else                      stop                         stop_older
     stopped  never assigned                     delete                       clean_up_stopped
@@ -30,16 +31,19 @@ import math
 from collections.abc import Sequence
 
 from swarm import api
+from swarm.manager.core.allocator.addresses import AddressUnavailable, pick_task_addresses
 from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.update_status import count_failure
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.store import is_down
 from swarm.model import restart
+from swarm.model.containers import is_container
 from swarm.model.limits import time_after
 from swarm.model.networks import fixed_addresses_of
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 from swarm.model.units import NS_PER_SECOND
+from swarm.model.updates import is_waiting
 
 # Extra time allowed for stopping a task that never started (see SwarmKit's restart.go).
 STOP_WAIT_NS = 60 * NS_PER_SECOND
@@ -174,6 +178,7 @@ def stop_older(
         task
         for task in older
         if _covers_update(ctx, config, task, current)
+        or _awaits_successor(ctx, task, current)
         or _is_rollback_target(ctx, service, task, current)
         or covers_drain(ctx, task, current)
     ]
@@ -199,20 +204,21 @@ def replace_task(
     update. No task is created if the replica already has an up-to-date one, as after a rollback.
     """
     restarts: list[int] = []
+    streak = restart.FailureStreak()
     if old is not None:
         others = [task for task in tasks_of(ctx, key) if task.id != old.id]
-        if is_filled(service, others):
+        if is_filled(ctx, key, others):
             stop_task(ctx, old)
             return
-        if old.revision == service.task_revision:
-            restarts = list(old.restarts_at_ns)
-            by_update = by_update or (old.by_update and old.status.state < api.TASK_STATE_RUNNING)
-        if is_desired_running(old) and not start_first:
+        if is_desired_running(old) and not start_first and not old.outgoing:
             stop_task(ctx, old)
+        if old.revision == ctx.target_revision(key):
+            restarts, streak = list(old.restarts_at_ns), restart.streak_of(old, ctx.now_ns)
+            by_update = by_update or (old.by_update and old.status.state < api.TASK_STATE_RUNNING)
     ready = start_first or may_start(ctx, tasks_of(ctx, key))
     state = api.TASK_STATE_RUNNING if ready else api.TASK_STATE_READY
     replaces = old.replaces if old is not None else ""
-    ctx.create_task(service, key, state, 0, restarts, by_update, replaces)
+    ctx.create_task(service, key, state, 0, restarts, by_update, replaces, streak)
 
 
 def update_task(
@@ -226,18 +232,62 @@ def update_task(
 ) -> None:
     """Replace an outdated task with one that uses the service's current spec.
 
+    With the order stop-first, a running task is stopped only once its successor is prepared.
     If an up-to-date task is still running, as can happen after a rollback, it is reused. The
     rolling update doesn't wait for replicas that were already unschedulable.
     """
     tasks = tasks_of(ctx, key)
-    kept = next((task for task in reversed(tasks) if _is_up_to_date(service, task)), None)
-    if kept is None:
-        by_update = not waits_for_room(ctx, service, occupant)
-        replace_task(ctx, service, key, occupant, by_update=by_update, start_first=start_first)
-        tasks = tasks_of(ctx, key)
-        stop_older(ctx, service, config, tasks[-1], tasks)
-    else:
+    kept = next((t for t in reversed(tasks) if _is_alive_in(service.task_revision, t)), None)
+    if kept is not None:
         stop_tasks(ctx, [task for task in tasks if task.id != kept.id])
+        return
+    if start_first:
+        for task in tasks:
+            if task.outgoing:
+                ctx.set_outgoing(task, outgoing=False)
+    elif _can_prepare_successor(ctx, service, occupant):
+        occupant = ctx.set_outgoing(occupant, outgoing=True)
+    by_update = not waits_for_room(ctx, service, occupant)
+    replace_task(ctx, service, key, occupant, by_update=by_update, start_first=start_first)
+    tasks = tasks_of(ctx, key)
+    stop_older(ctx, service, config, tasks[-1], tasks)
+
+
+def _can_prepare_successor(ctx: PassContext, service: api.Service, old: api.Task) -> bool:
+    """Return True if `old` can keep running while its successor is placed and gets its image."""
+    spec = ctx.draft.spec(service.id, service.task_revision)
+    if spec is None or is_container(spec) or old.status.state != api.TASK_STATE_RUNNING:
+        return False
+    return can_keep_running(ctx, old)
+
+
+def _awaits_successor(ctx: PassContext, old: api.Task, current: api.Task) -> bool:
+    """Return True if a stop-first update keeps `old` running, because `current` can't start yet."""
+    if not old.outgoing or not can_keep_running(ctx, old):
+        return False
+    if current.revision != ctx.target_revision(slot_key(old)):
+        return True
+    if never_assigned(current):
+        return not _lacks_address(ctx, current)
+    is_prepared = current.status.state == api.TASK_STATE_READY and may_stay(ctx, current)
+    return not is_prepared or _is_delayed(ctx, current)
+
+
+def _lacks_address(ctx: PassContext, task: api.Task) -> bool:
+    """Return True if the task's address is fixed and taken, or one of its networks is full."""
+    demand = ctx.demand(task.service_id, task.revision)
+    try:
+        pick_task_addresses(ctx.draft, task.id, demand.networks, publishes=demand.publishes)
+    except AddressUnavailable:
+        return True
+    return False
+
+
+def reinstate_outgoing(ctx: PassContext, key: SlotKey) -> None:
+    """Make an outgoing task the replica's current task again, if its successor is gone."""
+    current = newest_desired(tasks_of(ctx, key))
+    if current is not None and current.outgoing:
+        ctx.set_outgoing(current, outgoing=False)
 
 
 def waits_for_room(ctx: PassContext, service: api.Service, task: api.Task) -> bool:
@@ -259,17 +309,14 @@ def waits_for_room(ctx: PassContext, service: api.Service, task: api.Task) -> bo
     )
 
 
-def is_filled(service: api.Service, tasks: Sequence[api.Task]) -> bool:
-    """Return True if one of the tasks is active and has the service's current revision."""
-    return any(_is_up_to_date(service, task) for task in tasks)
+def is_filled(ctx: PassContext, key: SlotKey, tasks: Sequence[api.Task]) -> bool:
+    """Return True if one of the tasks is active and has the revision that a new task would get."""
+    revision = ctx.target_revision(key)
+    return any(_is_alive_in(revision, task) for task in tasks)
 
 
-def _is_up_to_date(service: api.Service, task: api.Task) -> bool:
-    return (
-        is_desired_running(task)
-        and task.revision == service.task_revision
-        and not is_terminal(task)
-    )
+def _is_alive_in(revision: int, task: api.Task) -> bool:
+    return is_desired_running(task) and task.revision == revision and not is_terminal(task)
 
 
 def restart_task(ctx: PassContext, service: api.Service, key: SlotKey, old: api.Task) -> None:
@@ -283,33 +330,37 @@ def restart_task(ctx: PassContext, service: api.Service, key: SlotKey, old: api.
         ctx.work_queue.wake_at(key, old.start_after_ns)
         return
     stop_task(ctx, old)
-    if is_filled(service, tasks_of(ctx, key)) or not restart.should_restart(old, policy):
+    if is_filled(ctx, key, tasks_of(ctx, key)) or not restart.should_restart(old, policy):
         return
-    same = old.revision == service.task_revision
-    restarts = restart.restarts_after(old, policy, ctx.now_ns) if same else []
-    delay = restart.delay_ns(policy)
+    restarts: list[int] = []
+    streak = restart.FailureStreak()
+    if old.revision == ctx.target_revision(key):
+        restarts = restart.restarts_after(old, policy, ctx.now_ns)
+        streak = restart.streak_of(old, ctx.now_ns)
+    delay = ctx.restart_delay_ns(service, old, streak.failures)
+    state, at_ns = api.TASK_STATE_RUNNING, 0
     if delay or not may_start(ctx, tasks_of(ctx, key)):
-        at_ns = time_after(ctx.now_ns, delay)
-        ctx.create_task(service, key, api.TASK_STATE_READY, at_ns, restarts, replaces=old.replaces)
+        state, at_ns = api.TASK_STATE_READY, time_after(ctx.now_ns, delay)
         ctx.work_queue.wake_at(key, at_ns)
-    else:
-        ctx.create_task(service, key, api.TASK_STATE_RUNNING, 0, restarts, replaces=old.replaces)
+    ctx.create_task(service, key, state, at_ns, restarts, replaces=old.replaces, streak=streak)
 
 
 def start_if_due(ctx: PassContext, service: api.Service, key: SlotKey, current: api.Task) -> None:
     """Start a READY task once its restart delay has elapsed and its predecessors have stopped.
 
-    If a rollback has made an older task up to date again, stop the READY task instead.
+    A task whose update was rolled back or is waiting gives way to one with the right revision.
     """
     if current.desired_state != api.TASK_STATE_READY or ctx.is_unstarted(key.service_id):
         return
+    tasks = tasks_of(ctx, key)
+    if current.revision != ctx.target_revision(key) and (
+        is_filled(ctx, key, tasks) or (service.stable_revision and is_waiting(service))
+    ):
+        replace_task(ctx, service, key, current)
+        return
+    free_at_ns = _free_at_ns(ctx, tasks)
     if _is_delayed(ctx, current):
         ctx.work_queue.wake_at(key, current.start_after_ns)
-        return
-    tasks = tasks_of(ctx, key)
-    free_at_ns = _free_at_ns(ctx, tasks)
-    if current.revision != service.task_revision and is_filled(service, tasks):
-        stop_task(ctx, current)
     elif free_at_ns <= ctx.now_ns:
         ctx.set_desired(current, api.TASK_STATE_RUNNING)
     elif free_at_ns != math.inf:
@@ -325,15 +376,14 @@ def _is_delayed(ctx: PassContext, task: api.Task) -> bool:
 
 
 def may_start(ctx: PassContext, tasks: Sequence[api.Task]) -> bool:
-    """Return True if none of the replica's tasks is still shutting down."""
+    """Return True if none of the replica's tasks is outgoing or still shutting down."""
     return _free_at_ns(ctx, tasks) <= ctx.now_ns
 
 
 def _free_at_ns(ctx: PassContext, tasks: Sequence[api.Task]) -> float:
     """Return when the replica's next task may start, or infinity if an old one is still running."""
-    return max(
-        (_stopped_at_ns(ctx, task) for task in tasks if not is_desired_running(task)), default=0
-    )
+    leaving = (task for task in tasks if task.outgoing or not is_desired_running(task))
+    return max((_stopped_at_ns(ctx, task) for task in leaving), default=0)
 
 
 def _stopped_at_ns(ctx: PassContext, task: api.Task) -> float:
@@ -357,6 +407,7 @@ def _covers_update(
     """Return True if a start-first update keeps `old` running until `current` has started."""
     return (
         config.order == api.UPDATE_ORDER_START_FIRST
+        and not old.outgoing
         and old.revision != current.revision
         and not never_assigned(old)
         and _may_overlap(ctx, old, current)
@@ -367,6 +418,7 @@ def covers_drain(ctx: PassContext, old: api.Task, current: api.Task) -> bool:
     """Return True if a rolling drain keeps `old` running until `current` has started."""
     return (
         current.replaces == old.id
+        and not old.outgoing
         and old.status.state == api.TASK_STATE_RUNNING
         and _may_overlap(ctx, old, current)
     )
@@ -437,9 +489,9 @@ def keep_in_place(
     replica's tasks. See IsTaskDirty in SwarmKit's orchestrator/task.go.
     """
     current = newest_desired(tasks)
-    if current is None or current.revision == service.task_revision:
+    if current is None or current.revision == service.task_revision or is_waiting(service):
         return tasks
-    if is_filled(service, tasks) or not _fits_new_placement(ctx, service, current):
+    if is_filled(ctx, slot_key(current), tasks) or not _fits_new_placement(ctx, service, current):
         return tasks
     kept = ctx.set_revision(current, service.task_revision)
     return [kept if task.id == kept.id else task for task in tasks]

@@ -21,8 +21,10 @@ from swarm.manager.core.orchestrator.work_queue import Intent
 from swarm.manager.core.scheduler.explain import why_unfit
 from swarm.manager.core.store import precondition
 from swarm.model.containers import is_stopped
+from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
 from swarm.model.tasks import SlotKey, is_desired_running
+from swarm.model.updates import in_progress, is_waiting
 
 # At most this many replicas are queued for update at once, even if parallelism is unlimited.
 BATCH_SLOTS_MAX = 500
@@ -153,7 +155,10 @@ class Rollouts:
         self, ctx: PassContext, service: api.Service, spec: api.ServiceSpec
     ) -> bool:
         """Complete an update once `--update-monitor` has elapsed. Return True if it has ended."""
-        if not update_status.in_progress(service):
+        if not in_progress(service):
+            if service.stable_revision and not is_waiting(service):
+                # The update had no task to replace.
+                ctx.replace_service(copy_with(service, stable_revision=0))
             return True
         watched_ns = update_status.monitor_ns(update_status.config_of(service, spec))
         at_ns = ctx.now_ns + (watched_ns if service.update.slots else 0)
@@ -166,7 +171,7 @@ class Rollouts:
 def _queue_batch(
     ctx: PassContext, service: api.Service, spec: api.ServiceSpec, rollout: Rollout
 ) -> None:
-    if not rollout.to_update or update_status.is_paused(service):
+    if not rollout.to_update or is_waiting(service):
         return
     if is_job(spec):
         taken = rollout.next_batch(spec.replicated_job.max_concurrent)

@@ -17,29 +17,15 @@ from swarm.model import defaults
 from swarm.model.messages import copy_with
 from swarm.model.tasks import has_failed
 from swarm.model.units import NS_PER_SECOND
+from swarm.model.updates import in_progress, is_paused, is_rolling_back
 
-_ROLLBACK_STATES = (
-    api.UPDATE_STATE_ROLLBACK_STARTED,
-    api.UPDATE_STATE_ROLLBACK_PAUSED,
-    api.UPDATE_STATE_ROLLBACK_COMPLETED,
-)
 _ENDED_BY_ITSELF = (api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
 _DEFAULT_CONFIG = api.UpdateConfig(parallelism=defaults.UPDATE_PARALLELISM)
 
 
-def in_progress(service: api.Service) -> bool:
-    """Return True if an update or a rollback of the service is running."""
-    return service.update.state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_ROLLBACK_STARTED)
-
-
-def is_paused(service: api.Service) -> bool:
-    """Return True if an update or a rollback was paused after task failures."""
-    return service.update.state in (api.UPDATE_STATE_PAUSED, api.UPDATE_STATE_ROLLBACK_PAUSED)
-
-
 def config_of(service: api.Service, spec: api.ServiceSpec) -> api.UpdateConfig:
     """Return the rollback config during a rollback, and the update config otherwise."""
-    name = "rollback" if service.update.state in _ROLLBACK_STATES else "update"
+    name = "rollback" if is_rolling_back(service) else "update"
     if not spec.HasField(name):
         return _DEFAULT_CONFIG
     return spec.rollback if name == "rollback" else spec.update
@@ -63,7 +49,20 @@ def start_update(ctx: PassContext, service: api.Service, outdated: int) -> api.S
         status.state = api.UPDATE_STATE_UPDATING
         status.message = "update in progress"
         status.started_at_ns = ctx.now_ns
+    if service.stable_revision and not _has_worked(ctx, service):
+        # If the update pauses, retrying its spec is better than returning to one that never worked.
+        service = copy_with(service, stable_revision=0)
     return _write_status(ctx, service, status)
+
+
+def _has_worked(ctx: PassContext, service: api.Service) -> bool:
+    """Return True if a task of the stable revision is running, or ran until it was stopped."""
+    return any(
+        task.revision == service.stable_revision
+        and task.running_at_ns
+        and task.status.state not in _ENDED_BY_ITSELF
+        for task in ctx.draft.tasks_of_service(service.id)
+    )
 
 
 def complete_update(ctx: PassContext, service: api.Service) -> None:
@@ -73,7 +72,7 @@ def complete_update(ctx: PassContext, service: api.Service) -> None:
     status.state = api.UPDATE_STATE_ROLLBACK_COMPLETED if back else api.UPDATE_STATE_COMPLETED
     status.message = "rollback completed" if back else "update completed"
     status.completed_at_ns = ctx.now_ns
-    _write_status(ctx, service, status)
+    _write_status(ctx, copy_with(service, stable_revision=0), status)
 
 
 def count_failure(ctx: PassContext, task: api.Task) -> None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from swarm import api
-from swarm.manager.core.orchestrator.update_status import in_progress
 from swarm.manager.core.raft import Role, Status
 from swarm.manager.core.reconciler import Reconciler
 from swarm.manager.core.store import Ids, Store, StoreChange
@@ -17,6 +16,7 @@ from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
 from swarm.model.tasks import is_terminal
 from swarm.model.units import NS_PER_SECOND
+from swarm.model.updates import awaited_to_complete, in_progress
 
 _TERM = 1
 # A dry run is cut off after this many reconciler passes.
@@ -44,6 +44,8 @@ class DryRun:
         # The latest version of each task that was assigned since `record_placements` was called.
         self.placed: dict[str, api.Task] = {}
         self._recording = False
+        # The names of the services whose completion the planned change waits for.
+        self._awaited: set[str] = set()
         self._now, self._began_ns = 0.0, now_ns
         self._reconciler = Reconciler(ids, self._raft_status)
         self._reconciler.start(store, self._now)
@@ -65,6 +67,8 @@ class DryRun:
 
     def commit(self, transaction: api.Transaction) -> api.Result:
         """Apply a user's transaction to the store copy and return its result."""
+        for change in transaction.changes:
+            self._awaited |= awaited_to_complete([change.create.service_revision.spec])
         return self._apply_entry([_speed_up_updates(transaction)])[0]
 
     def run_until_idle(self) -> bool:
@@ -132,14 +136,16 @@ class DryRun:
             return None
         if task.desired_state >= api.TASK_STATE_SHUTDOWN:
             return api.TASK_STATE_SHUTDOWN
-        if task.desired_state != api.TASK_STATE_RUNNING:
-            return None
-        if task.status.state < api.TASK_STATE_RUNNING:
-            return api.TASK_STATE_RUNNING
-        spec = self.store.spec(task.service_id, task.revision)
-        # Simulate completion only for new job tasks, since existing ones may run indefinitely.
-        is_over = task.id in self.placed and spec is not None and is_job(spec)
+        if task.status.state < task.desired_state:
+            return task.desired_state
+        is_over = task.status.state == api.TASK_STATE_RUNNING and self._completes(task)
         return api.TASK_STATE_COMPLETE if is_over else None
+
+    def _completes(self, task: api.Task) -> bool:
+        """Return True if another service waits for the task to end, or it is a job's new task."""
+        spec = self.store.spec(task.service_id, task.revision)
+        is_new_job = task.id in self.placed and spec is not None and is_job(spec)
+        return is_new_job or task.service_name in self._awaited
 
     def _raft_status(self) -> Status:
         """Return a fixed single-leader status, since membership changes aren't simulated."""

@@ -21,7 +21,7 @@ from swarm.manager.core.scheduler.explain import (
 from swarm.manager.core.scheduler.filters import rejections_by_node
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_active
 from swarm.manager.core.scheduler.ranking import Ranking
-from swarm.manager.core.scheduler.scheduler import needs_node
+from swarm.manager.core.scheduler.scheduler import needs_node, outgoing_before
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
 from swarm.manager.core.scheduler.volumes import short_volume_name
 from swarm.manager.core.store import Store, View, is_down
@@ -237,7 +237,8 @@ def _still_stopping(view: View, task: api.Task) -> api.Task | None:
     if task.desired_state != api.TASK_STATE_READY:
         return None
     of_slot = view.tasks_of_slot(*slot_key(task))
-    return next((t for t in of_slot if not is_desired_running(t) and not is_terminal(t)), None)
+    leaving = (other for other in of_slot if other.outgoing or not is_desired_running(other))
+    return next((other for other in leaving if not is_terminal(other)), None)
 
 
 def _best_node(
@@ -294,6 +295,9 @@ def _failing_slot(
     )
     if current is not None and _is_delayed(current, now_ns):
         slot.next_attempt_at_ns = current.start_after_ns
+    slot.failures, slot.failing_since_ns = restart.streak_of(tasks[-1], now_ns)
+    if (first := restart.first_failure(tasks)) is not None:
+        slot.first_task_id = first.id
     return slot
 
 
@@ -323,6 +327,8 @@ def _restart_outlook(
     if current.status.state == api.TASK_STATE_RUNNING:
         if current not in later:
             return "The task that it should replace is still running."
+        if current.revision < last.revision:
+            return "It has returned to the last good version."
         return "It is running again."
     if needs_node(current) and current.desired_state == api.TASK_STATE_RUNNING:
         return "It restarts when a node can run it."
@@ -379,6 +385,8 @@ def waiting_groups(
     counted = nodes or count_nodes(view)
     groups: dict[tuple[str, str, int, str, tuple[str, ...]], list[api.Task]] = {}
     for task in tasks:
+        if (outgoing := outgoing_before(view, task)) is not None:
+            counted.remove_task(outgoing)
         affinity = affinity_of(view, counted, task)
         places = tuple(affinity.node_ids) if affinity is not None else ()
         key = (task.service_name, task.service_id, task.revision, task.node_id, places)

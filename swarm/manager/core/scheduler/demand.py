@@ -50,6 +50,12 @@ class Demand:
     # The part of the task that needs a container runtime, such as "commands".
     container_need: str = ""
 
+    @property
+    def takes_room(self) -> bool:
+        """True if one task can keep another task off its node."""
+        amounts = (self.nano_cpus, self.memory_bytes, self.max_replicas_per_node)
+        return any(amounts) or bool(self.generic or self.host_ports)
+
     def runtime_obstacle(self, node: api.Node) -> str:
         """Return why the node's runtime can't run the task, or "" if it can."""
         if self.container_need and runs_only_demo(node):

@@ -385,4 +385,7 @@ class NodeSet:
         if not api.TASK_STATE_ASSIGNED <= task.status.state <= api.TASK_STATE_RUNNING:
             return None
         active = task.desired_state <= api.TASK_STATE_RUNNING
+        if task.outgoing:
+            # The task may stay after all, so it still counts towards a limit of replicas per node.
+            active = self.demand(view, task.service_id, task.revision).max_replicas_per_node > 0
         return self.claim_for(view, task.service_id, task.revision, active=active)

@@ -23,9 +23,8 @@ def excess_tasks(view: View, nodes: NodeSet, node_id: str) -> frozenset[str]:
     if info is None or not info.available or not info.is_overcommitted:
         return frozenset()
     room = _Room.of_node(info.node)
-    oldest_first = sorted(
-        filter(is_active, view.tasks_of_node(node_id)), key=lambda t: (t.meta.created_at_ns, t.id)
-    )
+    staying = (t for t in view.tasks_of_node(node_id) if is_active(t) and not t.outgoing)
+    oldest_first = sorted(staying, key=lambda task: (task.meta.created_at_ns, task.id))
     return frozenset(
         task.id
         for task in oldest_first

@@ -8,7 +8,8 @@ why each node rejected it. When a node changes, only that node has to be checked
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Generator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import NamedTuple
@@ -41,7 +42,8 @@ class GroupKey(NamedTuple):
     revision: int
     # The node id is set only for global services, whose tasks are tied to one node.
     node_id: str
-    # The replica number is set only for tasks that must run on the node that has their volumes.
+    # The replica number is set only for tasks that must run on the node that has their volumes, or
+    # that may take the room of an outgoing task.
     slot: int
 
 
@@ -55,6 +57,13 @@ class _Blocked:
 def needs_node(task: api.Task) -> bool:
     """Return True if the task should run but hasn't been assigned to a node."""
     return task.status.state < api.TASK_STATE_ASSIGNED and is_desired_running(task)
+
+
+def outgoing_before(view: View, task: api.Task) -> api.Task | None:
+    """Return the running task that will be stopped before this task starts, if any."""
+    if task.desired_state != api.TASK_STATE_READY:
+        return None
+    return next((other for other in view.tasks_of_slot(*slot_key(task)) if other.outgoing), None)
 
 
 class Scheduler:
@@ -172,8 +181,11 @@ class Scheduler:
         self._reasons.clear()
 
     def _enqueue_task(self, task: api.Task, view: View) -> None:
-        slot = task.slot if volume_affinity.is_bound_to_data(view, self.nodes, task) else 0
-        key = GroupKey(task.service_id, task.revision, task.node_id, slot)
+        takes_room = self.nodes.demand(view, task.service_id, task.revision).takes_room
+        is_special = volume_affinity.is_bound_to_data(view, self.nodes, task) or (
+            takes_room and outgoing_before(view, task) is not None
+        )
+        key = GroupKey(task.service_id, task.revision, task.node_id, task.slot if is_special else 0)
         self._group_of[task.id] = key
         self._queue.setdefault(key, OrderedDict())[task.id] = None
 
@@ -208,9 +220,10 @@ class Scheduler:
                 nodes = {key.node_id: touched[key.node_id]} if key.node_id in touched else {}
             with self._quarantine.guard(api.TABLE_SERVICE, key.service_id):
                 for node_id, row_changed in nodes.items():
-                    if key.slot and (row_changed or node_id in blocked.rejected):
+                    if (key.slot or key.node_id) and (row_changed or node_id in blocked.rejected):
                         # The node may have gained or lost a volume, which changes where the task
                         # can run. An abandoned volume is lost only when its last user there ends.
+                        # The room of an outgoing task is also counted only when the group runs.
                         self._queue.setdefault(key, OrderedDict())
                     elif row_changed or blocked.rejected.get(node_id) in USAGE_REASONS:
                         self._recheck_node(key, blocked, node_id)
@@ -237,18 +250,31 @@ class Scheduler:
         tasks = self._pop_waiting(draft, key, waiting, most)
         if not tasks:
             return []
-        node_ids = self._choose_nodes(draft, key, tasks, now_ns)
-        placed = self._assign_tasks(draft, key, list(zip(tasks, node_ids, strict=False)), now_ns)
-        left = tasks[len(placed) :]
-        for task in reversed(left):
-            waiting[task.id] = None
-            waiting.move_to_end(task.id, last=False)
-        if left:
-            known = blocked.rejected if blocked is not None and not key.slot else {}
-            self._block_group(draft, key, waiting, known)
-        elif waiting:
-            self._queue[key] = waiting
+        with self._room_of_outgoing(draft, key, tasks[0]):
+            choices = zip(tasks, self._choose_nodes(draft, key, tasks, now_ns), strict=False)
+            placed = self._assign_tasks(draft, key, list(choices), now_ns)
+            left = tasks[len(placed) :]
+            for task in reversed(left):
+                waiting[task.id] = None
+                waiting.move_to_end(task.id, last=False)
+            if left:
+                known = blocked.rejected if blocked is not None and not key.slot else {}
+                self._block_group(draft, key, waiting, known)
+            elif waiting:
+                self._queue[key] = waiting
         return placed
+
+    @contextmanager
+    def _room_of_outgoing(self, view: View, key: GroupKey, task: api.Task) -> Generator[None]:
+        """Release the reservation of the task's outgoing predecessor while the task is placed."""
+        outgoing = outgoing_before(view, task) if key.slot or key.node_id else None
+        if outgoing is not None:
+            self.nodes.remove_task(outgoing)
+        try:
+            yield
+        finally:
+            if outgoing is not None:
+                self.nodes.put_task(outgoing, view)
 
     def _pop_waiting(
         self, draft: Draft, key: GroupKey, ids: OrderedDict[str, None], most: int

@@ -11,6 +11,7 @@ from swarm import api
 from swarm.manager.core.store.task_counts import add_count
 from swarm.model.containers import is_stopped
 from swarm.model.tasks import SlotKey, is_desired_running, slot_key
+from swarm.model.updates import in_progress
 
 _Key = TypeVar("_Key", bound=Hashable)
 
@@ -121,9 +122,9 @@ def _same_for_tally(old: api.Task, new: api.Task) -> bool:
 def _is_converged(service: api.Service, spec: api.ServiceSpec, tally: Tally) -> bool:
     if spec.WhichOneof("mode") != "replicated":
         return False
-    if service.update.state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_ROLLBACK_STARTED):
+    if in_progress(service) or service.stable_revision:
         return False
-    if is_stopped(spec):
+    if is_stopped(spec) or service.run_skipped:
         return not tally.wanted
     if not spec.replicated.replicas:
         # A service scaled to 0 may still have failed tasks that must be marked for removal.

@@ -25,7 +25,12 @@ def prunable_revisions(view: View, service_id: str, coming: int = 0) -> list[int
     service = view.service(service_id)
     needed: tuple[int, ...] = ()
     if service is not None:
-        needed = (service.revision, service.task_revision, service.previous_revision)
+        needed = (
+            service.revision,
+            service.task_revision,
+            service.previous_revision,
+            service.stable_revision,
+        )
         revisions = revisions[: coming - KEPT_REVISIONS]
     return [
         revision

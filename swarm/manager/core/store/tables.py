@@ -265,10 +265,10 @@ def _rows_of(group: Mapping[str, Row] | None) -> Collection[Row]:
 def revisions_in_use(table: api.Table.ValueType, service: api.Service) -> tuple[int, ...]:
     """Return the service's revisions whose secrets, configs or images must be kept.
 
-    The current revision is always included. The previous revision's image is kept in case of a
-    rollback, but its secrets and configs are kept only while an update is running or paused.
+    The current and the stable revision are always included. The previous revision's image is kept
+    in case of a rollback, but its secrets and configs only while an update is running or paused.
     """
     updating = service.update.state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_PAUSED)
     if updating or table == api.TABLE_IMAGE:
-        return service.revision, service.previous_revision
-    return (service.revision,)
+        return service.revision, service.stable_revision, service.previous_revision
+    return service.revision, service.stable_revision

@@ -8,7 +8,7 @@ from swarm.manager.core.allocator.revision import (
     with_endpoints,
 )
 from swarm.manager.core.entry_order import keep_entry_order
-from swarm.manager.core.orchestrator.depends_on import must_wait_again
+from swarm.manager.core.orchestrator.depends_on import must_wait
 from swarm.manager.core.store import Ids, View, precondition, revision_id
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, objects_used_by
 from swarm.manager.core.store.objects import deletion_of, replacement_of
@@ -66,9 +66,9 @@ def update(
 ) -> api.Transaction:
     """Build a transaction that gives a service a new spec.
 
-    An unchanged spec creates no revision, but resumes a paused update. A job gets a new revision
-    and runs again on every update. Raise InvalidRequest if `check_version` fails or the spec is
-    invalid.
+    An unchanged spec creates no revision, but resumes a paused update. Scaling doesn't resume it.
+    A job gets a new revision and runs again on every update. Raise InvalidRequest if
+    `check_version` fails or the spec is invalid.
     """
     current = check_version(view, service_id, version, check_index)
     old_spec = view.spec(service_id, current.revision)
@@ -79,7 +79,7 @@ def update(
         objects.check_name_free(view, api.Service, spec.annotations.name)
     if spec != old_spec or is_job(spec):
         service, row = next_revision(view, current, spec, who)
-        service.held |= must_wait_again(view, service_id, spec)
+        service.held = must_wait(view, current, service, spec)
         return _replace_service(view, service, row, spec, who)
     service = same_revision(view, current, spec)
     return _replace_service(view, service, None, spec, who)
@@ -107,6 +107,8 @@ def rollback(
     images.check_exists(view, current, revision)
     service, row = next_revision(view, current, earlier, who)
     service.previous_revision = current.revision
+    # A rollback is an emergency exit, so it never begins a wait for dependencies.
+    service.held &= must_wait(view, current, service, earlier)
     status = api.UpdateStatus(
         state=api.UPDATE_STATE_ROLLBACK_STARTED,
         started_at_ns=now_ns,

@@ -8,7 +8,7 @@ from swarm.manager.core.scheduler.constraint import InvalidConstraint, label_key
 from swarm.manager.core.validate import container_spec, secret_config_references
 from swarm.manager.core.validate.annotations import check_labels, check_name
 from swarm.manager.core.validate.errors import InvalidRequest
-from swarm.model import restart
+from swarm.model import restart, settings
 from swarm.model.containers import is_container
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.limits import ADDRESSES_PER_PORT_MAX, PORT_MAX, TASKS_MAX
@@ -30,6 +30,7 @@ def check(spec: api.ServiceSpec) -> None:
     """
     check_name("service", spec.annotations.name)
     check_labels("service labels", spec.annotations.labels)
+    _check_settings(spec)
     _check_mode(spec)
     container_spec.check(spec)
     secret_config_references.check(spec.task.container)
@@ -56,7 +57,13 @@ def warnings_about(spec: api.ServiceSpec) -> list[str]:
         if not label_key(preference.spread_descriptor)
     ]
     modes = secret_config_references.warnings_about(spec.task.container)
-    return [*ignored, *modes, *_restart_warnings(spec.task.restart)]
+    misplaced = [
+        f"The label {label} has no effect on a container. Put it on the service, with --label or "
+        "under deploy.labels."
+        for label in sorted(filter(settings.is_setting, spec.task.container.labels))
+        if label not in spec.annotations.labels
+    ]
+    return [*ignored, *modes, *misplaced, *_restart_warnings(spec.task.restart)]
 
 
 def _restart_warnings(policy: api.RestartPolicy) -> list[str]:
@@ -66,6 +73,13 @@ def _restart_warnings(policy: api.RestartPolicy) -> list[str]:
     attempts = f"restart-max-attempts {policy.max_attempts} with restart-delay {delay}"
     warning = f"restart-window {window} is too short for {attempts}. Use a longer window."
     return [warning]
+
+
+def _check_settings(spec: api.ServiceSpec) -> None:
+    try:
+        settings.check_settings(spec.annotations.labels)
+    except ValueError as error:
+        raise InvalidRequest(str(error)) from None
 
 
 def _check_mode(spec: api.ServiceSpec) -> None:

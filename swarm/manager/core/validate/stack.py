@@ -23,10 +23,13 @@ from swarm.manager.core.validate import networks, objects, secrets_configs, serv
 from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.model.limits import TEMPLATE_LENGTH_PER_STACK_MAX
 from swarm.model.messages import copy_with
+from swarm.model.modes import is_scaled_to_zero
 from swarm.model.networks import fixed_addresses_of
 from swarm.model.placeholders import select_checked_templates
-from swarm.model.restart import has_run
+from swarm.model.restart import furthest_per_slot, has_run
 from swarm.model.stacks import ONE_OFF_OF_LABEL, STACK_LABEL, STACK_NAME
+from swarm.model.tasks import has_failed
+from swarm.model.updates import is_paused
 
 _Spec = TypeVar("_Spec", api.ServiceSpec, api.NetworkSpec, api.SecretSpec, api.ConfigSpec)
 _FileSpec = TypeVar("_FileSpec", api.SecretSpec, api.ConfigSpec)
@@ -281,8 +284,10 @@ class _Deployment:
         self._check_ours("service", name, before.annotations.labels.get(STACK_LABEL))
         # Preserve the counter that `service update --force` increments, to avoid a needless update.
         spec.task.force_update = spec.task.force_update or before.task.force_update
-        same_login = registry_auth in ("", old.registry_auth)
-        if same_login and service.normalize_spec(self.draft, spec, before) == before:
+        normal = service.normalize_spec(self.draft, spec, before)
+        if _must_run_again(self.view, old, before, normal):
+            spec.task.force_update += 1
+        elif normal == before and registry_auth in ("", old.registry_auth) and not is_paused(old):
             self._record_action(old.id, api.TABLE_SERVICE, name, api.STACK_ACTION_UNCHANGED)
             return
         version = old.meta.version
@@ -361,6 +366,21 @@ class _Deployment:
         self, key: str, table: api.Table.ValueType, name: str, action: api.StackAction.ValueType
     ) -> None:
         self.done.append(api.StackChange(table=table, id=key, name=name, action=action))
+
+
+def _must_run_again(
+    view: View, row: api.Service, before: api.ServiceSpec, spec: api.ServiceSpec
+) -> bool:
+    """Return True if the deployment has to force new tasks, so that a failed run is repeated."""
+    if row.run_skipped:
+        # The last task may have the new spec already, and would then not be replaced.
+        return spec.task != before.task
+    tasks = view.tasks_of_service(row.id)
+    if spec.task != before.task or is_scaled_to_zero(before) or not has_run(row, before, tasks):
+        return False
+    return any(
+        map(has_failed, furthest_per_slot(t for t in tasks if t.revision == row.task_revision))
+    )
 
 
 def _is_running_one_off(view: View, row: api.Service) -> bool:

@@ -6,7 +6,6 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.orchestrator.depends_on import (
-    must_wait_again,
     unmet_dependencies,
     waited_for,
 )
@@ -143,18 +142,6 @@ def test_dependency_that_exits_is_started_but_not_healthy(condition, message, st
     assert bool(cluster.tasks("web")) == starts
 
 
-def test_only_a_stopped_service_must_wait_again(cluster):
-    create_held(cluster, "db", [])
-    create_held(cluster, "web", ["db"])
-    cluster.obey()
-    running = cluster.store.spec("web", 1)
-    assert not must_wait_again(cluster.store, "web", running)
-    cluster.scale("web", 0)
-    cluster.obey()
-    assert must_wait_again(cluster.store, "web", running)
-    assert not must_wait_again(cluster.store, "web", cluster.store.spec("web", 2))
-
-
 def test_a_global_service_is_held_on_every_node(cluster):
     create_held(cluster, "db", [])
     create_held(cluster, "agent", ["db"], spec=cluster.spec(None))
@@ -229,7 +216,7 @@ def test_start_order_holds_under_random_failures(new_cluster, seed):
     for _ in range(40):
         held = {n for n in names if (s := cluster.store.service(n)) is not None and s.held}
         unready = {
-            n for n in held if any(unmet_dependencies(cluster.store, cluster.store.spec(n, 1)))
+            n for n in held if any(unmet_dependencies(cluster.store, cluster.store.service(n)))
         }
         assert not [n for n in held if cluster.tasks(n)]
         assert held == unready, "who can start is let go at once"

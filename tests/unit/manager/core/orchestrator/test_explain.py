@@ -17,6 +17,7 @@ def test_waiting_task_names_node_of_stopping_predecessor(cluster):
     cluster.obey()
     (old,) = cluster.running("web")
     cluster.update_service("web", cluster.spec(1, image="two"))
+    cluster.prepare()
     (placed,) = ask(cluster, service="web").placed
     assert placed.reason == f"It starts when the previous task has stopped on {old.node_id}."
 

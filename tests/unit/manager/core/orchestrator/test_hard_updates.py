@@ -51,6 +51,7 @@ def test_an_update_does_not_wait_for_a_workers_clock(cluster):
     spec = cluster.spec(replicas=2, image="nginx:2")
     spec.update.CopyFrom(api.UpdateConfig(parallelism=1, delay_ns=SECOND))
     cluster.update_service("web", spec)
+    cluster.prepare()
     (old,) = [
         task for task in cluster.tasks("web") if task.desired_state == api.TASK_STATE_SHUTDOWN
     ]
@@ -165,7 +166,10 @@ def test_start_first_task_fails_while_stop_is_in_flight(cluster):
 def test_reverted_update_never_starts_its_waiting_task(cluster):
     start(cluster)
     (old,) = cluster.running("web")
-    update(cluster, "nginx:2")
+    spec = cluster.spec(image="nginx:2")
+    spec.update.order = api.UPDATE_ORDER_START_FIRST
+    spec.update.failure_action = api.UPDATE_FAILURE_ACTION_CONTINUE
+    cluster.update_service("web", spec)
     cluster.report(cluster.live("web")[-1], api.TASK_STATE_FAILED)
     waiting = cluster.live("web")[-1]
     assert waiting.desired_state == api.TASK_STATE_READY

@@ -152,7 +152,7 @@ def test_the_history_of_a_slot_is_bounded(cluster):
     for _ in range(8):
         cluster.obey()
         finish(cluster, active(cluster)[0], api.TASK_STATE_FAILED)
-        cluster.pass_time(2)
+        cluster.pass_time(61)
     assert len(cluster.tasks("web")) <= 5
     finish(cluster, active(cluster)[0])
     cluster.obey()

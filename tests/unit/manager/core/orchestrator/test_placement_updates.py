@@ -56,7 +56,7 @@ def test_mismatched_tasks_are_replaced_within_parallelism(cluster):
     assert revisions(cluster) == [1, 1, 2], "parallelism is 1"
     cluster.obey()
     assert revisions(cluster) == [1, 1, 2], "the first has nowhere to go"
-    assert len(cluster.running("web")) == 2
+    assert len(cluster.running("web")) == 3
 
 
 def test_kept_task_follows_the_new_constraints(cluster):

@@ -6,7 +6,7 @@ from swarm import api
 def fail(cluster, times):
     for _ in range(times):
         cluster.report(cluster.running("web")[0], api.TASK_STATE_FAILED)
-        cluster.obey()
+        cluster.pass_time(60)
 
 
 def test_five_tasks_are_kept_per_slot_the_live_one_included(cluster):
@@ -74,6 +74,7 @@ def test_a_rollback_names_no_revision_that_is_being_deleted(cluster):
     for number in range(25):
         update("one", number)
     update("two")
+    cluster.prepare()
     first, second = (t for t in cluster.tasks("web") if t.desired_state == api.TASK_STATE_SHUTDOWN)
     cluster.report(first, api.TASK_STATE_SHUTDOWN)
     cluster.slow = True

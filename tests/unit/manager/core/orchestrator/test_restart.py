@@ -3,6 +3,7 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.planning.explanation import explain
 from swarm.model.restart import has_run, should_restart
 
 SECOND = 1_000_000_000
@@ -173,7 +174,7 @@ def test_failing_node_is_avoided_despite_clock_skew(cluster, fast_s):
             (task,) = cluster.running("web")
             nodes.append(task.node_id)
             cluster.report(task, api.TASK_STATE_FAILED, cluster.now_ns + fast_s * SECOND)
-            cluster.obey()
+            cluster.pass_time(10)
         return nodes
 
     assert fail_six_times() == [*"aaaaa", "b"]
@@ -273,3 +274,59 @@ def test_job_has_run_when_each_slot_is_complete():
     )
     assert not has_run(service, job, [task(1, DONE), task(2, FAILED), task(2)])
     assert has_run(service, job, [task(1, DONE), task(2, FAILED), task(2, DONE)])
+
+
+def crash_and_wait(cluster, state=api.TASK_STATE_FAILED):
+    """End the running task, wait for its replacement, and return the delay in seconds."""
+    end(cluster, state)
+    delay_s = max(0, round((cluster.live("web")[0].start_after_ns - cluster.now_ns) / SECOND))
+    cluster.fail_over()
+    cluster.pass_time(delay_s + 0.5)
+    return delay_s
+
+
+@pytest.mark.parametrize(
+    ("policy", "limit", "delays"),
+    [
+        ({}, None, [5, 5, 10, 20, 40, 60, 60]),
+        ({"delay_ns": SECOND}, "8s", [1, 1, 2, 4, 8, 8]),
+        ({"delay_ns": 0}, None, [0, 0, 1, 2, 4]),
+        ({"delay_ns": 90 * SECOND}, None, [90, 90, 90]),
+        ({}, "0", [5, 5, 5, 5]),
+        ({"max_attempts": 9}, None, [5, 5, 5, 5]),
+    ],
+)
+def test_restart_delay_doubles_up_to_its_limit(cluster, policy, limit, delays):
+    spec = cluster.spec(restart=api.RestartPolicy(**policy))
+    if limit is not None:
+        spec.annotations.labels["swarm.restart.max-delay"] = limit
+    cluster.create_service("web", spec)
+    cluster.obey()
+    assert [crash_and_wait(cluster) for _ in delays] == delays
+
+
+@pytest.mark.parametrize("reason", ["long run", "exit code 0", "force"])
+def test_backoff_starts_again(cluster, reason):
+    start(cluster)
+    assert [crash_and_wait(cluster) for _ in range(3)] == [5, 5, 10]
+    if reason == "long run":
+        cluster.pass_time(60)
+    elif reason == "exit code 0":
+        assert crash_and_wait(cluster, api.TASK_STATE_COMPLETE) == 5
+    else:
+        end(cluster, api.TASK_STATE_FAILED)
+        cluster.update_service("web", cluster.spec(force_update=1))
+        cluster.obey()
+        assert cluster.running("web")
+        cluster.pass_time(6)
+    assert [crash_and_wait(cluster) for _ in range(3)] == [5, 5, 10]
+
+
+def test_first_failure_stays_in_the_history(cluster):
+    first = start(cluster, delay_ns=0)
+    began_ns = cluster.now_ns
+    for _ in range(8):
+        crash_and_wait(cluster)
+    (slot,) = explain(cluster.store, api.ExplainRequest(service="web"), cluster.now_ns).failing
+    assert (slot.failures, slot.failing_since_ns, slot.first_task_id) == (8, began_ns, first.id)
+    assert len(cluster.tasks("web")) == 5

@@ -315,7 +315,8 @@ def test_drain_moves_old_tasks_of_a_paused_update(new_cluster) -> None:
     cluster.report(new, api.TASK_STATE_FAILED)
     assert cluster.store.service("web").update.state == api.UPDATE_STATE_PAUSED
     cluster.obey()
-    assert running_on(cluster, "web") == ["b", "b"]
+    assert running_on(cluster, "web") == ["b", "b", "b"]
+    assert {task.revision for task in cluster.running("web")} == {1}
 
 
 def test_drain_continues_after_update_is_rolled_back(cluster):

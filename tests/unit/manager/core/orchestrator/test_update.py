@@ -1,7 +1,5 @@
 """Rolling updates replace outdated tasks in batches of `parallelism`."""
 
-import pytest
-
 from swarm import api
 
 SECOND = 1_000_000_000
@@ -29,8 +27,10 @@ def test_one_slot_at_a_time_stop_first(cluster):
     assert revisions(cluster) == [1, 1, 1, 2]
     (new,) = [task for task in cluster.live("web") if task.revision == 2]
     (old,) = [t for t in cluster.tasks("web") if t.slot == new.slot and t.id != new.id]
-    assert old.desired_state == api.TASK_STATE_SHUTDOWN
-    assert new.desired_state == api.TASK_STATE_READY
+    assert (old.desired_state, new.desired_state) == (api.TASK_STATE_RUNNING, api.TASK_STATE_READY)
+    cluster.prepare()
+    assert cluster.store.task(old.id).desired_state == api.TASK_STATE_SHUTDOWN
+    assert cluster.store.task(new.id).desired_state == api.TASK_STATE_READY
     cluster.report(old, api.TASK_STATE_SHUTDOWN)
     assert cluster.store.task(new.id).desired_state == api.TASK_STATE_RUNNING
     assert revisions(cluster) == [1, 1, 1, 2], "the next one waits until this one runs"
@@ -95,25 +95,6 @@ def test_update_of_only_labels_keeps_the_delay(cluster):
     assert revisions(cluster) == [1, 1, 2, 2]
 
 
-def test_task_that_never_starts_blocks_rest_of_update(cluster):
-    start(cluster)
-    update(cluster)
-    for _ in range(8):
-        cluster.run()
-        (new,) = [task for task in cluster.live("web") if task.revision == 2]
-        cluster.report(new, api.TASK_STATE_FAILED)
-        for task in cluster.tasks("web"):
-            if cluster._next_state(task) == api.TASK_STATE_SHUTDOWN:
-                cluster.report(task, api.TASK_STATE_SHUTDOWN)
-        cluster.now += 5.1
-        for name in "abc":
-            cluster.revive(name)
-    assert revisions(cluster) == [1, 1, 1, 2]
-    update(cluster, image="nginx:3")
-    cluster.pass_time(10)
-    assert revisions(cluster) == [3, 3, 3, 3]
-
-
 @pytest.mark.parametrize("lacks", ["a node", "memory"])
 def test_task_without_room_does_not_block_update(cluster, lacks):
     def wish(image):
@@ -163,14 +144,14 @@ def test_node_lost_during_update_does_not_block_next_one(cluster):
     assert cluster.store.service("web").update.state == api.UPDATE_STATE_COMPLETED
 
 
-def test_repeating_unplaceable_update_stops_no_more_tasks(cluster):
+def test_unplaceable_update_stops_no_task(cluster):
     start(cluster)
     for image in ("two", "three"):
         wish = cluster.spec(4, image, placement=api.Placement(constraints=["node.hostname==typo"]))
         wish.update.CopyFrom(api.UpdateConfig(parallelism=1))
         cluster.update_service("web", wish)
         cluster.pass_time(10)
-        assert len(cluster.running("web")) == 3
+        assert len(cluster.running("web")) == 4
 
 
 def test_only_the_task_spec_replaces_tasks(cluster):

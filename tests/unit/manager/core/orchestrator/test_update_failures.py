@@ -53,8 +53,9 @@ def new_ones(cluster):
 
 def fail_the_new_one(cluster):
     """Let the old task stop, then fail its replacement before it starts."""
+    cluster.prepare()
     (new,) = [
-        t for t in new_ones(cluster) if t.by_update and t.status.state < api.TASK_STATE_FAILED
+        t for t in new_ones(cluster) if t.by_update and t.status.state < api.TASK_STATE_RUNNING
     ]
     for old in cluster.tasks("web"):
         if old.slot == new.slot and old.desired_state == api.TASK_STATE_SHUTDOWN:
@@ -102,7 +103,7 @@ def test_a_failure_pauses_the_update(cluster):
         f"update paused due to failure or early termination of task {failed.id}"
     )
     cluster.pass_time(30)
-    assert revisions(cluster) == [1, 1, 1, 2], "only the slot that had been begun"
+    assert revisions(cluster) == [1, 1, 1, 1], "the failed replica is back at the stable revision"
     assert cluster.run() == 0
 
 
@@ -356,6 +357,7 @@ def test_rollback_ends_at_the_old_spec(cluster):
     start(cluster)
     kept = {task.id for task in cluster.live("web")}
     update(cluster, failure_action=BACK)
+    cluster.obey(3)  # The first replica is updated.
     failed = fail_the_new_one(cluster)
     assert image(cluster) == "one"
     assert status(cluster).state == api.UPDATE_STATE_ROLLBACK_STARTED
@@ -367,7 +369,7 @@ def test_rollback_ends_at_the_old_spec(cluster):
     assert status(cluster).state == api.UPDATE_STATE_ROLLBACK_COMPLETED
     assert status(cluster).message == "rollback completed"
     assert revisions(cluster) == [1, 1, 1, 1]
-    assert len(kept & {task.id for task in cluster.live("web")}) == 3
+    assert len(kept & {task.id for task in cluster.live("web")}) == 2
     assert cluster.run() == 0
 
 
@@ -404,9 +406,12 @@ def test_no_rollback_ends_at_a_spec_that_failed_before(cluster):
 def test_paused_but_fully_deployed_spec_is_rollback_target(cluster):
     """The spec failed once because a dependency was down, and has run well since."""
     start(cluster, replicas=1)
-    update(cluster, replicas=1)
-    fail_the_new_one(cluster)
-    cluster.pass_time(3600)
+    wish = spec(cluster, "two", 1)
+    wish.task.container.mounts.add(source="/srv", target="/data")
+    cluster.update_service("web", wish)
+    cluster.obey()
+    cluster.report(*cluster.running("web"), api.TASK_STATE_FAILED)
+    cluster.pass_time(60)
     assert status(cluster).state == api.UPDATE_STATE_PAUSED
     update(cluster, "three", replicas=1, failure_action=BACK)
     fail_the_new_one(cluster)
@@ -440,7 +445,7 @@ def test_update_pauses_if_rollback_needs_a_taken_port(cluster):
     assert "8080" in reason
     assert "other" in reason
     cluster.pass_time(30)
-    assert (image(cluster), revisions(cluster)) == ("two", [1, 1, 1, 2])
+    assert (image(cluster), revisions(cluster)) == ("two", [1, 1, 1, 1])
     assert not cluster.failures
 
 
@@ -498,14 +503,10 @@ def test_paused_start_first_update_keeps_old_task_running(cluster):
     start(cluster)
     before = {task.id for task in cluster.live("web")}
     update(cluster, order=1)
-    for _ in range(3):
-        (new,) = new_ones(cluster)
-        cluster.report(new, api.TASK_STATE_FAILED)
-        cluster.now += 1.1
-        for name in "abc":
-            cluster.revive(name)
+    cluster.report(*new_ones(cluster), api.TASK_STATE_FAILED)
+    cluster.pass_time(10)
     assert status(cluster).state == api.UPDATE_STATE_PAUSED
-    assert before <= {task.id for task in cluster.running("web")}
+    assert before == {task.id for task in cluster.live("web")}
 
 
 def test_manual_rollback_can_be_reversed(cluster):
@@ -556,7 +557,7 @@ def test_new_leader_keeps_the_failure_count(cluster, seconds):
     assert status(cluster).state == api.UPDATE_STATE_PAUSED
     cluster.fail_over()
     cluster.pass_time(seconds)
-    assert revisions(cluster) == [1, 1, 2, 2]
+    assert revisions(cluster) == [1, 1, 1, 1]
     assert cluster.run() == 0
 
 
@@ -584,14 +585,13 @@ def test_new_leader_respects_the_update_delay(cluster):
     assert revisions(cluster) == [1, 1, 2, 2]
 
 
-def test_the_slot_that_does_not_run_is_rolled_back_first(cluster):
+def test_failed_slot_does_not_wait_for_its_rollback_turn(cluster):
     start(cluster)
     update(cluster, failure_action=BACK, parallelism=2)
     cluster.obey()
     broken = new_ones(cluster)[1]
     cluster.report(broken, api.TASK_STATE_FAILED)
-    (first,) = [task for task in new_ones(cluster) if task.by_update]
-    assert first.slot == broken.slot
+    assert broken.slot in [task.slot for task in new_ones(cluster)]
 
 
 def test_node_loss_is_not_a_failure_and_slot_is_retried(cluster):

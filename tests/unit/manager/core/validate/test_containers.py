@@ -203,7 +203,8 @@ def test_stopped_migration_has_not_completed(docker):
     docker.obey()
     app = docker.spec(1)
     app.depends_on.add(service_name="migrate", condition=api.DEPENDENCY_CONDITION_COMPLETED)
-    assert list(unmet_dependencies(docker.store, app))
+    docker.create_service("app", app)
+    assert list(unmet_dependencies(docker.store, docker.store.service("app")))
 
 
 def test_stopped_task_of_a_service_is_replaced(docker):

@@ -13,6 +13,7 @@ from swarm.manager.core.validate import (
     secrets_configs,
     service,
 )
+from swarm.model.messages import copy_with
 
 WHO = "uid 7"
 
@@ -200,7 +201,9 @@ def test_task_of_previous_spec_keeps_secret_in_use(swarm: Swarm) -> None:
     stopped.desired_state = api.TASK_STATE_SHUTDOWN
     draft = Draft(swarm.store)
     draft.replace(stopped)
-    swarm.commit(draft.transactions()[0])
+    draft.replace(copy_with(swarm.store.service(service_id), stable_revision=0))
+    for transaction in draft.transactions():
+        swarm.commit(transaction)
     swarm.commit(swarm.remove("key"))
 
 

@@ -1,0 +1,58 @@
+"""The states of a service's update, shared by managers and clients."""
+
+from collections.abc import Iterable
+
+from swarm import api
+from swarm.model.containers import has_started
+from swarm.model.tasks import has_process
+
+
+def in_progress(service: api.Service) -> bool:
+    """Return True if an update or a rollback of the service is running."""
+    return service.update.state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_ROLLBACK_STARTED)
+
+
+def is_paused(service: api.Service) -> bool:
+    """Return True if an update or a rollback was paused after task failures."""
+    return service.update.state in (api.UPDATE_STATE_PAUSED, api.UPDATE_STATE_ROLLBACK_PAUSED)
+
+
+def is_waiting(service: api.Service) -> bool:
+    """Return True if the service's update must reach no further replica for now."""
+    return service.held or is_paused(service)
+
+
+def is_rolling_back(service: api.Service) -> bool:
+    """Return True if the latest change is a rollback, whether or not it has finished."""
+    return service.update.state in (
+        api.UPDATE_STATE_ROLLBACK_STARTED,
+        api.UPDATE_STATE_ROLLBACK_PAUSED,
+        api.UPDATE_STATE_ROLLBACK_COMPLETED,
+    )
+
+
+def was_rolled_back(service: api.Service) -> bool:
+    """Return True if the latest update failed, and the cluster has rolled it back."""
+    return is_rolling_back(service) and not service.previous_revision
+
+
+def last_started(tasks: Iterable[api.Task]) -> api.Task | None:
+    """Return the newest of a replica's tasks whose program was started. They are oldest first."""
+    started = [task for task in tasks if has_process(task) or has_started(task)]
+    return started[-1] if started else None
+
+
+def writes_data(spec: api.ServiceSpec) -> bool:
+    """Return True if the spec's tasks can write files that outlive them."""
+    mounts = spec.task.container.mounts
+    return any(mount.type != api.MOUNT_TYPE_TMPFS and not mount.read_only for mount in mounts)
+
+
+def awaited_to_complete(specs: Iterable[api.ServiceSpec]) -> set[str]:
+    """Return the names of the services that must complete before these specs get tasks."""
+    return {
+        dependency.service_name
+        for spec in specs
+        for dependency in spec.depends_on
+        if dependency.condition == api.DEPENDENCY_CONDITION_COMPLETED
+    }

@@ -1,0 +1,33 @@
+"""Planted bugs that let a bad release spread."""
+
+# pyright: reportPrivateUsage=false
+from __future__ import annotations
+
+from typing import Any
+
+from swarm import api
+from swarm.manager.core.allocator import revision
+from swarm.manager.core.orchestrator import depends_on
+from swarm.manager.core.orchestrator.context import PassContext
+from swarm.model.tasks import SlotKey
+from swarm.simulation.patching import Real, mutant, stub
+
+
+@mutant(PassContext.target_revision)
+def replacement_gets_newest_spec(real: Real, self: PassContext, key: SlotKey) -> int:
+    """Plant a bug that gives new tasks the newest spec although its update is paused."""
+    service = self.draft.service(key.service_id)
+    return real(self, key) if service is None or service.held else service.task_revision
+
+
+@mutant(depends_on.must_wait)
+def only_first_release_waits(real: Real, view: Any, old: api.Service, *rest: Any) -> bool:
+    """Plant a bug that lets an update of running tasks go ahead without its dependencies."""
+    return old.held and real(view, old, *rest)
+
+
+# This planted bug resumes a paused update when the service is scaled.
+stub("scaling-resumes", revision._stays_paused, returns=False)
+
+# This planted bug takes the previous release's migration for the current one.
+stub("old-migration-counts", depends_on._is_of_latest_run, returns=True)
