@@ -98,7 +98,8 @@ class DelayInvariants:
             self._check_backoff(before, task, delay_ns, at_ns)
 
     def _check_backoff(self, before: api.Task, task: api.Task, delay_ns: int, at_ns: int) -> None:
-        limit_ns = max(delay_ns, RESTART_MAX_DELAY.value_in(self._mirror.spec_of(task)))
+        spec = self._mirror.spec_of(self._services[task.service_id])
+        limit_ns = max(delay_ns, RESTART_MAX_DELAY.value_in(spec))
         ran_ns = before.meta.updated_at_ns - (before.running_at_ns or before.meta.updated_at_ns)
         least_ns = 0
         if before.failures >= 2 and ran_ns < RECOVERED_AFTER_NS:

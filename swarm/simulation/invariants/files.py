@@ -70,10 +70,10 @@ class FileInvariants:
 
 
 def _may_run(service: api.Service) -> tuple[int, ...]:
-    """Return the service's current revision and any revision it could still roll back to."""
+    """Return the service's current revision and any revision it could still return to."""
     if service.update.state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_PAUSED):
-        return service.revision, service.previous_revision
-    return (service.revision,)
+        return service.revision, service.stable_revision, service.previous_revision
+    return service.revision, service.stable_revision
 
 
 def watch_usage(cluster: Cluster) -> Generator[float]:

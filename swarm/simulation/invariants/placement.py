@@ -101,6 +101,7 @@ class PlacementInvariants:
             of_place.setdefault((task.node_id, task.service_id), []).append(task)
         for (node_id, service_id), tasks in of_place.items():
             there = [t for t in self._claimants(node_id) if t.service_id == service_id]
+            there = [t for t in there if not t.outgoing or self._limit_of(t) < math.inf]
             count = sum(map(is_desired_running, there)) - sum(map(is_desired_running, tasks))
             for task in sorted(tasks, key=self._limit_of):
                 count += is_desired_running(task)

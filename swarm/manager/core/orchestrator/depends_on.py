@@ -18,7 +18,6 @@ from swarm.model.tasks import (
     has_exited,
     is_desired_running,
     is_healthy,
-    is_terminal,
     slot_key,
 )
 from swarm.model.updates import is_paused, was_rolled_back
@@ -45,11 +44,10 @@ def must_wait(view: View, old: api.Service, new: api.Service, spec: api.ServiceS
     """
     if not spec.depends_on:
         return False
-    if new.task_revision != old.task_revision and (new.stable_revision or is_job(spec)):
-        return True
-    if old.held and new.stable_revision:
-        return True
-    return not is_scaled_to_zero(spec) and all(map(is_terminal, view.tasks_of_service(old.id)))
+    if new.stable_revision or is_job(spec):
+        return old.held or new.task_revision != old.task_revision
+    has_tasks = any(map(is_desired_running, view.tasks_of_service(old.id)))
+    return not has_tasks and not is_scaled_to_zero(spec)
 
 
 def waited_for(view: View, service: api.Service) -> list[str]:

@@ -69,6 +69,8 @@ def reconcile_slot(
         return
     spec = ctx.draft.spec(service.id, service.revision)
     if spec is None or _is_frozen(service):
+        with ctx.draft.group(key):
+            slots.clean_up_stopped(ctx, tasks)
         return
     if intent is Intent.UPDATE and is_waiting(service):
         intent = Intent.CHECK

@@ -1,5 +1,7 @@
 """Rolling updates replace outdated tasks in batches of `parallelism`."""
 
+import pytest
+
 from swarm import api
 
 SECOND = 1_000_000_000
