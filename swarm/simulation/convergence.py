@@ -115,7 +115,7 @@ def _service_problem(service: api.Service, spec: api.ServiceSpec, store: Store) 
     if problem := _update_problem(service, spec):
         return f"service {service.name} {problem}"
     awaited = (store.service_by_name(dependency.service_name) for dependency in spec.depends_on)
-    if service.held and any(other and other.HasField("quarantine") for other in awaited):
+    if service.held and any(not other or other.HasField("quarantine") for other in awaited):
         return None
     if service.held or (service.stable_revision and not is_paused(service)):
         return f"service {service.name} hasn't finished its update"

@@ -55,6 +55,8 @@ HELD = (
     CONVERGES,
 )
 ACKNOWLEDGED = ("an acknowledged status is committed", CONVERGES)
+PAUSED = "a paused update reaches no further replica"
+MIGRATED = "no task of a release starts before its job has succeeded"
 UPDATED = ("an update respects its parallelism", CONVERGES)
 
 # The bugs that seeds rarely find are in tests/simulation/test_scripted_bugs.py.
@@ -101,6 +103,7 @@ BUGS = {
     "failed-start-stays": Bug(CONVERGES, needs="containers"),
     "failed-step-not-retried": Bug(CONVERGES, needs="failed_steps"),
     "failed-stop-forgotten": Bug(CONVERGES, needs="runtime_errors"),
+    "failures-forgotten": Bug("restarts back off up to their limit"),
     "fsync-retried": Bug("the log is readable after a crash", *LOST, needs="failed_sync"),
     "generic-ignored": Bug("no node is overcommitted", CONVERGES, needs="reservations"),
     "grace-from-start": Bug("a task has its whole grace period"),
@@ -128,7 +131,9 @@ BUGS = {
     "name-given-twice": Bug("a named resource belongs to one task", needs="reservations"),
     "network-changes-unsent": Bug(*FORWARDED, needs="networks"),
     "node-number-reused": Bug("a node's number isn't reused soon", needs="visiting_node"),
+    "old-migration-counts": Bug(MIGRATED, needs="releases"),
     "one-stops-all": Bug(*STUCK, needs="poisoned_services"),
+    "only-first-release-waits": Bug(MIGRATED, needs="releases"),
     "outdated-read-not-repeated": Bug(CONVERGES, needs="networks"),
     "own-volume-forgotten": Bug(WITH_VOLUME, needs="volumes"),
     # Jobs use the same code to limit their concurrency.
@@ -155,6 +160,7 @@ BUGS = {
     "removed-node-kept": Bug(CONVERGES, needs="visiting_node"),
     "repair-adds-everything": Bug("a restart changes no router", needs="networks"),
     "repair-removes-nothing": Bug(UNROUTED, CONVERGES, needs="networks"),
+    "replacement-gets-newest-spec": Bug(PAUSED),
     "request-forgotten-in-snapshot": Bug("equal tables at an equal index"),
     "request-twice": Bug(
         "a request takes effect once",
@@ -171,6 +177,7 @@ BUGS = {
     "rollback-of-a-rollback": Bug("a rollback is never rolled back", needs="rollbacks"),
     "run-goes-by-creation": Bug("a finished service does not expire early", needs="runs"),
     "run-goes-early": Bug("a service expires only after it has run", needs="runs"),
+    "scaling-resumes": Bug(PAUSED, needs="scaling"),
     "secret-goes-with-first": Bug(*HELD, needs="secrets"),
     "secret-in-use-goes": Bug(*IN_USE, needs="secrets"),
     "secret-kept": Bug("a node holds what its tasks need", needs="secrets"),

@@ -1395,6 +1395,7 @@ class Service(_message.Message):
     PENDING_FIELD_NUMBER: _builtins.int
     UPDATE_FIELD_NUMBER: _builtins.int
     HELD_FIELD_NUMBER: _builtins.int
+    ABSENT_DEPENDENCIES_FIELD_NUMBER: _builtins.int
     STABLE_REVISION_FIELD_NUMBER: _builtins.int
     RUN_SKIPPED_FIELD_NUMBER: _builtins.int
     REGISTRY_AUTH_FIELD_NUMBER: _builtins.int
@@ -1451,6 +1452,10 @@ class Service(_message.Message):
         """Unset until an update has tasks to replace."""
 
     @_builtins.property
+    def absent_dependencies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names of the dependencies that didn't exist when the wait began. They aren't awaited."""
+
+    @_builtins.property
     def quarantine(self) -> _types_pb2.Quarantine:
         """Set while the service is in quarantine. Its tasks stay as they are."""
 
@@ -1475,6 +1480,7 @@ class Service(_message.Message):
         pending: Global___PendingReason | None = ...,
         update: Global___UpdateStatus | None = ...,
         held: _builtins.bool = ...,
+        absent_dependencies: _abc.Iterable[_builtins.str] | None = ...,
         stable_revision: _builtins.int = ...,
         run_skipped: _builtins.bool = ...,
         registry_auth: _builtins.str = ...,
@@ -1486,7 +1492,7 @@ class Service(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "pending", b"pending", "quarantine", b"quarantine", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "held", b"held", "id", b"id", "meta", b"meta", "name", b"name", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run_skipped", b"run_skipped", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "held", b"held", "id", b"id", "meta", b"meta", "name", b"name", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run_skipped", b"run_skipped", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

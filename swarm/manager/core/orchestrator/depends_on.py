@@ -24,17 +24,29 @@ from swarm.model.updates import is_paused, was_rolled_back
 
 
 def unmet_dependencies(view: View, service: api.Service) -> Iterator[api.ServiceDependency]:
-    """Yield the service's dependencies that aren't ready yet. Removed services are skipped."""
+    """Yield the service's dependencies that aren't ready yet.
+
+    Removed services are skipped. But a job that is removed during the wait hasn't completed.
+    """
     spec = view.spec(service.id, service.revision)
     for dependency in spec.depends_on if spec is not None else ():
         other = view.service_by_name(dependency.service_name)
         its_spec = view.spec(other.id, other.revision) if other is not None else None
-        if other is None or its_spec is None or other.run_skipped:
-            continue
-        if _blocks_by_update(view, other, service, dependency) or not _is_met(
-            view, other, its_spec, dependency
+        if other is None or its_spec is None:
+            awaits_end = dependency.condition == api.DEPENDENCY_CONDITION_COMPLETED
+            if awaits_end and dependency.service_name not in service.absent_dependencies:
+                yield dependency
+        elif not other.run_skipped and (
+            _blocks_by_update(view, other, service, dependency)
+            or not _is_met(view, other, its_spec, dependency)
         ):
             yield dependency
+
+
+def absent_dependencies(view: View, spec: api.ServiceSpec) -> list[str]:
+    """Return the names of the spec's dependencies that don't exist."""
+    names = (dependency.service_name for dependency in spec.depends_on)
+    return [name for name in names if view.service_by_name(name) is None]
 
 
 def must_wait(view: View, old: api.Service, new: api.Service, spec: api.ServiceSpec) -> bool:

@@ -8,7 +8,7 @@ from swarm.manager.core.allocator.revision import (
     with_endpoints,
 )
 from swarm.manager.core.entry_order import keep_entry_order
-from swarm.manager.core.orchestrator.depends_on import must_wait
+from swarm.manager.core.orchestrator.depends_on import absent_dependencies, must_wait
 from swarm.manager.core.store import Ids, View, precondition, revision_id
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, objects_used_by
 from swarm.manager.core.store.objects import deletion_of, replacement_of
@@ -47,6 +47,7 @@ def create(view: View, spec: api.ServiceSpec, ids: Ids, who: str) -> api.Transac
     service = api.Service(
         id=ids.new(), name=name, revision=1, task_revision=1, held=bool(spec.depends_on)
     )
+    service.absent_dependencies.extend(absent_dependencies(view, spec))
     service = with_endpoints(view, service, spec)
     transaction = api.Transaction(who=who, preconditions=_preconditions_of(view, spec))
     # Fill in the nested protobuf messages in place, because their constructors make slow copies.
@@ -80,6 +81,8 @@ def update(
     if spec != old_spec or is_job(spec):
         service, row = next_revision(view, current, spec, who)
         service.held = must_wait(view, current, service, spec)
+        if not current.held or service.task_revision != current.task_revision:
+            service.absent_dependencies[:] = absent_dependencies(view, spec)
         return _replace_service(view, service, row, spec, who)
     service = same_revision(view, current, spec)
     return _replace_service(view, service, None, spec, who)

@@ -199,3 +199,10 @@ def test_rollback_of_a_waiting_update_ends_the_wait(shop):
     shop.cluster.roll_back(web.id)
     web = shop.cluster.store.service(web.id)
     assert (web.held, web.task_revision, web.stable_revision) == (False, 1, 0)
+
+
+def test_removing_a_migration_releases_nothing(shop):
+    shop.deploy(2)
+    shop.cluster.remove_service(shop.cluster.store.service_by_name("migrate").id)
+    shop.cluster.pass_time(12)
+    assert shop.web_images() == ["web:1"]
