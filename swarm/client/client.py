@@ -254,6 +254,15 @@ class Stacks(_Calls):
     def deploy(self, request: api.DeployStackRequest) -> api.DeployStackResponse:
         return self._connection.call(lambda s: s.control.DeployStack, request)
 
+    def history(self, name: str) -> Sequence[api.ReleaseView]:
+        """Return the stack's releases, oldest first. Raise NotFoundError if it has none."""
+        request = api.StackHistoryRequest(name=name)
+        return self._connection.call(lambda s: s.control.StackHistory, request).releases
+
+    def rollback(self, request: api.RollbackStackRequest) -> api.RollbackStackResponse:
+        """Return a stack to an earlier release, without waiting for its tasks."""
+        return self._connection.call(lambda s: s.control.RollbackStack, request)
+
     def remove(self, name: str) -> Sequence[api.StackChange]:
         request = api.RemoveStackRequest(name=name)
         return self._connection.call(lambda s: s.control.RemoveStack, request).changes

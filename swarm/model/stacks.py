@@ -7,6 +7,8 @@ from collections.abc import Mapping
 
 STACK_LABEL = "com.docker.stack.namespace"
 STACK_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
+# Scripts send an empty name if a variable is unset. It must not match the objects without a stack.
+EMPTY_STACK_NAME = 'invalid stack name: "". Give the name of a stack from `swarmctl stack ls`.'
 # This label records the image name as written in the Compose file, before digest pinning.
 IMAGE_LABEL = "com.docker.stack.image"
 # A stack's secret or config gets a new name when it changes. This label holds the original name.
@@ -21,6 +23,7 @@ COMPOSE_LABEL = "swarm.compose"
 CONTAINER_NAME_LABEL = "swarm.container-name"
 # On a one-off container from `compose run`, this label names the service that it is based on.
 ONE_OFF_OF_LABEL = "swarm.one-off-of"
+_INTERNAL_LABELS = (RUN_LABEL, COMPOSE_LABEL, ONE_OFF_OF_LABEL)
 # The network that a stack's services join if they don't list any networks.
 DEFAULT_NETWORK = "default"
 
@@ -28,6 +31,11 @@ DEFAULT_NETWORK = "default"
 def stack_of(labels: Mapping[str, str]) -> str:
     """Return the stack name from an object's labels, or "" if it isn't part of a stack."""
     return labels.get(STACK_LABEL, "")
+
+
+def is_internal_label(key: str) -> bool:
+    """Return True for a label that a deployment adds by itself."""
+    return key in _INTERNAL_LABELS or key.startswith(("com.docker.stack.", "com.docker.compose."))
 
 
 def short_name(stack: str, service_name: str) -> str:

@@ -17,6 +17,7 @@ from swarm.api.v1 import logs_pb2 as _logs_pb2
 from swarm.api.v1 import managers_pb2 as _managers_pb2
 from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import node_pb2 as _node_pb2
+from swarm.api.v1 import release_pb2 as _release_pb2
 from swarm.api.v1 import secret_pb2 as _secret_pb2
 from swarm.api.v1 import service_pb2 as _service_pb2
 from swarm.api.v1 import store_pb2 as _store_pb2
@@ -1095,6 +1096,7 @@ class PlannedChange(_message.Message):
     REMOVE_SERVICE_FIELD_NUMBER: _builtins.int
     UPDATE_NODE_FIELD_NUMBER: _builtins.int
     DEPLOY_STACK_FIELD_NUMBER: _builtins.int
+    ROLLBACK_STACK_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def create_service(self) -> Global___CreateServiceRequest: ...
     @_builtins.property
@@ -1105,6 +1107,8 @@ class PlannedChange(_message.Message):
     def update_node(self) -> Global___UpdateNodeRequest: ...
     @_builtins.property
     def deploy_stack(self) -> Global___DeployStackRequest: ...
+    @_builtins.property
+    def rollback_stack(self) -> Global___RollbackStackRequest: ...
     def __init__(
         self,
         *,
@@ -1113,12 +1117,13 @@ class PlannedChange(_message.Message):
         remove_service: Global___RemoveServiceRequest | None = ...,
         update_node: Global___UpdateNodeRequest | None = ...,
         deploy_stack: Global___DeployStackRequest | None = ...,
+        rollback_stack: Global___RollbackStackRequest | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["create_service", b"create_service", "deploy_stack", b"deploy_stack", "kind", b"kind", "remove_service", b"remove_service", "update_node", b"update_node", "update_service", b"update_service"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["create_service", b"create_service", "deploy_stack", b"deploy_stack", "kind", b"kind", "remove_service", b"remove_service", "rollback_stack", b"rollback_stack", "update_node", b"update_node", "update_service", b"update_service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_service", b"create_service", "deploy_stack", b"deploy_stack", "kind", b"kind", "remove_service", b"remove_service", "update_node", b"update_node", "update_service", b"update_service"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_service", b"create_service", "deploy_stack", b"deploy_stack", "kind", b"kind", "remove_service", b"remove_service", "rollback_stack", b"rollback_stack", "update_node", b"update_node", "update_service", b"update_service"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["create_service", "update_service", "remove_service", "update_node", "deploy_stack"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["create_service", "update_service", "remove_service", "update_node", "deploy_stack", "rollback_stack"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -1298,6 +1303,7 @@ class PlanResponse(_message.Message):
     TASKS_STOPPED_FIELD_NUMBER: _builtins.int
     WAITING_FIELD_NUMBER: _builtins.int
     CUT_OFF_FIELD_NUMBER: _builtins.int
+    NOTES_FIELD_NUMBER: _builtins.int
     index: _builtins.int
     """The store version that the plan is based on. It can be passed to --check-index."""
     tasks_started: _builtins.int
@@ -1314,6 +1320,10 @@ class PlanResponse(_message.Message):
     def stopped(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlannedTask]: ...
     @_builtins.property
     def waiting(self) -> _containers.RepeatedCompositeFieldContainer[Global___WaitingTasks]: ...
+    @_builtins.property
+    def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Sentences about a stack's rollback, such as which release it restores."""
+
     def __init__(
         self,
         *,
@@ -1325,10 +1335,11 @@ class PlanResponse(_message.Message):
         tasks_stopped: _builtins.int = ...,
         waiting: _abc.Iterable[Global___WaitingTasks] | None = ...,
         cut_off: _builtins.bool = ...,
+        notes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cut_off", b"cut_off", "index", b"index", "objects", b"objects", "started", b"started", "stopped", b"stopped", "tasks_started", b"tasks_started", "tasks_stopped", b"tasks_stopped", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cut_off", b"cut_off", "index", b"index", "notes", b"notes", "objects", b"objects", "started", b"started", "stopped", b"stopped", "tasks_started", b"tasks_started", "tasks_stopped", b"tasks_stopped", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2352,8 +2363,147 @@ class DeployStackResponse(_message.Message):
 Global___DeployStackResponse: _TypeAlias = DeployStackResponse  # noqa: Y015
 
 @_typing.final
+class StackHistoryRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StackHistoryRequest: _TypeAlias = StackHistoryRequest  # noqa: Y015
+
+@_typing.final
+class ReleaseView(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RELEASE_FIELD_NUMBER: _builtins.int
+    CHANGES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def release(self) -> _release_pb2.Release:
+        """The release. Its result is always set."""
+
+    @_builtins.property
+    def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___StackChange]:
+        """The services that differ from the release before. Empty if that one is no longer stored."""
+
+    def __init__(
+        self,
+        *,
+        release: _release_pb2.Release | None = ...,
+        changes: _abc.Iterable[Global___StackChange] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["release", b"release"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "release", b"release"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReleaseView: _TypeAlias = ReleaseView  # noqa: Y015
+
+@_typing.final
+class StackHistoryResponse(_message.Message):
+    """The stack's last 10 releases and the newest one that succeeded, oldest first."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RELEASES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def releases(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReleaseView]: ...
+    def __init__(
+        self,
+        *,
+        releases: _abc.Iterable[Global___ReleaseView] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["releases", b"releases"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StackHistoryResponse: _TypeAlias = StackHistoryResponse  # noqa: Y015
+
+@_typing.final
+class RollbackStackRequest(_message.Message):
+    """Restores the services of a release atomically, and removes those that were added since."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    TO_FIELD_NUMBER: _builtins.int
+    CHECK_INDEX_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    name: _builtins.str
+    to: _builtins.int
+    """The release's number. 0 means the newest release before the current one that succeeded."""
+    check_index: _builtins.int
+    """The rollback is rejected if the stack changed after this store version."""
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        name: _builtins.str = ...,
+        to: _builtins.int = ...,
+        check_index: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "name", b"name", "request_id", b"request_id", "to", b"to"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__check_index: _TypeAlias = _typing.Literal["check_index"]  # noqa: Y015
+    _WhichOneofArgType__check_index: _TypeAlias = _typing.Literal["_check_index", b"_check_index"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__check_index) -> _WhichOneofReturnType__check_index | None: ...
+
+Global___RollbackStackRequest: _TypeAlias = RollbackStackRequest  # noqa: Y015
+
+@_typing.final
+class RollbackStackResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ROLLBACK_TO_FIELD_NUMBER: _builtins.int
+    CHANGES_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    NOTES_FIELD_NUMBER: _builtins.int
+    rollback_to: _builtins.int
+    """The number of the restored release."""
+    @_builtins.property
+    def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___StackChange]: ...
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[_service_pb2.ServiceSpec]:
+        """The specs of all services of the restored release."""
+
+    @_builtins.property
+    def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Sentences about what the rollback doesn't do, such as running jobs or restoring data."""
+
+    def __init__(
+        self,
+        *,
+        rollback_to: _builtins.int = ...,
+        changes: _abc.Iterable[Global___StackChange] | None = ...,
+        services: _abc.Iterable[_service_pb2.ServiceSpec] | None = ...,
+        notes: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "notes", b"notes", "rollback_to", b"rollback_to", "services", b"services"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RollbackStackResponse: _TypeAlias = RollbackStackResponse  # noqa: Y015
+
+@_typing.final
 class RemoveStackRequest(_message.Message):
-    """Removes a stack's services, networks, secrets and configs atomically."""
+    """Removes a stack's releases, services, networks, secrets and configs atomically."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

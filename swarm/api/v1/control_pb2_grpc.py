@@ -209,6 +209,16 @@ class ControlStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.DeployStackRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.DeployStackResponse.FromString,
                 _registered_method=True)
+        self.StackHistory = channel.unary_unary(
+                '/swarm.api.v1.Control/StackHistory',
+                request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.StackHistoryRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.StackHistoryResponse.FromString,
+                _registered_method=True)
+        self.RollbackStack = channel.unary_unary(
+                '/swarm.api.v1.Control/RollbackStack',
+                request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RollbackStackRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RollbackStackResponse.FromString,
+                _registered_method=True)
         self.RemoveStack = channel.unary_unary(
                 '/swarm.api.v1.Control/RemoveStack',
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveStackRequest.SerializeToString,
@@ -604,6 +614,18 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def DeployStack(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def StackHistory(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RollbackStack(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1017,6 +1039,16 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.DeployStack,
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.DeployStackRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.DeployStackResponse.SerializeToString,
+            ),
+            'StackHistory': grpc.unary_unary_rpc_method_handler(
+                    servicer.StackHistory,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.StackHistoryRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.StackHistoryResponse.SerializeToString,
+            ),
+            'RollbackStack': grpc.unary_unary_rpc_method_handler(
+                    servicer.RollbackStack,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RollbackStackRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RollbackStackResponse.SerializeToString,
             ),
             'RemoveStack': grpc.unary_unary_rpc_method_handler(
                     servicer.RemoveStack,
@@ -2127,6 +2159,60 @@ class Control:
             '/swarm.api.v1.Control/DeployStack',
             swarm_dot_api_dot_v1_dot_control__pb2.DeployStackRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_control__pb2.DeployStackResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def StackHistory(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/StackHistory',
+            swarm_dot_api_dot_v1_dot_control__pb2.StackHistoryRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_control__pb2.StackHistoryResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RollbackStack(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/RollbackStack',
+            swarm_dot_api_dot_v1_dot_control__pb2.RollbackStackRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_control__pb2.RollbackStackResponse.FromString,
             options,
             channel_credentials,
             insecure,

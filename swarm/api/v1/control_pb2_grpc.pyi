@@ -73,6 +73,8 @@ class ControlStub:
     RemoveNetwork: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveNetworkRequest, _control_pb2.RemoveNetworkResponse]
     DiagnoseNetworks: _grpc.UnaryUnaryMultiCallable[_control_pb2.DiagnoseNetworksRequest, _control_pb2.DiagnoseNetworksResponse]
     DeployStack: _grpc.UnaryUnaryMultiCallable[_control_pb2.DeployStackRequest, _control_pb2.DeployStackResponse]
+    StackHistory: _grpc.UnaryUnaryMultiCallable[_control_pb2.StackHistoryRequest, _control_pb2.StackHistoryResponse]
+    RollbackStack: _grpc.UnaryUnaryMultiCallable[_control_pb2.RollbackStackRequest, _control_pb2.RollbackStackResponse]
     RemoveStack: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveStackRequest, _control_pb2.RemoveStackResponse]
     GetRegistry: _grpc.UnaryUnaryMultiCallable[_registry_pb2.GetRegistryRequest, _registry_pb2.GetRegistryResponse]
     UpdateRegistry: _grpc.UnaryUnaryMultiCallable[_registry_pb2.UpdateRegistryRequest, _registry_pb2.UpdateRegistryResponse]
@@ -159,6 +161,8 @@ class ControlAsyncStub(ControlStub):
     RemoveNetwork: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveNetworkRequest, _control_pb2.RemoveNetworkResponse]  # type: ignore[assignment]
     DiagnoseNetworks: _aio.UnaryUnaryMultiCallable[_control_pb2.DiagnoseNetworksRequest, _control_pb2.DiagnoseNetworksResponse]  # type: ignore[assignment]
     DeployStack: _aio.UnaryUnaryMultiCallable[_control_pb2.DeployStackRequest, _control_pb2.DeployStackResponse]  # type: ignore[assignment]
+    StackHistory: _aio.UnaryUnaryMultiCallable[_control_pb2.StackHistoryRequest, _control_pb2.StackHistoryResponse]  # type: ignore[assignment]
+    RollbackStack: _aio.UnaryUnaryMultiCallable[_control_pb2.RollbackStackRequest, _control_pb2.RollbackStackResponse]  # type: ignore[assignment]
     RemoveStack: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveStackRequest, _control_pb2.RemoveStackResponse]  # type: ignore[assignment]
     GetRegistry: _aio.UnaryUnaryMultiCallable[_registry_pb2.GetRegistryRequest, _registry_pb2.GetRegistryResponse]  # type: ignore[assignment]
     UpdateRegistry: _aio.UnaryUnaryMultiCallable[_registry_pb2.UpdateRegistryRequest, _registry_pb2.UpdateRegistryResponse]  # type: ignore[assignment]
@@ -446,6 +450,20 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.DeployStackRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.DeployStackResponse, _abc.Awaitable[_control_pb2.DeployStackResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def StackHistory(
+        self,
+        request: _control_pb2.StackHistoryRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.StackHistoryResponse, _abc.Awaitable[_control_pb2.StackHistoryResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def RollbackStack(
+        self,
+        request: _control_pb2.RollbackStackRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.RollbackStackResponse, _abc.Awaitable[_control_pb2.RollbackStackResponse]]: ...
 
     @_abc_1.abstractmethod
     def RemoveStack(

@@ -16,6 +16,7 @@ from swarm.api.v1 import image_pb2 as _image_pb2
 from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import node_pb2 as _node_pb2
 from swarm.api.v1 import raft_pb2 as _raft_pb2
+from swarm.api.v1 import release_pb2 as _release_pb2
 from swarm.api.v1 import secret_pb2 as _secret_pb2
 from swarm.api.v1 import service_pb2 as _service_pb2
 from swarm.api.v1 import task_pb2 as _task_pb2
@@ -46,6 +47,7 @@ class _TableEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Table.ValueType
     TABLE_MEMBER: _Table.ValueType  # 6
     TABLE_NETWORK: _Table.ValueType  # 7
     TABLE_VOLUME: _Table.ValueType  # 8
+    TABLE_RELEASE: _Table.ValueType  # 9
     TABLE_SECRET: _Table.ValueType  # 20
     TABLE_CONFIG: _Table.ValueType  # 21
     TABLE_IMAGE: _Table.ValueType  # 30
@@ -61,6 +63,7 @@ TABLE_TASK: Table.ValueType  # 5
 TABLE_MEMBER: Table.ValueType  # 6
 TABLE_NETWORK: Table.ValueType  # 7
 TABLE_VOLUME: Table.ValueType  # 8
+TABLE_RELEASE: Table.ValueType  # 9
 TABLE_SECRET: Table.ValueType  # 20
 TABLE_CONFIG: Table.ValueType  # 21
 TABLE_IMAGE: Table.ValueType  # 30
@@ -113,6 +116,7 @@ class Object(_message.Message):
     MEMBER_FIELD_NUMBER: _builtins.int
     NETWORK_FIELD_NUMBER: _builtins.int
     VOLUME_FIELD_NUMBER: _builtins.int
+    RELEASE_FIELD_NUMBER: _builtins.int
     SECRET_FIELD_NUMBER: _builtins.int
     CONFIG_FIELD_NUMBER: _builtins.int
     IMAGE_FIELD_NUMBER: _builtins.int
@@ -133,6 +137,8 @@ class Object(_message.Message):
     @_builtins.property
     def volume(self) -> _volume_pb2.Volume: ...
     @_builtins.property
+    def release(self) -> _release_pb2.Release: ...
+    @_builtins.property
     def secret(self) -> _secret_pb2.Secret: ...
     @_builtins.property
     def config(self) -> _config_pb2.Config: ...
@@ -149,15 +155,16 @@ class Object(_message.Message):
         member: _node_pb2.Member | None = ...,
         network: _network_pb2.Network | None = ...,
         volume: _volume_pb2.Volume | None = ...,
+        release: _release_pb2.Release | None = ...,
         secret: _secret_pb2.Secret | None = ...,
         config: _config_pb2.Config | None = ...,
         image: _image_pb2.Image | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "volume", b"volume"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "volume", b"volume"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["cluster", "node", "service", "service_revision", "task", "member", "network", "volume", "secret", "config", "image"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["cluster", "node", "service", "service_revision", "task", "member", "network", "volume", "release", "secret", "config", "image"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 

@@ -27,6 +27,8 @@ stack = DockerGroup(
         lazy_verb("config", "compose.stack_deploy:config"),
         lazy_verb("deploy", "compose.stack_deploy:deploy", aliases=("up",)),
         lazy_verb("diff", "compose.stack_deploy:diff"),
+        lazy_verb("history", "compose.releases:history"),
+        lazy_verb("rollback", "compose.releases:rollback"),
         lazy_verb("rm", "compose.stack_deploy:rm", aliases=("remove", "down")),
     ),
 )

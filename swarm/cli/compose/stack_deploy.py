@@ -20,7 +20,7 @@ from swarm.cli.service.change_flags import check_format, plan_flags, wait_timeou
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, show_plan
 from swarm.cli.service.values import comma_separated
 from swarm.cli.service.wait import show_progress
-from swarm.client import NotFoundError
+from swarm.client import Client, NotFoundError
 from swarm.client.operations.stacks import (
     awaited_names,
     deploy_request,
@@ -89,10 +89,18 @@ def deploy(
     build_images(client, read.builds)
     answer = send_stack(client, read, prune=prune, check_index=check_index, login=login)
     print_deployment(answer, quiet=quiet)
-    for service in () if detach else awaited_names(read):
+    if not detach:
+        await_services(client, read.services, quiet=quiet, timeout_ns=wait_timeout)
+
+
+def await_services(
+    client: Client, specs: Sequence[api.ServiceSpec], *, quiet: bool, timeout_ns: int | None
+) -> None:
+    """Show the progress of a stack's services until they have converged."""
+    for service in awaited_names(specs):
         if not quiet:
             click.echo(f"{service}:")
-        if not show_progress(client, service, service, quiet=quiet, timeout_ns=wait_timeout):
+        if not show_progress(client, service, service, quiet=quiet, timeout_ns=timeout_ns):
             break
 
 

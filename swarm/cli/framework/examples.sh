@@ -269,6 +269,10 @@ swarmctl stack services shop
 swarmctl stack ps shop
 # Show the last lines of all services of a stack
 swarmctl stack logs --tail 3 shop
+# List the releases of a stack, with their authors and results
+swarmctl stack history shop
+# Show what a return to the first release would change
+swarmctl stack rollback --to 1 --plan shop
 # Remove a stack. Its volumes stay
 swarmctl stack rm shop
 

@@ -54,7 +54,7 @@ def _plan_lines(
         lines += _task_lines("+", "start", answer.started, answer.tasks_started)
         lines += _task_lines("-", "stop", answer.stopped, answer.tasks_stopped)
         lines += waiting_lines(answer.waiting, "  ! ")
-    lines += ["", _summary_line(answer, has_changes)]
+    lines += ["", *answer.notes, _summary_line(answer, has_changes)]
     return lines
 
 

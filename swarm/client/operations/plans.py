@@ -142,6 +142,7 @@ def plan_to_json(answer: api.PlanResponse) -> Json:
         "Stop": [_task_to_json(task) for task in answer.stopped],
         "Waiting": [_waiting_to_json(group) for group in answer.waiting],
         "CutOff": answer.cut_off,
+        **({"Notes": list(answer.notes)} if answer.notes else {}),
     }
 
 

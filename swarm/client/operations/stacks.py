@@ -51,21 +51,21 @@ def deploy_stack(
 
 def wait_for_stack(client: Client, stack: Stack, timeout_s: float | None = None) -> None:
     """Wait until the stack's services have converged. `timeout_s` applies to each service."""
-    for name in awaited_names(stack):
+    for name in awaited_names(stack.services):
         wait_for_service(client, name, timeout_s=timeout_s)
 
 
-def awaited_names(stack: Stack) -> list[str]:
+def awaited_names(specs: Sequence[api.ServiceSpec]) -> list[str]:
     """Return the names of the services to wait for after a deployment, in dependency order."""
     # Don't wait for services that must complete before their dependents start. Waiting for the
     # dependents is enough.
     completing = {
         dependency.service_name
-        for spec in stack.services
+        for spec in specs
         for dependency in spec.depends_on
         if dependency.condition == api.DEPENDENCY_CONDITION_COMPLETED
     }
-    names = (spec.annotations.name for spec in stack.services)
+    names = (spec.annotations.name for spec in specs)
     return [name for name in names if name not in completing]
 
 

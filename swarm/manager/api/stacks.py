@@ -4,8 +4,9 @@ from swarm import api
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.requests import RequestIds
-from swarm.manager.core.validate import stack
+from swarm.manager.core.validate import releases, stack, stack_rollback
 from swarm.manager.core.validate.node_support import warn_of_missing_names, warn_of_waiting
+from swarm.manager.core.validate.release_result import specs_of
 from swarm.manager.core.validate.service_spec import warnings_about
 from swarm.model.login import restrict_to_registry
 
@@ -21,6 +22,37 @@ class StackMethods(ControlRequests):
             _, changes = stack.deploy(store, request, ids, "")
             return api.DeployStackResponse(changes=changes)
         return await self.forwarding.on_leader(context, request, self._deploy_stack, "DeployStack")
+
+    async def StackHistory(
+        self, request: api.StackHistoryRequest, context: Context
+    ) -> api.StackHistoryResponse:
+        stack.check_name(request.name)
+        await self.read(context)
+        return api.StackHistoryResponse(releases=releases.history(self.store, request.name))
+
+    @on_leader
+    async def RollbackStack(
+        self, request: api.RollbackStackRequest, who: str
+    ) -> api.RollbackStackResponse:
+        answers: list[api.RollbackStackResponse] = []
+
+        def build() -> api.Transaction:
+            ids = RequestIds(request.request_id)
+            transaction, answer = stack_rollback.rollback(self.store, request, ids, who)
+            answers.append(answer)
+            return transaction
+
+        await self.commit(request.request_id, build)
+        if answers:
+            return answers[-1]
+        # The client has retried a rollback that had already succeeded.
+        newest = releases.require_releases(self.store, request.name)[-1]
+        return api.RollbackStackResponse(
+            rollback_to=request.to or newest.rollback_to or newest.number,
+            changes=self._current_services(request.name),
+            services=specs_of(self.store, newest).values(),
+            notes=[stack_rollback.DATA_NOTE],
+        )
 
     @on_leader
     async def RemoveStack(

@@ -21,7 +21,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.drain import Drains
 from swarm.manager.core.orchestrator.global_ import slot_on
 from swarm.manager.core.orchestrator.image_placement import ImagePlacement
-from swarm.manager.core.orchestrator.reaper import prune_revisions
+from swarm.manager.core.orchestrator.reaper import prune_releases, prune_revisions
 from swarm.manager.core.orchestrator.services import clear_slot, plan_service, reconcile_slot
 from swarm.manager.core.orchestrator.update import Rollouts
 from swarm.manager.core.orchestrator.update_status import in_progress, was_paused, was_resumed
@@ -285,6 +285,8 @@ class Reconciler:
         elif isinstance(row, api.Service):
             before = old if isinstance(old, api.Service) and not removed else None
             self._service_changed(before, row, view)
+        elif isinstance(row, api.Release) and removed:
+            self._queue_released(row)
         elif isinstance(row, api.Member):
             self.conf_change_done()
         elif isinstance(row, api.Cluster):
@@ -338,6 +340,10 @@ class Reconciler:
             self._prune[task.service_id] = None
         elif gone:
             self._prune[task.service_id] = None
+
+    def _queue_released(self, release: api.Release) -> None:
+        """Queue a check of which revisions of the release's services are still needed."""
+        self._prune.update(dict.fromkeys(entry.service_id for entry in release.services))
 
     def _node_changed(self, node_id: str, new: api.Node | None, view: View) -> None:
         if self._membership.node_changed(node_id, new):
@@ -443,6 +449,9 @@ class Reconciler:
             self._work_queue.add_service(row.id)
         elif isinstance(row, api.Image):
             self._image_placement.requeue_image(row.id)
+        elif isinstance(row, api.Release):
+            self._queue_released(view.get(api.Release, row.id) or row)
+            return
         else:
             assert isinstance(row, api.ServiceRevision), "the reconciler writes no other rows"
             self._prune[row.service_id] = None
@@ -466,6 +475,7 @@ class Reconciler:
         self._scheduler.write_reasons(draft)
         for service_id in self._prune:
             with ctx.guard_service(service_id):
+                prune_releases(ctx, service_id)
                 prune_revisions(ctx, view, service_id)
         self._prune.clear()
         output.failures += self._isolation.isolate_failed(draft, now_ns)
@@ -555,5 +565,7 @@ def _touched_rows(transaction: api.Transaction) -> Iterator[StoreObject]:
             yield api.Task(id=key)
         elif table == api.TABLE_SERVICE:
             yield api.Service(id=key)
+        elif table == api.TABLE_RELEASE:
+            yield api.Release(id=key)
         elif table == api.TABLE_SERVICE_REVISION:
             yield api.ServiceRevision(id=key, service_id=key.rpartition(".")[0])

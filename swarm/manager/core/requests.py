@@ -15,6 +15,7 @@ from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.store.ids import id_from_number
 from swarm.manager.core.validate import ErrorCode, InvalidRequest
 from swarm.manager.core.validate.errors import rejection_error, result_of
+from swarm.manager.core.validate.releases import preserve_results
 
 _ATTEMPTS = 5
 # Give up on a call to the leader after this many seconds, in case a new leader has been elected.
@@ -86,6 +87,7 @@ def _build_attempt(
     """
     try:
         transaction = build()
+        preserve_results(store(), transaction)
         no_room = check_capacity(store(), transaction)
         if no_room:
             raise InvalidRequest(no_room)

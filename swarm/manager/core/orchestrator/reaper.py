@@ -1,4 +1,4 @@
-"""Delete old tasks and unused service revisions."""
+"""Delete old tasks, unused service revisions and the releases of removed stacks."""
 
 from __future__ import annotations
 
@@ -54,3 +54,24 @@ def prune_revisions(ctx: PassContext, committed: View, service_id: str) -> None:
         for revision in revisions:
             ctx.changes += 1
             ctx.draft.delete(api.TABLE_SERVICE_REVISION, revision_id(service_id, revision))
+
+
+def prune_releases(ctx: PassContext, service_id: str) -> None:
+    """Delete a stack's releases if this removed service was its last one.
+
+    Docker's own `stack rm` removes the services one by one, and knows nothing of releases.
+    """
+    draft = ctx.draft
+    if draft.service(service_id) is not None:
+        return
+    revisions = draft.revisions_of_service(service_id)
+    stacks = [row.stack for number in revisions for row in draft.releases_with(service_id, number)]
+    for stack in dict.fromkeys(stacks):
+        releases = draft.releases_of(stack)
+        newest = releases[-1].services
+        # If a deployment has pruned all services, a rollback can still bring them back.
+        if newest and not any(draft.service_by_name(entry.name) for entry in newest):
+            with draft.group(("releases", stack)):
+                for release in releases:
+                    ctx.changes += 1
+                    draft.delete(api.TABLE_RELEASE, release.id)

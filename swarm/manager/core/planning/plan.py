@@ -21,6 +21,7 @@ from swarm.manager.core.validate import (
     resolve,
     service,
     stack,
+    stack_rollback,
 )
 from swarm.manager.core.validate.errors import rejection_error
 from swarm.manager.core.validate.objects import remove
@@ -39,6 +40,7 @@ class _Objects:
     )
     nodes: dict[str, api.NodeSpec] = field(default_factory=dict[str, api.NodeSpec])
     names: dict[str, str] = field(default_factory=dict[str, str])
+    notes: list[str] = field(default_factory=list[str])
 
 
 def plan(
@@ -74,6 +76,7 @@ def plan(
         tasks_stopped=len(stopped),
         waiting=waiting_groups(store, _newly_waiting(store, waited, objects.services)),
         cut_off=not complete,
+        notes=objects.notes,
     )
     answer.started.extend(_planned_tasks(store, started))
     answer.stopped.extend(_planned_tasks(store, stopped))
@@ -114,7 +117,13 @@ def _apply_change(dry_run: DryRun, change: api.PlannedChange, ids: Ids, objects:
             spec = change.update_node.spec
             transaction = node.update(store, node_id, 0, spec, everybody, _WHO)
         case "deploy_stack":
-            _deploy_stack(dry_run, change.deploy_stack, ids, objects)
+            transaction, parts = stack.deploy(store, change.deploy_stack, ids, _WHO)
+            _change_stack(dry_run, transaction, parts, objects)
+            return
+        case "rollback_stack":
+            transaction, answer = stack_rollback.rollback(store, change.rollback_stack, ids, _WHO)
+            objects.notes += [f"The rollback restores release {answer.rollback_to}.", *answer.notes]
+            _change_stack(dry_run, transaction, answer.changes, objects)
             return
         case _:
             raise InvalidRequest("a change of a kind that this version can't plan")
@@ -125,11 +134,13 @@ def _apply_change(dry_run: DryRun, change: api.PlannedChange, ids: Ids, objects:
         objects.names[service_id] = found.name
 
 
-def _deploy_stack(
-    dry_run: DryRun, request: api.DeployStackRequest, ids: Ids, objects: _Objects
+def _change_stack(
+    dry_run: DryRun,
+    transaction: api.Transaction,
+    parts: Iterable[api.StackChange],
+    objects: _Objects,
 ) -> None:
     store = dry_run.store
-    transaction, parts = stack.deploy(store, request, ids, _WHO)
     for part in parts:
         if part.table == api.TABLE_SERVICE and part.action != api.STACK_ACTION_UNCHANGED:
             _record_old_spec(store, objects, part.id, "")

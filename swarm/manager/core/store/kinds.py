@@ -26,6 +26,7 @@ StoreObject = (
     | api.Image
     | api.Network
     | api.Volume
+    | api.Release
 )
 Row = TypeVar("Row", bound=StoreObject)
 RowKey = tuple[api.Table.ValueType, str]
@@ -99,6 +100,14 @@ def by_used_object(revision: api.ServiceRevision) -> list[RowKey]:
     return objects_used_by(revision.spec)
 
 
+def by_stack(release: api.Release) -> tuple[str]:
+    return (release.stack,)
+
+
+def by_revision(release: api.Release) -> list[tuple[str, int]]:
+    return [(entry.service_id, entry.revision) for entry in release.services]
+
+
 KINDS: Sequence[Kind[Any]] = (
     Kind(api.Cluster, api.TABLE_CLUSTER, hidden_field="secrets"),
     Kind(api.Node, api.TABLE_NODE, indexes=[by_hostname, by_readiness, by_number]),
@@ -145,6 +154,7 @@ KINDS: Sequence[Kind[Any]] = (
         name_taken="network with name {name} already exists. Choose another name, or remove it.",
     ),
     Kind(api.Volume, api.TABLE_VOLUME, names=lambda volume: [volume.name]),
+    Kind(api.Release, api.TABLE_RELEASE, indexes=[by_stack, by_revision]),
 )
 TABLES = tuple(kind.table for kind in KINDS)
 KIND_BY_TABLE: Mapping[int, Kind[Any]] = {kind.table: kind for kind in KINDS}

@@ -1,7 +1,7 @@
 """Decide which old revisions (spec versions) of a service can be deleted.
 
-The last 20 are kept, as are any still in use. The rest are deleted when the service is updated. If
-a revision becomes unused after that, the reconciler deletes it.
+The last 20 are kept, as are any that a task or a stack's release uses. The rest are deleted when
+the service is updated. If a revision becomes unused after that, the reconciler deletes it.
 """
 
 from swarm.manager.core.store.view import View
@@ -30,5 +30,7 @@ def prunable_revisions(view: View, service_id: str, coming: int = 0) -> list[int
     return [
         revision
         for revision in revisions
-        if revision not in needed and not view.revision_uses(service_id, revision)
+        if revision not in needed
+        and not view.revision_uses(service_id, revision)
+        and not view.releases_with(service_id, revision)
     ]

@@ -15,6 +15,9 @@ from swarm.manager.core.store.kinds import (
     by_keeper,
     by_port,
     by_readiness,
+    by_revision,
+    by_stack,
+    by_used_object,
 )
 from swarm.manager.core.store.objects import revision_id
 from swarm.model.tasks import SlotKey
@@ -173,6 +176,19 @@ class View(ABC):
     def images_kept_by(self, node_id: str) -> list[str]:
         """Return the ids of the images that the node is assigned to store."""
         return [row.id for row in self.find(api.Image, by_keeper, node_id)]
+
+    def releases_of(self, stack: str) -> list[api.Release]:
+        """Return the stack's stored releases, oldest first."""
+        return sorted(self.find(api.Release, by_stack, stack), key=lambda row: row.number)
+
+    def releases_with(self, service_id: str, revision: int) -> Collection[api.Release]:
+        """Return the releases that contain this revision of a service."""
+        return self.find(api.Release, by_revision, (service_id, revision))
+
+    def is_needed_by_release(self, table: api.Table.ValueType, key: str) -> bool:
+        """Return True if a stack's rollback could need the object, such as an image."""
+        users = self.find(api.ServiceRevision, by_used_object, (table, key))
+        return any(self.releases_with(row.service_id, row.revision) for row in users)
 
     def in_use_message(self, row: StoreObject) -> str | None:
         """Return an error message if any service uses the object, otherwise None."""

@@ -245,13 +245,15 @@ def remove(view: View, text: str, force: bool, who: str) -> Removal:
 def prune(view: View, every: bool, who: str, among: Collection[str] = ()) -> Removal:
     """Delete unused images that have no name, or all unused images if `every` is set.
 
-    If `among` is not empty, consider only these image ids.
+    The images of a stack's releases count as used. If `among` is not empty, consider only these
+    image ids.
     """
     removal, rows = Removal(), _Rows(view)
     for image in view.images():
         if (image.names and not every) or (among and image.id not in among):
             continue
-        if not view.services_using(api.TABLE_IMAGE, image.id):
+        key = api.TABLE_IMAGE, image.id
+        if not (view.services_using(*key) or view.is_needed_by_release(*key)):
             _delete_image(rows, image, removal)
     removal.transaction = rows.to_transaction(who)
     return removal

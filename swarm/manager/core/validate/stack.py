@@ -17,16 +17,23 @@ from swarm import api
 from swarm.manager.core.orchestrator.depends_on import find_cycle
 from swarm.manager.core.store import Draft, Ids, View, files_of_container, noun_of, table_of
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, KIND_BY_TYPE
-from swarm.manager.core.store.objects import unwrap
+from swarm.manager.core.store.objects import deletion_of, unwrap
 from swarm.manager.core.store.ports import PortKey, port_key
-from swarm.manager.core.validate import networks, objects, secrets_configs, service, stack_versions
+from swarm.manager.core.validate import (
+    networks,
+    objects,
+    releases,
+    secrets_configs,
+    service,
+    stack_versions,
+)
 from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.model.limits import TEMPLATE_LENGTH_PER_STACK_MAX
 from swarm.model.messages import copy_with
 from swarm.model.networks import fixed_addresses_of
 from swarm.model.placeholders import select_checked_templates
 from swarm.model.restart import has_run
-from swarm.model.stacks import ONE_OFF_OF_LABEL, STACK_LABEL, STACK_NAME
+from swarm.model.stacks import EMPTY_STACK_NAME, ONE_OFF_OF_LABEL, STACK_LABEL, STACK_NAME
 
 _Spec = TypeVar("_Spec", api.ServiceSpec, api.NetworkSpec, api.SecretSpec, api.ConfigSpec)
 _FileSpec = TypeVar("_FileSpec", api.SecretSpec, api.ConfigSpec)
@@ -42,33 +49,31 @@ def deploy(
     check_name(request.name)
     _check_unique(request.services)
     _check_template_length(request.services)
-    work = _Deployment(view, request.name, ids, who)
+    work = Deployment(view, request.name, ids, who)
     # Create networks with explicit subnets first, so that their subnets aren't allocated to other
     # networks.
     for network in sorted(request.networks, key=lambda network: not network.subnet):
-        with _prefix_errors(f"network {network.annotations.name}"):
+        with prefix_errors(f"network {network.annotations.name}"):
             work.deploy_network(_of_stack(network, request.name), request.services)
     work.secrets = work.deploy_versions(api.Secret, request.secrets)
     work.configs = work.deploy_versions(api.Config, request.configs)
     specs = [_of_stack(spec, request.name) for spec in request.services]
     if request.HasField("check_index"):
-        for old in services_of(view, request.name):
-            service.check_version(view, old.id, 0, request.check_index)
+        work.check_index(request.check_index)
     if request.prune:
         # Remove old services first, because a renamed service may need their ports.
         wanted = {spec.annotations.name for spec in specs}
         for old in services_of(view, request.name):
             if old.name not in wanted and not _is_running_one_off(view, old):
                 work.remove_service(old)
-    taken = {port_key(port) for spec in specs for port in spec.endpoint.ports}
-    for spec in specs:
-        work.release_ports(spec, taken)
-        work.draft.addresses.upcoming.update(fixed_addresses_of(spec.task.networks))
+    work.prepare_endpoints(specs)
     for spec in specs:
         name = spec.annotations.name
-        with _prefix_errors(f"service {name}"):
+        with prefix_errors(f"service {name}"):
             work.deploy_service(spec, request.registry_auths.get(name, ""))
-    work.remove_unused()
+    work.record_release()
+    if work.changes:
+        work.remove_unused()
     order = {spec.annotations.name: number for number, spec in enumerate(specs)}
     work.done.sort(key=lambda c: order.get(c.name, -1) if c.table == api.TABLE_SERVICE else -1)
     _check_dependencies(work.draft, request.name, specs)
@@ -92,7 +97,7 @@ def _check_template_length(specs: Sequence[api.ServiceSpec]) -> None:
 
 
 @contextmanager
-def _prefix_errors(part: str) -> Generator[None]:
+def prefix_errors(part: str) -> Generator[None]:
     """Prefix any InvalidRequest from the block with the name of the object that caused it."""
     try:
         yield
@@ -108,19 +113,24 @@ def remove(view: View, name: str, who: str) -> tuple[api.Transaction, list[api.S
     Raise InvalidRequest if the stack doesn't exist, or if a service outside it uses one of its
     networks, secrets or configs.
     """
-    work = _Deployment(view, name, None, who)
+    if not name:
+        raise InvalidRequest(EMPTY_STACK_NAME)
+    work = Deployment(view, name, None, who)
     for old in services_of(view, name):
         work.remove_service(old)
     gone = {change.name for change in work.done}
     for row in (*view.rows(api.Secret), *view.rows(api.Config), *view.rows(api.Network)):
         if row.spec.annotations.labels.get(STACK_LABEL) == name:
             work.remove_object(row, gone)
-    if not work.done:
+    work.changes += [deletion_of(api.TABLE_RELEASE, row.id) for row in view.releases_of(name)]
+    if not work.changes:
         raise InvalidRequest(f"nothing found in stack: {name}", ErrorCode.NOT_FOUND)
     return work.to_transaction(), work.done
 
 
 def check_name(name: str) -> None:
+    if not name:
+        raise InvalidRequest(EMPTY_STACK_NAME)
     if not STACK_NAME.fullmatch(name):
         raise InvalidRequest(
             f"invalid stack name '{name}': use only letters, digits, '.', '_' and '-'"
@@ -138,7 +148,7 @@ def services_of(view: View, stack: str) -> list[api.Service]:
 
 
 @dataclass(slots=True)
-class _Deployment:
+class Deployment:
     """Builds the transaction that deploys a stack, and tracks the state that it would produce."""
 
     view: View
@@ -161,6 +171,11 @@ class _Deployment:
     def __post_init__(self) -> None:
         self.draft = Draft(self.view)
 
+    def check_index(self, index: int) -> None:
+        """Raise InvalidRequest if a service of the stack has changed after this store version."""
+        for old in services_of(self.view, self.stack):
+            service.check_version(self.view, old.id, 0, index)
+
     def deploy_network(self, spec: api.NetworkSpec, services: Sequence[api.ServiceSpec]) -> None:
         """Create a network, or update the labels and `attachable` flag of an existing one."""
         name = spec.annotations.name
@@ -171,13 +186,13 @@ class _Deployment:
             assert self.ids is not None, "only a deployment creates"
             # Make the stack's implicit default network large enough for all its services.
             members = [s for s in services if _joins_implicitly(s, name)]
-            self._add_part(networks.create(self.draft, spec, self.ids, self.who, members))
+            self.add_part(networks.create(self.draft, spec, self.ids, self.who, members))
             return
         self._check_ours("network", name, old.spec.annotations.labels.get(STACK_LABEL))
         if old.spec == spec:
-            self._record_action(old.id, api.TABLE_NETWORK, name, api.STACK_ACTION_UNCHANGED)
+            self.record_action(old.id, api.TABLE_NETWORK, name, api.STACK_ACTION_UNCHANGED)
         else:
-            self._add_part(networks.update(old, spec, self.who))
+            self.add_part(networks.update(old, spec, self.who))
 
     def deploy_versions(
         self, row_type: type[api.Secret | api.Config], specs: Sequence[_FileSpec]
@@ -192,7 +207,7 @@ class _Deployment:
                 raise InvalidRequest(f"Two {noun}s named {name} differ in content. Rename one.")
         names: dict[str, str] = {}
         for name, spec in spec_by_name.items():
-            with _prefix_errors(f"{noun} {name}"):
+            with prefix_errors(f"{noun} {name}"):
                 labelled = _of_stack(spec, self.stack)
                 names[name] = self._deploy_version(row_type, labelled, versions.get(name, []))
         return names
@@ -211,29 +226,39 @@ class _Deployment:
             stack = holder.spec.annotations.labels.get(STACK_LABEL)
             self._check_ours(noun_of(table_of(holder)), declared, stack)
         old = stack_versions.with_content(versions, spec)
+        self.outdated += [version for version in versions if version is not old]
         if old is None:
             assert self.ids is not None, "only a deployment creates"
             stack_versions.set_name(spec, stack_versions.next_name(versions, declared, by_name))
             # Compose projects use empty files for optional secrets.
-            self._add_part(
+            self.add_part(
                 secrets_configs.create(self.draft, spec, self.ids, self.who, may_be_empty=True)
             )
-            self.outdated += versions
             return spec.annotations.name
         name = old.spec.annotations.name
         stack_versions.set_name(spec, name)
         if old.spec == spec:
-            self._record_action(old.id, table_of(old), name, api.STACK_ACTION_UNCHANGED)
+            self.record_action(old.id, table_of(old), name, api.STACK_ACTION_UNCHANGED)
         else:
-            self._add_part(
+            self.add_part(
                 secrets_configs.update(self.draft, old.id, old.meta.version, spec, self.who)
             )
         return name
 
+    def record_release(self, rollback_to: int = 0) -> bool:
+        """Add a release after all services have been deployed. Return False if it has no news."""
+        services = services_of(self.draft, self.stack)
+        release = releases.new_release(self.draft, self.stack, services, self.who, rollback_to)
+        names = [change.name for change in self.done if change.table == api.TABLE_SERVICE]
+        if not releases.is_news(self.view, self.draft, release, names):
+            return False
+        self.add_part(api.Transaction(changes=releases.record(self.view, release)))
+        return True
+
     def remove_unused(self) -> None:
         """Delete old versions of secrets and configs after all services have been deployed.
 
-        Versions that a service still uses, or would need for a rollback, are kept.
+        Versions that a service still uses, or that a rollback could need, are kept.
         """
         if not self.outdated:
             return
@@ -243,11 +268,19 @@ class _Deployment:
                 spec = self.draft.spec(row.id, revision)
                 needed.update(files_of_container(spec.task.container) if spec is not None else ())
         for old in self.outdated:
-            table = table_of(old)
-            if (table, old.id) not in needed and not self.view.services_using(table, old.id):
-                self._add_part(objects.delete_row(old, self.who))
+            key = table_of(old), old.id
+            is_used = key in needed or self.view.services_using(*key)
+            if not (is_used or self.draft.is_needed_by_release(*key)):
+                self.add_part(objects.delete_row(old, self.who))
 
-    def release_ports(self, spec: api.ServiceSpec, taken: Collection[PortKey]) -> None:
+    def prepare_endpoints(self, specs: Sequence[api.ServiceSpec]) -> None:
+        """Make the ports and fixed addresses of these specs available to their services."""
+        taken = {port_key(port) for spec in specs for port in spec.endpoint.ports}
+        for spec in specs:
+            self._release_ports(spec, taken)
+            self.draft.addresses.upcoming.update(fixed_addresses_of(spec.task.networks))
+
+    def _release_ports(self, spec: api.ServiceSpec, taken: Collection[PortKey]) -> None:
         """Mark the ports that a service will no longer publish as available to other services.
 
         This lets two services swap ports in one deployment.
@@ -266,6 +299,13 @@ class _Deployment:
         row.ports.extend(port for port in old.ports if port not in released)
         self.draft.replace(row)
 
+    def require_own_spec(self, row: api.Service) -> api.ServiceSpec:
+        """Return the service's spec. Raise InvalidRequest if it isn't part of this stack."""
+        spec = self.draft.spec(row.id, row.revision)
+        assert spec is not None, "a service's current revision is never pruned"
+        self._check_ours("service", row.name, spec.annotations.labels.get(STACK_LABEL))
+        return spec
+
     def deploy_service(self, spec: api.ServiceSpec, registry_auth: str) -> None:
         stack_versions.rewrite_references(spec.task.container, self.secrets, self.configs)
         name = spec.annotations.name
@@ -274,24 +314,22 @@ class _Deployment:
             assert self.ids is not None, "only a deployment creates"
             made = service.create(self.draft, spec, self.ids, self.who)
             service.attach_login(made, registry_auth)
-            self._add_part(made)
+            self.add_part(made)
             return
-        before = self.draft.spec(old.id, old.revision)
-        assert before is not None, "a service's current revision is never pruned"
-        self._check_ours("service", name, before.annotations.labels.get(STACK_LABEL))
+        before = self.require_own_spec(old)
         # Preserve the counter that `service update --force` increments, to avoid a needless update.
         spec.task.force_update = spec.task.force_update or before.task.force_update
         same_login = registry_auth in ("", old.registry_auth)
         if same_login and service.normalize_spec(self.draft, spec, before) == before:
-            self._record_action(old.id, api.TABLE_SERVICE, name, api.STACK_ACTION_UNCHANGED)
+            self.record_action(old.id, api.TABLE_SERVICE, name, api.STACK_ACTION_UNCHANGED)
             return
         version = old.meta.version
         update = service.update(self.draft, old.id, version, spec, self.who)
         service.attach_login(update, registry_auth)
-        self._add_part(update)
+        self.add_part(update)
 
     def remove_service(self, old: api.Service) -> None:
-        self._add_part(objects.remove(self.draft, api.Service, old.id, self.who))
+        self.add_part(objects.remove(self.draft, api.Service, old.id, self.who))
 
     def remove_object(self, row: api.Network | api.Secret | api.Config, gone: set[str]) -> None:
         """Delete a network, secret or config.
@@ -305,7 +343,7 @@ class _Deployment:
                 f"{noun_of(table)} {row.spec.annotations.name} of the stack is still used by "
                 f"{', '.join(users)}. Remove that service first."
             )
-        self._add_part(objects.delete_row(row, self.who))
+        self.add_part(objects.delete_row(row, self.who))
 
     def to_transaction(self) -> api.Transaction:
         preconditions = self.preconditions.values()
@@ -321,7 +359,7 @@ class _Deployment:
             ErrorCode.ALREADY_EXISTS,
         )
 
-    def _add_part(self, part: api.Transaction) -> None:
+    def add_part(self, part: api.Transaction) -> None:
         """Add changes to the stack's transaction, and make them visible to later validation."""
         for change in part.changes:
             operation = change.WhichOneof("operation")
@@ -348,16 +386,16 @@ class _Deployment:
 
     def _record_row(self, row: object, action: api.StackAction.ValueType) -> None:
         if isinstance(row, api.Service):
-            self._record_action(row.id, api.TABLE_SERVICE, row.name, action)
+            self.record_action(row.id, api.TABLE_SERVICE, row.name, action)
             old = self.view.service(row.id)
             if old is not None:
                 self.done[-1].before.CopyFrom(
                     self.view.spec(old.id, old.revision) or api.ServiceSpec()
                 )
         elif isinstance(row, api.Network | api.Secret | api.Config):
-            self._record_action(row.id, table_of(row), row.spec.annotations.name, action)
+            self.record_action(row.id, table_of(row), row.spec.annotations.name, action)
 
-    def _record_action(
+    def record_action(
         self, key: str, table: api.Table.ValueType, name: str, action: api.StackAction.ValueType
     ) -> None:
         self.done.append(api.StackChange(table=table, id=key, name=name, action=action))

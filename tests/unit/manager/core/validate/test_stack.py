@@ -9,7 +9,7 @@ import pytest
 from swarm import api
 from swarm.manager.core.orchestrator.depends_on import find_cycle
 from swarm.manager.core.store import RandomIds, Store, redacted
-from swarm.manager.core.validate import InvalidRequest, service, stack, stack_versions
+from swarm.manager.core.validate import InvalidRequest, releases, service, stack, stack_versions
 
 
 class Cluster:
@@ -44,7 +44,9 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster() -> Cluster:
+def cluster(monkeypatch) -> Cluster:
+    # With a short history, old secrets expire after a few deployments.
+    monkeypatch.setattr(releases, "KEPT_RELEASES", 2)
     return Cluster()
 
 

@@ -1,0 +1,105 @@
+"""`swarmctl stack history` and `stack rollback`: list a stack's releases, and return to one."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import click
+
+from swarm import api
+from swarm.cli.compose.deploy import print_changes
+from swarm.cli.compose.stack_deploy import await_services
+from swarm.cli.framework.command import docker_command
+from swarm.cli.framework.flags import UINT, Value, format_option, no_trunc_option, quiet_option
+from swarm.cli.framework.session import Session
+from swarm.cli.output.tables import Column, print_list, time_ago
+from swarm.cli.service.change_flags import check_format, plan_flags, waiting_flags
+from swarm.cli.service.plan import show_plan
+from swarm.client.operations.history import describe_release, describe_result
+from swarm.model.docker.json_values import rfc3339_nano
+from swarm.model.units import ellipsis
+
+_TABLE = (
+    "table {{.Release}}{{if .Current}} *{{end}}\t{{.CreatedSince}}\t{{.CreatedBy}}\t"
+    "{{.Result}}{{if .Reason}}: {{.Reason}}{{end}}\t{{.Changes}}"
+)
+_COLUMNS = (
+    Column("Release", "RELEASE"),
+    Column("Current", ""),
+    Column("CreatedSince", "CREATED"),
+    Column("CreatedAt", "CREATED AT"),
+    Column("CreatedBy", "CREATED BY"),
+    Column("Result", "RESULT"),
+    Column("Reason", ""),
+    Column("Changes", "CHANGES", partial(ellipsis, width=72)),
+)
+
+
+@docker_command("history", help="List the releases of a stack")
+@format_option()
+@no_trunc_option()
+@quiet_option("Only display release numbers")
+@click.argument("name", metavar="STACK")
+@click.pass_obj
+def history(session: Session, name: str, format: str | None, no_trunc: bool, quiet: bool) -> None:
+    views = session.client.stacks.history(name)
+    numbers = {view.release.number for view in views}
+    rows = [
+        {
+            "Release": view.release.number,
+            "Current": view.release.number == max(numbers),
+            "CreatedAt": rfc3339_nano(view.release.meta.created_at_ns),
+            "CreatedSince": time_ago(view.release.meta.created_at_ns),
+            "CreatedBy": view.release.who,
+            "Result": describe_result(view.release),
+            "Reason": view.release.result.reason,
+            "Changes": describe_release(view, numbers),
+        }
+        for view in reversed(views)
+    ]
+    if not quiet and format in (None, "table"):
+        format = _TABLE
+    print_list(rows, _COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc, quiet_field="Release")
+
+
+def _parse_release(text: str) -> int:
+    number = UINT.convert(text, None, None)
+    if not number:
+        raise ValueError("releases are counted from 1")
+    return number
+
+
+@docker_command("rollback", help="Return a stack to an earlier release")
+@click.option(
+    "--to",
+    type=Value("uint", _parse_release),
+    help="Return to this release (default: the newest earlier one that succeeded)",
+)
+@waiting_flags
+@plan_flags
+@click.argument("name", metavar="STACK")
+@click.pass_obj
+def rollback(
+    session: Session,
+    name: str,
+    to: int | None,
+    detach: bool,
+    quiet: bool,
+    wait_timeout: int | None,
+    plan: bool,
+    check_index: int | None,
+    format: str | None,
+) -> int | None:
+    check_format(plan, format)
+    request = api.RollbackStackRequest(name=name, to=to, check_index=check_index)
+    if plan:
+        return show_plan(session.client, [api.PlannedChange(rollback_stack=request)], format)
+    answer = session.client.stacks.rollback(request)
+    if not quiet:
+        click.echo(f"Returning stack {name} to release {answer.rollback_to}")
+        print_changes(answer.changes)
+    for note in answer.notes:
+        click.echo(note, err=True)
+    if not detach:
+        await_services(session.client, answer.services, quiet=quiet, timeout_ns=wait_timeout)
+    return None

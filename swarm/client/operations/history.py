@@ -1,0 +1,96 @@
+"""Describe a service's revisions and a stack's releases in words for the user."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+
+from swarm import api
+from swarm.client.operations.plans import Difference, diff_specs
+from swarm.model.docker.service import readable_spec_to_json
+from swarm.model.messages import copy_with
+from swarm.model.stacks import is_internal_label, short_name
+
+_DIGEST = re.compile(r"@sha256:([0-9a-f]{12})[0-9a-f]*")
+
+
+def author_of(row: api.ServiceRevision) -> str:
+    """Return who wrote the revision."""
+    return "swarm (automatic rollback)" if row.who == "reconciler" else row.who
+
+
+def describe_revision(row: api.ServiceRevision, earlier: Sequence[api.ServiceRevision]) -> str:
+    """Say what a revision has changed. `earlier` holds the revisions before it, oldest first."""
+    if not earlier:
+        return "created" if row.revision == 1 else "earlier revisions are no longer stored"
+    found = describe_differences(earlier[-1].spec, row.spec)
+    if not found:
+        return "none" if earlier[-1].spec.task == row.spec.task else "restarted"
+    same = next((old.revision for old in reversed(earlier) if old.spec == row.spec), None)
+    text = "; ".join(found)
+    return text if same is None else f"as revision {same}: {text}"
+
+
+def describe_result(release: api.Release) -> str:
+    """Return "succeeded", "failed", "in progress" or "unfinished"."""
+    name = api.ReleaseState.Name(release.result.state)
+    return name.removeprefix("RELEASE_STATE_").lower().replace("_", " ")
+
+
+def describe_release(view: api.ReleaseView, numbers: Collection[int]) -> str:
+    """Say what a release has changed. `numbers` are those of the stack's stored releases."""
+    release = view.release
+    # Services that changed in the same way are listed together.
+    names_by_change: dict[str, list[str]] = {}
+    for change in view.changes:
+        names = names_by_change.setdefault(_describe_change(change), [])
+        names.append(short_name(release.stack, change.name))
+    text = "; ".join(f"{', '.join(names)}: {change}" for change, names in names_by_change.items())
+    if release.rollback_to:
+        return f"rollback to {release.rollback_to}{'; ' if text else ''}{text}"
+    if text:
+        return text
+    previous = release.number - 1
+    return f"as release {previous}" if previous in numbers else "earlier releases are not stored"
+
+
+def _describe_change(change: api.StackChange) -> str:
+    if change.action == api.STACK_ACTION_UPDATED:
+        return ", ".join(describe_differences(change.before, change.after)) or "updated"
+    return "created" if change.action == api.STACK_ACTION_CREATED else "removed"
+
+
+def describe_differences(old: api.ServiceSpec, new: api.ServiceSpec) -> list[str]:
+    """Return the differences between two specs, without the details that swarm has filled in."""
+    before, after = (readable_spec_to_json(_as_written(spec)) for spec in (old, new))
+    found = sorted(diff_specs(before, after), key=lambda one: one.path != "ContainerSpec.Image")
+    return [str(_shorten(one)) for one in found]
+
+
+def _as_written(spec: api.ServiceSpec) -> api.ServiceSpec:
+    """Return a copy of the spec without internal labels, ids and counters."""
+    copy = copy_with(spec)
+    container = copy.task.container
+    for labels in (copy.annotations.labels, container.labels):
+        for key in list(filter(is_internal_label, labels)):
+            del labels[key]
+    copy.task.force_update = 0
+    # The platforms are those of the image.
+    copy.task.placement.ClearField("platforms")
+    for secret in container.secrets:
+        secret.secret_id = secret.secret_name
+    for config in container.configs:
+        config.config_id = config.config_name
+    for network in copy.task.networks:
+        network.network_id = network.network_name
+    return copy
+
+
+def _shorten(difference: Difference) -> Difference:
+    """Shorten the path, and show an image's digest only if nothing else tells the images apart."""
+    path, old, new = difference.path.removeprefix("ContainerSpec."), difference.old, difference.new
+    if path == "Image" and old and new:
+        is_renamed = _DIGEST.sub("", old) != _DIGEST.sub("", new)
+        old, new = (_DIGEST.sub("" if is_renamed else r"@\1", image) for image in (old, new))
+    return replace(difference, path=path, old=old, new=new)

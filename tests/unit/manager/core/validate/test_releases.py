@@ -1,0 +1,275 @@
+"""Tests for a stack's releases: when they are recorded, how they are judged, and rollbacks."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core import requests
+from swarm.manager.core.planning.plan import plan
+from swarm.manager.core.store import Store
+from swarm.manager.core.store.retention import KEPT_REVISIONS
+from swarm.manager.core.validate import (
+    InvalidRequest,
+    images,
+    objects,
+    releases,
+    service,
+    stack,
+    stack_rollback,
+)
+from swarm.model.stacks import ONE_OFF_OF_LABEL
+from swarm.model.tasks import is_terminal
+from tests.support.small_cluster import SmallCluster
+
+SUCCEEDED, FAILED = api.RELEASE_STATE_SUCCEEDED, api.RELEASE_STATE_FAILED
+
+
+class Shop(SmallCluster):
+    """A cluster in which the image "bad" fails, and the service "migrate" exits."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.add_node("a")
+        self.started: list[tuple[str, str]] = []
+
+    def submit(self, transaction: api.Transaction) -> None:
+        transaction = next(requests.commit("", lambda: self.store, lambda: transaction))
+        applied = self.apply([transaction])
+        assert applied.results[0].code == api.RESULT_OK, applied.results
+        self.commit(self.handle(applied.changes))
+
+    def deploy(self, *specs, seconds=20, **fields) -> None:
+        request = api.DeployStackRequest(name="shop", services=specs, **fields)
+        self.submit(stack.deploy(self.store, request, self.ids, "ann")[0])
+        self.pass_time(seconds)
+
+    def rollback(self, **fields) -> api.RollbackStackResponse:
+        request = api.RollbackStackRequest(name="shop", **fields)
+        transaction, answer = stack_rollback.rollback(self.store, request, self.ids, "ben")
+        self.submit(transaction)
+        self.pass_time(20)
+        return answer
+
+    def update(self, new: api.ServiceSpec) -> None:
+        row = self.store.service_by_name(new.annotations.name)
+        new.annotations.labels.update(self.store.spec(row.id, row.revision).annotations.labels)
+        self.submit(service.update(self.store, row.id, 0, new, "ann"))
+        self.pass_time(20)
+
+    def remove(self, row) -> None:
+        self.submit(objects.remove(self.store, type(row), row.id, "ann"))
+
+    def _next_state(self, task: api.Task) -> int | None:
+        state = super()._next_state(task)
+        if state != api.TASK_STATE_RUNNING:
+            return state
+        self.started.append((task.service_name, self.image_of(task)))
+        if self.image_of(task) == "bad":
+            return api.TASK_STATE_FAILED
+        return api.TASK_STATE_COMPLETE if task.service_name == "migrate" else state
+
+    def image_of(self, task: api.Task) -> str:
+        return self.store.spec(task.service_id, task.revision).task.container.image
+
+    def images(self) -> dict[str, str]:
+        running = (t for t in self.store.tasks() if t.running_at_ns and not is_terminal(t))
+        return {task.service_name: self.image_of(task) for task in running}
+
+    def results(self) -> dict[int, int]:
+        found = releases.history(self.store, "shop")
+        return {view.release.number: view.release.result.state for view in found}
+
+
+@pytest.fixture
+def shop() -> Shop:
+    return Shop()
+
+
+def spec(name, image="v1", replicas=1, **fields) -> api.ServiceSpec:
+    made = api.ServiceSpec(annotations=api.Annotations(name=name), **fields)
+    made.task.container.image = image
+    made.replicated.replicas = replicas
+    return made
+
+
+def with_migration(image, job_image=None, *, as_job=True) -> list[api.ServiceSpec]:
+    migrate = spec("migrate", job_image or image)
+    migrate.task.restart.condition = api.RESTART_CONDITION_NONE
+    if as_job:
+        migrate.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=1, total_completions=1))
+    needs = api.ServiceDependency(
+        service_name="migrate", condition=api.DEPENDENCY_CONDITION_COMPLETED
+    )
+    return [spec("db"), migrate, spec("web", image, depends_on=[needs])]
+
+
+def deploy_with_secret(shop: Shop, data: bytes) -> None:
+    web = spec("web")
+    web.task.container.secrets.add(secret_name="key")
+    shop.deploy(web, secrets=[api.SecretSpec(annotations=api.Annotations(name="key"), data=data)])
+
+
+def test_partial_deployment_records_the_whole_stack(shop):
+    shop.deploy(spec("db"), spec("web"))
+    shop.deploy(spec("web", "v2"))
+    newest = list(releases.history(shop.store, "shop"))[-1]
+    assert [entry.name for entry in newest.release.services] == ["db", "web"]
+    assert [(c.name, c.action) for c in newest.changes] == [("web", api.STACK_ACTION_UPDATED)]
+    assert (newest.release.who, shop.results()) == ("ann", {1: SUCCEEDED, 2: SUCCEEDED})
+
+
+def test_repeats_restarts_and_one_offs_add_no_release(shop):
+    restarted, one_off = spec("web"), spec("web-run")
+    restarted.task.force_update = 1
+    one_off.annotations.labels[ONE_OFF_OF_LABEL] = "web"
+    for made in (spec("web"), spec("web"), restarted, one_off):
+        shop.deploy(made)
+    assert shop.results() == {1: SUCCEEDED}
+
+
+def test_start_after_a_stop_adds_no_release(shop):
+    shop.deploy(spec("web"))
+    shop.update(spec("web", replicas=0))
+    shop.deploy(spec("web"))
+    assert shop.results() == {1: SUCCEEDED}
+
+
+def test_release_that_is_replaced_early_is_unfinished(shop):
+    shop.deploy(spec("web"), seconds=0)
+    shop.deploy(spec("web", "v2"), seconds=0)
+    assert shop.results()[2] == api.RELEASE_STATE_IN_PROGRESS
+    shop.deploy(spec("web", "v3"))
+    assert shop.results() == {1: SUCCEEDED, 2: api.RELEASE_STATE_UNFINISHED, 3: SUCCEEDED}
+
+
+def test_release_fails_if_its_tasks_never_run(shop):
+    nowhere = spec("db")
+    nowhere.task.placement.constraints.append("node.labels.disk==ssd")
+    shop.deploy(spec("web", "bad"))
+    shop.deploy(nowhere, prune=True)
+    assert shop.results() == {1: FAILED, 2: FAILED}
+    with pytest.raises(InvalidRequest, match="no earlier release that succeeded"):
+        shop.rollback()
+
+
+@pytest.mark.parametrize(("image", "state"), [("v2", SUCCEEDED), ("bad", FAILED)])
+@pytest.mark.parametrize("change", [{"image": "v3"}, {"replicas": 0}, {"replicas": 2}])
+def test_later_service_update_keeps_the_result(shop, image, state, change):
+    shop.deploy(spec("web"))
+    shop.deploy(spec("web", image))
+    shop.update(spec("web", **{"image": image} | change))
+    assert shop.results()[2] == state
+
+
+def test_rollback_skips_any_number_of_bad_releases(shop):
+    shop.deploy(spec("db"), spec("web"))
+    for number in range(KEPT_REVISIONS + 1):
+        shop.deploy(spec("web", "bad", aliases=[f"try{number}"]), seconds=1)
+    assert len(shop.results()) == releases.KEPT_RELEASES + 1
+    shop.started.clear()
+    assert shop.rollback().rollback_to == 1
+    assert shop.images() == {"db": "v1", "web": "v1"}
+    assert ("db", "v1") not in shop.started
+    assert shop.results()[KEPT_REVISIONS + 3] == SUCCEEDED
+
+
+def test_rollback_finishes_an_automatic_rollback(shop):
+    back = api.UpdateConfig(parallelism=1, failure_action=api.UPDATE_FAILURE_ACTION_ROLLBACK)
+    shop.deploy(spec("api"), spec("web", update=back))
+    shop.deploy(spec("api", "v2"), spec("web", "bad", update=back))
+    assert shop.images() == {"api": "v2", "web": "v1"}
+    shop.rollback()
+    assert shop.images() == {"api": "v1", "web": "v1"}
+    assert shop.results() == {1: SUCCEEDED, 2: FAILED, 3: SUCCEEDED}
+    assert not shop.store.service_by_name("web").update.state
+
+
+def test_rollback_recreates_and_removes_services(shop):
+    cache = spec("cache")
+    cache.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="dump", target="/data")
+    shop.deploy(spec("web"), spec("mail"))
+    shop.deploy(spec("web"), cache, prune=True)
+    notes = shop.rollback().notes
+    assert shop.images() == {"web": "v1", "mail": "v1"}
+    assert "Services give up these volumes, which are kept: dump." in notes
+
+
+def test_second_rollback_to_a_release_changes_nothing(shop):
+    shop.deploy(spec("web"))
+    shop.deploy(spec("web", "bad"))
+    shop.rollback()
+    assert "already matches release 1" in shop.rollback().notes[0]
+    assert list(shop.results()) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("as_job", [True, False])
+@pytest.mark.parametrize("second", [("v2", "v2"), ("v2", "bad"), ("bad", "v2")])
+def test_rollback_runs_no_migration(shop, second, as_job):
+    shop.deploy(*with_migration("v1", as_job=as_job))
+    shop.deploy(*with_migration(*second, as_job=as_job))
+    assert shop.results()[2] == (FAILED if "bad" in second else SUCCEEDED)
+    shop.started.clear()
+    assert "These jobs are restored, but don't run again: migrate." in shop.rollback().notes
+    assert shop.images() == {"db": "v1", "web": "v1"}
+    assert set(shop.started) <= {("web", "v1")}
+    assert shop.results()[3] == SUCCEEDED
+    shop.deploy(*with_migration("v3", as_job=as_job))
+    assert ("migrate", "v3") in shop.started
+    assert shop.images()["web"] == "v3"
+
+
+def test_plan_names_the_release_and_its_tasks(shop):
+    shop.deploy(spec("db"), spec("web"))
+    shop.deploy(spec("web", "v2"))
+    copy = Store.from_image(shop.store.snapshot(0, 0, api.ConfState()))
+    change = api.PlannedChange(rollback_stack=api.RollbackStackRequest(name="shop"))
+    answer = plan(copy, [change], shop.ids, shop.now_ns)
+    assert answer.notes == ["The rollback restores release 1.", stack_rollback.DATA_NOTE]
+    assert [task.service_name for task in (*answer.started, *answer.stopped)] == ["web", "web"]
+    shop.deploy(spec("db"), prune=True)
+    with pytest.raises(InvalidRequest, match="stack shop has changed since --check-index"):
+        shop.rollback(check_index=answer.index)
+
+
+def test_secrets_stay_as_long_as_their_releases(shop):
+    for number in range(releases.KEPT_RELEASES + 2):
+        deploy_with_secret(shop, b"%d" % number)
+    assert len(shop.store.rows(api.Secret)) == releases.KEPT_RELEASES
+    shop.rollback(to=3)
+    web = shop.store.service_by_name("web")
+    (reference,) = shop.store.spec(web.id, web.revision).task.container.secrets
+    assert shop.store.secret(reference.secret_id).spec.data == b"2"
+
+
+def test_removed_secret_makes_the_rollback_fail(shop):
+    for data in (b"old", b"new"):
+        deploy_with_secret(shop, data)
+    shop.remove(shop.store.get_by_name(api.Secret, "key"))
+    with pytest.raises(InvalidRequest, match="needs what was removed: secret key"):
+        shop.rollback()
+
+
+def test_prune_keeps_the_images_of_releases(shop):
+    for digit in "123":
+        image = api.Image(id=f"sha256:{digit * 64}", names=["app"])
+        shop.submit(images.register(shop.store, [image], "ann"))
+        shop.deploy(spec("web", "app"))
+    assert images.prune(shop.store, True, "ann").deleted == []
+    shop.submit(images.remove(shop.store, "1111", False, "ann").transaction)
+    with pytest.raises(InvalidRequest, match="removed: image app:latest"):
+        shop.rollback(to=1)
+
+
+@pytest.mark.parametrize("one_by_one", [False, True])
+def test_removed_stack_leaves_nothing_behind(shop, one_by_one):
+    shop.deploy(spec("db"), spec("web"), spec("pruned"))
+    shop.deploy(spec("db"), spec("web"), prune=True)
+    if one_by_one:
+        for row in list(shop.store.services()):
+            assert shop.results()
+            shop.remove(row)
+    else:
+        shop.submit(stack.remove(shop.store, "shop", "ann")[0])
+    shop.pass_time(5)
+    assert [*shop.store.rows(api.Release), *shop.store.rows(api.ServiceRevision)] == []
+    shop.deploy(spec("web"))
+    assert shop.results() == {1: SUCCEEDED}
