@@ -44,6 +44,7 @@ def events(
         since_ns=parse_moment("since", since),
         until_ns=parse_moment("until", until),
         kinds=map(str.lower, filters.get("type", ())),
+        count_repeats=True,
     )
     for answer in session.client.cluster.events(request):
         if answer.missed:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from functools import partial
 
 import click
@@ -12,10 +11,8 @@ from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.flags import format_option, no_trunc_option, quiet_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list, time_ago
-from swarm.client.operations.plans import diff_specs
-from swarm.client.operations.services import author_of
+from swarm.client.operations.history import author_of, describe_revision
 from swarm.model.docker.json_values import rfc3339_nano
-from swarm.model.docker.service import readable_spec_to_json
 from swarm.model.units import ellipsis
 
 _TABLE = (
@@ -66,19 +63,8 @@ def _revision_rows(answer: api.ServiceHistoryResponse) -> list[dict[str, object]
                 "CreatedAt": rfc3339_nano(at_ns),
                 "CreatedSince": time_ago(at_ns),
                 "CreatedBy": author_of(row),
-                "Changes": _describe_changes(row, earlier),
+                "Changes": describe_revision(row, earlier),
             }
         )
         earlier.append(row)
     return rows[::-1]
-
-
-def _describe_changes(row: api.ServiceRevision, earlier: Sequence[api.ServiceRevision]) -> str:
-    if not earlier:
-        return "created" if row.revision == 1 else "earlier revisions are no longer stored"
-    found = diff_specs(readable_spec_to_json(earlier[-1].spec), readable_spec_to_json(row.spec))
-    if not found:
-        return "none"
-    text = "; ".join(map(str, found))
-    same = next((old.revision for old in reversed(earlier) if old.spec == row.spec), None)
-    return text if same is None else f"as revision {same}: {text}"

@@ -18,6 +18,7 @@ from swarm.client.connection import Connection, retry_on_conflict
 from swarm.client.contexts import find_managers
 from swarm.client.endpoints import Certificates, Endpoint
 from swarm.client.errors import SwarmError
+from swarm.model.acting import claimed_name
 
 Item = TypeVar("Item")
 Spec = TypeVar("Spec")
@@ -42,9 +43,12 @@ class Client(Connection):
         certificates: Certificates | None = None,
         *,
         short_lived: bool = False,
+        acts_for: str = "",
         **timeouts: float,
     ) -> None:
-        super().__init__(endpoints, certificates, short_lived=short_lived, **timeouts)
+        super().__init__(
+            endpoints, certificates, short_lived=short_lived, acts_for=acts_for, **timeouts
+        )
         self.services = Services(self, "Service")
         self.tasks = Tasks(self)
         self.containers = Containers(self)
@@ -66,12 +70,19 @@ class Client(Connection):
         *,
         hosts: Sequence[str] = (),
         context: str = "",
+        certificate_files: Mapping[str, str] | None = None,
+        short_lived: bool = False,
     ) -> Self:
         """Return a client for the cluster that swarmctl would connect to.
 
         `hosts` and `context` correspond to the `-H` and `--context` flags.
         """
-        return cls(*find_managers(environment, hosts, context, {}))
+        endpoints, certificates = find_managers(
+            environment, hosts, context, certificate_files or {}
+        )
+        is_remote = not any(endpoint.is_unix for endpoint in endpoints)
+        acts_for = claimed_name(environment, has_certificate=is_remote)
+        return cls(endpoints, certificates, short_lived=short_lived, acts_for=acts_for)
 
 
 class _Calls:

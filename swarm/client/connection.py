@@ -89,7 +89,7 @@ class Connection:
     """A connection to the managers with automatic failover. Use it as a context manager.
 
     Set `short_lived` in a process that makes a few calls and exits. Calls over a unix socket then
-    avoid the slow import of the gRPC library.
+    avoid the slow import of the gRPC library. Managers record `acts_for` as an author of changes.
     """
 
     def __init__(
@@ -100,13 +100,14 @@ class Connection:
         deadline_s: float = DEADLINE_S,
         attempt_s: float = _ATTEMPT_S,
         short_lived: bool = False,
+        acts_for: str = "",
     ) -> None:
         self.endpoints = list(endpoints)
         self._certificates = certificates
         self._deadline_s = deadline_s
         self._attempt_s = attempt_s
         self._short_lived = short_lived
-        self._acts_for = ""
+        self._acts_for = acts_for
         self._accepts_local = False
         self._stubs: dict[int, Stubs] = {}
         self._current = 0
@@ -139,9 +140,9 @@ class Connection:
             self._certificates,
             deadline_s=self._deadline_s,
             short_lived=self._short_lived and not (acts_for or accepts_local),
+            acts_for=acts_for or self._acts_for,
         )
         other._current = 0 if endpoints else self._current  # noqa: SLF001 - same class
-        other._acts_for = acts_for or self._acts_for  # noqa: SLF001
         other._accepts_local = accepts_local or self._accepts_local  # noqa: SLF001
         return other
 
@@ -274,7 +275,7 @@ class Connection:
 
     def _open_channel(self, endpoint: Endpoint) -> Channel:
         if endpoint.is_unix and self._short_lived:
-            return LightChannel(endpoint.target.removeprefix("unix:"))
+            return LightChannel(endpoint.target.removeprefix("unix:"), self._acts_for)
 
         from swarm.client.channels.full import FullChannel
 

@@ -19,6 +19,7 @@ from swarm.api.v1.managers_pb2_grpc import ManagersStub
 from swarm.host.background import cancel_and_wait
 from swarm.manager.manager import AgentSession, Manager
 from swarm.model.log_positions import LogPositions
+from swarm.model.tasks import is_terminal
 
 # A slow client must not block the agent's connection. Once this many bytes of logs are buffered for
 # a client, pause its subscriptions until the buffer is half empty.
@@ -119,6 +120,24 @@ class _Round:
     began: float = field(default_factory=time.monotonic)
 
 
+@dataclass(slots=True)
+class Backlog:
+    """Records how far the past lines of `tasks` were read, so that following starts after them."""
+
+    tasks: Sequence[api.Task]
+    positions: LogPositions = field(default_factory=LogPositions)
+    answered_node_ids: set[str] = field(default_factory=set[str])
+
+    def record_batch(self, batch: api.LogBatch) -> None:
+        self.positions.ingest_lines(batch.lines)
+        if batch.done and batch.node_id:
+            self.answered_node_ids.add(batch.node_id)
+
+    def finished_task_ids(self) -> set[str]:
+        """Return the ids of the tasks that can have no further lines."""
+        return {t.id for t in self.tasks if is_terminal(t) and t.node_id in self.answered_node_ids}
+
+
 class LogBroker:
     def __init__(self, manager: Manager, open_channel: Callable[[str], grpc.aio.Channel]) -> None:
         self._manager = manager
@@ -207,21 +226,25 @@ class LogBroker:
         tasks_now: Callable[[], Sequence[api.Task]],
         options: api.LogOptions,
         has_ended: Callable[[], bool],
+        backlog: Backlog | None = None,
     ) -> AsyncGenerator[api.LogBatch, None]:
         """Follow the tasks' logs until `has_ended` returns True and all lines are read.
 
         New tasks are included as they appear. If an agent moves to another manager, each task
-        resumes after its last line.
+        resumes after its last line. The lines of `backlog` aren't sent again.
         """
-        positions = LogPositions()
+        positions = backlog.positions if backlog else LogPositions()
+        finished = backlog.finished_task_ids() if backlog else set[str]()
         said: set[str] = set()
         resubscribe_until = 0.0
-        first = True
+        first = backlog is None
         while True:
             asked = {task.id for task in tasks_now() if _is_accepted(task)}
             this = _Round(asked, self._manager.store.store_version)
             queue: _BatchQueue = asyncio.Queue(_QUEUE_MAX)
-            sources = self._start_from(this.tasks, positions.start_request(), options, first, queue)
+            sources = self._start_from(
+                asked - finished, positions.start_request(), options, first, queue
+            )
             errors = set[str]()
             if first and options.tail == 0:
                 # With --tail 0, remember the start time so that resubscribing doesn't return older

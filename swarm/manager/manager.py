@@ -21,6 +21,7 @@ from swarm.host.background import Background
 from swarm.host.disk import NoSpaceError
 from swarm.manager.core import effects as fx
 from swarm.manager.core import events as ev
+from swarm.manager.core.event_history import EventHistory
 from swarm.manager.core.membership import admission
 from swarm.manager.core.raft.errors import RaftCorrupt
 from swarm.manager.core.state_machine import ManagerCore
@@ -89,6 +90,7 @@ class Manager:
     ) -> None:
         self.core = core
         self.watches = Watches()
+        self.event_history = EventHistory()
         self.loop_lag_s = 0.0
         # This stays None if the node serves no metrics, so that they cost nothing.
         self.metrics: Recorder | None = None
@@ -389,6 +391,7 @@ class Manager:
 
     def _on_changed(self, effect: fx.Changed) -> None:
         self.watches.publish(effect)
+        self.event_history.record_changes(effect.changes, self.store)
         self.new_rows.count_rows(len(effect.changes))
         if any(change.table == api.TABLE_MEMBER for change in effect.changes):
             self._transport.set_members(self.store.members())

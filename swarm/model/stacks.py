@@ -23,7 +23,7 @@ COMPOSE_LABEL = "swarm.compose"
 CONTAINER_NAME_LABEL = "swarm.container-name"
 # On a one-off container from `compose run`, this label names the service that it is based on.
 ONE_OFF_OF_LABEL = "swarm.one-off-of"
-_INTERNAL_LABELS = (RUN_LABEL, COMPOSE_LABEL, ONE_OFF_OF_LABEL)
+_INTERNAL_LABEL_PREFIXES = ("com.docker.stack.", "com.docker.compose.", RUN_LABEL, COMPOSE_LABEL)
 # The network that a stack's services join if they don't list any networks.
 DEFAULT_NETWORK = "default"
 
@@ -35,7 +35,7 @@ def stack_of(labels: Mapping[str, str]) -> str:
 
 def is_internal_label(key: str) -> bool:
     """Return True for a label that a deployment adds by itself."""
-    return key in _INTERNAL_LABELS or key.startswith(("com.docker.stack.", "com.docker.compose."))
+    return key.startswith(_INTERNAL_LABEL_PREFIXES)
 
 
 def short_name(stack: str, service_name: str) -> str:

@@ -19,7 +19,7 @@ from swarm.host.background import Background
 from swarm.host.sockets.listener import Listener
 from swarm.host.sockets.relay import Relay
 from swarm.host.sockets.unix_path import PATH_BYTES_MAX, check_path, listen_at
-from swarm.security.roles import peer_name
+from swarm.security.roles import local_caller, peer_name
 
 _LONGEST_NAME = peer_name(2**32 - 2, 10**9)
 
@@ -38,6 +38,7 @@ class LocalSocket:
         self._folder = _empty_folder(folder)
         self.behind = self._folder / "grpc.sock"
         self._count = 0
+        self._known_uids: set[int] = set()
         self._listener: Listener | None = None
         self._relays: set[Relay] = set()
         self._connecting = Background()
@@ -65,7 +66,12 @@ class LocalSocket:
 
     async def _serve_client(self, user: socket.socket) -> None:
         try:
-            to_grpc = await self._connect_as(_peer_uid(user))
+            uid = _peer_uid(user)
+            if uid not in self._known_uids:
+                # The user's name may come from a slow directory server, so cache it in a thread.
+                await asyncio.to_thread(local_caller, uid)
+                self._known_uids.add(uid)
+            to_grpc = await self._connect_as(uid)
         except OSError:
             user.close()
             return

@@ -4,11 +4,13 @@ The role is part of the certificate, so each listener can authorize calls locall
 provides a table of the roles that may call its methods.
 """
 
+import pwd
 import re
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 
+from swarm.model.acting import is_valid_name
 from swarm.security.certificates import Role, identity_of
 from swarm.security.errors import AccessDenied, SecurityError
 
@@ -26,7 +28,7 @@ class Caller:
     """The authenticated caller of a gRPC method.
 
     `node_id` is empty for a person, and `cluster_id` is empty on the unix socket. `who` is recorded
-    as the author of changes, for example "node ID", "admin NAME" or "uid 1000".
+    as the author of changes, for example "node ID", "admin NAME" or "anna".
     """
 
     role: Role
@@ -37,7 +39,17 @@ class Caller:
 
 @lru_cache(maxsize=256)
 def local_caller(uid: int | None = None) -> Caller:
-    return Caller(Role.LOCAL, "", "", "local socket" if uid is None else f"uid {uid}")
+    return Caller(Role.LOCAL, "", "", "local socket" if uid is None else _user_name(uid))
+
+
+def _user_name(uid: int) -> str:
+    """Return the name of this machine's user, or "uid 1000" if it has none that we can record."""
+    try:
+        name = pwd.getpwuid(uid).pw_name
+    except KeyError:
+        name = ""
+    # The changes that the leader makes by itself have the author "reconciler".
+    return name if is_valid_name(name) and name != "reconciler" else f"uid {uid}"
 
 
 def peer_name(uid: int, number: int) -> str:

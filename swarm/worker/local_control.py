@@ -123,7 +123,9 @@ class LocalControl(ControlServicer):
         """Return the network with this name, or the only one whose id begins with it."""
         wanted, networks = request.reference, self._networks()
         found = [network for network in networks if network.spec.annotations.name == wanted]
-        found = found or [network for network in networks if network.id.startswith(wanted)]
+        found = found or [
+            network for network in networks if wanted and network.id.startswith(wanted)
+        ]
         if len(found) != 1:
             await _abort_not_found(context, "network", wanted)
         return api.GetNetworkResponse(network=found[0])

@@ -2636,6 +2636,9 @@ class ServiceLogsRequest(_message.Message):
 
     REFERENCES_FIELD_NUMBER: _builtins.int
     OPTIONS_FIELD_NUMBER: _builtins.int
+    BACKLOG_FIRST_FIELD_NUMBER: _builtins.int
+    backlog_first: _builtins.bool
+    """Send all past lines before any new ones, so that the client can sort them."""
     @_builtins.property
     def references(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The services or tasks whose logs are read."""
@@ -2647,10 +2650,11 @@ class ServiceLogsRequest(_message.Message):
         *,
         references: _abc.Iterable[_builtins.str] | None = ...,
         options: _logs_pb2.LogOptions | None = ...,
+        backlog_first: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["options", b"options"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["options", b"options", "references", b"references"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_first", b"backlog_first", "options", b"options", "references", b"references"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2662,6 +2666,11 @@ class ServiceLogsResponse(_message.Message):
 
     LINES_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    IS_UNSORTED_FIELD_NUMBER: _builtins.int
+    is_unsorted: _builtins.bool
+    """With `backlog_first`, this marks the past lines of several tasks. They end with the first
+    response that isn't marked.
+    """
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[_logs_pb2.LogLine]: ...
     @_builtins.property
@@ -2673,10 +2682,11 @@ class ServiceLogsResponse(_message.Message):
         *,
         lines: _abc.Iterable[_logs_pb2.LogLine] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        is_unsorted: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["lines", b"lines", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_unsorted", b"is_unsorted", "lines", b"lines", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3263,12 +3273,17 @@ class EventsRequest(_message.Message):
     UNTIL_NS_FIELD_NUMBER: _builtins.int
     AFTER_STORE_VERSION_FIELD_NUMBER: _builtins.int
     KINDS_FIELD_NUMBER: _builtins.int
+    COUNT_REPEATS_FIELD_NUMBER: _builtins.int
     since_ns: _builtins.int
     """Include retained events since this Unix time. 0 streams only new events."""
     until_ns: _builtins.int
     """The stream ends at this Unix time. 0 means never."""
     after_store_version: _builtins.int
     """Resume after this store version. This overrides since_ns."""
+    count_repeats: _builtins.bool
+    """Send only the newest of repeated past events, with the attributes "count" and "first". Such
+    entries reach further back. New events are always sent one by one.
+    """
     @_builtins.property
     def kinds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Filters by "service", "node", "task", "network", "secret" or "config". Empty matches all of
@@ -3282,10 +3297,11 @@ class EventsRequest(_message.Message):
         until_ns: _builtins.int = ...,
         after_store_version: _builtins.int = ...,
         kinds: _abc.Iterable[_builtins.str] | None = ...,
+        count_repeats: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_store_version", b"after_store_version", "kinds", b"kinds", "since_ns", b"since_ns", "until_ns", b"until_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_store_version", b"after_store_version", "count_repeats", b"count_repeats", "kinds", b"kinds", "since_ns", b"since_ns", "until_ns", b"until_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

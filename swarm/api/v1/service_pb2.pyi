@@ -1291,7 +1291,7 @@ class ServiceRevision(_message.Message):
     service_id: _builtins.str
     revision: _builtins.int
     who: _builtins.str
-    """The author of the revision: "uid:1000", a certificate's name, or "reconciler"."""
+    """The author of the revision: "anna", "root for anna", "admin ci" or "reconciler"."""
     image_of_swarm: _builtins.bool
     """True if the spec is pinned to a cluster image, which may not exist in any registry."""
     @_builtins.property

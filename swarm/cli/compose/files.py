@@ -82,6 +82,11 @@ class ComposeOptions:
     project_name: str | None
     project_directory: str | None
 
+    def __post_init__(self) -> None:
+        # With an unset variable, `-p "$NAME" down` must not remove the folder's project.
+        if self.project_name == "":
+            raise CliError("The project name is empty. Give -p a name, or leave it out.")
+
     def load_project(self, services: Sequence[str] = ()) -> Project:
         """Load the project. `services` limits it to those services and their dependencies."""
         project = read_project(

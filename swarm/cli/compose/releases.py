@@ -91,7 +91,7 @@ def rollback(
     format: str | None,
 ) -> int | None:
     check_format(plan, format)
-    request = api.RollbackStackRequest(name=name, to=to, check_index=check_index)
+    request = api.RollbackStackRequest(name=name, to=to or 0, check_index=check_index)
     if plan:
         return show_plan(session.client, [api.PlannedChange(rollback_stack=request)], format)
     answer = session.client.stacks.rollback(request)

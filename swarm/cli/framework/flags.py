@@ -169,13 +169,16 @@ def no_trunc_option() -> Decorator[F]:
 
 
 def parse_filters(values: Sequence[str]) -> dict[str, list[str]]:
-    """Group the values of `--filter key=value` flags by key. Raise CliError if "=" is missing."""
+    """Group the values of `--filter key=value` flags by key. Raise CliError if one is missing."""
     filters: dict[str, list[str]] = {}
     for text in values:
         key, equals, value = text.partition("=")
         key = key.strip().lower()
-        if not equals:
-            reason = "bad format of filter (expected name=value)"
+        # An empty value, as from an unset variable, would be a prefix of every name and id.
+        if not value.strip():
+            reason = (
+                "the value is empty" if equals else "bad format of filter (expected name=value)"
+            )
             raise CliError(
                 f'invalid argument {units.quote(text)} for "-f, --filter" flag: {reason}',
                 EXIT_USAGE,

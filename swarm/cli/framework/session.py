@@ -7,8 +7,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from swarm.client.contexts import find_managers
-
 if TYPE_CHECKING:
     from swarm.client import Client
 
@@ -31,9 +29,13 @@ class Session:
         if self._client is None:
             from swarm.client import Client
 
-            files = self.certificate_files
-            managers = find_managers(self.environment, self.hosts, self.context, files)
-            self._client = Client(*managers, short_lived=self.short_lived)
+            self._client = Client.from_env(
+                self.environment,
+                hosts=self.hosts,
+                context=self.context,
+                certificate_files=self.certificate_files,
+                short_lived=self.short_lived,
+            )
         return self._client
 
     def close(self) -> None:

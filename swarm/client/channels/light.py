@@ -16,6 +16,7 @@ from urllib.parse import unquote
 from google.protobuf.descriptor import MethodDescriptor
 
 from swarm.client.channels import CallError, Channel, StatusCode, http2, parse_response, path_of
+from swarm.model.acting import ACTS_FOR
 
 _CONNECT_TIMEOUT_S = 1.0  # the same as FullChannel's
 _PREFIX_BYTES = 5  # gRPC prefixes each message with a 1-byte compression flag and a 4-byte length.
@@ -29,8 +30,9 @@ _STATUS_BY_RESET = {
 class LightChannel:
     """A Channel to the unix socket at `path`. It connects lazily and reconnects if necessary."""
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, acts_for: str = "") -> None:
         self._path = path
+        self._acts_for = acts_for
         self._lock = threading.Lock()
         self._connection: http2.Connection | None = None
         self._full: Channel | None = None
@@ -64,6 +66,8 @@ class LightChannel:
             "content-type": "application/grpc",
             "te": "trailers",
         }
+        if self._acts_for:
+            headers[ACTS_FOR] = self._acts_for
         try:
             connection = self._connect(deadline)
         except OSError as error:
@@ -118,7 +122,7 @@ class LightChannel:
 
         with self._lock:
             self._check_open()
-            self._full = self._full or FullChannel(f"unix:{self._path}")
+            self._full = self._full or FullChannel(f"unix:{self._path}", acts_for=self._acts_for)
             return self._full
 
     def _check_open(self) -> None:

@@ -12,6 +12,7 @@ from swarm.model.docker.service import readable_spec_to_json
 from swarm.model.messages import copy_with
 from swarm.model.stacks import is_internal_label, short_name
 
+_IMAGE_PATH = "ContainerSpec.Image"
 _DIGEST = re.compile(r"@sha256:([0-9a-f]{12})[0-9a-f]*")
 
 
@@ -24,7 +25,7 @@ def describe_revision(row: api.ServiceRevision, earlier: Sequence[api.ServiceRev
     """Say what a revision has changed. `earlier` holds the revisions before it, oldest first."""
     if not earlier:
         return "created" if row.revision == 1 else "earlier revisions are no longer stored"
-    found = describe_differences(earlier[-1].spec, row.spec)
+    found = _describe_differences(earlier[-1].spec, row.spec)
     if not found:
         return "none" if earlier[-1].spec.task == row.spec.task else "restarted"
     same = next((old.revision for old in reversed(earlier) if old.spec == row.spec), None)
@@ -57,15 +58,19 @@ def describe_release(view: api.ReleaseView, numbers: Collection[int]) -> str:
 
 def _describe_change(change: api.StackChange) -> str:
     if change.action == api.STACK_ACTION_UPDATED:
-        return ", ".join(describe_differences(change.before, change.after)) or "updated"
+        return ", ".join(_describe_differences(change.before, change.after)) or "updated"
     return "created" if change.action == api.STACK_ACTION_CREATED else "removed"
 
 
-def describe_differences(old: api.ServiceSpec, new: api.ServiceSpec) -> list[str]:
+def _describe_differences(old: api.ServiceSpec, new: api.ServiceSpec) -> list[str]:
+    return [str(found).replace(" ContainerSpec.", " ", 1) for found in find_differences(old, new)]
+
+
+def find_differences(old: api.ServiceSpec, new: api.ServiceSpec) -> list[Difference]:
     """Return the differences between two specs, without the details that swarm has filled in."""
     before, after = (readable_spec_to_json(_as_written(spec)) for spec in (old, new))
-    found = sorted(diff_specs(before, after), key=lambda one: one.path != "ContainerSpec.Image")
-    return [str(_shorten(one)) for one in found]
+    found = sorted(diff_specs(before, after), key=lambda one: one.path != _IMAGE_PATH)
+    return [_shorten_image(one) if one.path == _IMAGE_PATH else one for one in found]
 
 
 def _as_written(spec: api.ServiceSpec) -> api.ServiceSpec:
@@ -87,10 +92,8 @@ def _as_written(spec: api.ServiceSpec) -> api.ServiceSpec:
     return copy
 
 
-def _shorten(difference: Difference) -> Difference:
-    """Shorten the path, and show an image's digest only if nothing else tells the images apart."""
-    path, old, new = difference.path.removeprefix("ContainerSpec."), difference.old, difference.new
-    if path == "Image" and old and new:
-        is_renamed = _DIGEST.sub("", old) != _DIGEST.sub("", new)
-        old, new = (_DIGEST.sub("" if is_renamed else r"@\1", image) for image in (old, new))
-    return replace(difference, path=path, old=old, new=new)
+def _shorten_image(difference: Difference) -> Difference:
+    """Show the start of the images' digests only if nothing else tells the images apart."""
+    old, new = difference.old or "", difference.new or ""
+    digest = r"@\1" if _DIGEST.sub("", old) == _DIGEST.sub("", new) else ""
+    return replace(difference, old=_DIGEST.sub(digest, old), new=_DIGEST.sub(digest, new))

@@ -39,8 +39,23 @@ def follow_logs(
 ) -> Iterator[api.ServiceLogsResponse]:
     """Yield the log lines of services and tasks. With `options.follow`, wait for new ones too.
 
-    If the connection is lost, resume on another manager without repeating lines.
+    Past lines come in the order of their time. If the connection is lost, resume on another manager
+    without repeating lines.
     """
+    answers = _read_logs(client, references, options)
+    for answer in answers:
+        if answer.is_unsorted:
+            # Importing SQLite takes time, and the log of a single task doesn't need it.
+            from swarm.client.operations.log_backlog import sort_backlog
+
+            yield from sort_backlog(answer, answers)
+        else:
+            yield answer
+
+
+def _read_logs(
+    client: Client, references: Sequence[str], options: api.LogOptions
+) -> Iterator[api.ServiceLogsResponse]:
     positions = LogPositions()
     warned: dict[str, None] = {}
     warned_before: dict[str, None] = {}
@@ -50,10 +65,12 @@ def follow_logs(
         if start_ns_by_task := positions.start_request():
             options.since_ns = min(start_ns_by_task.values())
             options.tail = -1
-        return api.ServiceLogsRequest(references=references, options=options)
+        return api.ServiceLogsRequest(references=references, options=options, backlog_first=True)
 
     for answer in client.services.logs(next_request):
         fresh = positions.ingest_lines(answer.lines)
         warnings = [text for text in answer.warnings if text not in warned_before]
         warned.update(dict.fromkeys(warnings))
-        yield api.ServiceLogsResponse(lines=fresh, warnings=warnings)
+        yield api.ServiceLogsResponse(
+            lines=fresh, warnings=warnings, is_unsorted=answer.is_unsorted
+        )

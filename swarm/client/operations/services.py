@@ -8,7 +8,7 @@ from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.connection import retry_on_conflict
 from swarm.model.modes import is_per_node, with_replicas
-from swarm.model.stacks import stack_of
+from swarm.model.stacks import EMPTY_STACK_NAME, stack_of
 
 _NOT_SCALABLE = "scale can only be used with replicated or replicated-job mode"
 
@@ -87,7 +87,9 @@ def force_update(spec: api.ServiceSpec) -> api.ServiceSpec:
 
 
 def services_of(client: Client, name: str) -> list[api.ServiceView]:
-    """Return a stack's services, sorted by name."""
+    """Return a stack's services, sorted by name. Raise SwarmError if the name is empty."""
+    if not name:
+        raise SwarmError(EMPTY_STACK_NAME)
     services = client.services.list()
     found = [view for view in services if stack_name(view) == name]
     return sorted(found, key=lambda view: view.service.name)
@@ -104,8 +106,3 @@ def require_services(client: Client, name: str) -> list[api.ServiceView]:
     if not found:
         raise SwarmError(f"nothing found in stack: {name}")
     return found
-
-
-def author_of(row: api.ServiceRevision) -> str:
-    """Return who wrote the revision, in words for the user."""
-    return "swarm (automatic rollback)" if row.who == "reconciler" else row.who

@@ -16,12 +16,11 @@ from google.protobuf.json_format import MessageToDict, ParseDict
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.errors import OutdatedPlanError
-from swarm.client.operations.plans import Difference, diff_specs
-from swarm.client.operations.services import author_of
+from swarm.client.operations.history import author_of, find_differences
+from swarm.client.operations.plans import Difference
 from swarm.gateways.dashboard.access import Visitor
 from swarm.gateways.dashboard.changes import Change, apply_change, plan_change, prepare_change
 from swarm.model.docker.json_values import Json
-from swarm.model.docker.service import readable_spec_to_json
 from swarm.model.units import NS_PER_MS
 
 # Everybody sees the history of these fields. Other fields may hold passwords, so only admins do.
@@ -62,7 +61,7 @@ def _explain(call: Call) -> Iterator[Json]:
 
 
 def _follow_events(call: Call) -> Iterator[Json]:
-    request = api.EventsRequest(since_ns=int(call.request["sinceNs"]))
+    request = api.EventsRequest(since_ns=int(call.request["sinceNs"]), count_repeats=True)
     yield from map(MessageToDict, call.client.cluster.events(request))
 
 
@@ -102,7 +101,7 @@ def _attach(call: Call) -> Iterator[Json]:
 def _list_history(call: Call) -> Iterator[Json]:
     """Yield a service's revisions, newest first, each with its differences from the one before."""
     revisions = call.client.services.history(call.request["reference"]).revisions
-    specs = [readable_spec_to_json(revision.spec) for revision in revisions]
+    specs = [revision.spec for revision in revisions]
     rows = [
         {
             "revision": revision.revision,
@@ -110,7 +109,9 @@ def _list_history(call: Call) -> Iterator[Json]:
             "author": author_of(revision),
             "differences": [
                 _visible_part(difference, call.session.visitor).to_json()
-                for difference in (diff_specs(specs[number - 1], specs[number]) if number else ())
+                for difference in (
+                    find_differences(specs[number - 1], specs[number]) if number else ()
+                )
             ],
         }
         for number, revision in enumerate(revisions)

@@ -10,7 +10,7 @@ from typing import Final
 import grpc.aio
 
 from swarm.api.v1.control_pb2 import DESCRIPTOR
-from swarm.model.acting import ACTS_FOR, is_valid_name
+from swarm.model.acting import ACTS_FOR, describe_author, is_valid_name
 from swarm.security import roles
 from swarm.security.certificates import Role
 from swarm.security.errors import AccessDenied
@@ -80,7 +80,7 @@ def caller_of(context: "grpc.aio.ServicerContext[object, object]") -> roles.Call
 def who_of(context: "grpc.aio.ServicerContext[object, object]") -> tuple[str, bool]:
     """Return the user who made the call, and whether another manager forwarded it.
 
-    If the user acts for somebody else, both are named, as in "uid 998 for anna".
+    If the user acts for somebody else, both are named, as in "root for anna".
     """
     caller = caller_of(context)
     metadata = dict(context.invocation_metadata() or ())
@@ -92,7 +92,7 @@ def who_of(context: "grpc.aio.ServicerContext[object, object]") -> tuple[str, bo
     acts_for = str(metadata.get(ACTS_FOR, ""))
     if acts_for and not is_valid_name(acts_for):
         raise AccessDenied(f"The header {ACTS_FOR} must hold a short name without spaces.")
-    return f"{caller.who} for {acts_for}" if acts_for else caller.who, False
+    return describe_author(caller.who, acts_for), False
 
 
 def check_certificates(

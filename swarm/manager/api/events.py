@@ -3,16 +3,19 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Sequence
+from itertools import islice
 
 from swarm import api
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
 from swarm.manager.core.cluster_events import events_of
+from swarm.manager.core.event_history import EventCounter
 from swarm.manager.core.store import StoreChange
 from swarm.manager.errors import Unavailable
 from swarm.manager.watches import Watch
 
 _PAGE = 500
+_KINDS_NOT_IN_HISTORY = frozenset({"container", "image", "volume"})
 
 
 class EventMethods(ControlRequests):
@@ -25,9 +28,8 @@ class EventMethods(ControlRequests):
             # be sent twice.
             past, missed = self._past_changes(request)
             reached = self.store.store_version
-            yield api.EventsResponse(missed=missed)
-            for start in range(0, len(past), _PAGE):
-                yield self._build_response(past[start : start + _PAGE], request)
+            async for answer in self._past_events(request, past, missed=missed):
+                yield answer
             yield api.EventsResponse(store_version=reached)
             while (left_s := _left_s(request)) is None or left_s > 0:
                 changes = await _next_changes(watch, left_s)
@@ -37,6 +39,33 @@ class EventMethods(ControlRequests):
                 if answer.events:
                     answer.store_version = changes[-1].store_version
                     yield answer
+
+    async def _past_events(
+        self, request: api.EventsRequest, past: Sequence[StoreChange], *, missed: bool
+    ) -> AsyncIterator[api.EventsResponse]:
+        """Yield whether events are missing, and then the past events in pages."""
+        starts = range(0, len(past), _PAGE)
+        pages = (self._build_response(past[start : start + _PAGE], request) for start in starts)
+        kinds, history = frozenset(request.kinds), self.manager.event_history
+        if not request.count_repeats or request.after_store_version:
+            yield api.EventsResponse(missed=missed)
+            for page in pages:
+                yield page
+            return
+        # The store's changes give exact counts for the requested time, but don't reach as far back.
+        if missed and not kinds & _KINDS_NOT_IN_HISTORY:
+            counter, missed = history, not history.is_complete_since(request.since_ns, self.store)
+        else:
+            counter = EventCounter()
+            for page in pages:
+                counter.add_events(page.events)
+                await asyncio.sleep(0)
+            missed = missed or counter.forgotten_until_ns > 0
+        counted = counter.events_between(request.since_ns, request.until_ns or float("inf"))
+        events = (event for event in counted if not kinds or event.kind in kinds)
+        yield api.EventsResponse(missed=missed)
+        while page := list(islice(events, _PAGE)):
+            yield api.EventsResponse(events=page)
 
     def _past_changes(self, request: api.EventsRequest) -> tuple[Sequence[StoreChange], bool]:
         """Return the requested past changes, and whether some of them are no longer retained."""

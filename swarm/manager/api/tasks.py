@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import aclosing
 from dataclasses import dataclass
+from functools import partial
 from typing import TypeVar
 
 from swarm import api
@@ -14,8 +15,9 @@ from swarm.manager.api.requests import ControlRequests
 from swarm.manager.api.views import task_view
 from swarm.manager.core.store import View
 from swarm.manager.core.validate import InvalidRequest, resolve
-from swarm.manager.logs import LogBroker
+from swarm.manager.logs import Backlog, LogBroker
 from swarm.model.limits import LISTED_SPECS_BYTES_MAX
+from swarm.model.messages import copy_with
 from swarm.model.restart import has_run
 from swarm.model.tasks import has_process, is_terminal
 
@@ -89,23 +91,25 @@ class TaskMethods(ControlRequests):
         source = self._select_tasks(request.references)
         options = request.options
         tasks = source.tasks()
-        batches = (
-            self.logs.follow_logs(source.tasks, options, lambda: source.has_ended(options))
-            if options.follow
-            else self.logs.read_logs(tasks, options)
-        )
-        if options.follow and (warnings := self._missing_logs(tasks, self._nodes_up(tasks))):
+        is_unsorted = request.backlog_first and len(tasks) > 1 and options.tail != 0
+        backlog = None
+        if is_unsorted or not options.follow:
+            backlog = Backlog(tasks)
+            batches = self.logs.read_logs(tasks, copy_with(options, follow=False))
+            async with aclosing(batches):
+                async for batch in batches:
+                    backlog.record_batch(batch)
+                    if batch.lines or batch.error:
+                        yield _log_response(batch, is_unsorted=is_unsorted)
+        reached = self._nodes_up(tasks) if backlog is None else backlog.answered_node_ids
+        if (warnings := self._missing_logs(tasks, reached)) or is_unsorted:
             yield api.ServiceLogsResponse(warnings=warnings)
-        answered: set[str] = set()
-        async with aclosing(batches):
-            async for batch in batches:
-                if batch.done and batch.node_id:
-                    answered.add(batch.node_id)
-                warnings = [batch.error] if batch.error else []
-                if batch.lines or warnings:
-                    yield api.ServiceLogsResponse(lines=batch.lines, warnings=warnings)
-        if not options.follow and (warnings := self._missing_logs(tasks, answered)):
-            yield api.ServiceLogsResponse(warnings=warnings)
+        if options.follow:
+            has_ended = partial(source.has_ended, options)
+            batches = self.logs.follow_logs(source.tasks, options, has_ended, backlog)
+            async with aclosing(batches):
+                async for batch in batches:
+                    yield _log_response(batch)
 
     async def Stats(
         self, request: api.StatsRequest, context: Context
@@ -168,6 +172,11 @@ class TaskMethods(ControlRequests):
             for node_id, node in nodes
             if node_id not in answered
         ]
+
+
+def _log_response(batch: api.LogBatch, *, is_unsorted: bool = False) -> api.ServiceLogsResponse:
+    warnings = [batch.error] if batch.error else []
+    return api.ServiceLogsResponse(lines=batch.lines, warnings=warnings, is_unsorted=is_unsorted)
 
 
 def _check_list_size(tasks: Iterable[api.Task], view: View) -> None:

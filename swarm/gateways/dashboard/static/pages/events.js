@@ -70,7 +70,9 @@ function Choice({ noun, objects, value, onChange }) {
 
 let rowsMade = 0;
 
-function toRow({ kind, action, atNs, attributes: { name = "", service = "", node = "", ...others } = {} }) {
+function toRow({ kind, action, atNs, attributes = {} }) {
+  const { name = "", service = "", node = "", count, first, ...others } = attributes;
+  const repeats = count && `${Number(count).toLocaleString()} times since ${new Date(first).toLocaleString()}`;
   return {
     id: rowsMade++,
     at: atNs / 1e6,
@@ -79,6 +81,6 @@ function toRow({ kind, action, atNs, attributes: { name = "", service = "", node
     name,
     service: kind === "service" ? name : service,
     node: kind === "node" ? name : node,
-    details: pairs(others),
+    details: [repeats, pairs(others)].filter(Boolean).join(", "),
   };
 }
