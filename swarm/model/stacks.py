@@ -8,7 +8,7 @@ from collections.abc import Mapping
 STACK_LABEL = "com.docker.stack.namespace"
 STACK_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
 # Scripts send an empty name if a variable is unset. It must not match the objects without a stack.
-EMPTY_STACK_NAME = 'invalid stack name: "". Give the name of a stack from `swarmctl stack ls`.'
+EMPTY_STACK_NAME = "The stack name is empty. Give a name from `swarmctl stack ls`."
 # This label records the image name as written in the Compose file, before digest pinning.
 IMAGE_LABEL = "com.docker.stack.image"
 # A stack's secret or config gets a new name when it changes. This label holds the original name.

@@ -54,4 +54,5 @@ def test_scale_bad_image_and_go_back_show_plans_first(page, cluster, tmp_path):
     press(page, "Do it")
     expect(summary_of(page)).to_contain_text("All 3 tasks are running.")
     expect(page.locator(".history > li")).to_have_count(4)
-    assert {row["CreatedBy"] for row in cluster.rows("history", "service", "web")} == {"uid 0"}
+    authors = [row["CreatedBy"] for row in cluster.rows("history", "service", "web")]
+    assert {author.split()[0] for author in authors} == {"root"}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import pwd
 import stat
 import subprocess
 import sys
@@ -96,7 +97,7 @@ def test_a_certificate_is_made_and_used(daemons: Daemons, tmp_path: Path) -> Non
     code, told, said = user.types("cert", "ls", "--format", "json", **remote)
     assert code == 0, said
     (row,) = [json.loads(line) for line in told.splitlines()]
-    assert (row["Name"], row["Who"]) == ("ann", f"uid {os.getuid()}")
+    assert (row["Name"], row["Who"].split()[0]) == ("ann", pwd.getpwuid(os.getuid()).pw_name)
 
     # An existing certificate isn't overwritten by default, and a new one has the requested expiry.
     code, _, said = user.types("cert", "create", **remote)

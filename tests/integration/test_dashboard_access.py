@@ -117,7 +117,7 @@ async def test_team_changes_are_recorded_under_the_users_name(cluster, web, http
             assert "expired" in (await call(socket, "Apply", {"plan": "another"}))["error"]
             assert "item" in await call(socket, "Apply", {"plan": plan["ID"]})
     assert re.fullmatch(
-        r"uid \d+ for anna", cluster.rows("history", "service", "web")[0]["CreatedBy"]
+        r"(\S+|uid \d+) for anna", cluster.rows("history", "service", "web")[0]["CreatedBy"]
     )
 
 

@@ -1,6 +1,7 @@
 """Tests for the Unix socket proxy that identifies local callers and forwards to gRPC."""
 
 import os
+import pwd
 from pathlib import Path
 
 import grpc
@@ -38,7 +39,7 @@ async def test_the_peers_uid_reaches_the_handler(tmp_path: Path, folder: str) ->
         async with grpc.aio.secure_channel(f"unix:{tmp_path}/s.sock", credentials) as channel:
             for _ in range(3):
                 answer = await Stub(channel).Info(api.InfoRequest(), timeout=WAIT_S)
-        assert answer.hostname == f"uid {os.getuid()}"
+        assert answer.hostname == pwd.getpwuid(os.getuid()).pw_name
         assert len(answer.error) == 300_000
     finally:
         await front.stop()

@@ -168,14 +168,17 @@ def no_trunc_option() -> Decorator[F]:
     return docker_bool_option("--no-trunc", help="Don't truncate output")
 
 
+_PREFIX_FILTERS = ("container", "id", "name", "network")
+
+
 def parse_filters(values: Sequence[str]) -> dict[str, list[str]]:
-    """Group the values of `--filter key=value` flags by key. Raise CliError if one is missing."""
+    """Group the values of `--filter key=value` flags by key. Raise CliError if one is invalid."""
     filters: dict[str, list[str]] = {}
     for text in values:
         key, equals, value = text.partition("=")
         key = key.strip().lower()
         # An empty value, as from an unset variable, would be a prefix of every name and id.
-        if not value.strip():
+        if not equals or (key in _PREFIX_FILTERS and not value.strip()):
             reason = (
                 "the value is empty" if equals else "bad format of filter (expected name=value)"
             )

@@ -433,3 +433,19 @@ def test_logs_without_colours_and_prefixes(shop, swarmctl):
     shop.log_answers = [api.ServiceLogsResponse(lines=[api.LogLine(task_id="a", data=b"hello")])]
     done = swarmctl("compose", "logs", "--no-color", "--no-log-prefix", "web")
     assert (done.out, done.err) == ("hello\n", "")
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        *(("stack", verb, "") for verb in ("ps", "services", "logs")),
+        ("stack", "diff", "-c", "one.yaml", ""),
+        ("compose", "-p", "", "down"),
+        ("service", "ls", "-q", "--filter", "name="),
+    ],
+)
+def test_empty_name_matches_nothing(shop, folder, swarmctl, words):
+    (folder / "one.yaml").write_text("services: {db: {image: a}}")
+    done = swarmctl(*words)
+    assert (bool(done.code), done.out, len(shop.services)) == (True, "", 3)
+    assert "empty" in done.err or 'invalid stack name ""' in done.err

@@ -1,4 +1,4 @@
-"""Tests for `swarmctl history service` and `service rollback --to`."""
+"""Tests for `swarmctl history service`, `stack history` and `service rollback --to`."""
 
 import json
 import time
@@ -6,8 +6,11 @@ import time
 import pytest
 
 from swarm import api
+from swarm.client.operations.history import find_differences
 from swarm.client.operations.plans import diff_specs
+from swarm.model.acting import ACTS_FOR, describe_author
 from swarm.model.docker.service import service_spec_to_json
+from swarm.model.stacks import IMAGE_LABEL
 
 NS = 1_000_000_000
 
@@ -42,11 +45,9 @@ def test_history_shows_author_time_and_change(manager, web, swarmctl) -> None:
     assert shown.out == (
         "REVISION   CREATED         CREATED BY                   CHANGES\n"
         "3 *        2 minutes ago   swarm (automatic rollback)   as revision 1: "
-        "~ Mode.Replicated.Replicas: 3 -> 1; - ContainerSpec.Env: A=1; "
-        "~ ContainerSpec.Image: nginx:2 -> nginx:1\n"
+        "~ Image: nginx:2 -> nginx:1; ~ Mode.Replicated.Replicas: 3 -> 1; - Env: A=1\n"
         "2          3 minutes ago   ann                          "
-        "~ Mode.Replicated.Replicas: 1 -> 3; + ContainerSpec.Env: A=1; "
-        "~ ContainerSpec.Image: nginx:1 -> nginx:2\n"
+        "~ Image: nginx:1 -> nginx:2; ~ Mode.Replicated.Replicas: 1 -> 3; + Env: A=1\n"
         "1          4 minutes ago   uid 0                        created\n"
     )
     assert swarmctl("history", "service", "-q", "web").out == "3\n2\n1\n"
@@ -83,3 +84,72 @@ def test_spec_diff_uses_api_field_names() -> None:
     assert "~ Resources.Reservations.NanoCPUs: 0.5 -> 2" in texts
     assert "+ UpdateConfig.Monitor: 5s" in texts
     assert diff_specs(service_spec_to_json(old), service_spec_to_json(old)) == []
+
+
+def test_history_shows_no_internal_details() -> None:
+    def deployed(tag: str, digit: str) -> api.ServiceSpec:
+        made = spec(f"app:{tag}@sha256:{digit * 64}")
+        made.annotations.labels[IMAGE_LABEL] = f"app:{tag}"
+        made.task.force_update = int(digit)
+        return made
+
+    first = deployed("1", "1")
+    found = [find_differences(first, other) for other in (deployed("2", "2"), deployed("1", "2"))]
+    assert [(one.old, one.new) for (one,) in found] == [
+        ("app:1", "app:2"),
+        ("app:1@111111111111", "app:1@222222222222"),
+    ]
+
+
+def test_stack_history_shows_results_and_changes(manager_class, start, monkeypatch, swarmctl):
+    def release(number, state, action, reason="", **fields) -> api.ReleaseView:
+        result = api.ReleaseResult(state=state, reason=reason)
+        meta = api.Meta(created_at_ns=time.time_ns() - 120 * NS)
+        row = api.Release(stack="s", number=number, who="ann", meta=meta, result=result, **fields)
+        before, after = spec(f"app:{number - 1}"), spec(f"app:{number}")
+        changes = [
+            api.StackChange(name=name, action=action, before=before, after=after)
+            for name in ("s_job", "s_web")
+        ]
+        return api.ReleaseView(release=row, changes=changes)
+
+    views = [
+        release(1, api.RELEASE_STATE_SUCCEEDED, api.STACK_ACTION_CREATED),
+        release(2, api.RELEASE_STATE_FAILED, api.STACK_ACTION_UPDATED, "s_job failed"),
+        release(3, api.RELEASE_STATE_IN_PROGRESS, api.STACK_ACTION_REMOVED, rollback_to=1),
+    ]
+    answer = api.StackHistoryResponse(releases=views)
+    monkeypatch.setattr(manager_class, "StackHistory", lambda *_: answer)
+    assert swarmctl("-H", start().host, "stack", "history", "s").out == (
+        "RELEASE   CREATED         CREATED BY   RESULT                 CHANGES\n"
+        "3 *       2 minutes ago   ann          in progress            "
+        "rollback to 1; job, web: removed\n"
+        "2         2 minutes ago   ann          failed: s_job failed   "
+        "job, web: ~ Image: app:1 -> app:2\n"
+        "1         2 minutes ago   ann          succeeded              job, web: created\n"
+    )
+
+
+@pytest.mark.parametrize(
+    ("environment", "author"),
+    [
+        ({"USER": "root"}, "root"),
+        ({"USER": "root", "SSH_CONNECTION": "10.0.0.7 5555 10.0.0.1 22"}, "root from 10.0.0.7"),
+        ({"USER": "root", "SUDO_USER": "anna"}, "root for anna"),
+        ({"SUDO_USER": "anna", "SWARM_USER": "Zoë Lee"}, "root for Zo__Lee"),
+        ({"SWARM_USER": "x" * 200}, "root for " + "x" * 100),
+    ],
+)
+def test_author_names_the_person_behind_root(
+    manager_class, start, monkeypatch, swarmctl, environment, author
+) -> None:
+    def list_services(_manager, _request, context):
+        claimed.append(dict(context.invocation_metadata()).get(ACTS_FOR, ""))
+        return api.ListServicesResponse()
+
+    claimed: list[str] = []
+    monkeypatch.setattr(manager_class, "ListServices", list_services)
+    for name in ("USER", "SUDO_USER", "SWARM_USER", "SSH_CONNECTION"):
+        monkeypatch.setenv(name, environment.get(name, ""))
+    assert swarmctl("-H", start().host, "stack", "ls").code == 0
+    assert describe_author("root", claimed[0]) == author

@@ -7,12 +7,14 @@ import time
 from itertools import dropwhile, pairwise
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
+from unittest.mock import AsyncMock
 
 import grpc.aio
 
 from swarm import api
 from swarm.manager import logs
 from swarm.manager.api.managers import ManagersApi
+from swarm.manager.api.tasks import TaskMethods
 from swarm.manager.logs import LogBroker
 from swarm.manager.manager import AgentSession, Manager
 from swarm.model.tasks import is_terminal
@@ -456,3 +458,34 @@ async def test_negative_held_since_from_a_node_becomes_zero() -> None:
     )
     assert [line.held_since_ns for line in (await reading).lines] == [0, 5]
     await batches.aclose()
+
+
+async def test_following_continues_after_the_marked_backlog(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    store = SimpleNamespace(
+        store_version=7, members=lambda: [api.Member(raft_id=1, address="m1")], node=lambda _: None
+    )
+    manager = cast("Any", SimpleNamespace(core=SimpleNamespace(raft_id=0), store=store))
+    broker = LogBroker(manager, grpc.aio.insecure_channel)
+    states = {"old": api.TASK_STATE_FAILED, "new": api.TASK_STATE_RUNNING}
+    tasks = [api.Task(id=i, node_id="n1", status=api.TaskStatus(state=states[i])) for i in states]
+
+    async def agent(_: str, ids: list[str], options: api.LogOptions) -> AsyncIterator[api.LogBatch]:
+        times = (1, 2) if options.follow else (1,)
+        lines = [api.LogLine(task_id=i, timestamp_ns=at) for i in ids for at in times]
+        yield api.LogBatch(lines=lines, done=True, node_id="n1")
+
+    monkeypatch.setattr(logs, "_ROUND_S", 0.01)
+    monkeypatch.setattr(broker, "_read_remote", agent)
+    methods = TaskMethods(manager, cast("Any", None), broker, cast("Any", None))
+    selection = SimpleNamespace(tasks=lambda: tasks, has_ended=lambda _: True)
+    monkeypatch.setattr(methods, "read", AsyncMock())
+    monkeypatch.setattr(methods, "_select_tasks", lambda _: selection)
+    options = api.LogOptions(follow=True, tail=10)
+    request = api.ServiceLogsRequest(options=options, backlog_first=True)
+    answers = [
+        (answer.is_unsorted, [(line.task_id, line.timestamp_ns) for line in answer.lines])
+        async for answer in methods.ServiceLogs(request, cast("Any", None))
+    ]
+    assert answers == [(True, [("old", 1), ("new", 1)]), (False, []), (False, [("new", 2)])]

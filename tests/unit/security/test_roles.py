@@ -35,7 +35,8 @@ def test_the_caller_on_the_unix_socket_is_local() -> None:
     caller = caller_from_auth_context({"transport_security_type": [b"local"]})
     assert caller == local_caller()
     assert caller.who == "local socket"
-    assert local_caller(1000).who == "uid 1000"
+    assert local_caller(0).who == "root"
+    assert local_caller(3_999_999).who == "uid 3999999"
 
 
 @pytest.mark.parametrize(

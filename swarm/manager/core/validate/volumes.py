@@ -148,7 +148,8 @@ def _has_parts(name: str, parts: Sequence[str]) -> bool:
 def referenced_names(view: View) -> VolumeNames:
     """Return the volume names that any service or stored task refers to.
 
-    This includes services scaled to 0. It also includes previous specs, in case of a rollback.
+    This includes services scaled to 0. It also includes previous specs and those of a stack's
+    releases, in case of a rollback.
     """
     revisions = {row.id: (row.revision, row.previous_revision) for row in view.services()}
     revisions |= {key: (0, 0) for key in view.services_to_prune() if key not in revisions}
@@ -156,7 +157,9 @@ def referenced_names(view: View) -> VolumeNames:
         view.spec(service_id, revision)
         for service_id, current in revisions.items()
         for revision in view.revisions_of_service(service_id)
-        if revision in current or view.revision_uses(service_id, revision)
+        if revision in current
+        or view.revision_uses(service_id, revision)
+        or view.releases_with(service_id, revision)
     )
 
 

@@ -15,6 +15,7 @@ from swarm.manager.core.validate import (
     service,
     stack,
     stack_rollback,
+    volumes,
 )
 from swarm.model.stacks import ONE_OFF_OF_LABEL
 from swarm.model.tasks import is_terminal
@@ -191,6 +192,7 @@ def test_rollback_recreates_and_removes_services(shop):
     notes = shop.rollback().notes
     assert shop.images() == {"web": "v1", "mail": "v1"}
     assert "Services give up these volumes, which are kept: dump." in notes
+    assert "dump" in volumes.referenced_names(shop.store)
 
 
 def test_second_rollback_to_a_release_changes_nothing(shop):
