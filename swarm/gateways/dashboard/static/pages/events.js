@@ -72,7 +72,8 @@ let rowsMade = 0;
 
 function toRow({ kind, action, atNs, attributes = {} }) {
   const { name = "", service = "", node = "", count, first, ...others } = attributes;
-  const repeats = count && `${Number(count).toLocaleString()} times since ${new Date(first).toLocaleString()}`;
+  const repeats =
+    count && `${Number(count).toLocaleString()} times since ${new Date(first).toLocaleString()}`;
   return {
     id: rowsMade++,
     at: atNs / 1e6,
