@@ -6,12 +6,12 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from swarm import api
 from swarm.manager.core.allocator.revision import run_the_same
-from swarm.manager.core.orchestrator import update_status
 from swarm.manager.core.store import View
 from swarm.model import defaults
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job, is_per_node, is_scaled_to_zero, replicas_of
 from swarm.model.tasks import has_failed, is_desired_running, slot_key
+from swarm.model.updates import in_progress, is_paused
 
 _SUCCEEDED = api.ReleaseResult(state=api.RELEASE_STATE_SUCCEEDED)
 
@@ -80,7 +80,7 @@ def _judge_service(
     # A user's change would have stored the result, so this change is the reconciler's.
     if not runs_alike(current, released):
         return _failed(f"{name} was rolled back automatically")
-    if update_status.is_paused(service):
+    if is_paused(service):
         return _failed(f"the update of {name} paused")
     if service.held:
         return _in_progress(f"{name} waits for its dependencies")
@@ -89,7 +89,7 @@ def _judge_service(
     smaller = min(released, current, key=replicas_of)
     is_good = _is_complete if is_one_shot else _has_worked
     if _covers_replicas(filter(is_good, tasks), tasks, smaller):
-        is_updating = update_status.in_progress(service) and not is_one_shot
+        is_updating = in_progress(service) and not is_one_shot
         return _in_progress(f"{name} hasn't finished its update") if is_updating else _SUCCEEDED
     if any(map(has_failed, tasks)):
         return _failed(f"{name} failed")
