@@ -100,7 +100,7 @@ def _is_met(
     if service.held:
         return False
     tasks = view.tasks_of_service(service.id)
-    of_newest = [task for task in tasks if _is_of_latest_run(view, service, task)]
+    of_newest = [task for task in tasks if is_of_latest_run(view, service, task)]
     ready = _slots_in_state(of_newest, api.TASK_STATE_COMPLETE)
     if dependency.condition != api.DEPENDENCY_CONDITION_COMPLETED:
         # Count outdated running tasks too, since a service with a paused update still works.
@@ -122,7 +122,7 @@ def _is_met(
     return len(ready) >= replicas_of(spec)
 
 
-def _is_of_latest_run(view: View, service: api.Service, task: api.Task) -> bool:
+def is_of_latest_run(view: View, service: api.Service, task: api.Task) -> bool:
     """Return True if the task has the service's newest spec, and no other spec has run since."""
     in_slot = reversed(list(view.tasks_of_slot(*slot_key(task))))
     latest = takewhile(lambda other: other.revision == service.task_revision, in_slot)

@@ -6,12 +6,13 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from swarm import api
 from swarm.manager.core.allocator.revision import run_the_same
+from swarm.manager.core.orchestrator.depends_on import is_of_latest_run
 from swarm.manager.core.store import View
 from swarm.model import defaults
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job, is_per_node, is_scaled_to_zero, replicas_of
 from swarm.model.tasks import has_failed, is_desired_running, slot_key
-from swarm.model.updates import in_progress, is_paused
+from swarm.model.updates import awaited_to_complete, in_progress, is_paused
 
 _SUCCEEDED = api.ReleaseResult(state=api.RELEASE_STATE_SUCCEEDED)
 
@@ -39,12 +40,7 @@ def specs_of(view: View, release: api.Release) -> dict[str, api.ServiceSpec]:
 
 def one_shot_names(specs: Mapping[str, api.ServiceSpec]) -> set[str]:
     """Return the names of the jobs, and of the services that others wait for to complete."""
-    awaited = {
-        dependency.service_name
-        for spec in specs.values()
-        for dependency in spec.depends_on
-        if dependency.condition == api.DEPENDENCY_CONDITION_COMPLETED
-    }
+    awaited = awaited_to_complete(specs.values())
     return {name for name, spec in specs.items() if is_job(spec) or name in awaited}
 
 
@@ -66,7 +62,7 @@ def runs_alike(one: api.ServiceSpec, other: api.ServiceSpec) -> bool:
 
 def has_completed(view: View, service: api.Service, spec: api.ServiceSpec) -> bool:
     """Return True if the present run of a job has succeeded or was skipped."""
-    tasks = [t for t in view.tasks_of_service(service.id) if t.revision == service.task_revision]
+    tasks = _present_tasks(view, service, is_one_shot=True)
     return service.run_skipped or _covers_replicas(filter(_is_complete, tasks), tasks, spec)
 
 
@@ -84,18 +80,24 @@ def _judge_service(
         return _failed(f"the update of {name} paused")
     if service.held:
         return _in_progress(f"{name} waits for its dependencies")
-    tasks = [t for t in view.tasks_of_service(service.id) if t.revision == service.task_revision]
+    tasks = _present_tasks(view, service, is_one_shot=is_one_shot)
     # The service may have been scaled since. Replicas that were added don't count.
     smaller = min(released, current, key=replicas_of)
     is_good = _is_complete if is_one_shot else _has_worked
     if _covers_replicas(filter(is_good, tasks), tasks, smaller):
-        is_updating = in_progress(service) and not is_one_shot
+        is_updating = (in_progress(service) or service.stable_revision) and not is_one_shot
         return _in_progress(f"{name} hasn't finished its update") if is_updating else _SUCCEEDED
     if any(map(has_failed, tasks)):
         return _failed(f"{name} failed")
     if service.pending.message and service.pending.revision == service.task_revision:
         return _failed(f"no node can run {name}")
     return _in_progress(f"{name} hasn't {'completed' if is_one_shot else 'started'}")
+
+
+def _present_tasks(view: View, service: api.Service, *, is_one_shot: bool) -> list[api.Task]:
+    """Return the tasks with the service's newest spec. For a one-shot, only its last run counts."""
+    tasks = (t for t in view.tasks_of_service(service.id) if t.revision == service.task_revision)
+    return [task for task in tasks if not is_one_shot or is_of_latest_run(view, service, task)]
 
 
 def _covers_replicas(

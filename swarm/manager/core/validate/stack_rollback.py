@@ -16,7 +16,7 @@ from swarm.manager.core.validate.errors import ChangedSincePlan, FailedPrecondit
 from swarm.manager.core.validate.release_result import has_completed, one_shot_names, result_of
 from swarm.model.messages import copy_with
 from swarm.model.networks import overlay_networks_of
-from swarm.model.updates import is_paused, was_rolled_back
+from swarm.model.updates import is_paused, is_rolling_back
 from swarm.model.volumes import is_named_volume
 
 DATA_NOTE = "Data in volumes, such as a database's schema, isn't rolled back."
@@ -151,7 +151,7 @@ def _is_settled(view: View, row: api.Service, spec: api.ServiceSpec, *, is_one_s
     """Return True if the service shows no trace of a failed release."""
     if is_one_shot:
         return has_completed(view, row, spec)
-    return not (row.held or is_paused(row) or was_rolled_back(row))
+    return not (row.held or is_paused(row) or is_rolling_back(row))
 
 
 def _has_running_task(view: View, row: api.Service) -> bool:
