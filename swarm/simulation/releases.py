@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import stack
+from swarm.manager.core.validate import stack, stack_rollback
 from swarm.model.units import NS_PER_SECOND
 from swarm.simulation import control, specs
 from swarm.simulation.containers import BROKEN_IMAGE, JOB_IMAGE
@@ -26,7 +27,7 @@ def release_of(spec: api.ServiceSpec) -> str:
 
 
 class ReleaseUser:
-    """Deploys good releases, bad ones and earlier ones again, and ends with a good one."""
+    """Deploys good releases, bad ones and earlier ones, rolls back, and ends with a good one."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -48,6 +49,9 @@ class ReleaseUser:
                 services = self._draw_release(failure_rate=0.3)
             yield from self._deploy(services)
             yield rng.expovariate(0.7)
+            if rng.random() < 0.3:
+                yield from self._roll_back()
+                yield rng.expovariate(0.7)
         yield max(0.0, self._late_until - loop.now)
         services = self._draw_release(failure_rate=0.0)
         while not isinstance((yield from self._deploy(services)), control.Done):
@@ -90,9 +94,22 @@ class ReleaseUser:
         def build(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
             return stack.deploy(view, request, ids, STACK)[0]
 
+        return (yield from self._write(build, "deploys", release_of(services[0])))
+
+    def _roll_back(self) -> control.Steps:
+        request = api.RollbackStackRequest(name=STACK)
+
+        def build(view: View, ids: Ids, _now_ns: int) -> api.Transaction:
+            return stack_rollback.rollback(view, request, ids, STACK)[0]
+
+        return (yield from self._write(build, "rolls back"))
+
+    def _write(
+        self, build: Callable[[View, Ids, int], api.Transaction], *words: str
+    ) -> control.Steps:
         self._requests += 1
         request_id = f"{STACK}.{self._requests}"
-        self._cluster.note(STACK, "client", "deploys", release_of(services[0]), request_id)
+        self._cluster.note(STACK, "client", *words, request_id)
         outcome = yield from self._caller.write(control.Change(request_id, build))
         if isinstance(outcome, control.NotKnown):
             self._late_until = self._cluster.loop.now + control.DEADLINE_S

@@ -30,4 +30,4 @@ def only_first_release_waits(real: Real, view: Any, old: api.Service, *rest: Any
 stub("scaling-resumes", revision._stays_paused, returns=False)
 
 # This planted bug takes the previous release's migration for the current one.
-stub("old-migration-counts", depends_on._is_of_latest_run, returns=True)
+stub("old-migration-counts", depends_on.is_of_latest_run, returns=True)
