@@ -64,10 +64,7 @@ class ReleaseInvariants:
 
     def _check_migration(self, task: api.Task) -> None:
         spec = self._mirror.spec_of(task)
-        if not spec.depends_on or release_of(spec) in self._migrated:
-            return
-        # A removed dependency isn't awaited. The simulation removes a service that it has poisoned.
-        if any(service.name == MIGRATION for service in self._mirror.services.values()):
+        if spec.depends_on and release_of(spec) not in self._migrated:
             raise Violation(
                 "no task of a release starts before its job has succeeded",
                 f"task {short_id(task.id)} of {task.service_name}, release {release_of(spec)}",
