@@ -135,7 +135,8 @@ def test_up_and_run_end_if_a_dependency_fails(project: Project, keys, condition,
         """)
     for line in ("up -d", "run web true"):
         done = project.run(line)
-        assert (done.returncode, done.stderr.splitlines()[-1]) == (1, error)
+        assert done.returncode == 1
+        assert error in done.stderr.splitlines()
     assert project.do("ps -a -q web") == ""
 
 

@@ -12,10 +12,11 @@ import click
 
 from swarm.cli.compose.output import ProjectOutput
 from swarm.cli.compose.startup import Startup
-from swarm.cli.compose.state import ServiceState, follow_states
 from swarm.cli.compose.stop import check_stoppable, stop_services
 from swarm.cli.framework.errors import EXIT_INTERRUPTED, CliError, try_each
 from swarm.client import Client
+from swarm.client.operations.convergence import quote_log
+from swarm.client.operations.service_states import ServiceState, follow_states
 
 
 @dataclass
@@ -67,7 +68,7 @@ class AttachedUp:
             self.output.close()
 
     def _run_until_exit(self) -> int:
-        with closing(follow_states(self.client, self.names)) as changes:
+        with closing(follow_states(self.client, self.names)) as changes, quote_log(self.client):
             for states in changes:
                 self._show_states(states)
                 if self._abort_code is not None:

@@ -7,15 +7,22 @@ from collections.abc import Sequence
 import click
 
 from swarm import api
+from swarm.cli.framework.command import was_given
 from swarm.cli.framework.errors import print_warnings
 from swarm.cli.image.build import print_build
+from swarm.cli.service.wait import show_stack_progress
 from swarm.client import Client
 from swarm.client.operations import stacks
+from swarm.client.operations.convergence import wait_for_removal
 from swarm.client.operations.plans import diff_specs
 from swarm.client.operations.stacks import deploy_request, locate_errors
 from swarm.compose.stack import Build, Stack
 from swarm.model.docker.service import readable_spec_to_json
 
+_NOT_WAITING = (
+    "Since --detach=false was not specified, tasks will be created in the background. "
+    "The exit code doesn't say whether they start."
+)
 _NOUNS = {
     api.TABLE_SERVICE: "service",
     api.TABLE_NETWORK: "network",
@@ -39,6 +46,33 @@ def print_deployment(answer: api.DeployStackResponse, *, quiet: bool) -> None:
     print_warnings(answer.warnings)
     if not quiet:
         print_changes(answer.changes)
+
+
+def finish_deployment(
+    client: Client,
+    stack: str,
+    changes: Sequence[api.StackChange],
+    *,
+    detach: bool,
+    quiet: bool,
+    timeout_ns: int | None,
+) -> None:
+    """Wait until a deployment's changes have taken effect. With `detach`, say that nobody waits."""
+    if detach:
+        if not (quiet or was_given(click.get_current_context(), "detach")):
+            click.echo(_NOT_WAITING, err=True)
+        return
+    services = [change for change in changes if change.table == api.TABLE_SERVICE]
+    show_stack_progress(
+        client,
+        stack,
+        [one.name for one in services if one.action != api.STACK_ACTION_REMOVED],
+        # An unchanged service may still show the rollback that ended an earlier deployment.
+        rollback_requested=stacks.service_names(services, api.STACK_ACTION_UNCHANGED),
+        quiet=quiet,
+        timeout_ns=timeout_ns,
+    )
+    wait_for_removal(client, [one.id for one in services if one.action == api.STACK_ACTION_REMOVED])
 
 
 def diff(client: Client, stack: Stack, *, prune: bool) -> bool:

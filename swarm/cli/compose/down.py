@@ -10,22 +10,18 @@ import click
 from swarm import api
 from swarm.cli.compose.files import ComposeOptions
 from swarm.cli.compose.stack_deploy import remove_stack
-from swarm.cli.compose.state import read_states
 from swarm.cli.compose.stop import end_tasks, remove_services, stop_services, timeout_option
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import print_warnings, try_each
 from swarm.cli.framework.flags import docker_bool_option, ignored_option
 from swarm.client import Client, NotFoundError, SwarmError
-from swarm.client.operations.convergence import await_change, watch_changes
+from swarm.client.operations.convergence import wait_for_removal
+from swarm.client.operations.service_states import read_states
 from swarm.client.operations.volumes import list_volumes, remove_volumes
 from swarm.compose.stack import Stack
-from swarm.model import defaults
 from swarm.model.modes import is_per_node
 from swarm.model.stacks import stack_of
-from swarm.model.units import NS_PER_SECOND
 
-# Seconds to wait for tasks to disappear, on top of their stop grace period.
-_TASKS_GONE_S = 30.0
 # How many seconds to keep trying to remove a volume. A volume stays in use until its container is
 # deleted.
 _CONTAINERS_GONE_S = 10.0
@@ -74,7 +70,7 @@ def down(
         remove_stack(options.session, name)
     for view in kept:
         click.echo(f"Keeping service {view.service.name}, whose profile isn't active", err=True)
-    _wait_for_tasks(client, found)
+    wait_for_removal(client, [view.service.id for view in found])
     if volumes:
         mounted = _mount_sources(found) - _mount_sources(kept)
         _remove_volumes_of(client, name, mounted if services or kept else None)
@@ -119,35 +115,6 @@ def _remove_images(client: Client, stack: Stack, *, only_local: bool) -> None:
             continue
         except SwarmError as error:
             print_warnings([error.message])
-
-
-def _wait_for_tasks(client: Client, services: Sequence[api.ServiceView]) -> None:
-    """Wait for the services' tasks to be removed, except on nodes that are down.
-
-    Print a warning if they are still there after the time limit.
-    """
-    if not services:  # an empty filter would match all tasks
-        return
-    containers = [view.spec.task.container for view in services]
-    grace_ns = max(
-        one.stop_grace_period_ns
-        if one.HasField("stop_grace_period_ns")
-        else defaults.STOP_GRACE_PERIOD_NS
-        for one in containers
-    )
-    deadline = time.monotonic() + grace_ns / NS_PER_SECOND + _TASKS_GONE_S
-    service_ids = [view.service.id for view in services]
-    with watch_changes(client, *service_ids) as changes:
-        while left := [v for v in client.tasks.list(service_ids=service_ids) if not v.node_down]:
-            if time.monotonic() >= deadline:
-                names = ", ".join(sorted({view.task.service_name for view in left}))
-                click.echo(
-                    f"warning: Timed out waiting for the containers of {names} to stop. Their "
-                    "nodes keep trying. Check the nodes with `swarmctl node ls`.",
-                    err=True,
-                )
-                return
-            await_change(changes)
 
 
 def _remove_volumes_of(client: Client, stack: str, names: Collection[str] | None) -> None:

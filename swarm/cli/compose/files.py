@@ -12,12 +12,12 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.compose.state import ServiceState, read_states
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING, list_option, option_group
 from swarm.cli.framework.session import Session
 from swarm.client import SwarmError
 from swarm.client.operations.builds import read_file
+from swarm.client.operations.service_states import ServiceState, read_states
 from swarm.client.operations.services import services_of
 from swarm.client.operations.stacks import (
     Reader,

@@ -15,7 +15,6 @@ import click
 
 from swarm import api
 from swarm.cli.compose.files import ComposeOptions, file_flags, print_notes
-from swarm.cli.compose.state import ServiceState, read_states
 from swarm.cli.container.stats import stats as container_stats
 from swarm.cli.events import events as cluster_events
 from swarm.cli.framework.command import DockerGroup, lazy_verb
@@ -38,6 +37,7 @@ from swarm.cli.service.tasks import COLUMNS, print_tasks
 from swarm.cli.volume import ls as list_volumes
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import hostnames, natural_key
+from swarm.client.operations.service_states import ServiceState, read_states
 from swarm.client.operations.services import stack_name
 from swarm.client.operations.stacks import read_stack
 from swarm.compose.tree import as_mapping, to_plain

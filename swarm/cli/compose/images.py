@@ -8,7 +8,6 @@ import click
 
 from swarm.cli.compose.deploy import build_images
 from swarm.cli.compose.files import ComposeOptions
-from swarm.cli.compose.state import read_states
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import (
@@ -26,6 +25,7 @@ from swarm.cli.image.group import pull_image
 from swarm.cli.output.tables import Column, print_list
 from swarm.client import Client, SwarmError
 from swarm.client.operations.images import find_image
+from swarm.client.operations.service_states import read_states
 from swarm.compose.stack import Stack
 from swarm.model import reference
 from swarm.model.docker.image import size_of

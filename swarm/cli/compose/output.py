@@ -9,11 +9,11 @@ from contextlib import suppress
 import click
 
 from swarm import api
-from swarm.cli.compose.state import ServiceState
 from swarm.cli.framework.errors import print_warnings
 from swarm.cli.service.logs import LogWriter
 from swarm.client import Client, SwarmError
 from swarm.client.operations.logs import follow_logs
+from swarm.client.operations.service_states import ServiceState
 from swarm.model.tasks import has_exited, is_terminal
 from swarm.model.times import fixed_nano
 

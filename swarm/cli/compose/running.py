@@ -14,7 +14,6 @@ import click
 from swarm import api
 from swarm.cli.compose.files import ComposeOptions
 from swarm.cli.compose.startup import Startup
-from swarm.cli.compose.state import ServiceState, follow_states, in_start_order
 from swarm.cli.compose.stop import end_tasks, timeout_option
 from swarm.cli.container.attach import attach_to_running, detach_keys_option
 from swarm.cli.container.exec import exec_in_task
@@ -25,7 +24,14 @@ from swarm.cli.service.change_flags import wait_timeout_flag
 from swarm.cli.service.create import read_env_flags
 from swarm.cli.service.flags import ENV
 from swarm.client import Client, SwarmError
-from swarm.client.operations.services import Change, change_service, force_update, scale_to
+from swarm.client.operations.service_states import ServiceState, follow_states, in_start_order
+from swarm.client.operations.services import (
+    Change,
+    change_service,
+    force_update,
+    scale_service,
+    scale_to,
+)
 from swarm.compose.stack import Stack
 from swarm.model.containers import Container
 from swarm.model.detach_keys import DetachKeys
@@ -81,8 +87,12 @@ def start(
 def scale(options: ComposeOptions, scales: tuple[str, ...]) -> None:
     wanted = dict(map(parse_scale, scales))
     states = options.require_states(tuple(wanted))
-    changes = {state.name: _scale_to(wanted[state.short_name]) for state in states}
-    _change_each(options.session.client, states, changes)
+    client, name_by_short = options.session.client, {s.short_name: s.name for s in states}
+    act_on_each(
+        name_by_short,
+        lambda short: scale_service(client, name_by_short[short], _scale_to(wanted[short])),
+    )
+    Startup(states, quiet=True, scaling=True).wait(client, name_by_short.values())
 
 
 @docker_command(

@@ -9,20 +9,24 @@ from typing import Any
 import click
 
 from swarm import api
-from swarm.cli.compose.deploy import build_images, print_changes, print_deployment
+from swarm.cli.compose.deploy import (
+    build_images,
+    finish_deployment,
+    print_changes,
+    print_deployment,
+)
 from swarm.cli.compose.deploy import diff as show_diff
 from swarm.cli.compose.files import file_flags, print_notes
 from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import CliError, print_warnings
-from swarm.cli.framework.flags import STRING, docker_bool_option, ignored_option
+from swarm.cli.framework.errors import CliError, print_warnings, try_each
+from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.cli.service.change_flags import check_format, plan_flags, wait_timeout_flag
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, show_plan
 from swarm.cli.service.values import comma_separated
-from swarm.cli.service.wait import show_progress
 from swarm.client import NotFoundError
+from swarm.client.operations.convergence import wait_for_removal
 from swarm.client.operations.stacks import (
-    awaited_names,
     deploy_request,
     load_stack,
     locate_errors,
@@ -89,11 +93,9 @@ def deploy(
     build_images(client, read.builds)
     answer = send_stack(client, read, prune=prune, check_index=check_index, login=login)
     print_deployment(answer, quiet=quiet)
-    for service in () if detach else awaited_names(read):
-        if not quiet:
-            click.echo(f"{service}:")
-        if not show_progress(client, service, service, quiet=quiet, timeout_ns=wait_timeout):
-            break
+    finish_deployment(
+        client, name, answer.changes, detach=detach, quiet=quiet, timeout_ns=wait_timeout
+    )
 
 
 @docker_command("diff", help="Show how a stack differs from its Compose file")
@@ -125,22 +127,28 @@ def config(session: Session, files: tuple[str, ...], **sources: Any) -> None:
 
 
 @docker_command("rm", aliases=("remove", "down"), help="Remove one or more stacks")
-@ignored_option("--detach", "-d", help="Do not wait for stack removal", default=True)
+@docker_bool_option("--detach", "-d", help="Do not wait for stack removal", default=True)
 @click.argument("names", metavar="STACK", nargs=-1, required=True)
 @click.pass_obj
-def rm(session: Session, names: tuple[str, ...]) -> None:
-    for name in names:
-        remove_stack(session, name)
+def rm(session: Session, names: tuple[str, ...], detach: bool) -> None:
+    service_ids: list[str] = []
+    try_each(names, lambda name: service_ids.extend(remove_stack(session, name)))
+    if not detach:
+        wait_for_removal(session.client, service_ids)
 
 
-def remove_stack(session: Session, name: str) -> None:
-    """Remove a stack and print what was removed. As in Docker, a missing stack isn't an error."""
+def remove_stack(session: Session, name: str) -> list[str]:
+    """Remove a stack, print what was removed, and return the IDs of its services.
+
+    As in Docker, a missing stack isn't an error.
+    """
     try:
         changes = session.client.stacks.remove(name)
     except NotFoundError:
         click.echo(f"Nothing found in stack: {name}", err=True)
-        return
+        return []
     print_changes(changes)
+    return [change.id for change in changes if change.table == api.TABLE_SERVICE]
 
 
 def _split_paths(files: Sequence[str]) -> list[str]:

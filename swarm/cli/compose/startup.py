@@ -9,40 +9,51 @@ from contextlib import closing
 import click
 
 from swarm import api
-from swarm.cli.compose.state import ServiceState, ended_task_ids, follow_states
-from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.service.change_flags import wait_limit_s
-from swarm.cli.service.wait import warn_of_port_faults
 from swarm.client import Client
-from swarm.client.operations.convergence import Convergence, progress_of, timeout_message
-from swarm.model.tasks import has_exited, is_healthy, slot_key
+from swarm.client.operations.convergence import quote_log
+from swarm.client.operations.deployment_monitor import DeploymentMonitor
+from swarm.client.operations.progress import Convergence
+from swarm.client.operations.service_states import ServiceState, ended_task_ids, follow_states
+from swarm.model.tasks import has_exited, has_failed, is_healthy, slot_key
 
 
 class Startup:
     """Tracks the startup of a project's services and prints their progress.
 
-    As in Docker Compose, a container counts as started even if it exits right away. A service that
-    was already running must complete its rolling update. With `must_run`, health checks must
-    pass, and any failed or unhealthy task is an error.
+    Updates, and jobs that other services wait for, are judged by `DeploymentMonitor`, as in `stack
+    deploy`. This class adds the rules of Docker Compose. A new container counts as started even if
+    it exits right away, and the first container that can't be created is an error. With `must_run`,
+    health checks must pass, and any failed or unhealthy task is an error.
 
     `before` holds the state of the project's services before the command changed anything.
+    `DeploymentMonitor` describes `scaling`.
     """
 
     def __init__(
-        self, before: Sequence[ServiceState], *, must_run: bool = False, quiet: bool = False
+        self,
+        before: Sequence[ServiceState],
+        *,
+        must_run: bool = False,
+        quiet: bool = False,
+        scaling: bool = False,
     ) -> None:
         self.old_task_ids = ended_task_ids(before)
         self.running_before = {state.name for state in before if state.running_tasks}
+        self._known_task_ids = {task.id for state in before for task in state.tasks}
+        revisions = {(state.view.service.id, state.view.service.revision) for state in before}
+        self._monitor = DeploymentMonitor(before, revisions, verify_s=0, scaling=scaling)
         self._must_run = must_run
         self._quiet = quiet
         self._started: set[str] = set()
         self._message_by_service: dict[str, str] = {}
 
     def wait(self, client: Client, names: Collection[str], timeout_ns: int | None = None) -> None:
-        """Wait until the services have started. Raise CliError on a failure or a timeout."""
+        """Wait until the services have started. Raise SwarmError on a failure or a timeout."""
         timeout_s = wait_limit_s(timeout_ns)
         began = time.monotonic()
-        with closing(follow_states(client, names)) as changes:
+        with closing(follow_states(client, names)) as changes, quote_log(client):
             for states in changes:
                 if removed := set(names) - {state.name for state in states} - self._started:
                     raise CliError(f"Service {min(removed)} was removed.")
@@ -51,84 +62,96 @@ class Startup:
                     self._warn_of_failures(states)
                     return
                 if timeout_s is not None and time.monotonic() - began >= timeout_s:
-                    first = waiting[0]
-                    raise CliError(timeout_message(first.name, self._progress(first), timeout_s))
+                    raise self._monitor.build_timeout_error(waiting, timeout_s)
 
     def wait_for_dependencies(self, client: Client, name: str, others: Sequence[str]) -> None:
         """Wait until service `name` is no longer blocked by its dependencies, `others`.
 
-        Raise CliError if a dependency fails.
+        Raise SwarmError if a dependency fails.
         """
-        with closing(follow_states(client, [*others, name])) as changes:
+        with closing(follow_states(client, [*others, name])) as changes, quote_log(client):
             for states in changes:
                 held = [state for state in states if state.view.service.held]
                 if name not in (state.name for state in held):
                     return
+                self._ingest_states(states)
+                self._monitor.check_services([name])
                 for state in held:
-                    self._check_dependencies(state, states)
-                    self._print_progress(state, self._progress(state))
+                    self._print_progress(state)
 
-    def check(self, states: Sequence[ServiceState]) -> list[ServiceState]:
-        """Print new progress messages, and return the services that have yet to start.
+    def check(self, states: Sequence[ServiceState]) -> list[str]:
+        """Print new progress messages, and return the names of the services that are starting.
 
-        Raise CliError if a service or one of its dependencies can't start.
+        Raise DeploymentError if a service or one of its dependencies can't start.
         """
-        for state in states:
-            self._check_dependencies(state, states)
-        for state in states:
-            if state.name in self._started:
-                continue
-            progress = self._progress(state)
-            if self._has_started(state, progress):
-                self._started.add(state.name)
-                warn_of_port_faults(state.name, progress.port_faults)
-            self._print_progress(state, progress)
-        return [state for state in states if state.name not in self._started]
+        self._ingest_states(states)
+        unfinished = [state for state in states if state.name not in self._started]
+        started = {state.name for state in unfinished if self._has_started(state)}
+        # A service that has started is checked too if it may have started by rolling back.
+        self._monitor.check_services(
+            state.name
+            for state in unfinished
+            if state.name not in started or self._progress(state).view.rollback
+        )
+        self._started |= started
+        for state in unfinished:
+            self._print_progress(state)
+            print_warnings(self._progress(state).warnings if state.name in started else ())
+        return [state.name for state in states if state.name not in self._started]
 
-    def _has_started(self, state: ServiceState, progress: Convergence) -> bool:
-        for task in self._failed_tasks(state, must_be_healthy=self._must_run):
-            if self._must_run or not has_exited(task):
-                raise CliError(f"container {state.label_of(task)} {_describe_failure(task)}")
+    def _ingest_states(self, states: Sequence[ServiceState]) -> None:
+        self._monitor.ingest_states(states, time.time_ns())
+        for state in filter(self._awaits_health, states):
+            progress = self._progress(state)
+            view = progress.view._replace(message="waits for its health check")
+            if not progress.view.message:
+                self._monitor.progress_by_name[state.name] = progress._replace(view=view)
+        state_by_name = {state.name: state for state in states}
+        for state in states:
+            for needed in state.view.spec.depends_on if state.view.service.held else ():
+                if needed.service_name in state_by_name:
+                    self._check_dependency(state_by_name[needed.service_name], needed.condition)
+
+    def _has_started(self, state: ServiceState) -> bool:
+        is_update = state.name in self.running_before
+        for task in self._failed_tasks(state, must_be_healthy=self._must_run or is_update):
+            is_old = task.id in self._known_task_ids and _runs_unhealthy(task)
+            if self._must_run or not (is_old or _is_plain_exit(task)):
+                message = f"container {state.label_of(task)} {_describe_failure(task)}"
+                raise self._monitor.build_error(state, message, task)
         if self._awaits_health(state):
             return False
-        if progress.converged or state.is_stopped:
+        progress = self._progress(state)
+        if progress.converged:
             return True
-        is_update = self._must_run or state.name in self.running_before
+        is_awaited_job = state.name in self._monitor.completing_names
+        if self._must_run or is_update or is_awaited_job or state.view.service.held:
+            return False
         slots = {
             slot_key(task)
             for task in self._new_tasks(state)
             if task.status.state == api.TASK_STATE_RUNNING or has_exited(task)
         }
-        if not is_update and len(slots) >= progress.view.total > 0:
-            return True
-        if progress.ended:
-            raise CliError(progress.ended)
-        return False
-
-    def _check_dependencies(self, state: ServiceState, states: Sequence[ServiceState]) -> None:
-        for needed in state.view.spec.depends_on if state.view.service.held else ():
-            for other in states:
-                if other.name == needed.service_name:
-                    self._check_dependency(other, needed.condition)
+        return state.is_stopped or len(slots) >= progress.view.total > 0
 
     def _check_dependency(
         self, state: ServiceState, condition: api.DependencyCondition.ValueType
     ) -> None:
-        was_stopped = state.is_scaled_to_zero and any(t.HasField("stop") for t in state.tasks)
-        if was_stopped and condition == api.DEPENDENCY_CONDITION_COMPLETED:
-            raise CliError(f'service "{state.short_name}" was stopped before it completed')
         must_be_healthy = condition == api.DEPENDENCY_CONDITION_HEALTHY
         for task in self._failed_tasks(state, must_be_healthy=must_be_healthy):
             if must_be_healthy or not has_exited(task):
-                raise CliError(
+                message = (
                     f"dependency failed to start: container {state.label_of(task)} "
                     f"{_describe_failure(task)}"
                 )
-            if condition == api.DEPENDENCY_CONDITION_COMPLETED and state.is_finished:
-                raise CliError(
+            elif condition == api.DEPENDENCY_CONDITION_COMPLETED and state.is_finished:
+                message = (
                     f'service "{state.short_name}" didn\'t complete successfully: exit '
                     f"{task.status.container.exit_code}"
                 )
+            else:
+                continue
+            raise self._monitor.build_error(state, message, task)
 
     def _new_tasks(self, state: ServiceState) -> list[api.Task]:
         revision = state.view.service.task_revision
@@ -137,11 +160,14 @@ class Startup:
     def _failed_tasks(
         self, state: ServiceState, *, must_be_healthy: bool = False
     ) -> list[api.Task]:
+        """Return the new tasks that have failed, unless an update's failure action judges them."""
+        update_state = state.view.service.update.state
+        is_over = update_state in (api.UPDATE_STATE_NONE, api.UPDATE_STATE_COMPLETED)
+        is_judged = state.name in self.running_before and not is_over
         return [
             task
             for task in self._new_tasks(state)
-            if task.status.state in (api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
-            or (must_be_healthy and _runs_unhealthy(task))
+            if (has_failed(task) and not is_judged) or (must_be_healthy and _runs_unhealthy(task))
         ]
 
     def _awaits_health(self, state: ServiceState) -> bool:
@@ -151,13 +177,10 @@ class Startup:
         )
 
     def _progress(self, state: ServiceState) -> Convergence:
-        progress = progress_of(state.view, state.task_views)
-        if progress.view.message or not self._awaits_health(state):
-            return progress
-        return progress._replace(view=progress.view._replace(message="waits for its health check"))
+        return self._monitor.progress_by_name[state.name]
 
-    def _print_progress(self, state: ServiceState, progress: Convergence) -> None:
-        view = progress.view
+    def _print_progress(self, state: ServiceState) -> None:
+        view = self._progress(state).view
         message = view.message
         if state.name in self._started and not message:
             message = "" if state.is_scaled_to_zero else "started"
@@ -180,6 +203,11 @@ class Startup:
 def _runs_unhealthy(task: api.Task) -> bool:
     status = task.status
     return status.state == api.TASK_STATE_RUNNING and status.container.health == "unhealthy"
+
+
+def _is_plain_exit(task: api.Task) -> bool:
+    """Return True if the task's program has ended by itself, and not for being unhealthy."""
+    return has_exited(task) and "unhealthy" not in task.status.err
 
 
 def _describe_failure(task: api.Task) -> str:

@@ -12,7 +12,6 @@ import click
 
 from swarm import api
 from swarm.cli.compose.files import ComposeOptions
-from swarm.cli.compose.state import ServiceState, in_start_order, read_states
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError, act_on_each, print_warnings
 from swarm.cli.framework.flags import INT, STRING, docker_bool_option, ignored_option
@@ -25,6 +24,7 @@ from swarm.client.operations.containers import (
     stop_options,
     stop_service,
 )
+from swarm.client.operations.service_states import ServiceState, in_start_order, read_states
 from swarm.model.containers import Container
 from swarm.model.modes import is_per_node
 

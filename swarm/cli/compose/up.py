@@ -18,7 +18,6 @@ from swarm.cli.compose.images import image_flags, provide_images
 from swarm.cli.compose.output import ProjectOutput
 from swarm.cli.compose.running import parse_scale
 from swarm.cli.compose.startup import Startup
-from swarm.cli.compose.state import ServiceState, read_states
 from swarm.cli.compose.stop import remove_services, timeout_option
 from swarm.cli.compose.watcher import Watcher
 from swarm.cli.framework.command import docker_command
@@ -32,6 +31,7 @@ from swarm.cli.framework.flags import (
 )
 from swarm.cli.framework.session import Session
 from swarm.cli.service.change_flags import wait_timeout_flag
+from swarm.client.operations.service_states import ServiceState, read_states
 from swarm.client.operations.services import services_of
 from swarm.client.operations.stacks import send_stack
 from swarm.client.registry_logins import registry_auth

@@ -16,13 +16,13 @@ import click
 
 from swarm import api
 from swarm.cli.compose.deploy import build_images
-from swarm.cli.compose.state import read_states
 from swarm.cli.compose.watched_files import WatchedFiles
 from swarm.cli.container.exec import exec_in_task
 from swarm.cli.framework.errors import CliError
 from swarm.client import Client, SwarmError
 from swarm.client.operations.builds import build_image
 from swarm.client.operations.images import read_chunks
+from swarm.client.operations.service_states import read_states
 from swarm.compose.stack import Stack
 from swarm.compose.workflow import WatchRule
 

@@ -10,7 +10,7 @@ import textwrap
 from collections.abc import Sequence
 from typing import TextIO
 
-from swarm.client.operations.convergence import ServiceProgress, SlotProgress
+from swarm.client.operations.progress import ServiceProgress, SlotProgress
 
 MAX_SLOTS_SHOWN = 20
 _LONGEST_ERROR = 75

@@ -55,7 +55,9 @@ def create(session: Session, image: str, command: tuple[str, ...], **flags: Any)
     click.echo(service_id)
     if not flags["detach"]:
         quiet, timeout_ns = flags["quiet"], flags["wait_timeout"]
-        show_progress(session.client, service_id, service_id, quiet=quiet, timeout_ns=timeout_ns)
+        show_progress(
+            session.client, answer.service, service_id, quiet=quiet, timeout_ns=timeout_ns
+        )
     return None
 
 

@@ -8,11 +8,11 @@ import click
 
 from swarm import api
 from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import CliError, find_each
+from swarm.cli.framework.errors import CliError, find_each, print_warnings
 from swarm.cli.framework.session import Session
 from swarm.cli.service.list import warn_of_quarantine
 from swarm.cli.service.tasks import list_tasks, task_flags
-from swarm.cli.service.wait import warn_of_port_faults
+from swarm.client.operations.progress import describe_port_faults
 
 
 @docker_command(
@@ -29,6 +29,6 @@ def ps(session: Session, services: tuple[str, ...], **flags: Any) -> None:
         list_tasks(session.client, request, **flags)
         warn_of_quarantine(found)
         for view in found:
-            warn_of_port_faults(view.service.name, view.port_faults)
+            print_warnings(describe_port_faults(view))
     if errors:
         raise CliError("\n".join(error.reason for error in errors))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from swarm import api
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import UINT
@@ -12,7 +13,7 @@ from swarm.cli.service import change_flags
 from swarm.cli.service.plan import show_plan
 from swarm.cli.service.wait import show_progress
 from swarm.client import SwarmError
-from swarm.client.operations.services import change_service, plan_change, scale_to
+from swarm.client.operations.services import plan_change, scale_service, scale_to
 
 
 @docker_command(
@@ -42,19 +43,18 @@ def scale(
         ]
         return show_plan(client, changes, format)
     errors: list[str] = []
-    done: list[tuple[str, str]] = []
+    done: list[tuple[str, api.ServiceView]] = []
     for name, replicas in wanted:
         try:
-            answer = change_service(client, name, scale_to(replicas), check_index=check_index)
+            answer = scale_service(client, name, scale_to(replicas), check_index)
         except SwarmError as error:
             errors.append(f"{name}: {error.message}")
             continue
-        done.append((name, answer.service.service.id))
+        done.append((name, answer.service))
         click.echo(f"{name} scaled to {replicas}")
-    for name, service_id in () if detach else done:
+    for name, view in () if detach else done:
         try:
-            if not show_progress(client, service_id, name, timeout_ns=wait_timeout):
-                break
+            show_progress(client, view, name, timeout_ns=wait_timeout, scaling=True)
         except SwarmError as error:
             errors.append(error.message)
     if errors:

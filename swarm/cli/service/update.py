@@ -21,7 +21,7 @@ from swarm.cli.service.values import resolve_env
 from swarm.cli.service.wait import show_progress
 from swarm.client import Client
 from swarm.client.operations.digests import pin_new_image
-from swarm.client.operations.services import change_service, plan_change
+from swarm.client.operations.services import change_service, plan_change, scale_service
 from swarm.client.registry_logins import registry_auth
 
 
@@ -44,13 +44,16 @@ def _parse_revision(text: str) -> int:
 def update(session: Session, service: str, **flags: Any) -> int | None:
     change_flags.check_format(flags["plan"], flags["format"])
     if flags["rollback"]:
-        _check_rollback_flags(click.get_current_context())
+        if _given_flags() != {"rollback"}:
+            raise CliError("other flags may not be combined with --rollback")
         return _roll_back(session, service, flags)
     flags["env_add"] = resolve_env(flags["env_add"], session.environment)
     login = partial(registry_auth, session.environment) if flags["with_registry_auth"] else None
     warnings: list[str] = []
+    keeps_tasks = False
 
     def change(spec: api.ServiceSpec) -> api.ServiceSpec:
+        nonlocal keeps_tasks
         new = update_spec(spec, flags)
         warnings[:] = [
             f"{removal} removed nothing, because service {service} doesn't have it"
@@ -58,6 +61,8 @@ def update(session: Session, service: str, **flags: Any) -> int | None:
         ]
         if flags["image"] and not flags["no_resolve_image"]:
             warnings.extend(pin_new_image(session.client, new, spec, login))
+        # An identical spec resumes a paused update, so that update is awaited.
+        keeps_tasks = new != spec and new.task == spec.task and new.endpoint == spec.endpoint
         return new
 
     check_index = flags["check_index"]
@@ -65,9 +70,13 @@ def update(session: Session, service: str, **flags: Any) -> int | None:
         planned = plan_change(session.client, service, change, check_index)
         print_warnings(warnings)
         return show_plan(session.client, [planned], flags["format"])
+    if _given_flags() == {"replicas"}:
+        answer = scale_service(session.client, service, change, check_index)
+        _report_update(session.client, service, answer, flags, scaling=True)
+        return None
     answer = change_service(session.client, service, change, check_index=check_index, login=login)
     print_warnings(warnings)
-    _report_update(session.client, service, answer, flags)
+    _report_update(session.client, service, answer, flags, scaling=keeps_tasks)
     return None
 
 
@@ -77,7 +86,7 @@ def _report_update(
     answer: api.UpdateServiceResponse,
     flags: Mapping[str, Any],
     *,
-    rollback_requested: bool = False,
+    scaling: bool = False,
 ) -> None:
     """Print the manager's warnings, then wait for the service unless --detach is given."""
     print_warnings(answer.warnings)
@@ -85,22 +94,19 @@ def _report_update(
     if not flags["detach"]:
         show_progress(
             client,
-            answer.service.service.id,
+            answer.service,
             service,
             quiet=flags["quiet"],
             timeout_ns=flags["wait_timeout"],
-            rollback_requested=rollback_requested,
+            scaling=scaling,
         )
 
 
-_ROLLBACK_FLAGS = ("rollback", "detach", "quiet", "wait_timeout", "plan", "check_index", "format")
-
-
-def _check_rollback_flags(ctx: click.Context) -> None:
-    """Raise CliError if --rollback is combined with flags that change the spec."""
-    typed = {name for name in ctx.params if was_given(ctx, name)}
-    if typed - {*_ROLLBACK_FLAGS, "service"}:
-        raise CliError("other flags may not be combined with --rollback")
+def _given_flags() -> set[str]:
+    """Return the names of the flags that the user typed to say what should change."""
+    ctx = click.get_current_context()
+    others = {"service", "detach", "quiet", "wait_timeout", "plan", "check_index", "format"}
+    return {name for name in ctx.params if was_given(ctx, name)} - others
 
 
 def _roll_back(
@@ -111,7 +117,7 @@ def _roll_back(
         planned = plan_change(client, service, None, check_index, rollback_to)
         return show_plan(client, [planned], flags["format"])
     answer = change_service(client, service, None, rollback_to=rollback_to, check_index=check_index)
-    _report_update(client, service, answer, flags, rollback_requested=True)
+    _report_update(client, service, answer, flags)
     return None
 
 

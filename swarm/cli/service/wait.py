@@ -1,54 +1,110 @@
-"""Show a service's progress until it has converged."""
+"""Show the progress of services until they have converged."""
 
 import shutil
 import sys
-from collections.abc import Iterable
+from collections.abc import Collection, Generator, Mapping, Sequence
+from contextlib import contextmanager
 
 import click
 
+from swarm import api
+from swarm.cli.framework.errors import print_warnings
 from swarm.cli.output.progress import ProgressDisplay
 from swarm.cli.service.change_flags import wait_limit_s
 from swarm.client import Client
-from swarm.client.operations.convergence import wait_for_service
+from swarm.client.operations.convergence import check_stopped, wait_for_service, wait_for_services
+from swarm.client.operations.progress import ROLLBACK_STATES, Convergence
+from swarm.model.modes import is_scaled_to_zero
 
 
 def show_progress(
     client: Client,
-    service_id: str,
+    view: api.ServiceView,
     name: str,
     *,
     quiet: bool = False,
     timeout_ns: int | None = None,
-    rollback_requested: bool = False,
-) -> bool:
-    """Wait for a service. Return False if the user presses Ctrl-C, which cancels nothing."""
-    tty = sys.stdout.isatty()
-    width = shutil.get_terminal_size().columns if tty else 80
-    progress = ProgressDisplay(sys.stdout, tty=tty, quiet=quiet, width=width)
-    try:
-        seen = wait_for_service(
+    scaling: bool = False,
+) -> None:
+    """Wait for a service. `view` is the manager's answer to the change.
+
+    `wait_for_service` describes `scaling` and the errors.
+    """
+    display = _new_display(quiet=quiet)
+    with _explain_interrupt(f"service ps {name}"):
+        progress = wait_for_service(
             client,
-            service_id,
-            name=name,
+            view.service.id,
+            timeout_s=wait_limit_s(timeout_ns),
+            rollback_requested=view.service.update.state in ROLLBACK_STATES,
+            scaling=scaling,
+            on_progress=display.update,
+        )
+    if scaling and is_scaled_to_zero(view.spec):
+        check_stopped(client.tasks.list(service_ids=[view.service.id]))
+    _finish_display(display, name, progress, quiet=quiet)
+
+
+def show_stack_progress(
+    client: Client,
+    stack: str,
+    names: Sequence[str],
+    *,
+    rollback_requested: Collection[str] = (),
+    quiet: bool = False,
+    timeout_ns: int | None = None,
+) -> None:
+    """Wait for a stack's services together, and show their progress one after another.
+
+    `wait_for_services` describes `rollback_requested` and the errors.
+    """
+    display, left, shown_name = _new_display(quiet=quiet), list(names), ""
+
+    def show(progress_by_name: Mapping[str, Convergence]) -> None:
+        nonlocal shown_name
+        while left:
+            name, progress = left[0], progress_by_name[left[0]]
+            if name != shown_name and not quiet:
+                click.echo(f"{name}:")
+            shown_name = name
+            display.update(progress.view)
+            # A service that has converged by rolling back is about to fail the command.
+            is_undone = progress.view.rollback and name not in rollback_requested
+            if not progress.converged or is_undone:
+                return
+            _finish_display(display, left.pop(0), progress, quiet=quiet)
+
+    with _explain_interrupt(f"stack ps {stack}"):
+        wait_for_services(
+            client,
+            names,
             timeout_s=wait_limit_s(timeout_ns),
             rollback_requested=rollback_requested,
-            on_progress=progress.update,
+            on_progress=show,
         )
+
+
+def _new_display(*, quiet: bool) -> ProgressDisplay:
+    tty = sys.stdout.isatty()
+    width = shutil.get_terminal_size().columns if tty else 80
+    return ProgressDisplay(sys.stdout, tty=tty, quiet=quiet, width=width)
+
+
+def _finish_display(
+    display: ProgressDisplay, name: str, progress: Convergence, *, quiet: bool
+) -> None:
+    display.finish("job complete" if progress.view.job else f"verify: Service {name} converged")
+    if quiet and progress.view.message:
+        click.echo(f"service {name}: {progress.view.message}", err=True)
+    print_warnings(progress.warnings)
+
+
+@contextmanager
+def _explain_interrupt(command: str) -> Generator[None]:
+    """If the user presses Ctrl-C in the block, say that this cancels nothing."""
+    try:
+        yield
     except KeyboardInterrupt:
         click.echo("Operation continuing in background.")
-        click.echo(f"Use `swarmctl service ps {name}` to check progress.")
-        return False
-    progress.finish("job complete" if seen.view.job else f"verify: Service {name} converged")
-    if quiet and seen.view.message:
-        click.echo(f"service {name}: {seen.view.message}", err=True)
-    warn_of_port_faults(name, seen.port_faults)
-    return True
-
-
-def warn_of_port_faults(name: str, faults: Iterable[str]) -> None:
-    """Print a warning for each node that can't listen on one of the service's published ports."""
-    for fault in faults:
-        click.echo(
-            f"WARNING: service {name}: {fault}. Stop that program, or publish another port.",
-            err=True,
-        )
+        click.echo(f"Use `swarmctl {command}` to check progress.")
+        raise

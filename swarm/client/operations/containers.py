@@ -14,9 +14,9 @@ from signal import SIGKILL
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.container_lookup import list_containers
-from swarm.client.operations.convergence import await_change, watch_changes
 from swarm.client.operations.filters import NO_FILTERS, Filters, Prunable, matcher
 from swarm.client.operations.runs import watch_container
+from swarm.client.operations.service_states import await_change, watch_changes
 from swarm.model.containers import Container
 from swarm.model.limits import GRACE_NS_MAX
 from swarm.model.modes import is_per_node

@@ -1,376 +1,42 @@
-"""Judge a service's progress, and wait until it has converged.
-
-The service is read again whenever a watch reports a change. It is also polled every two seconds, in
-case the watch is connected to a manager that hangs.
-"""
+"""Wait until services have converged, or until their containers are gone."""
 
 from __future__ import annotations
 
-import contextlib
 import math
-import queue
 import threading
 import time
-from collections import Counter
-from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
-from types import MappingProxyType
-from typing import NamedTuple
+from collections import deque
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
 
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
-from swarm.model import defaults
-from swarm.model.docker.enum_names import TASK_STATE
-from swarm.model.modes import desired_tasks, is_job
-from swarm.model.restart import furthest_per_slot, should_restart
-from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
-from swarm.model.units import NS_PER_SECOND, format_duration, truncate_id
-
-_POLL_S = 2.0
-_IN_PROGRESS = (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_ROLLBACK_STARTED)
-_ROLLBACK_STATES = (
-    api.UPDATE_STATE_ROLLBACK_STARTED,
-    api.UPDATE_STATE_ROLLBACK_PAUSED,
-    api.UPDATE_STATE_ROLLBACK_COMPLETED,
+from swarm.client.operations.deployment_monitor import (
+    DeploymentError,
+    DeploymentMonitor,
+    describe_lost_task,
 )
-_COMPLETED = (api.UPDATE_STATE_COMPLETED, api.UPDATE_STATE_ROLLBACK_COMPLETED)
-_STILL_STOPPING = "waiting for the previous task to stop"
-_EXITED_ZERO = "its command ended with exit code 0, so it is restarted"
-_DEBOUNCE_S = 0.05
-"""Minimum time between two reads of the service, so that bursts of changes are batched."""
+from swarm.client.operations.progress import ROLLBACK_STATES, Convergence, ServiceProgress
+from swarm.client.operations.service_states import (
+    ServiceState,
+    await_change,
+    follow_states,
+    get_existing,
+    read_states,
+    watch_changes,
+)
+from swarm.model import defaults
+from swarm.model.tasks import is_terminal, task_name
+from swarm.model.units import NS_PER_SECOND
 
-
-class SlotProgress(NamedTuple):
-    """One task's progress, labeled by replica ("2/3") or node ID."""
-
-    name: str
-    state: str = ""
-    error: str = ""
-
-
-class ServiceProgress(NamedTuple):
-    """A snapshot of a service's progress.
-
-    `running` counts running tasks, or completed tasks for a job. `active` counts a job's running
-    tasks. `message` explains why tasks are pending, and `rollback_message` why the update is
-    rolling back. `verify_seconds` is the time left to check that all tasks stay up.
-    """
-
-    running: int
-    total: int
-    slots: Sequence[SlotProgress] = ()
-    message: str = ""
-    rollback: bool = False
-    rollback_message: str = ""
-    job: bool = False
-    active: int = 0
-    active_max: int = 0
-    verify_seconds: int | None = None
-
-
-class Convergence(NamedTuple):
-    """The progress of a service towards its desired state.
-
-    `failure` is the latest error from a replica that isn't running. `ended` says why the service
-    will never converge, for example because its update was paused. Both may be empty.
-    `port_faults` name the nodes that can't listen on one of the service's ports.
-    `rejected` holds the tasks of the current spec that their nodes refused to run.
-    """
-
-    view: ServiceProgress
-    converged: bool
-    failure: str = ""
-    ended: str = ""
-    port_faults: Sequence[str] = ()
-    rejected: Sequence[api.Task] = ()
-
-
-class RejectionCounter:
-    """Counts how often each node rejects each replica during one wait.
-
-    The scheduler returns to a node that has failed too often only if it has no better node.
-    """
-
-    def __init__(self) -> None:
-        self._counted_ids: set[str] | None = None
-        self._count_by_place = Counter[tuple[SlotKey, str]]()
-
-    def find_repeated(self, rejected: Sequence[api.Task]) -> str:
-        """Count the new tasks, and return the error of a replica that is rejected too often."""
-        if self._counted_ids is None:
-            # Earlier rejections don't count, because the user may have removed their cause.
-            self._counted_ids = {task.id for task in rejected}
-        for task in rejected:
-            if task.id not in self._counted_ids:
-                self._counted_ids.add(task.id)
-                place = (slot_key(task), task.node_id)
-                self._count_by_place[place] += 1
-                if self._count_by_place[place] > defaults.NODE_FAILURES_MAX:
-                    return task.status.err
-        return ""
-
-
-def check_convergence(
-    service: api.ServiceView,
-    tasks: Iterable[api.Task],
-    *,
-    left_as_is: Collection[str] = (),
-    rollback_requested: bool = False,
-) -> Convergence:
-    """Compute a service's progress from its tasks on nodes that aren't down.
-
-    A service has converged when no update is in progress and every desired task runs the current
-    spec. A one-off task that has completed counts too. `left_as_is` holds the IDs of tasks that may
-    keep an older spec. Unschedulable tasks are ignored once an update has completed. With
-    `rollback_requested`, a completed rollback counts as success.
-    """
-    all_tasks = list(tasks)
-    if is_job(service.spec):
-        seen = _check_job(service, all_tasks)
-    else:
-        seen = _check_service(service, all_tasks, left_as_is, rollback_requested=rollback_requested)
-    name = service.service.name
-    if service.no_network and not (seen.converged and seen.view.running):
-        ended = (
-            f"Service {name} can't start, because {service.no_network}. Its tasks wait until a "
-            "node can run them."
-        )
-        return seen._replace(converged=False, ended=ended)
-    if service.service.update.state in _IN_PROGRESS:
-        return seen  # The update's failure action decides about rejected tasks.
-    revision = service.service.task_revision
-    rejected = [t for t in all_tasks if t.status.state == api.TASK_STATE_REJECTED]
-    return seen._replace(rejected=[task for task in rejected if task.revision == revision])
-
-
-def _check_service(
-    service: api.ServiceView,
-    all_tasks: Sequence[api.Task],
-    left_as_is: Collection[str],
-    *,
-    rollback_requested: bool,
-) -> Convergence:
-    wanted = [task for task in all_tasks if is_desired_running(task)]
-    is_global = service.spec.HasField("global_service")
-    newest = service.service.task_revision
-    of_spec = [task for task in all_tasks if task.revision == newest or task.id in left_as_is]
-    current = _one_per_slot(filter(is_desired_running, of_spec))
-    over = _not_restarted(service, of_spec, current)
-    done = [task for task in over if _ran_once(service, task)]
-    shown = sorted([*current, *done], key=lambda task: (task.slot, task.node_id))
-    slots_in_use = {slot_key(task) for task in (*wanted, *done)}
-    total = desired_tasks(service.spec, len(slots_in_use))
-    running = sum(task.status.state == api.TASK_STATE_RUNNING for task in current)
-    slots = _slot_views(
-        shown, total, is_global, _exit_reasons(of_spec) | _stopping_slots(all_tasks)
-    )
-    update = service.service.update
-    pending = service.service.pending.message
-    unplaced = _count_unplaced(current) if pending and update.state in _COMPLETED else 0
-    all_run = running + unplaced == len(wanted)
-    is_to_come = is_global and not total and not service.no_node
-    settled = all_run and running + unplaced + len(done) == total and not is_to_come
-    is_rolling_back = update.state == api.UPDATE_STATE_ROLLBACK_STARTED
-    view = ServiceProgress(
-        running=running + len(done),
-        total=total,
-        slots=slots,
-        message=service.no_node or pending or _dependency_note(service),
-        rollback=update.state in _ROLLBACK_STATES,
-        rollback_message=update.message if is_rolling_back else "",
-        verify_seconds=_monitor_s(service) if settled and update.state in _IN_PROGRESS else None,
-    )
-    converged = settled and update.state not in _IN_PROGRESS
-    failure = "" if converged else _last_failure(of_spec, current)
-    old = [t for t in wanted if t.status.state == api.TASK_STATE_RUNNING and t not in of_spec]
-    ended = _update_failure(service, all_tasks, len(old), rollback_requested=rollback_requested)
-    if service.service.HasField("quarantine"):
-        ended = f"service {service.service.name}: {service.service.quarantine.reason}"
-    if not (converged or ended) and all_run and update.state not in _IN_PROGRESS:
-        failed = [task for task in over if task not in done]
-        if failed and running + len(over) >= total:
-            name, status = service.service.name, failed[0].status
-            ended = (
-                f"Service {name}: a task ended and won't be restarted "
-                f"({status.err or status.message}). See `swarmctl service logs {name}`, or "
-                f"run it again with `swarmctl service update --force {name}`."
-            )
-    return Convergence(view, converged, failure, ended, tuple(service.port_faults))
-
-
-def progress_of(
-    service: api.ServiceView, tasks: Iterable[api.TaskView], *, rollback_requested: bool = False
-) -> Convergence:
-    """Compute a service's progress from a manager's ServiceView and TaskView messages."""
-    views = list(tasks)
-    left_as_is = {view.task.id for view in views if view.left_as_is}
-    return check_convergence(
-        service, known_tasks(views), left_as_is=left_as_is, rollback_requested=rollback_requested
-    )
-
-
-def known_tasks(tasks: Iterable[api.TaskView]) -> list[api.Task]:
-    """Filter out unfinished tasks whose node is down, since their state is unknown."""
-    return [v.task for v in tasks if not v.node_down or is_terminal(v.task)]
-
-
-def _not_restarted(
-    service: api.ServiceView, tasks: Iterable[api.Task], current: Iterable[api.Task]
-) -> list[api.Task]:
-    """Return the final task of every replica that has stopped for good."""
-    filled = {slot_key(task) for task in current}
-    ended = [
-        task
-        for task in tasks
-        if task.desired_state == api.TASK_STATE_SHUTDOWN and slot_key(task) not in filled
-    ]
-    return [t for t in _one_per_slot(ended) if not should_restart(t, service.spec.task.restart)]
-
-
-def _ran_once(service: api.ServiceView, task: api.Task) -> bool:
-    to_run_on = service.spec.task.restart.condition == api.RESTART_CONDITION_ANY
-    return task.status.state == api.TASK_STATE_COMPLETE and not to_run_on
-
-
-def _check_job(service: api.ServiceView, tasks: Iterable[api.Task]) -> Convergence:
-    """Compute a job's progress. A job converges when all replicas of its latest run complete."""
-    of_iteration = [task for task in tasks if task.revision == service.service.task_revision]
-    per_node = service.spec.HasField("global_job")
-    current = furthest_per_slot(of_iteration)
-    total = len(current) if per_node else service.spec.replicated_job.total_completions
-    complete = sum(task.status.state == api.TASK_STATE_COMPLETE for task in current)
-    active = [
-        task
-        for task in current
-        if is_desired_running(task) and task.status.state < api.TASK_STATE_COMPLETE
-    ]
-    view = ServiceProgress(
-        running=complete,
-        total=total,
-        slots=_slot_views(current, total, per_node),
-        message=service.no_node or service.service.pending.message,
-        job=True,
-        active=0 if per_node else len(active),
-        active_max=0
-        if per_node
-        else min(total - complete, service.spec.replicated_job.max_concurrent),
-    )
-    converged = complete == total and not (per_node and not total and not service.no_node)
-    return Convergence(view, converged, "" if converged else _last_failure(of_iteration, active))
-
-
-def _monitor_s(service: api.ServiceView) -> int:
-    back = service.service.update.state in _ROLLBACK_STATES
-    config = service.spec.rollback if back else service.spec.update
-    return -(-config.monitor_ns // NS_PER_SECOND)
-
-
-def _update_failure(
-    service: api.ServiceView,
-    tasks: Iterable[api.Task],
-    old_running: int,
-    *,
-    rollback_requested: bool,
-) -> str:
-    """Return a Docker-style error message if the update failed, otherwise "".
-
-    `old_running` is the number of tasks still running an older spec.
-    """
-    name, update = service.service.name, service.service.update
-    why = _why_update_failed(update, tasks)
-    if update.state == api.UPDATE_STATE_PAUSED:
-        parts = [f"service update paused: {why}."]
-        if old_running:
-            run = "task still runs" if old_running == 1 else "tasks still run"
-            parts.append(f"{old_running} {run} the old version.")
-        if service.service.previous_revision:
-            parts.append(f"Undo the update with `swarmctl service rollback {name}`.")
-        return " ".join(parts)
-    if update.state == api.UPDATE_STATE_ROLLBACK_PAUSED:
-        return f"service rollback paused: {why}. See `swarmctl service ps {name}`."
-    if update.state == api.UPDATE_STATE_ROLLBACK_COMPLETED and not rollback_requested:
-        return f"service update rolled back: {why}."
-    return ""
-
-
-def _why_update_failed(update: api.UpdateStatus, tasks: Iterable[api.Task]) -> str:
-    """Return the task error that caused the update to fail, or the update's status message."""
-    for task in filter(lambda task: task.id, tasks):
-        _, named, rest = update.message.partition(task.id)
-        if named and (error := _why_ended(task)):
-            return f"{' '.join(error.split()).rstrip('.')}{rest}"
-    return update.message.rstrip(".")
-
-
-def _dependency_note(service: api.ServiceView) -> str:
-    """Return a note naming the dependencies that the service is waiting for, if any."""
-    return f"waits for {' and '.join(service.waits_for)}" if service.waits_for else ""
-
-
-def _last_failure(tasks: Iterable[api.Task], current: Iterable[api.Task]) -> str:
-    """Return the most recent error among the replicas that aren't running."""
-    running = {slot_key(task) for task in current if task.status.state == api.TASK_STATE_RUNNING}
-    failed = [task for task in tasks if _why_ended(task) and slot_key(task) not in running]
-    last = max(failed, key=lambda task: task.status.timestamp_ns, default=None)
-    return _why_ended(last) if last is not None else ""
-
-
-def _why_ended(task: api.Task) -> str:
-    """Return the task's error, or a note that it exited with code 0 and will be restarted."""
-    return task.status.err or (_EXITED_ZERO if task.status.state == api.TASK_STATE_COMPLETE else "")
-
-
-def _exit_reasons(tasks: Iterable[api.Task]) -> dict[SlotKey, str]:
-    """Return the most recent exit reason of each replica."""
-    ended = (task for task in tasks if is_terminal(task))
-    by_time = sorted(ended, key=lambda task: task.status.timestamp_ns)
-    return {slot_key(task): _why_ended(task) for task in by_time}
-
-
-def _stopping_slots(tasks: Iterable[api.Task]) -> dict[SlotKey, str]:
-    """Return a progress message for each replica whose old task is still shutting down."""
-    return {
-        slot_key(task): _STILL_STOPPING
-        for task in tasks
-        if task.desired_state > api.TASK_STATE_RUNNING
-        and task.status.state <= api.TASK_STATE_RUNNING
-    }
-
-
-def _count_unplaced(tasks: Iterable[api.Task]) -> int:
-    """Return how many tasks have no node to run on."""
-    return sum(
-        task.status.state < api.TASK_STATE_ASSIGNED and task.desired_state == api.TASK_STATE_RUNNING
-        for task in tasks
-    )
-
-
-def _one_per_slot(tasks: Iterable[api.Task]) -> list[api.Task]:
-    """Return each replica's newest task, in replica order."""
-    oldest_first = sorted(tasks, key=lambda task: (task.meta.created_at_ns, task.id))
-    newest = {slot_key(task): task for task in oldest_first}
-    return [newest[slot] for slot in sorted(newest)]
-
-
-def _slot_views(
-    tasks: Sequence[api.Task],
-    total: int,
-    is_global: bool,
-    ends: Mapping[SlotKey, str] = MappingProxyType({}),
-) -> list[SlotProgress]:
-    """Build one progress line per replica, numbered from 1.
-
-    A replica that is waiting to restart shows its last exit reason, taken from `ends`.
-    """
-    shown: list[SlotProgress] = []
-    for number, task in enumerate(tasks, start=1):
-        name = truncate_id(task.node_id) if is_global else f"{number}/{total}"
-        is_held = task.desired_state == api.TASK_STATE_READY
-        error = task.status.err or (ends.get(slot_key(task), "") if is_held else "")
-        shown.append(SlotProgress(name, TASK_STATE.name_of(task.status.state), error))
-    if not is_global:
-        missing = range(len(tasks) + 1, total + 1)
-        shown += [SlotProgress(f"{number}/{total}") for number in missing]
-    return shown
+# A single new service must stay up this long. It catches a bad setting, and keeps the command fast.
+_QUICK_VERIFY_S = 2.0
+_LOG_LINES = 10
+_LOG_LINE_BYTES_MAX = 500
+# The error is reported without the log if the task's node doesn't answer in this time.
+_LOG_TIMEOUT_S = 5.0
+# Seconds to wait for removed tasks to disappear, on top of their stop grace period.
+_TASKS_GONE_S = 30.0
 
 
 def wait_for_service(
@@ -379,85 +45,171 @@ def wait_for_service(
     *,
     timeout_s: float | None = None,
     rollback_requested: bool = False,
+    scaling: bool = False,
     on_progress: Callable[[ServiceProgress], object] = lambda _: None,
-    name: str = "",
 ) -> Convergence:
     """Wait until a service has converged, and return its final progress.
 
-    Raise SwarmError if the service is removed, its update is paused, it rolls back without
-    `rollback_requested`, no node can run it, or `timeout_s` expires. Errors call the service
-    `name`, which defaults to `reference`. An error doesn't cancel the change.
+    See `wait_for_services` for the errors. With `rollback_requested`, a rollback that has already
+    begun isn't one. Pass `scaling` if the change has left the tasks' spec alone. An update that is
+    paused or waits for a dependency then only causes a warning.
     """
-    name, started = name or reference, time.monotonic()
-    rejections = RejectionCounter()
-    service_id = _get_service(client, reference, name).service.id
-    with watch_changes(client, service_id) as changes:
+    (progress,) = wait_for_services(
+        client,
+        [reference],
+        timeout_s=timeout_s,
+        rollback_requested=[reference] if rollback_requested or scaling else [],
+        scaling=scaling,
+        verify_s=_QUICK_VERIFY_S,
+        on_progress=lambda by_name: on_progress(next(iter(by_name.values())).view),
+    ).values()
+    return progress
+
+
+def wait_for_services(
+    client: Client,
+    references: Sequence[str],
+    *,
+    timeout_s: float | None = None,
+    rollback_requested: Collection[str] = (),
+    scaling: bool = False,
+    verify_s: float = math.inf,
+    on_progress: Callable[[Mapping[str, Convergence]], object] = lambda _: None,
+) -> dict[str, Convergence]:
+    """Wait until the services have converged, and return their final progress by name.
+
+    Raise SwarmError as soon as one of them fails, or a dependency that it waits for. This includes
+    an update that is paused, rolled back or replaced by another one, and the end of `timeout_s`.
+    The error ends with the failed task's log, and doesn't cancel the change. The services in
+    `rollback_requested` may be in a rollback when the wait begins. `DeploymentMonitor` describes
+    `scaling` and `verify_s`.
+    """
+    deadline = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
+    views = [_get_service(client, reference) for reference in references]
+    names = [view.service.name for view in views]
+    dependencies = _get_dependencies(client, views)
+    accepted = [v for v, r in zip(views, references, strict=True) if r in rollback_requested]
+    # An earlier rollback of a dependency isn't a failure of this change.
+    wanted = {(view.service.id, view.service.revision) for view in (*accepted, *dependencies)}
+    before = read_states(client, [*views, *dependencies])
+    monitor = DeploymentMonitor(before, wanted, verify_s=verify_s, scaling=scaling)
+
+    def wake_in_s() -> float:
+        verified_in_s = (monitor.next_verified_ns - time.time_ns()) / NS_PER_SECOND
+        return min(verified_in_s, deadline - time.monotonic())
+
+    service_ids = [state.view.service.id for state in before]
+    with closing(follow_states(client, service_ids, wake_in_s)) as changes, quote_log(client):
         while True:
-            service = _get_service(client, service_id, name)
-            tasks = client.tasks.list(service_ids=[service_id])
-            seen = progress_of(service, tasks, rollback_requested=rollback_requested)
-            on_progress(seen.view)
-            if seen.ended:
-                raise SwarmError(seen.ended)
-            if seen.converged:
-                return seen
-            if error := rejections.find_repeated(seen.rejected):
-                raise SwarmError(
-                    f"Service {name} can't start: {error.rstrip('.')}. It keeps trying until you "
-                    f"update it or run `swarmctl service rm {name}`."
-                )
-            waited = time.monotonic() - started
-            if timeout_s is not None and waited >= timeout_s:
-                raise SwarmError(timeout_message(name, seen, timeout_s))
-            await_change(changes, min(_POLL_S, (timeout_s or math.inf) - waited))
+            states = next(changes)
+            _check_not_replaced(views, states)
+            monitor.ingest_states(states, time.time_ns())
+            progress_by_name = {name: monitor.progress_by_name[name] for name in names}
+            on_progress(progress_by_name)
+            monitor.check_services(names)
+            waiting = [name for name in names if not progress_by_name[name].converged]
+            if not waiting:
+                return progress_by_name
+            if timeout_s is not None and time.monotonic() >= deadline:
+                raise monitor.build_timeout_error(waiting, timeout_s)
 
 
-def _get_service(client: Client, reference: str, name: str) -> api.ServiceView:
+def _get_service(client: Client, reference: str) -> api.ServiceView:
     try:
         return client.services.get(reference)
     except NotFoundError:
-        raise NotFoundError(f"Service {name} was removed.") from None
+        raise NotFoundError(f"Service {reference} was removed.") from None
 
 
-def await_change(changes: queue.Queue[None], most_s: float = _POLL_S) -> None:
-    """Wait up to `most_s` seconds for a change, then drain the queued notifications."""
-    with contextlib.suppress(queue.Empty):
-        changes.get(timeout=most_s)
-        time.sleep(_DEBOUNCE_S)
-        while True:
-            changes.get_nowait()
+def _get_dependencies(client: Client, views: Sequence[api.ServiceView]) -> list[api.ServiceView]:
+    """Return the other services that the held ones among `views` depend on, also indirectly."""
+    found = list(views)
+    known_names = {view.service.name for view in views}
+    for view in found:
+        needed = {one.service_name for one in view.spec.depends_on if view.service.held}
+        found += get_existing(client, sorted(needed - known_names))
+        known_names |= needed
+    return found[len(views) :]
 
 
-def timeout_message(name: str, seen: Convergence, timeout_s: float) -> str:
-    view = seen.view
-    errors = [slot.error for slot in view.slots if slot.error]
-    reason = view.message or next(iter(errors), seen.failure) or "tasks are still starting"
-    waited = format_duration(int(timeout_s * NS_PER_SECOND))
-    done = "complete" if view.job else "running"
-    why = " ".join(reason.split()).rstrip(".")
-    return (
-        f"Service {name} is not ready after {waited}: {view.running} of {view.total} tasks "
-        f"are {done}: {why}. It keeps trying. See `swarmctl service ps "
-        f"{name}`, or remove it with `swarmctl service rm {name}`."
-    )
+def _check_not_replaced(first: Sequence[api.ServiceView], states: Sequence[ServiceState]) -> None:
+    """Raise SwarmError if somebody else has removed one of the services or replaced its tasks."""
+    service_by_name = {state.name: state.view.service for state in states}
+    for old in (view.service for view in first):
+        new = service_by_name.get(old.name)
+        if new is None:
+            raise NotFoundError(f"Service {old.name} was removed.")
+        if new.task_revision != old.task_revision and new.update.state not in ROLLBACK_STATES:
+            raise SwarmError(
+                f"Another update of service {old.name} has replaced this one. "
+                f"See `swarmctl history service {old.name}`."
+            )
 
 
-@contextlib.contextmanager
-def watch_changes(client: Client, *service_ids: str) -> Generator[queue.Queue[None]]:
-    """Yield a queue that receives an item whenever one of the services or their tasks changes."""
-    changes: queue.Queue[None] = queue.Queue()
-    watcher = client.clone()
-
-    def watch(service_id: str) -> None:
-        tables = [api.TABLE_SERVICE, api.TABLE_TASK]
-        # If the watch fails, the caller's polling still notices changes.
-        with contextlib.suppress(SwarmError, ValueError):
-            for _ in watcher.cluster.watch(api.WatchRequest(tables=tables, service_id=service_id)):
-                changes.put(None)
-
-    for service_id in service_ids:
-        threading.Thread(target=watch, args=(service_id,), name="watch", daemon=True).start()
+@contextmanager
+def quote_log(client: Client) -> Generator[None]:
+    """Add the last lines of the failed task's log to a DeploymentError from the block."""
     try:
-        yield changes
-    finally:
-        watcher.close()
+        yield
+    except DeploymentError as error:
+        if error.task is None or not (lines := _read_last_lines(client, error.task)):
+            raise
+        quoted = [f"The log of {task_name(error.task)} ends with:", *(f"  {one}" for one in lines)]
+        raise DeploymentError("\n".join([error.message, *quoted]), error.task) from None
+
+
+def _read_last_lines(client: Client, task: api.Task) -> list[str]:
+    """Return the end of a task's log, or nothing if it can't be read."""
+    options = api.LogOptions(tail=_LOG_LINES, stdout=True, stderr=True)
+    lines = deque[bytes](maxlen=_LOG_LINES)
+    # A closed channel raises ValueError.
+    with client.clone() as reader, suppress(SwarmError, ValueError):
+        timer = threading.Timer(_LOG_TIMEOUT_S, reader.close)
+        timer.daemon = True
+        timer.start()
+        try:
+            request = api.ServiceLogsRequest(references=[task.id], options=options)
+            for answer in reader.services.logs(request):
+                lines.extend(line.data[:_LOG_LINE_BYTES_MAX] for line in answer.lines)
+        finally:
+            timer.cancel()
+    # A container's control characters must not reach the user's terminal.
+    texts = (line.decode(errors="replace").expandtabs() for line in lines)
+    return ["".join(filter(str.isprintable, text)) for text in texts]
+
+
+def wait_for_removal(client: Client, service_ids: Sequence[str]) -> None:
+    """Wait until the containers of removed services are gone.
+
+    Raise SwarmError if one of their nodes is down, or takes much longer than the grace period.
+    """
+    if not service_ids:  # An empty filter would match all tasks.
+        return
+    started = time.monotonic()
+    with watch_changes(client, *service_ids) as changes:
+        while True:
+            views = client.tasks.list(service_ids=service_ids)
+            left = [view for view in views if not view.node_down]
+            if not left:
+                break
+            if time.monotonic() - started >= _TASKS_GONE_S + max(map(_grace_s, left)):
+                names = ", ".join(sorted({view.task.service_name for view in left}))
+                raise SwarmError(
+                    f"Timed out waiting for the containers of {names} to stop. Their nodes keep "
+                    "trying. Check the nodes with `swarmctl node ls`."
+                )
+            await_change(changes)
+    check_stopped(views)
+
+
+def check_stopped(views: Sequence[api.TaskView]) -> None:
+    """Raise SwarmError if one of the tasks may still run, because its node is down."""
+    if lost := [view.task for view in views if view.node_down and not is_terminal(view.task)]:
+        raise SwarmError("\n".join(map(describe_lost_task, lost)))
+
+
+def _grace_s(view: api.TaskView) -> float:
+    container = view.spec.task.container
+    is_set = container.HasField("stop_grace_period_ns")
+    grace_ns = container.stop_grace_period_ns if is_set else defaults.STOP_GRACE_PERIOD_NS
+    return grace_ns / NS_PER_SECOND

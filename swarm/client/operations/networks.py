@@ -118,4 +118,4 @@ def _edit_container(
         for runs in watch_container(client, found):
             if any(task.revision == edited.task_revision for task in runs.tasks.values()):
                 return
-    wait_for_service(client, found.service.id, name=container, timeout_s=_RESTART_TIMEOUT_S)
+    wait_for_service(client, found.service.id, timeout_s=_RESTART_TIMEOUT_S)

@@ -39,6 +39,30 @@ def change_service(
     return retry_on_conflict(try_update)
 
 
+def scale_service(
+    client: Client, reference: str, change: Change, check_index: int | None = None
+) -> api.UpdateServiceResponse:
+    """Apply a change from `scale_to`, unless the service already has that many replicas.
+
+    An update with an identical spec would resume a paused update, and run a job again.
+    """
+
+    def try_update() -> api.UpdateServiceResponse:
+        found = client.services.get(reference)
+        spec = change(found.spec)
+        if spec == found.spec:
+            return api.UpdateServiceResponse(service=found)
+        request = api.UpdateServiceRequest(
+            service_id=found.service.id,
+            version=found.service.meta.version,
+            spec=spec,
+            check_index=check_index,
+        )
+        return client.services.update(request)
+
+    return retry_on_conflict(try_update)
+
+
 def _build_request(
     client: Client, reference: str, change: Change | None, rollback_to: int, check_index: int | None
 ) -> api.UpdateServiceRequest:

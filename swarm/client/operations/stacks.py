@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.operations.builds import BuildError, build_image, read_file
-from swarm.client.operations.convergence import wait_for_service
+from swarm.client.operations.convergence import wait_for_services
 from swarm.client.operations.digests import keep_image, pin_images
+from swarm.client.operations.progress import ROLLBACK_STATES
 from swarm.client.operations.services import services_of
 from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError, NoSuchServiceError
@@ -50,23 +51,22 @@ def deploy_stack(
 
 
 def wait_for_stack(client: Client, stack: Stack, timeout_s: float | None = None) -> None:
-    """Wait until the stack's services have converged. `timeout_s` applies to each service."""
-    for name in awaited_names(stack):
-        wait_for_service(client, name, timeout_s=timeout_s)
+    """Wait until the stack's services have converged and its jobs have completed.
+
+    Raise SwarmError as soon as one of them fails, or after `timeout_s`.
+    """
+    views = services_of(client, stack.name)
+    rolled_back = {v.service.name for v in views if v.service.update.state in ROLLBACK_STATES}
+    # A rollback is no failure if it has led to the spec that the stack asks for.
+    request = deploy_request(stack, prune=False, plan=True)
+    changes = client.stacks.deploy(request).changes if rolled_back else ()
+    wanted = rolled_back.intersection(service_names(changes, api.STACK_ACTION_UNCHANGED))
+    wait_for_services(client, stack.names, timeout_s=timeout_s, rollback_requested=wanted)
 
 
-def awaited_names(stack: Stack) -> list[str]:
-    """Return the names of the services to wait for after a deployment, in dependency order."""
-    # Don't wait for services that must complete before their dependents start. Waiting for the
-    # dependents is enough.
-    completing = {
-        dependency.service_name
-        for spec in stack.services
-        for dependency in spec.depends_on
-        if dependency.condition == api.DEPENDENCY_CONDITION_COMPLETED
-    }
-    names = (spec.annotations.name for spec in stack.services)
-    return [name for name in names if name not in completing]
+def service_names(changes: Iterable[api.StackChange], *actions: int) -> list[str]:
+    """Return the names of the services to which a deployment has done one of the `actions`."""
+    return [c.name for c in changes if c.table == api.TABLE_SERVICE and c.action in actions]
 
 
 def send_stack(

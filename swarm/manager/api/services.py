@@ -47,8 +47,10 @@ class ServiceMethods(ControlRequests):
             nodes, demand = list(store.nodes()), demand_of(answer.service.spec)
             # Explaining why a service can't be scheduled may scan every node, so do it in a thread.
             answer.service.no_node = await asyncio.to_thread(why_no_node, nodes, demand)
-        if answer.service.no_node:
-            answer.service.no_network = why_no_network(store, answer.service.spec)
+            if answer.service.no_node:
+                answer.service.no_network = why_no_network(store, answer.service.spec)
+                is_met = await asyncio.to_thread(any, map(demand.meets_constraints, nodes))
+                answer.service.constraints_unmet = not is_met
         if found.ports:
             faults = await asyncio.to_thread(describe_port_faults, list(store.nodes()), found.id)
             answer.service.port_faults.extend(faults)

@@ -67,6 +67,6 @@ def test_waiting_command_names_the_program_that_has_a_port(lab: Lab) -> None:
         lab.swarmctl(f"service create --detach --name web -p 8080:80 {IMAGE_MOUNT} {IMAGE}")
         until(lambda: lab.client.services.get("web").port_faults, WAIT_S, "a fault is known")
         said = lab.swarmctl("service scale web=1 2>&1")
-        assert f"WARNING: service web: Node {node.name} can't listen on port 8080/tcp" in said
+        assert f"warning: service web: Node {node.name} can't listen on port 8080/tcp" in said
 
     until(lambda: not lab.client.services.get("web").port_faults, WAIT_S, "the fault is gone")

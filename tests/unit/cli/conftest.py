@@ -123,7 +123,7 @@ class Cluster:
             if task.revision == service.task_revision and key in wanted:
                 wanted.remove(key)
             else:
-                task.desired_state = api.TASK_STATE_SHUTDOWN
+                task.desired_state = task.status.state = api.TASK_STATE_SHUTDOWN
         for slot, node_id in sorted(wanted):
             self.add_task(service, slot, node_id)
 

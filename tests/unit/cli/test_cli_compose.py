@@ -278,12 +278,12 @@ def test_down_removes_volumes_after_tasks_are_gone(
     assert done[:6] == [*["looked for tasks"] * 3, *["shop_rows"] * 2, "shop_shared"]
 
 
-def test_down_warns_if_tasks_do_not_stop_in_time(shop, swarmctl, monkeypatch):
+def test_down_fails_if_tasks_do_not_stop_in_time(shop, swarmctl, monkeypatch):
     _specs(shop)["shop_web"].task.container.stop_grace_period_ns = 0
-    monkeypatch.setattr(compose_down, "_TASKS_GONE_S", 0)
+    monkeypatch.setattr("swarm.client.operations.convergence._TASKS_GONE_S", 0)
     done = swarmctl("compose", "down", "web")
-    assert (done.code, done.out) == (0, "Removing service shop_web\n")
-    assert done.err.startswith("warning: Timed out waiting for the containers of shop_web to stop.")
+    assert (done.code, done.out) == (1, "Removing service shop_web\n")
+    assert done.err.startswith("Timed out waiting for the containers of shop_web to stop.")
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.client.operations.convergence import RejectionCounter, check_convergence
+from swarm.client.operations.progress import check_convergence
 
 RUNNING = api.TASK_STATE_RUNNING
 SHUTDOWN = api.TASK_STATE_SHUTDOWN
@@ -46,7 +46,8 @@ def task(
         (2, [task(1)], False),
         (2, [task(1), task(2, api.TASK_STATE_STARTING)], False),
         (1, [task(1), task(2)], False),
-        (1, [task(1), task(2, RUNNING, api.TASK_STATE_REMOVE)], True),
+        (1, [task(1), task(2, RUNNING, api.TASK_STATE_REMOVE)], False),
+        (1, [task(1), task(2, SHUTDOWN, api.TASK_STATE_REMOVE)], True),
         (1, [task(1), task(1, api.TASK_STATE_FAILED, SHUTDOWN)], True),
         (None, [], False),
         (None, [task(0, node="a"), task(0, node="b")], True),
@@ -81,11 +82,9 @@ def test_pending_reason_is_shown_and_service_is_kept(manager, cluster, swarmctl)
     result = swarmctl("service", "create", "--name", "web", "--wait-timeout", "300ms", "nginx")
     assert result.code == 1
     assert f"pending: {reason}\n" in result.out
-    (service_id,) = cluster.services
     assert result.err == (
-        f"Service {service_id} is not ready after 300ms: 0 of 1 tasks are running: "
-        f"{reason}. It keeps trying. See `swarmctl service ps {service_id}`, or remove it "
-        f"with `swarmctl service rm {service_id}`.\n"
+        f"Service web is not ready after 300ms: 0 of 1 tasks are running: "
+        f"{reason}. It keeps trying. See `swarmctl explain web`.\n"
     )
 
 
@@ -153,7 +152,7 @@ def test_service_is_removed_while_waiting(manager, cluster, swarmctl) -> None:
 def test_ctrl_c_stops_waiting_and_says_work_continues(
     manager, cluster, swarmctl, monkeypatch
 ) -> None:
-    import swarm.client.operations.convergence as waiting
+    import swarm.client.operations.deployment_monitor as waiting
 
     cluster.place = lambda *_: None
 
@@ -163,7 +162,7 @@ def test_ctrl_c_stops_waiting_and_says_work_continues(
     monkeypatch.setattr(waiting, "progress_of", interrupted)
     result = swarmctl("service", "create", "--name", "web", "nginx")
     (service_id,) = cluster.services
-    assert result.code == 0
+    assert result.code == 130
     assert result.out.endswith(
         "Operation continuing in background.\n"
         f"Use `swarmctl service ps {service_id}` to check progress.\n"
@@ -217,41 +216,6 @@ def test_update_in_monitor_period_has_not_converged() -> None:
     assert (seen.converged, seen.view.verify_seconds, seen.ended) == (True, None, "")
 
 
-@pytest.mark.parametrize(
-    ("state", "rollback_requested", "ended"),
-    [
-        (api.UPDATE_STATE_PAUSED, False, "service update paused: why."),
-        (
-            api.UPDATE_STATE_ROLLBACK_PAUSED,
-            True,
-            "service rollback paused: why. See `swarmctl service ps web`.",
-        ),
-        (api.UPDATE_STATE_ROLLBACK_COMPLETED, False, "service update rolled back: why."),
-        (api.UPDATE_STATE_ROLLBACK_COMPLETED, True, ""),
-        (api.UPDATE_STATE_ROLLBACK_STARTED, False, ""),
-    ],
-)
-def test_waiting_ends_if_the_update_fails(state, rollback_requested, ended) -> None:
-    assert (
-        check_convergence(
-            updating(state), [task(1, revision=2)], rollback_requested=rollback_requested
-        ).ended
-        == ended
-    )
-
-
-def test_paused_update_names_error_old_tasks_and_rollback() -> None:
-    failed = task(1, api.TASK_STATE_REJECTED, SHUTDOWN, revision=2)
-    failed.status.err = "No such image: nosuch:1"
-    because = f"update paused due to failure or early termination of task {failed.id}"
-    service = updating(api.UPDATE_STATE_PAUSED, because)
-    service.service.previous_revision = 1
-    assert check_convergence(service, [failed, task(2), task(3)]).ended == (
-        "service update paused: No such image: nosuch:1. 2 tasks still run the old version. "
-        "Undo the update with `swarmctl service rollback web`."
-    )
-
-
 def test_rollback_shows_its_reason() -> None:
     seen = check_convergence(updating(api.UPDATE_STATE_ROLLBACK_STARTED), [task(1, revision=3)])
     assert seen.view.rollback
@@ -300,17 +264,9 @@ def test_a_global_job_counts_nodes() -> None:
     assert check_convergence(job_view(None), tasks[:1]).converged
 
 
-def test_global_service_that_fits_no_node_has_converged() -> None:
-    nowhere = view(None)
-    assert not check_convergence(nowhere, []).converged, "its tasks are about to be made"
-    nowhere.no_node = "no suitable node"
-    seen = check_convergence(nowhere, [])
-    assert (seen.converged, seen.view.total, seen.view.message) == (True, 0, "no suitable node")
-
-
-def test_global_job_that_fits_no_node_has_converged() -> None:
-    job = job_view(None)
-    job.no_node = "no suitable node"
+def test_skipped_job_has_converged() -> None:
+    job = job_view()
+    job.service.run_skipped = True
     assert check_convergence(job, []).converged
 
 
@@ -354,16 +310,3 @@ def test_wait_ends_if_no_node_has_a_network(replicas) -> None:
     seen = check_convergence(service, [])
     assert not seen.converged
     assert "can't start, because n1 has no nftables" in seen.ended
-
-
-def test_wait_ends_once_scheduler_returns_to_a_rejecting_node() -> None:
-    """The first two rejections are older than the command. Then each node fails five times."""
-    rejected = [task(1, api.TASK_STATE_REJECTED, SHUTDOWN, node=node) for node in "aaaaaaabbbbba"]
-    for number, one in enumerate(rejected):
-        one.id, one.status.err = f"t{number}", "no such image"
-    counter = RejectionCounter()
-    errors = [
-        counter.find_repeated(check_convergence(view(1), rejected[:count]).rejected)
-        for count in (2, 7, 12, 12, 13)
-    ]
-    assert errors == ["", "", "", "", "no such image"]

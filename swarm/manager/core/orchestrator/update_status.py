@@ -15,7 +15,7 @@ from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.model import defaults
 from swarm.model.messages import copy_with
-from swarm.model.tasks import has_failed
+from swarm.model.tasks import has_failed, task_name
 from swarm.model.units import NS_PER_SECOND
 
 _ROLLBACK_STATES = (
@@ -149,7 +149,10 @@ def _apply_failure_action(
     config: api.UpdateConfig,
     task: api.Task,
 ) -> None:
-    because = f"due to failure or early termination of task {task.id}"
+    # Docker's message names only the task's id. This one must stay useful when the task is gone.
+    error = " ".join(task.status.err.split()).rstrip(".")
+    reason = error or ("it failed" if has_failed(task) else "its command ended with exit code 0")
+    because = f"due to failure or early termination of task {task_name(task)}: {reason}"
     status.state, status.message = api.UPDATE_STATE_PAUSED, f"update paused {because}"
     if service.update.state == api.UPDATE_STATE_ROLLBACK_STARTED:
         status.state = api.UPDATE_STATE_ROLLBACK_PAUSED

@@ -3,7 +3,7 @@
 import pytest
 
 from swarm import api
-from swarm.client.operations.convergence import progress_of
+from swarm.client.operations.progress import progress_of
 from swarm.manager.api.views import service_view, task_view
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.scheduler.demand import demand_of
@@ -22,6 +22,7 @@ def seen(cluster, name):
     """Return the progress that a command sees while it waits for the service."""
     view = service_view(cluster.store.service(name), cluster.store)
     view.no_node = why_no_node(list(cluster.store.nodes()), demand_of(view.spec))
+    view.constraints_unmet = "no node meets" in view.no_node
     return progress_of(view, [task_view(task, cluster.store) for task in cluster.tasks(name)])
 
 
@@ -98,7 +99,7 @@ NOWHERE = {
 
 @pytest.mark.parametrize("is_job", [False, True], ids=["service", "job"])
 @pytest.mark.parametrize("reason", NOWHERE)
-def test_global_service_without_node_converges_with_reason(cluster, reason, is_job):
+def test_global_service_without_node_gives_the_reason(cluster, reason, is_job):
     task, message = NOWHERE[reason]
     for image in ("one", "two"):
         spec = cluster.spec(None, image=image, **task)
@@ -110,7 +111,9 @@ def test_global_service_without_node_converges_with_reason(cluster, reason, is_j
             cluster.update_service("agent", spec)
         cluster.pass_time(10)
         found = seen(cluster, "agent")
-        assert (found.converged, found.view.message) == (True, message)
+        is_for_later = reason == "label" and not is_job
+        assert (found.converged, found.view.message) == (is_for_later, message)
+        assert (message in found.ended) != is_for_later
     assert shown(cluster, "agent") == "0/0"
     (group,) = explain(cluster.store, api.ExplainRequest(service="agent"), cluster.now_ns).waiting
     assert [refusal.hostname for refusal in group.refusals] == ["a", "b", "c"]

@@ -93,14 +93,16 @@ def test_scaling_is_not_an_update(cluster):
     assert status(cluster).state == api.UPDATE_STATE_NONE
 
 
+def because(task):
+    return f"due to failure or early termination of task web.{task.slot}: it failed"
+
+
 def test_a_failure_pauses_the_update(cluster):
     start(cluster)
     update(cluster)
     failed = fail_the_new_one(cluster)
     assert status(cluster).state == api.UPDATE_STATE_PAUSED
-    assert status(cluster).message == (
-        f"update paused due to failure or early termination of task {failed.id}"
-    )
+    assert status(cluster).message == (f"update paused {because(failed)}")
     cluster.pass_time(30)
     assert revisions(cluster) == [1, 1, 1, 2], "only the slot that had been begun"
     assert cluster.run() == 0
@@ -359,9 +361,7 @@ def test_rollback_ends_at_the_old_spec(cluster):
     failed = fail_the_new_one(cluster)
     assert image(cluster) == "one"
     assert status(cluster).state == api.UPDATE_STATE_ROLLBACK_STARTED
-    assert status(cluster).message == (
-        f"update rolled back due to failure or early termination of task {failed.id}"
-    )
+    assert status(cluster).message == (f"update rolled back {because(failed)}")
     assert cluster.store.service("web").previous_revision == 0
     cluster.pass_time(10)
     assert status(cluster).state == api.UPDATE_STATE_ROLLBACK_COMPLETED
@@ -436,7 +436,7 @@ def test_update_pauses_if_rollback_needs_a_taken_port(cluster):
     failed = fail_the_new_one(cluster)
     assert status(cluster).state == api.UPDATE_STATE_PAUSED
     paused, _, reason = status(cluster).message.partition(". It can't be rolled back: ")
-    assert paused == f"update paused due to failure or early termination of task {failed.id}"
+    assert paused == f"update paused {because(failed)}"
     assert "8080" in reason
     assert "other" in reason
     cluster.pass_time(30)

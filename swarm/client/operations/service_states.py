@@ -1,18 +1,29 @@
-"""Read a project's services together with their tasks, once or whenever they change."""
+"""Read services together with their tasks, once or whenever they change.
+
+They are read again whenever a watch reports a change. They are also polled every two seconds, in
+case the watch is connected to a manager that hangs.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Sequence
-from contextlib import suppress
+import queue
+import threading
+import time
+from collections.abc import Callable, Generator, Iterable, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.client import Client, NotFoundError
-from swarm.client.operations.convergence import await_change, known_tasks, watch_changes
+from swarm.client import Client, NotFoundError, SwarmError
+from swarm.client.operations.progress import known_tasks
 from swarm.model.modes import is_scaled_to_zero
 from swarm.model.restart import has_run
 from swarm.model.stacks import short_name, stack_of
 from swarm.model.tasks import has_process, is_terminal, slot_key
+
+_POLL_S = 2.0
+_DEBOUNCE_S = 0.05
+"""Minimum time between two reads, so that bursts of changes are batched."""
 
 
 @dataclass(frozen=True)
@@ -67,23 +78,35 @@ class ServiceState:
 
 def read_states(client: Client, services: Sequence[api.ServiceView]) -> list[ServiceState]:
     """Fetch the services' tasks, and return each service together with its tasks."""
-    by_service: dict[str, list[api.TaskView]] = {view.service.id: [] for view in services}
+    tasks_by_service = _list_tasks(client, [view.service.id for view in services])
+    return [ServiceState(view, tasks_by_service[view.service.id]) for view in services]
+
+
+def _list_tasks(client: Client, service_ids: Sequence[str]) -> dict[str, list[api.TaskView]]:
+    by_service: dict[str, list[api.TaskView]] = {service_id: [] for service_id in service_ids}
     # An empty filter would match all tasks.
-    for view in client.tasks.list(service_ids=by_service) if services else ():
+    for view in client.tasks.list(service_ids=service_ids) if service_ids else ():
         by_service[view.task.service_id].append(view)
-    return [ServiceState(view, by_service[view.service.id]) for view in services]
+    return by_service
 
 
-def follow_states(client: Client, references: Iterable[str]) -> Generator[list[ServiceState]]:
+def follow_states(
+    client: Client, references: Iterable[str], wake_in_s: Callable[[], float] = lambda: _POLL_S
+) -> Generator[list[ServiceState]]:
     """Yield the services' states now, after each change, and at least every few seconds.
 
+    `wake_in_s` returns the time after which the caller needs the next states even without a change.
     A service that is removed is left out from then on.
     """
-    service_ids = [view.service.id for view in _get_existing(client, references)]
+    service_ids = [view.service.id for view in get_existing(client, references)]
     with watch_changes(client, *service_ids) as changes:
         while True:
-            yield read_states(client, _get_existing(client, service_ids))
-            await_change(changes)
+            # Read the tasks first. Otherwise an update's new tasks could be seen without its
+            # status, and the update would seem to be complete.
+            tasks_by_service = _list_tasks(client, service_ids)
+            views = get_existing(client, service_ids)
+            yield [ServiceState(view, tasks_by_service[view.service.id]) for view in views]
+            await_change(changes, max(0, min(_POLL_S, wake_in_s())))
 
 
 def ended_task_ids(states: Iterable[ServiceState]) -> set[str]:
@@ -106,9 +129,39 @@ def in_start_order(states: Sequence[ServiceState]) -> list[list[ServiceState]]:
     return groups
 
 
-def _get_existing(client: Client, references: Iterable[str]) -> list[api.ServiceView]:
+def get_existing(client: Client, references: Iterable[str]) -> list[api.ServiceView]:
     found: list[api.ServiceView] = []
     for reference in references:
         with suppress(NotFoundError):
             found.append(client.services.get(reference))
     return found
+
+
+def await_change(changes: queue.Queue[None], most_s: float = _POLL_S) -> None:
+    """Wait up to `most_s` seconds for a change, then drain the queued notifications."""
+    with suppress(queue.Empty):
+        changes.get(timeout=most_s)
+        time.sleep(_DEBOUNCE_S)
+        while True:
+            changes.get_nowait()
+
+
+@contextmanager
+def watch_changes(client: Client, *service_ids: str) -> Generator[queue.Queue[None]]:
+    """Yield a queue that receives an item whenever one of the services or their tasks changes."""
+    changes: queue.Queue[None] = queue.Queue()
+    watcher = client.clone()
+
+    def watch(service_id: str) -> None:
+        tables = [api.TABLE_SERVICE, api.TABLE_TASK]
+        # If the watch fails, the caller's polling still notices changes.
+        with suppress(SwarmError, ValueError):
+            for _ in watcher.cluster.watch(api.WatchRequest(tables=tables, service_id=service_id)):
+                changes.put(None)
+
+    for service_id in service_ids:
+        threading.Thread(target=watch, args=(service_id,), name="watch", daemon=True).start()
+    try:
+        yield changes
+    finally:
+        watcher.close()

@@ -1,0 +1,375 @@
+"""Decide from successive readings of services whether a change to them has succeeded or failed.
+
+All commands that wait for services share these rules. This module makes no calls and reads no
+clock.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Sequence
+
+from swarm import api
+from swarm.client import SwarmError
+from swarm.client.operations.progress import (
+    IN_PROGRESS_STATES,
+    PAUSED_STATES,
+    ROLLBACK_STATES,
+    Convergence,
+    progress_of,
+    timeout_message,
+    why_ended,
+)
+from swarm.client.operations.service_states import ServiceState, ended_task_ids
+from swarm.model import defaults
+from swarm.model.containers import is_container
+from swarm.model.modes import is_job, is_scaled_to_zero
+from swarm.model.tasks import (
+    SlotKey,
+    container_name_of,
+    has_failed,
+    is_desired_running,
+    is_terminal,
+    slot_key,
+)
+from swarm.model.units import NS_PER_SECOND
+
+# The wait ends after this many failures in a row of a replica that would be restarted forever.
+_JOB_FAILURES_MAX = 3
+# A server gets more tries than a job, because it often exits until its database accepts clients.
+_SERVICE_FAILURES_MAX = 5
+_IMAGE_ERROR = re.compile("image|registry", re.IGNORECASE)
+# The managers begin the message of a failed update with these words.
+_DOCKER_PREAMBLE = re.compile(r".*? due to failure or early termination of task \S+: ")
+
+
+class DeploymentError(SwarmError):
+    """A change has failed. `task` is the task whose log may say why."""
+
+    def __init__(self, message: str, task: api.Task | None = None) -> None:
+        super().__init__(message)
+        self.task = task
+
+
+class DeploymentMonitor:
+    """Judges services while a command waits for them.
+
+    `before` holds their earlier states. Tasks that had ended by then don't count, because the user
+    may have removed the cause. A rollback is a failure, unless it led to a pair of service ID and
+    revision in `wanted_revisions`.
+
+    A new task must stay up for the service's `--update-monitor`. `verify_s` shortens that time for
+    replicas that haven't failed. With `scaling`, the change has left the tasks' spec alone, so it
+    needn't wait for an update that is paused or held.
+    """
+
+    def __init__(
+        self,
+        before: Iterable[ServiceState],
+        wanted_revisions: Collection[tuple[str, int]] = (),
+        *,
+        verify_s: float = math.inf,
+        scaling: bool = False,
+    ) -> None:
+        self._counted_ids = ended_task_ids(before)
+        self._wanted_revisions = wanted_revisions
+        self._verify_s = verify_s
+        self._scaling = scaling
+        self._failures_by_slot = Counter[SlotKey]()
+        self._rejections_by_place = Counter[tuple[SlotKey, str]]()
+        self._running_since_ns_by_task: dict[str, int] = {}
+        self._is_first_reading = True
+        # A completed rollback no longer says why it began.
+        self._rollback_cause_by_name: dict[str, tuple[str, api.Task | None]] = {}
+        self._state_by_name: dict[str, ServiceState] = {}
+        self.progress_by_name: dict[str, Convergence] = {}
+        # These services must complete before others can start.
+        self.completing_names: set[str] = set()
+        # The time at which the next task will have stayed up long enough.
+        self.next_verified_ns = math.inf
+
+    def ingest_states(self, states: Sequence[ServiceState], now_ns: int) -> None:
+        """Update `progress_by_name` from a new reading. `now_ns` is the client's Unix time."""
+        self._state_by_name = {state.name: state for state in states}
+        self.next_verified_ns = math.inf
+        self.completing_names = _find_completing(states)
+        self.progress_by_name = {state.name: self._judge(state, now_ns) for state in states}
+        self._is_first_reading = False
+
+    def check_services(self, names: Iterable[str]) -> None:
+        """Raise DeploymentError if one of the services has failed, or one that it waits for."""
+        states = self._with_dependencies(names)
+        for state in states:
+            self._check_update(state)
+            self._check_not_stopped(state)
+        for state in states:
+            if ended := self.progress_by_name[state.name].ended:
+                raise self.build_error(state, ended)
+        # A service may fail only because it needs another one, which is still starting.
+        is_early = any(map(self._is_starting, states))
+        for state in states:
+            self._count_failures(state, is_early=is_early)
+
+    def build_error(
+        self, state: ServiceState, message: str, task: api.Task | None = None
+    ) -> DeploymentError:
+        """Return the error for a failed service, and add what this means for its dependents."""
+        lines = [message]
+        held = [
+            other
+            for other in self._state_by_name.values()
+            if other is not state and state in self._with_dependencies([other.name])
+        ]
+        for other in held:
+            outcome = "keeps running its old version" if other.running_tasks else "hasn't started"
+            waits = " and ".join(other.view.waits_for)
+            lines.append(f"Service {other.name} {outcome}, because it waits for {waits}.")
+        if held:
+            lines.append(f"Fix {state.name}, and deploy again.")
+        return DeploymentError("\n".join(lines), task or _last_ended(state))
+
+    def build_timeout_error(self, names: Iterable[str], timeout_s: float) -> DeploymentError:
+        """Return the error for unfinished services. It names one that waits for no other."""
+        states = self._with_dependencies(names)
+        state = min(states, key=lambda state: bool(state.view.waits_for))
+        progress = self.progress_by_name[state.name]
+        running = next(iter(_of_current_spec(state, state.running_tasks)), None)
+        message = timeout_message(state.name, progress, timeout_s)
+        return self.build_error(state, message, _last_ended(state) or running)
+
+    def _judge(self, state: ServiceState, now_ns: int) -> Convergence:
+        must_complete = state.name in self.completing_names
+        is_halted = self._scaling and _is_update_halted(state)
+        progress = progress_of(
+            state.view, state.task_views, must_complete=must_complete, any_version=is_halted
+        )
+        warnings = [*progress.warnings, *describe_lost_tasks(state.task_views)]
+        if is_halted:
+            warnings.append(_describe_halted_update(state.view))
+        progress = progress._replace(warnings=warnings)
+        verified_ns = self._verified_at_ns(state, now_ns)
+        if not progress.converged or progress.view.job or verified_ns <= now_ns:
+            return progress
+        self.next_verified_ns = min(self.next_verified_ns, verified_ns)
+        seconds = math.ceil((verified_ns - now_ns) / NS_PER_SECOND)
+        view = progress.view._replace(verify_seconds=seconds)
+        return progress._replace(converged=False, view=view)
+
+    def _verified_at_ns(self, state: ServiceState, now_ns: int) -> int:
+        """Return the time at which all running tasks will have stayed up long enough."""
+        monitor_ns = state.view.spec.update.monitor_ns
+        short_ns = int(min(monitor_ns, self._verify_s * NS_PER_SECOND))
+        failed_slots = {slot_key(task) for task in _failed_tasks(state)}
+        verified_ns = 0
+        for task in () if is_container(state.view.spec) else state.running_tasks:
+            if not (task.running_at_ns and is_desired_running(task)):
+                continue
+            # The leader's clock may differ from ours, so it is used only if there is no other way.
+            first_ns = min(task.running_at_ns, now_ns) if self._is_first_reading else now_ns
+            since_ns = self._running_since_ns_by_task.setdefault(task.id, first_ns)
+            if task.failures or slot_key(task) in failed_slots:
+                verified_ns = max(verified_ns, since_ns + monitor_ns)
+            elif task.status.container.health != "healthy":
+                verified_ns = max(verified_ns, since_ns + short_ns)
+        return verified_ns
+
+    def _with_dependencies(self, names: Iterable[str]) -> list[ServiceState]:
+        """Return the services, and the ones that they wait for directly or indirectly."""
+        found: dict[str, ServiceState] = {}
+        left = list(names)
+        while left:
+            name = left.pop(0)
+            state = self._state_by_name.get(name)
+            if state is not None and name not in found:
+                found[name] = state
+                if not (self._scaling and _is_update_halted(state)):
+                    left += (wait.partition(" ")[0] for wait in state.view.waits_for)
+        return list(found.values())
+
+    def _check_update(self, state: ServiceState) -> None:
+        """Raise DeploymentError if the service's update was paused or has been rolled back."""
+        service, name = state.view.service, state.name
+        update = service.update
+        if update.state in PAUSED_STATES:
+            if self._scaling:
+                return
+            is_job_run = name in self.completing_names
+            failed = f"Service {name} didn't complete: {_reason_of(update)}."
+            message = failed if is_job_run else _describe_pause(state)
+            raise self.build_error(state, message, _last_of_update(state))
+        is_wanted = (service.id, service.revision) in self._wanted_revisions
+        if update.state not in ROLLBACK_STATES or is_wanted:
+            return
+        task = _last_of_update(state)
+        if update.state == api.UPDATE_STATE_ROLLBACK_STARTED:
+            self._rollback_cause_by_name.setdefault(name, (_reason_of(update), task))
+            return
+        known = task is not None and why_ended(task)
+        reason, task = self._rollback_cause_by_name.get(name, (known or update.message, task))
+        message = (
+            f"service update rolled back: {' '.join(reason.split()).rstrip('.')}. "
+            f"Service {name} is back at its old version. Fix the cause, and update it again."
+        )
+        raise self.build_error(state, message, task)
+
+    def _check_not_stopped(self, state: ServiceState) -> None:
+        """Raise DeploymentError if a user has stopped a job that another service waits for."""
+        wait = f"{state.name} to complete"
+        was_stopped = state.is_scaled_to_zero and any(t.HasField("stop") for t in state.tasks)
+        if was_stopped and any(wait in one.view.waits_for for one in self._state_by_name.values()):
+            message = f'service "{state.short_name}" was stopped before it completed'
+            raise self.build_error(state, message)
+
+    def _is_starting(self, state: ServiceState) -> bool:
+        progress = self.progress_by_name[state.name]
+        return not (
+            progress.converged or state.view.service.held or progress.view.message
+        ) and not _failed_tasks(state)
+
+    def _count_failures(self, state: ServiceState, *, is_early: bool) -> None:
+        """Count the new failures, and raise DeploymentError if a replica fails too often."""
+        progress, name = self.progress_by_name[state.name], state.name
+        # During an update, its failure action decides.
+        is_updating = state.view.service.update.state in IN_PROGRESS_STATES
+        for task in _failed_tasks(state):
+            if task.id in self._counted_ids:
+                continue
+            self._counted_ids.add(task.id)
+            if progress.converged or is_updating or (is_early and task.running_at_ns):
+                continue
+            if not self._has_failed_too_often(state, task):
+                continue
+            is_rejected = task.status.state == api.TASK_STATE_REJECTED
+            problem = "can't start" if is_rejected else "keeps failing"
+            message = (
+                f"Service {name} {problem}: {why_ended(task).rstrip('.')}. It keeps trying until "
+                f"you update it or run `swarmctl service rm {name}`."
+            )
+            raise self.build_error(state, message, task)
+
+    def _has_failed_too_often(self, state: ServiceState, task: api.Task) -> bool:
+        key, is_rejected = slot_key(task), task.status.state == api.TASK_STATE_REJECTED
+        if is_rejected and not _IMAGE_ERROR.search(task.status.err):
+            # Another node may accept the task. The scheduler returns to a node that has failed too
+            # often only if it has no better one.
+            self._rejections_by_place[key, task.node_id] += 1
+            return self._rejections_by_place[key, task.node_id] > defaults.NODE_FAILURES_MAX
+        self._failures_by_slot[key] += 1
+        policy = state.view.spec.task.restart
+        if policy.max_attempts and not policy.window_ns:
+            return False  # The policy says when to give up.
+        runs_once = self.progress_by_name[state.name].view.job
+        limit = _JOB_FAILURES_MAX if runs_once or is_rejected else _SERVICE_FAILURES_MAX
+        # A replica that failed before the command has long delays, so one more failure is enough.
+        is_old_problem = self._failures_by_slot[key] == 1 and task.failures >= limit
+        return is_old_problem or self._failures_by_slot[key] >= limit
+
+
+def _find_completing(states: Sequence[ServiceState]) -> set[str]:
+    """Return the names of the services that run once, and must complete before others start."""
+    awaited = {
+        dependency.service_name
+        for state in states
+        for dependency in state.view.spec.depends_on
+        if dependency.condition == api.DEPENDENCY_CONDITION_COMPLETED
+    }
+    return {
+        state.name
+        for state in states
+        if state.name in awaited
+        and state.view.spec.task.restart.condition != api.RESTART_CONDITION_ANY
+        and not is_scaled_to_zero(state.view.spec)
+    }
+
+
+def describe_lost_tasks(views: Iterable[api.TaskView]) -> Iterator[str]:
+    """Yield a message for each container of a removed replica whose node is down."""
+    for view in views:
+        is_removed = view.task.desired_state == api.TASK_STATE_REMOVE
+        if view.node_down and is_removed and not is_terminal(view.task):
+            yield describe_lost_task(view.task)
+
+
+def describe_lost_task(task: api.Task) -> str:
+    return (
+        f"The node of {container_name_of(task)} is down. If the container still runs, it stops "
+        "when the node returns."
+    )
+
+
+def _is_update_halted(state: ServiceState) -> bool:
+    service = state.view.service
+    return service.update.state in PAUSED_STATES or (service.held and service.stable_revision > 0)
+
+
+def _describe_halted_update(view: api.ServiceView) -> str:
+    name = view.service.name
+    why = "still waits for its dependencies" if view.service.held else "is still paused"
+    return (
+        f"The update of service {name} {why}, so new tasks run the old version. "
+        f"See `swarmctl explain {name}`."
+    )
+
+
+def _describe_pause(state: ServiceState) -> str:
+    service, name = state.view.service, state.name
+    reason = _reason_of(service.update)
+    if service.update.state == api.UPDATE_STATE_ROLLBACK_PAUSED:
+        return f"service rollback paused: {reason}. See `swarmctl service ps {name}`."
+    parts = [f"service update paused: {reason}."]
+    old = sum(
+        is_desired_running(task) and task.revision != service.task_revision
+        for task in state.running_tasks
+    )
+    if old:
+        parts.append(
+            f"{old} {'task still runs' if old == 1 else 'tasks still run'} the old version."
+        )
+    if service.previous_revision:
+        parts.append(f"Undo the update with `swarmctl service rollback {name}`.")
+    else:
+        parts.append(f"See `swarmctl service ps {name}`.")
+    return " ".join(parts)
+
+
+def _reason_of(update: api.UpdateStatus) -> str:
+    return _DOCKER_PREAMBLE.sub("", update.message, count=1).rstrip(".")
+
+
+def _of_current_spec(state: ServiceState, tasks: Iterable[api.Task]) -> list[api.Task]:
+    return [task for task in tasks if task.revision == state.view.service.task_revision]
+
+
+def _failed_tasks(state: ServiceState) -> list[api.Task]:
+    """Return the tasks of the current spec that ended although they shouldn't have."""
+    spec = state.view.spec
+    must_stay_up = spec.task.restart.condition == api.RESTART_CONDITION_ANY and not is_job(spec)
+    return [
+        task
+        for task in _of_current_spec(state, state.tasks)
+        if has_failed(task) or (must_stay_up and task.status.state == api.TASK_STATE_COMPLETE)
+    ]
+
+
+def _last_ended(state: ServiceState) -> api.Task | None:
+    return next(reversed(_failed_tasks(state)), None)
+
+
+def _last_of_update(state: ServiceState) -> api.Task | None:
+    """Return the task that has made the service's update fail, if it is still in the history."""
+    service = state.view.service
+    # A rollback has already restored the old revision, so the task has another one.
+    is_undone = (
+        service.update.state in ROLLBACK_STATES and service.update.state not in PAUSED_STATES
+    )
+    tasks = [
+        task
+        for task in state.tasks
+        if task.by_update
+        and task.meta.created_at_ns >= service.update.started_at_ns
+        and (task.revision != service.task_revision) == is_undone
+    ]
+    ended = [t for t in tasks if has_failed(t) or t.status.state == api.TASK_STATE_COMPLETE]
+    return next(reversed(ended or tasks), None)
