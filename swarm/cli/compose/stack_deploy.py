@@ -10,14 +10,14 @@ import click
 
 from swarm import api
 from swarm.cli.compose.deploy import (
+    await_deployment,
     build_images,
-    finish_deployment,
     print_changes,
     print_deployment,
 )
 from swarm.cli.compose.deploy import diff as show_diff
 from swarm.cli.compose.files import file_flags, print_notes
-from swarm.cli.framework.command import docker_command
+from swarm.cli.framework.command import docker_command, was_given
 from swarm.cli.framework.errors import CliError, print_warnings, try_each
 from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.framework.session import Session
@@ -37,6 +37,11 @@ from swarm.client.operations.stacks import (
 from swarm.client.registry_logins import registry_auth
 from swarm.compose.dialect import Dialect
 from swarm.compose.stack import Stack
+
+_NOT_WAITING = (
+    "Since --detach=false was not specified, tasks will be created in the background. "
+    "The exit code doesn't say whether they start."
+)
 
 
 @docker_command("deploy", aliases=("up",), help="Deploy a new stack or update an existing stack")
@@ -93,9 +98,12 @@ def deploy(
     build_images(client, read.builds)
     answer = send_stack(client, read, prune=prune, check_index=check_index, login=login)
     print_deployment(answer, quiet=quiet)
-    finish_deployment(
-        client, name, answer.changes, detach=detach, quiet=quiet, timeout_ns=wait_timeout
-    )
+    if not detach:
+        await_deployment(
+            client, name, read.services, answer.changes, quiet=quiet, timeout_ns=wait_timeout
+        )
+    elif not (quiet or was_given(click.get_current_context(), "detach")):
+        click.echo(_NOT_WAITING, err=True)
 
 
 @docker_command("diff", help="Show how a stack differs from its Compose file")

@@ -13,8 +13,9 @@ from swarm.cli.output.progress import ProgressDisplay
 from swarm.cli.service.change_flags import wait_limit_s
 from swarm.client import Client
 from swarm.client.operations.convergence import check_stopped, wait_for_service, wait_for_services
-from swarm.client.operations.progress import ROLLBACK_STATES, Convergence
+from swarm.client.operations.progress import Convergence
 from swarm.model.modes import is_scaled_to_zero
+from swarm.model.updates import is_rolling_back
 
 
 def show_progress(
@@ -36,7 +37,7 @@ def show_progress(
             client,
             view.service.id,
             timeout_s=wait_limit_s(timeout_ns),
-            rollback_requested=view.service.update.state in ROLLBACK_STATES,
+            rollback_requested=is_rolling_back(view.service),
             scaling=scaling,
             on_progress=display.update,
         )

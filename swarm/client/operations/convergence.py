@@ -16,7 +16,7 @@ from swarm.client.operations.deployment_monitor import (
     DeploymentMonitor,
     describe_lost_task,
 )
-from swarm.client.operations.progress import ROLLBACK_STATES, Convergence, ServiceProgress
+from swarm.client.operations.progress import Convergence, ServiceProgress
 from swarm.client.operations.service_states import (
     ServiceState,
     await_change,
@@ -28,6 +28,7 @@ from swarm.client.operations.service_states import (
 from swarm.model import defaults
 from swarm.model.tasks import is_terminal, task_name
 from swarm.model.units import NS_PER_SECOND
+from swarm.model.updates import is_rolling_back
 
 # A single new service must stay up this long. It catches a bad setting, and keeps the command fast.
 _QUICK_VERIFY_S = 2.0
@@ -139,7 +140,7 @@ def _check_not_replaced(first: Sequence[api.ServiceView], states: Sequence[Servi
         new = service_by_name.get(old.name)
         if new is None:
             raise NotFoundError(f"Service {old.name} was removed.")
-        if new.task_revision != old.task_revision and new.update.state not in ROLLBACK_STATES:
+        if new.task_revision != old.task_revision and not is_rolling_back(new):
             raise SwarmError(
                 f"Another update of service {old.name} has replaced this one. "
                 f"See `swarmctl history service {old.name}`."

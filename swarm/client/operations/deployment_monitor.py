@@ -14,9 +14,6 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from swarm import api
 from swarm.client import SwarmError
 from swarm.client.operations.progress import (
-    IN_PROGRESS_STATES,
-    PAUSED_STATES,
-    ROLLBACK_STATES,
     Convergence,
     progress_of,
     timeout_message,
@@ -35,6 +32,7 @@ from swarm.model.tasks import (
     slot_key,
 )
 from swarm.model.units import NS_PER_SECOND
+from swarm.model.updates import awaited_to_complete, in_progress, is_paused, is_rolling_back
 
 # The wait ends after this many failures in a row of a replica that would be restarted forever.
 _JOB_FAILURES_MAX = 3
@@ -192,7 +190,7 @@ class DeploymentMonitor:
         """Raise DeploymentError if the service's update was paused or has been rolled back."""
         service, name = state.view.service, state.name
         update = service.update
-        if update.state in PAUSED_STATES:
+        if is_paused(service):
             if self._scaling:
                 return
             is_job_run = name in self.completing_names
@@ -200,7 +198,7 @@ class DeploymentMonitor:
             message = failed if is_job_run else _describe_pause(state)
             raise self.build_error(state, message, _last_of_update(state))
         is_wanted = (service.id, service.revision) in self._wanted_revisions
-        if update.state not in ROLLBACK_STATES or is_wanted:
+        if not is_rolling_back(service) or is_wanted:
             return
         task = _last_of_update(state)
         if update.state == api.UPDATE_STATE_ROLLBACK_STARTED:
@@ -232,7 +230,7 @@ class DeploymentMonitor:
         """Count the new failures, and raise DeploymentError if a replica fails too often."""
         progress, name = self.progress_by_name[state.name], state.name
         # During an update, its failure action decides.
-        is_updating = state.view.service.update.state in IN_PROGRESS_STATES
+        is_updating = in_progress(state.view.service)
         for task in _failed_tasks(state):
             if task.id in self._counted_ids:
                 continue
@@ -269,12 +267,7 @@ class DeploymentMonitor:
 
 def _find_completing(states: Sequence[ServiceState]) -> set[str]:
     """Return the names of the services that run once, and must complete before others start."""
-    awaited = {
-        dependency.service_name
-        for state in states
-        for dependency in state.view.spec.depends_on
-        if dependency.condition == api.DEPENDENCY_CONDITION_COMPLETED
-    }
+    awaited = awaited_to_complete(state.view.spec for state in states)
     return {
         state.name
         for state in states
@@ -301,16 +294,14 @@ def describe_lost_task(task: api.Task) -> str:
 
 def _is_update_halted(state: ServiceState) -> bool:
     service = state.view.service
-    return service.update.state in PAUSED_STATES or (service.held and service.stable_revision > 0)
+    return is_paused(service) or (service.held and service.stable_revision > 0)
 
 
 def _describe_halted_update(view: api.ServiceView) -> str:
     name = view.service.name
     why = "still waits for its dependencies" if view.service.held else "is still paused"
-    return (
-        f"The update of service {name} {why}, so new tasks run the old version. "
-        f"See `swarmctl explain {name}`."
-    )
+    effect = ", so new tasks run the old version" if view.service.stable_revision else ""
+    return f"The update of service {name} {why}{effect}. See `swarmctl explain {name}`."
 
 
 def _describe_pause(state: ServiceState) -> str:
@@ -361,9 +352,7 @@ def _last_of_update(state: ServiceState) -> api.Task | None:
     """Return the task that has made the service's update fail, if it is still in the history."""
     service = state.view.service
     # A rollback has already restored the old revision, so the task has another one.
-    is_undone = (
-        service.update.state in ROLLBACK_STATES and service.update.state not in PAUSED_STATES
-    )
+    is_undone = is_rolling_back(service) and not is_paused(service)
     tasks = [
         task
         for task in state.tasks

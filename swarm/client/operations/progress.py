@@ -19,14 +19,8 @@ from swarm.model.tasks import (
     slot_key,
 )
 from swarm.model.units import NS_PER_SECOND, format_duration, truncate_id
+from swarm.model.updates import in_progress, is_rolling_back
 
-IN_PROGRESS_STATES = (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_ROLLBACK_STARTED)
-PAUSED_STATES = (api.UPDATE_STATE_PAUSED, api.UPDATE_STATE_ROLLBACK_PAUSED)
-ROLLBACK_STATES = (
-    api.UPDATE_STATE_ROLLBACK_STARTED,
-    api.UPDATE_STATE_ROLLBACK_PAUSED,
-    api.UPDATE_STATE_ROLLBACK_COMPLETED,
-)
 _COMPLETED = (api.UPDATE_STATE_COMPLETED, api.UPDATE_STATE_ROLLBACK_COMPLETED)
 _STILL_STOPPING = "waiting for the previous task to stop"
 _EXITED_ZERO = "its command ended with exit code 0, so it is restarted"
@@ -93,7 +87,7 @@ def check_convergence(
 
     A paused or rolled back update isn't judged here. `DeploymentMonitor` does that.
     """
-    all_tasks, name = list(tasks), service.service.name
+    all_tasks, name = _without_earlier_runs(service.service, tasks), service.service.name
     as_job = must_complete or is_job(service.spec)
     if service.service.run_skipped:
         total = replicas_of(service.spec)
@@ -114,6 +108,22 @@ def check_convergence(
         message = f"waits for {count} {'container' if count == 1 else 'containers'} to stop"
         return seen._replace(converged=False, view=seen.view._replace(message=message))
     return seen
+
+
+def _without_earlier_runs(service: api.Service, tasks: Iterable[api.Task]) -> list[api.Task]:
+    """Leave out the ended tasks that had the current spec before another spec replaced it."""
+    all_tasks = list(tasks)
+    others = (task for task in all_tasks if task.revision != service.task_revision)
+    replaced_ns_by_slot = {
+        slot_key(task): task.meta.created_at_ns for task in _one_per_slot(others)
+    }
+    return [
+        task
+        for task in all_tasks
+        if task.revision != service.task_revision
+        or not is_terminal(task)
+        or task.meta.created_at_ns >= replaced_ns_by_slot.get(slot_key(task), 0)
+    ]
 
 
 def _why_nothing_runs(service: api.ServiceView, tasks: Iterable[api.Task], *, as_job: bool) -> str:
@@ -158,21 +168,21 @@ def _check_service(
         shown, total, is_global, _exit_reasons(of_spec) | _stopping_slots(all_tasks)
     )
     update = service.service.update
-    is_updating = update.state in IN_PROGRESS_STATES
+    is_updating = in_progress(service.service)
     pending = service.service.pending.message
     unplaced = _count_unplaced(current) if running and pending and update.state in _COMPLETED else 0
     all_run = running + unplaced == len(wanted)
     is_to_come = is_global and not total and not service.no_node
     failed = [task for task in over if task not in done] if total or is_global else []
     settled = all_run and running + unplaced + len(done) == total and not is_to_come
-    is_rolling_back = update.state == api.UPDATE_STATE_ROLLBACK_STARTED
+    is_undoing = update.state == api.UPDATE_STATE_ROLLBACK_STARTED
     view = ServiceProgress(
         running=running + len(done),
         total=total,
         slots=slots,
         message=_waiting_note(service),
-        rollback=update.state in ROLLBACK_STATES,
-        rollback_message=update.message if is_rolling_back else "",
+        rollback=is_rolling_back(service.service),
+        rollback_message=update.message if is_undoing else "",
         verify_seconds=_monitor_s(service) if settled and is_updating else None,
     )
     converged = settled and not is_updating
@@ -279,11 +289,7 @@ def _check_job(service: api.ServiceView, tasks: Iterable[api.Task]) -> Convergen
         else min(total - complete, service.spec.replicated_job.max_concurrent),
     )
     is_to_come = per_node and not total
-    if (
-        complete >= total
-        and not is_to_come
-        and service.service.update.state not in IN_PROGRESS_STATES
-    ):
+    if complete >= total and not is_to_come and not in_progress(service.service):
         return Convergence(view, converged=True)
     policy = service.spec.task.restart
     lost = [
@@ -294,7 +300,7 @@ def _check_job(service: api.ServiceView, tasks: Iterable[api.Task]) -> Convergen
 
 
 def _monitor_s(service: api.ServiceView) -> int:
-    back = service.service.update.state in ROLLBACK_STATES
+    back = is_rolling_back(service.service)
     config = service.spec.rollback if back else service.spec.update
     return -(-config.monitor_ns // NS_PER_SECOND)
 

@@ -14,13 +14,13 @@ from swarm.client import Client, SwarmError
 from swarm.client.operations.builds import BuildError, build_image, read_file
 from swarm.client.operations.convergence import wait_for_services
 from swarm.client.operations.digests import keep_image, pin_images
-from swarm.client.operations.progress import ROLLBACK_STATES
 from swarm.client.operations.services import services_of
 from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError, NoSuchServiceError
 from swarm.compose.project import Project
 from swarm.compose.stack import Build, Stack, stack_of
 from swarm.model.stacks import IMAGE_LABEL, STACK_NAME
+from swarm.model.updates import is_rolling_back
 
 # The loader is imported on first use, because its libraries for YAML and schemas load slowly.
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ def wait_for_stack(client: Client, stack: Stack, timeout_s: float | None = None)
     Raise SwarmError as soon as one of them fails, or after `timeout_s`.
     """
     views = services_of(client, stack.name)
-    rolled_back = {v.service.name for v in views if v.service.update.state in ROLLBACK_STATES}
+    rolled_back = {v.service.name for v in views if is_rolling_back(v.service)}
     # A rollback is no failure if it has led to the spec that the stack asks for.
     request = deploy_request(stack, prune=False, plan=True)
     changes = client.stacks.deploy(request).changes if rolled_back else ()
@@ -64,9 +64,11 @@ def wait_for_stack(client: Client, stack: Stack, timeout_s: float | None = None)
     wait_for_services(client, stack.names, timeout_s=timeout_s, rollback_requested=wanted)
 
 
-def service_names(changes: Iterable[api.StackChange], *actions: int) -> list[str]:
-    """Return the names of the services to which a deployment has done one of the `actions`."""
-    return [c.name for c in changes if c.table == api.TABLE_SERVICE and c.action in actions]
+def service_names(
+    changes: Iterable[api.StackChange], action: api.StackAction.ValueType
+) -> list[str]:
+    """Return the names of the services to which a deployment has done `action`."""
+    return [c.name for c in changes if c.table == api.TABLE_SERVICE and c.action == action]
 
 
 def send_stack(

@@ -96,6 +96,24 @@ def test_failing_job_fails_the_wait_for_its_dependent(shop, policy, failures):
     assert raised.value.task.id == task.id
 
 
+def test_failed_job_of_second_release_keeps_the_old_version(shop):
+    for image in ("one", "two"):
+        shop.deploy("migrate", image, restart=NEVER)
+        shop.deploy("web", image, after="migrate")
+        shop.begin_wait()
+        assert not shop.wait(10, "web")
+        if image == "one":
+            shop.end_newest("migrate", api.TASK_STATE_COMPLETE, "")
+            assert shop.wait(7, "migrate", "web")
+    shop.end_newest("migrate")
+    with pytest.raises(DeploymentError, match="Service web keeps running its old version"):
+        shop.has_converged("migrate", "web")
+    shop.deploy("web", "two", 2, after="migrate")
+    shop.begin_wait(scaling=True)
+    assert shop.wait(7, "web")
+    assert "new tasks run the old version" in shop.monitor.progress_by_name["web"].warnings[0]
+
+
 def test_crash_loop_never_converges_and_ends_the_wait(shop):
     shop.deploy("web")
     shop.begin_wait(verify_s=2)
@@ -142,6 +160,14 @@ def test_paused_update_names_reason_old_tasks_and_remedy(shop):
     assert "the old version. Undo the update with `swarmctl service rollback web`." in str(
         raised.value
     )
+
+
+def test_scaling_a_paused_service_succeeds_with_a_warning(shop):
+    fail_update(shop)
+    shop.deploy("web", "two", 4)
+    shop.begin_wait(scaling=True)
+    assert shop.wait(15, "web")
+    assert "is still paused" in shop.monitor.progress_by_name["web"].warnings[0]
 
 
 def test_rollback_names_its_reason_without_task_history(shop):
