@@ -274,8 +274,8 @@ class Images(_Calls):
     def list(self) -> Sequence[api.Image]:
         return self._connection.call(lambda s: s.control.ListImages, api.ListImagesRequest()).images
 
-    def tag(self, source: str, target: str) -> None:
-        request = api.TagImageRequest(source=source, target=target)
+    def tag(self, source: str, target: str, *, build_digests: Iterable[str] = ()) -> None:
+        request = api.TagImageRequest(source=source, target=target, build_digests=build_digests)
         self._connection.call(lambda s: s.control.TagImage, request)
 
     def remove(self, reference: str, *, force: bool = False) -> api.RemoveImageResponse:

@@ -1,7 +1,9 @@
 """Split a command that is written as one string into its words.
 
 `docker compose` follows the rules of mattn/go-shellwords, and `docker stack deploy` follows
-google/shlex. Neither runs a shell, and both differ from POSIX word splitting.
+google/shlex. Neither runs a shell, and both differ from POSIX word splitting. We don't copy two
+of their bugs. As in a shell, double quotes keep a backslash that escapes nothing, and a backslash
+at the end of a line joins two lines.
 """
 
 from __future__ import annotations
@@ -23,6 +25,8 @@ _PIECE_BY_DIALECT = {
     Dialect.STACK: re.compile(rf"""{_SPACE}|{_QUOTED}|(?P<plain>[^'"\\])""", re.DOTALL),
 }
 _ESCAPE = re.compile(r"\\(.)", re.DOTALL)
+# Between double quotes, a backslash escapes only these characters.
+_ESCAPED = {'"': '"', "\\": "\\", "$": "$", "`": "`", "\n": ""}
 _CONTROL_CHARACTERS = {"n": "\n", "t": "\t"}
 
 
@@ -36,6 +40,9 @@ def split_command(text: str, dialect: Dialect) -> tuple[list[str], str]:
     while position < len(text):
         if dialect is Dialect.STACK and not is_in_word and text[position] == "#":
             position = f"{text}\n".index("\n", position)
+            continue
+        if text.startswith("\\\n", position):
+            position += 2
             continue
         piece = _PIECE_BY_DIALECT[dialect].match(text, position)
         if piece is None:
@@ -55,5 +62,7 @@ def _unquote(piece: re.Match[str], dialect: Dialect) -> str:
     text = piece[piece.lastgroup or 0]
     if piece.lastgroup not in ("double", "escape"):
         return text
-    special = _CONTROL_CHARACTERS if dialect is Dialect.COMPOSE else {}
-    return _ESCAPE.sub(lambda escape: special.get(escape[1], escape[1]), text)
+    special = _ESCAPED | (_CONTROL_CHARACTERS if dialect is Dialect.COMPOSE else {})
+    if piece.lastgroup == "escape":
+        return special.get(text[1], text[1])
+    return _ESCAPE.sub(lambda escape: special.get(escape[1], escape[0]), text)

@@ -7,8 +7,8 @@ class Dialect(Enum):
     """Selects whether a file is interpreted as by `docker compose` or by `docker stack deploy`.
 
     The two differ in the default restart policy, in whether `depends_on` is enforced, in whether an
-    unhealthy container is stopped, in whether a variable's default value may contain variables, and
-    in how a command is split into words.
+    unhealthy container is stopped, in whether $NAME in a variable's default is text, and in how
+    a command is split into words.
     """
 
     COMPOSE = auto()

@@ -97,7 +97,12 @@ def _apply_forms(node: Mapping, forms: dict[str, _Form]) -> Mapping:
 
 
 def _as_pairs(node: Node) -> Node:
-    """Convert a list of NAME=VALUE entries to a mapping. A bare NAME maps to null."""
+    """Convert a list of NAME=VALUE entries to a mapping. A bare NAME maps to null.
+
+    A number whose spelling would be lost becomes a string. Docker turns version 1.10 into "1.1".
+    """
+    if isinstance(node, Mapping):
+        return _apply_forms(node, dict.fromkeys(node.entries, _keep_spelling))
     if not isinstance(node, Listing):
         return node
     entries: dict[str, Node] = {}
@@ -105,8 +110,14 @@ def _as_pairs(node: Node) -> Node:
         if not isinstance(item, Scalar):
             return node
         name, equals, value = item.text.partition("=")
-        entries[name] = replace(item, value=value if equals else None)
+        entries[name] = replace(item, value=value if equals else None, spelling="")
     return Mapping(entries, node.place, node.tag)
+
+
+def _keep_spelling(node: Node) -> Node:
+    if isinstance(node, Scalar) and node.spelling not in ("", node.text):
+        return Scalar(node.spelling, node.place, node.tag)
+    return node
 
 
 def _as_list(node: Node) -> Node:

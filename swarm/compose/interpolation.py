@@ -1,8 +1,8 @@
 """Variable interpolation in the values of a Compose file.
 
 The supported forms are $X, ${X}, ${X:-default}, ${X-default}, ${X:?error}, ${X?error}, ${X:+other},
-${X+other} and $$. Keys are not interpolated. Defaults may contain variables themselves, except in
-stack files.
+${X+other} and $$. Keys are not interpolated. Defaults may contain variables themselves. In a stack
+file they need braces there, because `docker stack deploy` treats a default's bare "$" as text.
 """
 
 from __future__ import annotations
@@ -18,9 +18,8 @@ from swarm.compose.tree import Listing, Mapping, Node, Scalar
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _OPERATORS = (":-", ":?", ":+", "-", "?", "+")
-# For `docker stack deploy`, the text in ${X:-text} or ${X:?text} is literal and ends at the first
-# closing brace.
-_PLAIN_OPERAND = re.compile(rf"\{{({_NAME.pattern}:?[-?])([^}}]*)\}}")
+_BRACE = re.compile(r"[{}]")
+_VARIABLE_BRACE = re.compile(r"\$\{|\}")
 _DEPTH_MAX = 30
 # Cap the size of interpolated text, since nested variables could otherwise exhaust memory.
 CHARACTERS_MAX = 4 << 20
@@ -49,9 +48,12 @@ def substitute(
     unset: Callable[[str], object],
     depth: int = 0,
     dialect: Dialect = Dialect.COMPOSE,
+    *,
+    only_braced: bool = False,
 ) -> str:
     """Interpolate `text`, calling `unset` for each variable without a value or default.
 
+    With `only_braced`, a "$" is text unless it belongs to "${" or to its escape "$${".
     Raise MissingVariableError, InvalidTemplateError or TooLongError.
     """
     if "$" not in text:
@@ -63,16 +65,15 @@ def substitute(
     while (dollar := text.find("$", start)) >= 0:
         parts.append(text[start:dollar])
         after = dollar + 1
-        if text.startswith("$", after):
+        if only_braced and not text.startswith(("{", "${"), after):
+            parts.append("$")
+            start = after
+        elif text.startswith("$", after):
             parts.append("$")
             start = after + 1
-        elif dialect is Dialect.STACK and (match := _PLAIN_OPERAND.match(text, after)):
-            escaped = match[1] + match[2].replace("$", "$$")
-            parts.append(_expand_braced(escaped, variables, unset, depth))
-            start = match.end()
         elif text.startswith("{", after):
-            end = _closing_brace(text, after)
-            parts.append(_expand_braced(text[after + 1 : end], variables, unset, depth))
+            end = _closing_brace(text, dollar)
+            parts.append(_expand_braced(text[after + 1 : end], variables, unset, depth, dialect))
             start = end + 1
         elif match := _NAME.match(text, after):
             parts.append(_look_up(match[0], variables, unset))
@@ -87,26 +88,26 @@ def substitute(
     return "".join([*parts, text[start:]])
 
 
-def _closing_brace(text: str, opening: int) -> int:
-    """Return the index of the brace that closes the one at `opening`, allowing for nesting."""
-    depth = 0
-    position = opening
-    while position < len(text):
-        if text.startswith("${", position):
-            depth += 1
-            position += 1
-        elif text[position] == "{" and position == opening:
-            depth += 1
-        elif text[position] == "}":
-            depth -= 1
+def _closing_brace(text: str, dollar: int) -> int:
+    """Return the index of the brace that closes the "${" at `dollar`.
+
+    A default may contain pairs of braces, as JSON does. If they don't pair up, only "${" opens one.
+    """
+    for pattern in (_BRACE, _VARIABLE_BRACE):
+        depth = 0
+        for brace in pattern.finditer(text, dollar):
+            depth += -1 if brace[0] == "}" else 1
             if not depth:
-                return position
-        position += 1
+                return brace.start()
     raise InvalidTemplateError(text)
 
 
 def _expand_braced(
-    inner: str, variables: Variables[str, str], unset: Callable[[str], object], depth: int
+    inner: str,
+    variables: Variables[str, str],
+    unset: Callable[[str], object],
+    depth: int,
+    dialect: Dialect,
 ) -> str:
     match = _NAME.match(inner)
     if match is None:
@@ -119,7 +120,9 @@ def _expand_braced(
         raise InvalidTemplateError("${" + inner + "}")
 
     def expand_operand() -> str:
-        return substitute(rest[len(operator) :], variables, unset, depth + 1)
+        only_braced = dialect is Dialect.STACK and not operator.endswith("+")
+        operand = rest[len(operator) :]
+        return substitute(operand, variables, unset, depth + 1, dialect, only_braced=only_braced)
 
     value = variables.get(name)
     there = value is not None and (value != "" or not operator.startswith(":"))

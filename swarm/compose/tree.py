@@ -19,6 +19,8 @@ class Scalar:
     value: Plain
     place: Place
     tag: str = ""
+    # A number as the file spells it, such as "1.10" or "007".
+    spelling: str = field(default="", compare=False)
 
     @property
     def text(self) -> str:

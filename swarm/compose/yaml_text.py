@@ -128,7 +128,8 @@ class _Reader:
         if not own and not tag.startswith(_CORE) and tag != "!":
             raise ComposeError(place, f"unknown tag {tag}. Use !reset or !override.")
         if isinstance(node, ScalarNode):
-            return Scalar(_scalar_value(node, place), place, own)
+            value = _scalar_value(node, place)
+            return Scalar(value, place, own, node.value if type(value) in (int, float) else "")
         if isinstance(node, SequenceNode):
             return Listing(tuple(self.read_node(item) for item in _items_of(node)), place, own)
         return self._read_mapping(node, place, own)

@@ -143,6 +143,8 @@ BUILD_CONTEXT_BYTES_MAX = 16 << 30
 BUILD_SECRET_BYTES_MAX = 100 << 10
 # A step that prints faster than this has to wait, so that its output doesn't keep the node busy.
 BUILD_OUTPUT_BYTES_PER_S = 4 << 20
+# With a builder's cache, several versions of a context can give the same image.
+BUILD_DIGESTS_MAX = 16
 # The limit for one uploaded image archive or layer. Large machine learning images reach 30 GiB.
 IMAGE_BYTES_MAX = 128 << 30
 # The limit on a pushed image's blobs leaves room for Docker's 127 layers on 16 platforms.
@@ -274,6 +276,8 @@ FROM_USER = FieldLimits(
         "host_ip": 64,
         # These arguments go onto the command line of ps(1), and its errors quote them.
         "ps_args": 512,
+        # These digests are stored with an image.
+        "build_digests": 128,
     },
     list_items={
         "DeployStackRequest.services": OBJECTS_PER_STACK_MAX,

@@ -70,6 +70,9 @@ NEEDS = {
     "openssl": Need("openssl"),
     "pebble": Need("pebble"),
     "podman": Need("podman"),
+    "postgresql": Need(
+        "postgresql", is_met=lambda: any(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
+    ),
     "prometheus": Need("prometheus"),
     "prometheus-alertmanager": Need("prometheus-alertmanager"),
     "prometheus-node-exporter": Need("prometheus-node-exporter"),
@@ -77,6 +80,7 @@ NEEDS = {
     "ps": Need("procps"),
     "python3-docker": Need("python3-docker", is_met=_system_python_has("docker")),
     "python3-paramiko": Need("python3-paramiko", is_met=_system_python_has("paramiko")),
+    "python3-psycopg2": Need("python3-psycopg2", is_met=_system_python_has("psycopg2")),
     "python3-pytest": Need("python3-pytest", is_met=_system_python_has("pytest")),
     "python3-venv": Need("python3-venv", is_met=_system_python_has("ensurepip")),
     "runc": Need("runc"),

@@ -1298,6 +1298,8 @@ class PlanResponse(_message.Message):
     TASKS_STOPPED_FIELD_NUMBER: _builtins.int
     WAITING_FIELD_NUMBER: _builtins.int
     CUT_OFF_FIELD_NUMBER: _builtins.int
+    STACK_CHANGES_FIELD_NUMBER: _builtins.int
+    BUILDS_FIELD_NUMBER: _builtins.int
     index: _builtins.int
     """The store version that the plan is based on. It can be passed to --check-index."""
     tasks_started: _builtins.int
@@ -1314,6 +1316,14 @@ class PlanResponse(_message.Message):
     def stopped(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlannedTask]: ...
     @_builtins.property
     def waiting(self) -> _containers.RepeatedCompositeFieldContainer[Global___WaitingTasks]: ...
+    @_builtins.property
+    def stack_changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___StackChange]:
+        """The changes to a stack's networks, secrets and configs."""
+
+    @_builtins.property
+    def builds(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlannedBuild]:
+        """The client adds these, because only it can read the build contexts."""
+
     def __init__(
         self,
         *,
@@ -1325,14 +1335,43 @@ class PlanResponse(_message.Message):
         tasks_stopped: _builtins.int = ...,
         waiting: _abc.Iterable[Global___WaitingTasks] | None = ...,
         cut_off: _builtins.bool = ...,
+        stack_changes: _abc.Iterable[Global___StackChange] | None = ...,
+        builds: _abc.Iterable[Global___PlannedBuild] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cut_off", b"cut_off", "index", b"index", "objects", b"objects", "started", b"started", "stopped", b"stopped", "tasks_started", b"tasks_started", "tasks_stopped", b"tasks_stopped", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["builds", b"builds", "cut_off", b"cut_off", "index", b"index", "objects", b"objects", "stack_changes", b"stack_changes", "started", b"started", "stopped", b"stopped", "tasks_started", b"tasks_started", "tasks_stopped", b"tasks_stopped", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PlanResponse: _TypeAlias = PlanResponse  # noqa: Y015
+
+@_typing.final
+class PlannedBuild(_message.Message):
+    """An image that a deployment would build, and the service that has the `build` section."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IMAGE_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    image: _builtins.str
+    service: _builtins.str
+    reason: _builtins.str
+    def __init__(
+        self,
+        *,
+        image: _builtins.str = ...,
+        service: _builtins.str = ...,
+        reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["image", b"image", "reason", b"reason", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PlannedBuild: _TypeAlias = PlannedBuild  # noqa: Y015
 
 @_typing.final
 class ExplainRequest(_message.Message):
@@ -2669,19 +2708,25 @@ class TagImageRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     SOURCE_FIELD_NUMBER: _builtins.int
     TARGET_FIELD_NUMBER: _builtins.int
+    BUILD_DIGESTS_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     source: _builtins.str
     target: _builtins.str
+    @_builtins.property
+    def build_digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Digests to add to the image's `build_digests`."""
+
     def __init__(
         self,
         *,
         request_id: _builtins.str = ...,
         source: _builtins.str = ...,
         target: _builtins.str = ...,
+        build_digests: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "source", b"source", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["build_digests", b"build_digests", "request_id", b"request_id", "source", b"source", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

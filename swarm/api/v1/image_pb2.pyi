@@ -129,6 +129,7 @@ class Image(_message.Message):
     KEEPER_NODE_IDS_FIELD_NUMBER: _builtins.int
     PLATFORMS_FIELD_NUMBER: _builtins.int
     REGISTRY_DIGESTS_FIELD_NUMBER: _builtins.int
+    BUILD_DIGESTS_FIELD_NUMBER: _builtins.int
     QUARANTINE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """The digest of the image's manifest, or of its multi-platform index."""
@@ -166,6 +167,12 @@ class Image(_message.Message):
         """
 
     @_builtins.property
+    def build_digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The digests of the inputs from which Compose projects have built this image, oldest first.
+        Clients compute them, and reuse the image instead of building it again.
+        """
+
+    @_builtins.property
     def quarantine(self) -> _types_pb2.Quarantine:
         """Set while the image is in quarantine. Its replica placement is then frozen."""
 
@@ -185,11 +192,12 @@ class Image(_message.Message):
         keeper_node_ids: _abc.Iterable[_builtins.str] | None = ...,
         platforms: _abc.Iterable[_types_pb2.Platform] | None = ...,
         registry_digests: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        build_digests: _abc.Iterable[_builtins.str] | None = ...,
         quarantine: _types_pb2.Quarantine | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "quarantine", b"quarantine"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["architecture", b"architecture", "blobs", b"blobs", "config_digest", b"config_digest", "created_at_ns", b"created_at_ns", "id", b"id", "keeper_node_ids", b"keeper_node_ids", "labels", b"labels", "meta", b"meta", "names", b"names", "os", b"os", "platforms", b"platforms", "quarantine", b"quarantine", "registry_digests", b"registry_digests", "who", b"who"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["architecture", b"architecture", "blobs", b"blobs", "build_digests", b"build_digests", "config_digest", b"config_digest", "created_at_ns", b"created_at_ns", "id", b"id", "keeper_node_ids", b"keeper_node_ids", "labels", b"labels", "meta", b"meta", "names", b"names", "os", b"os", "platforms", b"platforms", "quarantine", b"quarantine", "registry_digests", b"registry_digests", "who", b"who"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

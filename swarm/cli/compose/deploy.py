@@ -1,4 +1,4 @@
-"""Print a stack's builds and its changes."""
+"""Print a stack's changes."""
 
 from __future__ import annotations
 
@@ -8,30 +8,17 @@ import click
 
 from swarm import api
 from swarm.cli.framework.errors import print_warnings
-from swarm.cli.image.build import print_build
+from swarm.cli.service.plan import change_lines
 from swarm.client import Client
-from swarm.client.operations import stacks
-from swarm.client.operations.plans import diff_specs
-from swarm.client.operations.stacks import deploy_request, locate_errors
-from swarm.compose.stack import Build, Stack
-from swarm.model.docker.service import readable_spec_to_json
+from swarm.client.operations.plans import NOUN_BY_TABLE, find_changes
+from swarm.client.operations.stacks import plan_stack
+from swarm.compose.stack import Stack
 
-_NOUNS = {
-    api.TABLE_SERVICE: "service",
-    api.TABLE_NETWORK: "network",
-    api.TABLE_SECRET: "secret",
-    api.TABLE_CONFIG: "config",
-}
 _PROGRESS_VERBS = {
     api.STACK_ACTION_CREATED: "Creating",
     api.STACK_ACTION_UPDATED: "Updating",
     api.STACK_ACTION_REMOVED: "Removing",
     api.STACK_ACTION_UNCHANGED: "Unchanged",
-}
-_PLAN_VERBS = {
-    api.STACK_ACTION_CREATED: "create",
-    api.STACK_ACTION_UPDATED: "update",
-    api.STACK_ACTION_REMOVED: "remove",
 }
 
 
@@ -46,27 +33,17 @@ def diff(client: Client, stack: Stack, *, prune: bool) -> bool:
 
     Return True if they differ.
     """
-    request = deploy_request(stack, prune=prune, plan=True)
-    with locate_errors(stack):
-        changes = client.stacks.deploy(request).changes
-    differing = [change for change in changes if change.action != api.STACK_ACTION_UNCHANGED]
-    for change in differing:
-        click.echo(f"{_PLAN_VERBS[change.action]} {_NOUNS[change.table]} {change.name}")
-        if change.HasField("before") and change.HasField("after"):
-            before, after = map(readable_spec_to_json, (change.before, change.after))
-            for difference in diff_specs(before, after):
-                click.echo(f"  {difference}")
-    if not differing:
-        click.echo(f"Stack {stack.name} is up to date.")
-    return bool(differing)
+    answer, warnings = plan_stack(client, stack, prune=prune)
+    print_warnings(warnings)
+    diffs, _ = find_changes(answer)
+    lines = change_lines(answer, diffs, only_updates=True)
+    click.echo("\n".join(lines) or f"Stack {stack.name} is up to date.")
+    return bool(lines)
 
 
 def print_changes(changes: Sequence[api.StackChange]) -> None:
     for change in changes:
         known = f" (id: {change.id})" if change.action == api.STACK_ACTION_UPDATED else ""
-        click.echo(f"{_PROGRESS_VERBS[change.action]} {_NOUNS[change.table]} {change.name}{known}")
-
-
-def build_images(client: Client, builds: Sequence[Build], *, quiet: bool = False) -> None:
-    with print_build(quiet=quiet) as on_output:
-        stacks.build_images(client, builds, on_output)
+        click.echo(
+            f"{_PROGRESS_VERBS[change.action]} {NOUN_BY_TABLE[change.table]} {change.name}{known}"
+        )

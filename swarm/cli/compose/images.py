@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from pathlib import Path
 
 import click
 
-from swarm.cli.compose.deploy import build_images
 from swarm.cli.compose.files import ComposeOptions
 from swarm.cli.compose.state import read_states
 from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.flags import (
     STRING,
     docker_bool_option,
@@ -21,12 +21,13 @@ from swarm.cli.framework.flags import (
     quiet_option,
 )
 from swarm.cli.framework.session import Session
-from swarm.cli.image.build import parse_build_args
+from swarm.cli.image.build import parse_build_args, print_build
 from swarm.cli.image.group import pull_image
 from swarm.cli.output.tables import Column, print_list
 from swarm.client import Client, SwarmError
 from swarm.client.operations.images import find_image
-from swarm.compose.stack import Stack
+from swarm.client.operations.stack_builds import build_images, build_stack
+from swarm.compose.stack import Build, Stack
 from swarm.model import reference
 from swarm.model.docker.image import size_of
 from swarm.model.gotemplate import to_json
@@ -59,8 +60,9 @@ def provide_images(
 ) -> None:
     """Build and pull a stack's images before it is deployed. Raise SwarmError if that fails.
 
-    If `build` is True, build all images. If it is False, build none. If it is None, build only
-    missing images and those with `pull_policy: build`.
+    Images whose inputs have changed are built, unless `build` is False. If it is None, a service
+    without `pull_policy: build` also keeps an image whose context isn't on this machine, or that
+    `compose build` has made with other arguments.
 
     `pull` is the value of `--pull`, and "policy" means each service's own `pull_policy`. Only
     "always" pulls an image here, because nodes pull missing images themselves.
@@ -75,14 +77,18 @@ def provide_images(
     }
     for image in sorted(pulled - built):
         pull_image(session, image, quiet=True)
-    builds = [
-        one
-        for one in (stack.builds if build is not False else ())
-        if build
-        or policies[f"{stack.name}_{one.service}"] == "build"
-        or find_image(client, one.image) is None
-    ]
-    build_images(client, builds, quiet=quiet)
+    if build is False:
+        return
+    forced = [b for b in stack.builds if build or policies[f"{stack.name}_{b.service}"] == "build"]
+    builds: list[Build] = []
+    for one in stack.builds:
+        if one in forced or Path(one.context).is_dir() or not find_image(client, one.image):
+            builds.append(one)
+        else:
+            print_warnings([f"{one.context} is missing, so image {one.image} is used as it is."])
+    with print_build(quiet=quiet) as on_output:
+        lazy = {one.service for one in builds if one not in forced}
+        build_stack(client, replace(stack, builds=builds), on_output, lazy=lazy)
 
 
 @docker_command(
@@ -113,15 +119,14 @@ def build(
     stack = options.load_stack(services)
     typed = parse_build_args(build_args, options.session.environment)
     builds = [
-        replace(
-            b, arguments=b.arguments | typed, no_cache=b.no_cache or no_cache, pull=b.pull or pull
-        )
+        replace(b, no_cache=b.no_cache or no_cache, pull=b.pull or pull)
         for b in stack.builds
         if not services or with_dependencies or b.service in services
     ]
     if not builds:
         click.echo("No services to build", err=True)
-    build_images(options.session.client, builds, quiet=quiet)
+    with print_build(quiet=quiet) as on_output:
+        build_images(options.session.client, builds, on_output, arguments=typed)
 
 
 @docker_command("pull", help="Pull service images", unsupported=("--policy",))

@@ -3,29 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
 import click
 
-from swarm import api
-from swarm.cli.compose.deploy import build_images, print_changes, print_deployment
 from swarm.cli.compose.deploy import diff as show_diff
+from swarm.cli.compose.deploy import print_changes, print_deployment
 from swarm.cli.compose.files import file_flags, print_notes
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.flags import STRING, docker_bool_option, ignored_option
 from swarm.cli.framework.session import Session
+from swarm.cli.image.build import print_build
 from swarm.cli.service.change_flags import check_format, plan_flags, wait_timeout_flag
-from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, show_plan
+from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, print_plan
 from swarm.cli.service.values import comma_separated
 from swarm.cli.service.wait import show_progress
 from swarm.client import NotFoundError
+from swarm.client.operations.stack_builds import build_stack
 from swarm.client.operations.stacks import (
     awaited_names,
-    deploy_request,
     load_stack,
-    locate_errors,
+    plan_stack,
     read_project,
     resolve_images,
     send_stack,
@@ -43,8 +44,10 @@ from swarm.compose.stack import Stack
     help="Exit immediately instead of waiting for the stack services to converge",
     default=True,
 )
+@docker_bool_option("--no-cache", help="Build the images again, without the cache")
 @docker_bool_option("--prune", help="Prune services that are no longer referenced")
 @plan_flags
+@docker_bool_option("--pull", help="Build the images again, with the newest base images")
 @docker_bool_option("--quiet", "-q", help="Suppress progress output")
 @click.option(
     "--resolve-image",
@@ -63,7 +66,9 @@ def deploy(
     session: Session,
     name: str,
     detach: bool,
+    no_cache: bool,
     prune: bool,
+    pull: bool,
     plan: bool,
     check_index: int | None,
     format: str | None,
@@ -79,14 +84,17 @@ def deploy(
     check_format(plan, format)
     client = session.client
     login = partial(registry_auth, session.environment) if with_registry_auth else None
-    print_warnings(resolve_images(client, read, resolve_image, login))
+    builds = [replace(b, pull=b.pull or pull, no_cache=b.no_cache or no_cache) for b in read.builds]
+    read = replace(read, builds=builds)
     if plan:
-        request = deploy_request(read, prune=prune, check_index=check_index)
-        change = api.PlannedChange(deploy_stack=request)
-        with locate_errors(read):
-            code = show_plan(client, [change], format)
-        raise click.exceptions.Exit(code)
-    build_images(client, read.builds)
+        planned, warnings = plan_stack(
+            client, read, prune=prune, check_index=check_index, resolve=resolve_image, login=login
+        )
+        print_warnings(warnings)
+        raise click.exceptions.Exit(print_plan(planned, format))
+    print_warnings(resolve_images(client, read, resolve_image, login))
+    with print_build(quiet=quiet) as on_output:
+        build_stack(client, read, on_output)
     answer = send_stack(client, read, prune=prune, check_index=check_index, login=login)
     print_deployment(answer, quiet=quiet)
     for service in () if detach else awaited_names(read):
@@ -103,7 +111,6 @@ def deploy(
 @click.pass_obj
 def diff(session: Session, name: str, prune: bool, **sources: Any) -> None:
     read = _load_stack(session, name, **sources)
-    print_warnings(resolve_images(session.client, read, "always"))
     differs = show_diff(session.client, read, prune=prune)
     raise click.exceptions.Exit(EXIT_CHANGES if differs else EXIT_NOTHING_TO_DO)
 

@@ -125,7 +125,9 @@ def up(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> int:
     named = _find_names(stack, services) or stack.names
     watcher = None
     if flags["watch"]:
-        watcher = Watcher(options.session.client, stack, named, quiet=flags["quiet_build"])
+        watcher = Watcher(
+            options.session.client, stack, named, quiet=flags["quiet_build"] or flags["quiet"]
+        )
     deployment = Deployment.prepare(options.session, stack, flags)
     startup = Startup(deployment.before, must_run=flags["wait"], quiet=flags["quiet"])
     is_attached = not (flags["detach"] or flags["wait"] or flags["no_start"])
@@ -164,7 +166,7 @@ def watch(options: ComposeOptions, services: tuple[str, ...], no_up: bool, **fla
     named = _find_names(stack, services) or stack.names
     watcher = Watcher(client, stack, named, quiet=flags["quiet"])
     if not no_up:
-        flags |= {"build": True, "pull": "policy", "quiet_build": flags["quiet"]}
+        flags |= {"build": True, "pull": "policy", "quiet_build": False}
         deployment = Deployment.prepare(options.session, stack, flags)
         deployment.submit()
         Startup(deployment.before).wait(client, stack.names)
@@ -192,7 +194,7 @@ class Deployment:
             stack,
             build=False if flags.get("no_build") else flags["build"] or flags.get("watch") or None,
             pull=flags["pull"],
-            quiet=flags["quiet_build"],
+            quiet=flags["quiet_build"] or flags["quiet"],
         )
         before = read_states(session.client, services_of(session.client, stack.name))
         return cls(session, stack, before, flags["with_registry_auth"])

@@ -15,14 +15,15 @@ from typing import NoReturn
 import click
 
 from swarm import api
-from swarm.cli.compose.deploy import build_images
 from swarm.cli.compose.state import read_states
 from swarm.cli.compose.watched_files import WatchedFiles
 from swarm.cli.container.exec import exec_in_task
 from swarm.cli.framework.errors import CliError
+from swarm.cli.image.build import print_build
 from swarm.client import Client, SwarmError
 from swarm.client.operations.builds import build_image
 from swarm.client.operations.images import read_chunks
+from swarm.client.operations.stack_builds import build_images
 from swarm.compose.stack import Stack
 from swarm.compose.workflow import WatchRule
 
@@ -86,7 +87,8 @@ class _WatchedService:
         actions = {files.rule.action for files in changes}
         if "rebuild" in actions:
             click.echo(f"Rebuilding service {self._name} after changes were detected", err=True)
-            build_images(self._client, self._builds, quiet=self._quiet)
+            with print_build(quiet=self._quiet) as on_output:
+                build_images(self._client, self._builds, on_output)
             self._synced = {files: set[Path]() for files in self._synced}
             self._missing_by_task_id.clear()
             self._replace_tasks(self._image)

@@ -9,6 +9,8 @@ import click
 from swarm import api
 from swarm.client import Client
 from swarm.client.operations.plans import (
+    NOUN_BY_TABLE,
+    VERB_BY_ACTION,
     Difference,
     action_of,
     diff_specs,
@@ -27,7 +29,11 @@ _LINES_MAX = 50
 
 def show_plan(client: Client, changes: Sequence[api.PlannedChange], format: str | None) -> int:
     """Print a preview of the changes and return the exit code."""
-    answer = client.cluster.plan(changes)
+    return print_plan(client.cluster.plan(changes), format)
+
+
+def print_plan(answer: api.PlanResponse, format: str | None) -> int:
+    """Print a plan and return the exit code."""
     if format == "json":
         plan = plan_to_json(answer)
         has_changes = plan["Changes"]
@@ -38,17 +44,36 @@ def show_plan(client: Client, changes: Sequence[api.PlannedChange], format: str 
     return EXIT_CHANGES if has_changes else EXIT_NOTHING_TO_DO
 
 
-def _plan_lines(
-    answer: api.PlanResponse, diffs: list[list[Difference]], has_changes: bool
+def change_lines(
+    answer: api.PlanResponse, diffs: list[list[Difference]], *, only_updates: bool = False
 ) -> list[str]:
-    lines: list[str] = []
+    """Format a plan's builds and its changes to objects, without its tasks.
+
+    With `only_updates`, leave out the settings of objects that are created or removed.
+    """
+    lines = [
+        f"build image {build.image} of service {build.service}, because {build.reason}"
+        for build in answer.builds
+    ]
+    lines += [
+        f"{VERB_BY_ACTION[change.action]} {NOUN_BY_TABLE[change.table]} {change.name}"
+        for change in answer.stack_changes
+    ]
     for planned, all_found in zip(answer.objects, diffs, strict=True):
         found = _omit_defaults(all_found) if action_of(planned) == "create" else all_found
         if found:
             lines.append(f"{action_of(planned)} {kind_of(planned)} {planned.name}")
-            lines += [f"  {diff}" for diff in found]
+            if action_of(planned) == "update" or not only_updates:
+                lines += [f"  {diff}" for diff in found]
         else:
             lines.append(f"{kind_of(planned)} {planned.name}: no changes")
+    return lines
+
+
+def _plan_lines(
+    answer: api.PlanResponse, diffs: list[list[Difference]], has_changes: bool
+) -> list[str]:
+    lines = change_lines(answer, diffs)
     if answer.started or answer.stopped or answer.waiting:
         lines += ["", "tasks"]
         lines += _task_lines("+", "start", answer.started, answer.tasks_started)
@@ -108,7 +133,8 @@ def _summary_line(answer: api.PlanResponse, has_changes: bool) -> str:
     if not has_changes:
         return f"Nothing to do (index {answer.index})."
     waiting = sum(group.tasks for group in answer.waiting)
-    parts = [f"{answer.tasks_started} to start", f"{answer.tasks_stopped} to stop"]
+    parts = [f"{len(answer.builds)} to build"] if answer.builds else []
+    parts += [f"{answer.tasks_started} to start", f"{answer.tasks_stopped} to stop"]
     parts += [f"{waiting} without a node"] if waiting else []
     cut = " The plan was too long to compute, so this is only its beginning."
     return (

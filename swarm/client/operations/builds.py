@@ -7,7 +7,8 @@ import re
 import sys
 import tarfile
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
@@ -31,6 +32,9 @@ _STEP = re.compile(
 )
 # BuildKit ends a failed step with this line. Steps of other stages may still print after it.
 _FAILED_STEP = re.compile(r"^#\d+ ERROR$", re.MULTILINE)
+_READING_STEP = re.compile(r"(?:ONBUILD )?(?:COPY|ADD|RUN --mount)", re.IGNORECASE)
+# Docker's classic builder prints this instead of the steps of a base image's ONBUILD triggers.
+_TRIGGERS = re.compile(r"# Executing \d+ build trigger")
 _KEPT_CHARACTERS = 1 << 20  # A step can print without end.
 _FROM_OUTSIDE = ".dockerfile.from-outside-the-context"
 _STDIN = "-"
@@ -42,6 +46,38 @@ class BuildError(SwarmError):
     def __init__(self, message: str, output: str) -> None:
         super().__init__(message)
         self.output = output
+
+
+@dataclass(frozen=True, slots=True)
+class BuildSource:
+    """A build context, and the Dockerfile that was read from `path`."""
+
+    context: Path
+    ignore: Ignore
+    path: Path
+    name_in_archive: str
+    text: bytes
+    instructions: list[Instruction]
+
+    def walk_context(self) -> Iterator[tuple[Path, str]]:
+        """Yield the path and name of each file that isn't ignored, except for the Dockerfile."""
+        files = _walk_context(self.context, "", self.ignore)
+        return (file for file in files if file[1] != self.name_in_archive)
+
+    def find_step(self, step: str) -> Instruction | None:
+        """Return the instruction for a step in the builder's output, or None if it is unknown.
+
+        The builder may have been given the Dockerfile converted to older syntax, so both forms are
+        searched.
+        """
+        older = dockerfile.parse(downgrade(self.text.decode(errors="replace"), {}).text)
+        line = dockerfile.line_of([*self.instructions, *older], step)
+        return next((one for one in self.instructions if one.line == line), None)
+
+    def shows_foreign_step(self, output: str) -> bool:
+        """Return True if the builder's output has a step of the base image that reads files."""
+        steps = filter(_READING_STEP.match, _STEP.findall(output))
+        return bool(_TRIGGERS.search(output)) or not all(map(self.find_step, steps))
 
 
 def build_image(
@@ -59,27 +95,42 @@ def build_image(
     `settings` are validated and given a default tag. `on_output` gets the builder's output as it
     arrives. Raise BuildError if the build fails.
     """
+    return build_source(client, settings, read_source(context, file, inline), on_output)
+
+
+def read_source(context: Path, file: str | None = None, inline: str = "") -> BuildSource:
+    """Read a Dockerfile and its ignore file. The parameters are those of `build_image`."""
     if not context.is_dir():
         raise SwarmError(f"unable to prepare context: path {str(context)!r} not found")
     if inline:
-        source = Path(file or "dockerfile_inline")
-        text, instructions = inline.encode(), _parse_dockerfile(source, inline)
+        path = Path(file or "dockerfile_inline")
+        text, instructions = inline.encode(), _parse_dockerfile(path, inline)
     else:
-        source = _find_dockerfile(Path(file) if file else context / "Dockerfile")
-        text, instructions = _read_dockerfile(source)
-    ignore = load_ignore(context, source)
-    settings.names[:] = [_normalize_tag(name) for name in settings.names]
-    settings.bases[:] = _list_bases(client, instructions, settings)
+        path = _find_dockerfile(Path(file) if file else context / "Dockerfile")
+        text, instructions = _read_dockerfile(path)
+    within = "" if inline or file == _STDIN else _path_in_context(path, context)
+    ignore = load_ignore(context, path)
+    return BuildSource(context, ignore, path, within or _FROM_OUTSIDE, text, instructions)
+
+
+def build_source(
+    client: Client,
+    settings: api.BuildSettings,
+    source: BuildSource,
+    on_output: Callable[[str], object],
+) -> api.Image:
+    """Do the work of `build_image` for a Dockerfile that has been read."""
+    settings.names[:] = [normalize_tag(name) for name in settings.names]
+    settings.bases[:] = list_bases(client, source.instructions, settings)
     warnings = _add_logins(settings)
-    within = "" if inline or file == _STDIN else _path_in_context(source, context)
-    settings.dockerfile = within or _FROM_OUTSIDE
+    settings.dockerfile = source.name_in_archive
     with tempfile.TemporaryFile() as archive:
-        _pack_context(archive, context, ignore, {settings.dockerfile: text})
+        _pack_context(archive, source)
         archive.seek(0)
-        return _run_build(client, settings, archive, source, text, on_output, warnings)
+        return _run_build(client, settings, archive, source, on_output, warnings)
 
 
-def _list_bases(
+def list_bases(
     client: Client, instructions: list[Instruction], settings: api.BuildSettings
 ) -> list[str]:
     """Return the base images as the manager's node will name them, whatever CPU the client has."""
@@ -109,8 +160,7 @@ def _run_build(
     client: Client,
     settings: api.BuildSettings,
     archive: IO[bytes],
-    source: Path,
-    text: bytes,
+    source: BuildSource,
     on_output: Callable[[str], object],
     output: str,
 ) -> api.Image:
@@ -123,11 +173,12 @@ def _run_build(
             on_output(progress.text)
     except SwarmError as error:
         steps = _STEP.findall(_FAILED_STEP.split(output)[0])
-        failed = _find_step(text.decode(errors="replace"), steps[-1] if steps else "")
+        failed = source.find_step(steps[-1] if steps else "")
         if failed is None:
             raise BuildError(error.message, output) from error
         shown = " ".join([failed.keyword, *failed.rest.split()])
-        raise BuildError(f"{source}:{failed.line}: {shown}: {error.reason}", output) from None
+        message = f"{source.path}:{failed.line}: {shown}: {error.reason}"
+        raise BuildError(message, output) from None
     raise SwarmError("The build ended without a result. Look in the manager's log.")
 
 
@@ -137,17 +188,6 @@ def _shorten_output(output: str) -> str:
         return output
     steps = list(_STEP.finditer(output[:-_KEPT_CHARACTERS]))
     return "".join(f"{step[0]}\n" for step in steps[-1:]) + output[-_KEPT_CHARACTERS:]
-
-
-def _find_step(text: str, step: str) -> Instruction | None:
-    """Return the Dockerfile instruction for a step in the builder's output, or None if unknown.
-
-    The builder may have been given the Dockerfile converted to older syntax, so both forms are
-    searched.
-    """
-    written = dockerfile.parse(text)
-    line = dockerfile.line_of([*written, *dockerfile.parse(downgrade(text, {}).text)], step)
-    return next((one for one in written if one.line == line), None)
 
 
 def build_requests(
@@ -201,19 +241,12 @@ def load_ignore(context: Path, source: Path) -> Ignore:
     return Ignore("")
 
 
-def _pack_context(
-    archive: IO[bytes], context: Path, ignore: Ignore, always: Mapping[str, bytes]
-) -> None:
-    """Write the build context as a tar archive, skipping ignored files.
-
-    The files in `always` are included even if they are ignored.
-    """
+def _pack_context(archive: IO[bytes], source: BuildSource) -> None:
+    """Write the build context as a tar archive. It has the Dockerfile even if that is ignored."""
     with tarfile.open(fileobj=archive, mode="w", format=tarfile.PAX_FORMAT) as tar:
-        for path, name in _walk_context(context, "", ignore):
-            if name not in always:
-                _add_path(tar, path, name)
-        for name, content in always.items():
-            add_file(tar, name, content)
+        for path, name in source.walk_context():
+            _add_path(tar, path, name)
+        add_file(tar, source.name_in_archive, source.text)
 
 
 def _add_path(tar: tarfile.TarFile, path: Path, name: str) -> None:
@@ -229,12 +262,19 @@ def _add_path(tar: tarfile.TarFile, path: Path, name: str) -> None:
         else:
             tar.addfile(info)
     except OSError as error:
-        reason = (error.strerror or str(error)).lower()
-        raise SwarmError(f"error checking context: {path}: {reason}") from None
+        raise context_error(path, error) from None
+
+
+def context_error(path: Path, error: OSError) -> SwarmError:
+    return SwarmError(f"error checking context: {path}: {(error.strerror or str(error)).lower()}")
 
 
 def _walk_context(folder: Path, below: str, ignore: Ignore) -> Iterator[tuple[Path, str]]:
-    for entry in sorted(os.scandir(folder), key=lambda entry: entry.name):
+    try:
+        entries = sorted(os.scandir(folder), key=lambda entry: entry.name)
+    except OSError as error:
+        raise context_error(folder, error) from None
+    for entry in entries:
         name = f"{below}{entry.name}"
         ignored = ignore.matches(name)
         if not ignored:
@@ -251,7 +291,7 @@ def _path_in_context(source: Path, context: Path) -> str:
         return ""
 
 
-def _normalize_tag(text: str) -> str:
+def normalize_tag(text: str) -> str:
     try:
         reference = parse(text)
     except InvalidReference as error:

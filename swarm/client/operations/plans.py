@@ -14,6 +14,17 @@ from swarm.model.docker.service import readable_spec_to_json
 from swarm.model.docker.template_types import DURATION_KEYS
 from swarm.model.units import bytes_size, format_cpus, format_duration
 
+NOUN_BY_TABLE = {
+    api.TABLE_SERVICE: "service",
+    api.TABLE_NETWORK: "network",
+    api.TABLE_SECRET: "secret",
+    api.TABLE_CONFIG: "config",
+}
+VERB_BY_ACTION = {
+    api.STACK_ACTION_CREATED: "create",
+    api.STACK_ACTION_UPDATED: "update",
+    api.STACK_ACTION_REMOVED: "remove",
+}
 _ABSENT = object()
 _FORMATTERS: Mapping[str, Callable[[int], str]] = {
     **dict.fromkeys(DURATION_KEYS, format_duration),
@@ -97,7 +108,8 @@ def _format_value(path: tuple[str, ...], value: object) -> str | None:
 def find_changes(answer: api.PlanResponse) -> tuple[list[list[Difference]], bool]:
     """Return the differences in each planned object, and whether the plan changes anything."""
     diffs = [_diff_object(planned) for planned in answer.objects]
-    return diffs, bool(any(diffs) or answer.tasks_started or answer.tasks_stopped or answer.cut_off)
+    moves_tasks = answer.tasks_started or answer.tasks_stopped or answer.cut_off
+    return diffs, bool(any(diffs) or moves_tasks or answer.builds or answer.stack_changes)
 
 
 def _diff_object(planned: api.PlannedObject) -> list[Difference]:
@@ -126,7 +138,21 @@ def plan_to_json(answer: api.PlanResponse) -> Json:
     return {
         "Index": answer.index,
         "Changes": has_changes,
+        "Builds": [
+            {"Image": build.image, "Service": build.service, "Reason": build.reason}
+            for build in answer.builds
+        ],
         "Objects": [
+            {
+                "Kind": NOUN_BY_TABLE[change.table],
+                "ID": "" if change.action == api.STACK_ACTION_CREATED else change.id,
+                "Name": change.name,
+                "Action": VERB_BY_ACTION[change.action],
+                "Differences": [],
+            }
+            for change in answer.stack_changes
+        ]
+        + [
             {
                 "Kind": kind_of(planned),
                 "ID": planned.id,

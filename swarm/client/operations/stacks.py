@@ -6,19 +6,22 @@ import os
 import re
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from swarm import api
 from swarm.client import Client, SwarmError
-from swarm.client.operations.builds import BuildError, build_image, read_file
+from swarm.client.operations.builds import read_file
 from swarm.client.operations.convergence import wait_for_service
 from swarm.client.operations.digests import keep_image, pin_images
 from swarm.client.operations.services import services_of
+from swarm.client.operations.stack_builds import UNBUILT_ID, build_stack, full_name, plan_builds
 from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError, NoSuchServiceError
 from swarm.compose.project import Project
-from swarm.compose.stack import Build, Stack, stack_of
+from swarm.compose.stack import Stack, stack_of
+from swarm.model.messages import copy_with
 from swarm.model.stacks import IMAGE_LABEL, STACK_NAME
 
 # The loader is imported on first use, because its libraries for YAML and schemas load slowly.
@@ -45,8 +48,34 @@ def deploy_stack(
     credentials for an image.
     """
     warnings = [*map(str, stack.notes), *resolve_images(client, stack, "always", login)]
-    build_images(client, stack.builds)
+    build_stack(client, stack)
     return [*warnings, *send_stack(client, stack, prune=prune, login=login).warnings]
+
+
+def plan_stack(
+    client: Client,
+    stack: Stack,
+    *,
+    prune: bool = False,
+    check_index: int | None = None,
+    resolve: str = "always",
+    login: Callable[[str], str] | None = None,
+) -> tuple[api.PlanResponse, list[str]]:
+    """Return what `deploy_stack` would build and change, and the warnings. Change nothing.
+
+    `resolve` is the value of `--resolve-image`.
+    """
+    stack = replace(stack, services=[copy_with(spec) for spec in stack.services])
+    warnings = resolve_images(client, stack, resolve, login)
+    builds = plan_builds(client, stack)
+    request = deploy_request(stack, prune=prune, check_index=check_index)
+    with locate_errors(stack):
+        answer = client.cluster.plan([api.PlannedChange(deploy_stack=request)])
+    answer.builds.extend(builds)
+    for planned in answer.objects:
+        if (image := planned.new_service.task.container.image).endswith(UNBUILT_ID):
+            planned.new_service.task.container.image = f"{image.partition('@')[0]} (new build)"
+    return answer, warnings
 
 
 def wait_for_stack(client: Client, stack: Stack, timeout_s: float | None = None) -> None:
@@ -144,8 +173,8 @@ def keep_images(stack: Stack, running: Iterable[api.ServiceView]) -> list[api.Se
 
 
 def _pulling_services(stack: Stack) -> list[api.ServiceSpec]:
-    built = {name for build in stack.builds for name in (build.image, *build.tags)}
-    return [spec for spec in stack.services if spec.task.container.image not in built]
+    built = {full_name(name) for build in stack.builds for name in (build.image, *build.tags)}
+    return [spec for spec in stack.services if full_name(spec.task.container.image) not in built]
 
 
 def read_project(
@@ -185,30 +214,3 @@ def as_swarm_error() -> Generator[None]:
         yield
     except (ComposeError, NoSuchServiceError) as error:
         raise SwarmError(str(error)) from None
-
-
-def build_images(
-    client: Client, builds: Sequence[Build], on_output: Callable[[str], object] = lambda _: None
-) -> None:
-    """Build the images of a Compose project. Raise SwarmError at the first failure."""
-    for build in builds:
-        context = Path(build.context)
-        if not context.is_dir():
-            raise SwarmError(f"{build.place}: the build context {build.context} is not a folder")
-        settings = api.BuildSettings(
-            names=[build.image, *build.tags],
-            build_args=build.arguments,
-            labels=build.labels,
-            target=build.target,
-            no_cache=build.no_cache,
-            pull=build.pull,
-            platform=build.platform,
-            secrets=build.secrets,
-        )
-        file = str(context / build.dockerfile) if build.dockerfile else None
-        try:
-            build_image(client, settings, context, file, inline=build.inline, on_output=on_output)
-        except SwarmError as error:
-            output = error.output if isinstance(error, BuildError) else ""
-            message = f"{build.place}: service {build.service}: {error.message}"
-            raise BuildError(message, output) from None

@@ -73,7 +73,10 @@ class ImageMethods(ControlRequests):
     @on_leader
     async def TagImage(self, request: api.TagImageRequest, who: str) -> api.TagImageResponse:
         await self.commit(
-            request.request_id, lambda: images.tag(self.store, request.source, request.target, who)
+            request.request_id,
+            lambda: images.tag(
+                self.store, request.source, request.target, who, request.build_digests
+            ),
         )
         return api.TagImageResponse()
 

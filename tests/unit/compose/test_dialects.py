@@ -1,6 +1,7 @@
 """The same file as `docker compose` and as `docker stack deploy` read it.
 
-The expected words and values are those of `docker compose config` and `docker stack config`.
+The expected words and values are those of `docker compose config` and `docker stack config`,
+except where these garble a value.
 """
 
 import pytest
@@ -30,7 +31,8 @@ def read_both(files, keys, others=""):
     [
         (r'sh -c "x=5; echo \${x}"', ["sh", "-c", "x=5; echo ${x}"], None),
         (r"""a\ b '\$c' "" "\"d\\"e""", ["a b", r"\$c", "", '"d\\e'], None),
-        (r'"a\n\t\q" b\nc', ["a\n\tq", "b\nc"], ["antq", "bnc"]),
+        (r'"a\n\t\q" b\nc', ["a\n\t\\q", "b\nc"], [r"a\n\t\q", "bnc"]),
+        ('a \\\n  b\\\nc "d\\\ne"', ["a", "bc", "de"], None),
         ("a#b # c\nd", ["a#b", "#", "c", "d"], ["a#b", "d"]),
         ("$(date +%s) `a b`", ["$(date +%s)", "`a b`"], ["$(date", "+%s)", "`a", "b`"]),
         ("a && b", ["a"], ["a", "&&", "b"]),
@@ -60,11 +62,15 @@ def test_empty_entrypoint_lets_the_command_run_by_itself(files, empty):
     [
         ("${HASH:-$2y$05$abc}", "$2y$05", "$2y$05$abc"),
         ("${HASH-a$$b}", "a$b", "a$$b"),
-        ("${HASH:-${SET}}", "1", "${SET}"),
+        ("${HASH:-${SET}}", "1", "1"),
+        ("app:${SET:-${VERSION}}", "app:1", "app:1"),
+        ("${HASH:-$SET${NONE:-$SET-${SET}}$}", "11-1$", "$SET$SET-1$"),
+        ("${HASH:-$${SET}}", "${SET}", "${SET}"),
+        ("${SET:+$SET}", "1", "1"),
         ("${SET:-$abc}-$SET-$$", "1-1-$", "1-1-$"),
     ],
 )
-def test_default_is_plain_text_only_in_stack_files(files, written, compose, stack):
+def test_bare_dollar_in_a_default_is_text_in_stack_files(files, written, compose, stack):
     files.environment["SET"] = "1"
     specs = read_both(files, f"environment: {{A: '{written}'}}")
     assert [spec.task.container.env[0] for spec in specs] == [f"A={compose}", f"A={stack}"]

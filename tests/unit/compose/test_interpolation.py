@@ -28,6 +28,8 @@ def filled(text, variables=SET):
         ("${NONE:-${EMPTY:-${FULL}}}", "f"),
         ("${NONE:-a:b-c?d}", "a:b-c?d"),
         ("${NONE:-http://x/$FULL}", "http://x/f"),
+        ('${FULL:-{"a":{}}}${NONE:-{"a":{}}}', 'f{"a":{}}'),
+        ("${NONE:-{}${FULL}", "{f"),
         ("no variables", "no variables"),
         ("echo $(date) $1 | grep ^$FULL$", "echo $(date) $1 | grep ^f$"),
     ],

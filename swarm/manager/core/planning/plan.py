@@ -39,6 +39,7 @@ class _Objects:
     )
     nodes: dict[str, api.NodeSpec] = field(default_factory=dict[str, api.NodeSpec])
     names: dict[str, str] = field(default_factory=dict[str, str])
+    stack_changes: list[api.StackChange] = field(default_factory=list[api.StackChange])
 
 
 def plan(
@@ -74,6 +75,7 @@ def plan(
         tasks_stopped=len(stopped),
         waiting=waiting_groups(store, _newly_waiting(store, waited, objects.services)),
         cut_off=not complete,
+        stack_changes=objects.stack_changes,
     )
     answer.started.extend(_planned_tasks(store, started))
     answer.stopped.extend(_planned_tasks(store, stopped))
@@ -131,9 +133,13 @@ def _deploy_stack(
     store = dry_run.store
     transaction, parts = stack.deploy(store, request, ids, _WHO)
     for part in parts:
-        if part.table == api.TABLE_SERVICE and part.action != api.STACK_ACTION_UNCHANGED:
+        if part.action == api.STACK_ACTION_UNCHANGED:
+            continue
+        if part.table == api.TABLE_SERVICE:
             _record_old_spec(store, objects, part.id, "")
             objects.names[part.id] = part.name
+        else:
+            objects.stack_changes.append(part)
     _commit_or_raise(dry_run, transaction)
 
 

@@ -10,6 +10,7 @@ from swarm.manager.core.store.objects import deletion_of, replacement_of, wrap
 from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.validate.registry import is_own, without_address
 from swarm.model.docker.image import size_of
+from swarm.model.limits import BUILD_DIGESTS_MAX
 from swarm.model.manifests import INDEX_TYPES, MANIFEST_TYPE
 from swarm.model.messages import copy_with
 from swarm.model.reference import InvalidReference, Reference, is_demo, parse
@@ -176,6 +177,8 @@ def register(view: View, images: Iterable[api.Image], who: str) -> api.Transacti
             row.names[:] = dict.fromkeys(names)
             row.keeper_node_ids[:] = dict.fromkeys(image.keeper_node_ids)
             row.who = who
+            # A hostile node could otherwise pass its image off as the result of a user's build.
+            row.ClearField("build_digests")
         else:
             row.names[:] = dict.fromkeys([*row.names, *names])
             row.registry_digests.update(image.registry_digests)
@@ -200,7 +203,9 @@ def check_committed(view: View, image: api.Image) -> None:
         )
 
 
-def tag(view: View, source: str, target: str, who: str) -> api.Transaction:
+def tag(
+    view: View, source: str, target: str, who: str, build_digests: Sequence[str] = ()
+) -> api.Transaction:
     """Build a transaction that gives image `source` the additional name `target`."""
     name = normal_name(without_address(view, target))
     rows = _Rows(view)
@@ -209,6 +214,8 @@ def tag(view: View, source: str, target: str, who: str) -> api.Transaction:
     row = rows.get_copy(image_id)
     assert row is not None, "it was resolved a moment ago"
     row.names[:] = dict.fromkeys([*row.names, name])
+    digests = list(dict.fromkeys([*row.build_digests, *build_digests]))
+    row.build_digests[:] = digests[-BUILD_DIGESTS_MAX:]
     rows.stage_row(row)
     return rows.to_transaction(who)
 

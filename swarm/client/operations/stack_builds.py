@@ -1,0 +1,300 @@
+"""Build the images of a Compose project, or reuse those with the same inputs (decision 44)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from graphlib import CycleError, TopologicalSorter
+from pathlib import Path
+
+from swarm import api
+from swarm.client import Client, SwarmError
+from swarm.client.operations.build_digests import ContextDigests, digest_build, digest_context
+from swarm.client.operations.builds import (
+    BuildError,
+    BuildSource,
+    build_source,
+    list_bases,
+    normalize_tag,
+    read_source,
+)
+from swarm.client.operations.images import find_image
+from swarm.compose.stack import Build, Stack
+from swarm.model.reference import InvalidReference, parse
+
+# A plan uses this id for an image that isn't built yet.
+UNBUILT_ID = f"sha256:{'0' * 64}"
+_OnOutput = Callable[[str], object]
+
+
+def build_stack(
+    client: Client,
+    stack: Stack,
+    on_output: _OnOutput = lambda _: None,
+    *,
+    lazy: Collection[str] = (),
+) -> None:
+    """Build the stack's images, and pin its services to them. `lazy` is as in `build_images`."""
+    _pin_services(stack, build_images(client, stack.builds, on_output, lazy=lazy))
+
+
+def build_images(
+    client: Client,
+    builds: Sequence[Build],
+    on_output: _OnOutput = lambda _: None,
+    *,
+    arguments: Mapping[str, str] | None = None,
+    lazy: Collection[str] = (),
+) -> list[tuple[Build, str]]:
+    """Build or reuse each image, and return the builds with their image ids.
+
+    `arguments` override the build arguments of the Compose file. The services in `lazy` keep their
+    image if only such arguments differ, and their `pull` and `no_cache` don't force a build. Raise
+    BuildError at the first failure.
+    """
+    images = _Images(client, lazy)
+    done: list[tuple[Build, str]] = []
+    for job in _read_jobs(client, builds, arguments or {}):
+        with _locate_errors(job.build):
+            done.append((job.build, images.provide_image(job, on_output)))
+    return done
+
+
+def plan_builds(client: Client, stack: Stack) -> list[api.PlannedBuild]:
+    """Return the builds that `build_stack` would run, without changing the cluster.
+
+    Pin the stack's services as it would, with `UNBUILT_ID` for the images of these builds.
+    """
+    images = _Images(client)
+    planned: list[api.PlannedBuild] = []
+    done: list[tuple[Build, str]] = []
+    for job in _read_jobs(client, stack.builds, {}):
+        image_id = images.find_reusable(job)
+        if not image_id:
+            service, reason = f"{stack.name}_{job.build.service}", images.explain_build(job)
+            planned.append(api.PlannedBuild(image=job.names[0], service=service, reason=reason))
+        done.append((job.build, image_id or UNBUILT_ID))
+        images.id_by_name |= dict.fromkeys(job.names, image_id or UNBUILT_ID)
+    _pin_services(stack, done)
+    return planned
+
+
+def full_name(image: str) -> str:
+    """Return an image's name as the cluster stores it. Leave an invalid name to the managers."""
+    try:
+        return parse(image).with_default_tag().familiar
+    except InvalidReference:
+        return image
+
+
+def _pin_services(stack: Stack, images: Sequence[tuple[Build, str]]) -> None:
+    """Add image ids to the specs, because another deployment may move the names meanwhile."""
+    id_by_name = {
+        full_name(name): image_id for one, image_id in images for name in (one.image, *one.tags)
+    }
+    id_by_service = {f"{stack.name}_{one.service}": image_id for one, image_id in images}
+    for spec in stack.services:
+        name = full_name(spec.task.container.image)
+        if "@" not in name and name in id_by_name:
+            image_id = id_by_service.get(spec.annotations.name, id_by_name[name])
+            spec.task.container.image = f"{name}@{image_id}"
+
+
+@dataclass(frozen=True, slots=True)
+class _Job:
+    """A build whose files have been read. `bases` holds the full names of its base images."""
+
+    build: Build
+    settings: api.BuildSettings
+    source: BuildSource
+    context: ContextDigests
+    bases: list[str]
+
+    @property
+    def names(self) -> Sequence[str]:
+        return self.settings.names
+
+
+def _read_jobs(client: Client, builds: Sequence[Build], arguments: Mapping[str, str]) -> list[_Job]:
+    """Read all builds before the first one starts. Sort each after the builds of its bases."""
+    jobs = [_read_job(client, build, arguments) for build in builds]
+    index_by_name = {name: index for index, job in enumerate(jobs) for name in job.names}
+    order = TopologicalSorter[int](dict.fromkeys(range(len(jobs)), ()))
+    for index, job in enumerate(jobs):
+        order.add(index, *{index_by_name.get(base, index) for base in job.bases} - {index})
+        # No registry has these bases, and their own builds have pulled what is newer.
+        if job.bases and all(index_by_name.get(base, index) != index for base in job.bases):
+            job.settings.pull = False
+    try:
+        return [jobs[index] for index in order.static_order()]
+    except CycleError as error:
+        circle = " -> ".join(jobs[index].names[0] for index in error.args[1])
+        raise SwarmError(f"The images are built from each other in a circle: {circle}") from None
+
+
+def _read_job(client: Client, build: Build, arguments: Mapping[str, str]) -> _Job:
+    context = Path(build.context)
+    if not context.is_dir():
+        raise SwarmError(f"{build.place}: the build context {build.context} is not a folder")
+    with _locate_errors(build):
+        settings = _to_settings(build, arguments)
+        file = str(context / build.dockerfile) if build.dockerfile else None
+        source = read_source(context, file, build.inline)
+        bases = [full_name(base) for base in list_bases(client, source.instructions, settings)]
+        return _Job(build, settings, source, digest_context(source), bases)
+
+
+def _to_settings(build: Build, arguments: Mapping[str, str]) -> api.BuildSettings:
+    return api.BuildSettings(
+        names=map(normalize_tag, [build.image, *build.tags]),
+        build_args={**build.arguments, **arguments},
+        labels=build.labels,
+        target=build.target,
+        no_cache=build.no_cache,
+        pull=build.pull,
+        platform=build.platform,
+        secrets=build.secrets,
+    )
+
+
+@contextmanager
+def _locate_errors(build: Build) -> Generator[None]:
+    try:
+        yield
+    except SwarmError as error:
+        output = error.output if isinstance(error, BuildError) else ""
+        message = f"{build.place}: service {build.service}: {error.message}"
+        raise BuildError(message, output) from None
+
+
+@dataclass(slots=True)
+class _Images:
+    """The cluster's images, as they are after the builds so far."""
+
+    client: Client
+    lazy_services: Collection[str] = ()
+    # The names that these builds have given to images, and the bases that were looked up.
+    id_by_name: dict[str, str] = field(default_factory=dict[str, str])
+    # The images that these builds have made.
+    _id_by_digest: dict[str, str] = field(default_factory=dict[str, str])
+    _stored: Sequence[api.Image] | None = None
+
+    def provide_image(self, job: _Job, on_output: _OnOutput) -> str:
+        """Build or reuse the job's image, give it the job's names, and return its id."""
+        image_id = self.find_reusable(job)
+        if image_id:
+            on_output(f"Image {job.names[0]} is up to date\n")
+            for name in job.names:
+                if self._find_named(name) != image_id:
+                    self.client.images.tag(image_id, name)
+        else:
+            image_id = self._build_image(job, on_output)
+        self.id_by_name |= dict.fromkeys(job.names, image_id)
+        return image_id
+
+    def find_reusable(self, job: _Job) -> str:
+        """Return the id of an image that was built from the job's inputs, or ""."""
+        digests = self._digest_inputs(job)
+        if fresh := digests & self._id_by_digest.keys():
+            return self._id_by_digest[min(fresh)]
+        is_lazy = job.build.service in self.lazy_services
+        if (job.settings.pull or job.settings.no_cache) and not is_lazy:
+            return ""
+        current = self._find_named(job.names[0])
+        overridden = {_mark_overridden(digest) for digest in digests if is_lazy}
+        found = [
+            image
+            for image in self._list_images()
+            if (digests | overridden if image.id == current else digests) & {*image.build_digests}
+        ]
+        # The image that has the name comes first, so another stack's `--pull` changes nothing.
+        found.sort(key=lambda image: (image.id != current, -image.meta.created_at_ns))
+        return next((image.id for image in found if self._is_available(image)), "")
+
+    def explain_build(self, job: _Job) -> str:
+        """Say why `find_reusable` has found no image."""
+        if job.settings.pull or job.settings.no_cache:
+            return f"{'pull' if job.settings.pull else 'no_cache'} is set"
+        if unbuilt := [base for base in job.bases if self.id_by_name.get(base) == UNBUILT_ID]:
+            return f"its base image {unbuilt[0]} is built first"
+        digests = self._digest_inputs(job)
+        if any(digests & {*image.build_digests} for image in self._list_images()):
+            return "no ready node has it"
+        if any(job.names[0] in image.names for image in self._list_images()):
+            return "its files, build settings or base images have changed"
+        return "the cluster doesn't have it"
+
+    def _build_image(self, job: _Job, on_output: _OnOutput) -> str:
+        has_triggers = False
+
+        def watch_output(text: str) -> None:
+            nonlocal has_triggers
+            has_triggers = has_triggers or job.source.shows_foreign_step(text)
+            on_output(text)
+
+        image = build_source(self.client, job.settings, job.source, watch_output)
+        # The ONBUILD triggers of a base image can read files that the Dockerfile doesn't name.
+        before, after = (
+            context.all_files if has_triggers else context.named_files
+            for context in (job.context, digest_context(job.source))
+        )
+        # If a file has changed meanwhile, we don't know which version the image has.
+        if before == after:
+            digests = [self._digest_build(job, before)]
+            self._id_by_digest[digests[0]] = image.id
+            if job.settings.build_args != job.build.arguments:
+                as_in_file = replace(job, settings=_to_settings(job.build, {}))
+                digests.append(_mark_overridden(self._digest_build(as_in_file, before)))
+            self.client.images.tag(image.id, job.names[0], build_digests=digests)
+        return image.id
+
+    def _digest_inputs(self, job: _Job) -> set[str]:
+        """Return the digests under which an image with the job's inputs may be stored."""
+        contexts = (job.context.named_files, job.context.all_files)
+        return {self._digest_build(job, context) for context in contexts}
+
+    def _digest_build(self, job: _Job, context_digest: str) -> str:
+        # An image that has its base's name would otherwise change its own inputs.
+        bases = {base: self._find_base(base) for base in job.bases if base not in job.names}
+        return digest_build(context_digest, job.settings, bases)
+
+    def _find_base(self, name: str) -> str:
+        """Return the id of a base image, or "" if the builder pulls it from a registry."""
+        if not self._find_named(name) and name not in self.id_by_name:
+            # Only the managers know the other ways to name an image, such as by their registry.
+            found = find_image(self.client, name) if _is_valid(name) else None
+            self.id_by_name[name] = found.image.id if found else ""
+        return self._find_named(name)
+
+    def _find_named(self, name: str) -> str:
+        named = (image.id for image in self._list_images() if name in image.names)
+        return self.id_by_name.get(name) or next(named, "")
+
+    def _list_images(self) -> Sequence[api.Image]:
+        if self._stored is None:
+            self._stored = self.client.images.list()
+        return self._stored
+
+    def _is_available(self, image: api.Image) -> bool:
+        """Return True if a ready node has the image's data."""
+        for view in self.client.nodes.list():
+            is_ready = view.node.status.state == api.NODE_STATE_READY
+            if is_ready and image.id in view.node.description.images.digests:
+                return True
+        # Nodes report a new image with a delay.
+        found = find_image(self.client, image.id)
+        return found is not None and bool(found.config)
+
+
+def _mark_overridden(digest: str) -> str:
+    """Return the digest for an image that has these inputs, except for its build arguments."""
+    return f"{digest}+arguments"
+
+
+def _is_valid(name: str) -> bool:
+    try:
+        parse(name)
+    except InvalidReference:
+        return False
+    return True

@@ -1,0 +1,94 @@
+"""Stand-ins for the images `debian` and `postgres`, made of this machine's Debian packages."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any
+
+from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
+from tests.support.needs import find_program, require
+
+_PATH = "/usr/local/bin:/usr/bin"
+_FOLDERS = ("dev", "proc", "sys", "usr/bin", "usr/lib", "usr/lib64")
+_APPLETS = ("sh", "cat", "chmod", "chown", "ls", "rm", "sleep", "su", "wget")
+_USERS = {
+    "etc/passwd": "root:x:0:0::/:/bin/sh\npostgres:x:999:999::/:/bin/sh\n"
+    "nobody:x:65534:65534::/:/bin/sh\n",
+    "etc/group": "root:x:0:\npostgres:x:999:\nnogroup:x:65534:\n",
+}
+# Like the official image, this creates a user and a database at the first start.
+_POSTGRES_ENTRYPOINT = """#!/bin/sh -e
+if [ ! -s "$PGDATA/PG_VERSION" ]; then
+    chown postgres "$PGDATA"
+    su postgres -c "$BIN/initdb --no-sync -U $POSTGRES_USER --pwfile $POSTGRES_PASSWORD_FILE"
+    echo "CREATE DATABASE $POSTGRES_USER" | su postgres -c "$BIN/postgres --single -F postgres"
+    echo "host all all all scram-sha-256" >>"$PGDATA/pg_hba.conf"
+fi
+exec su postgres -c "exec $BIN/postgres -c listen_addresses='*' -k /tmp"
+"""
+
+
+def write_debian_image(archive: Path, reference: str) -> None:
+    """Write an image that has Python, psycopg2 and wget. Its `apt-get` does nothing."""
+    require("python3-psycopg2")
+    python = Path("/usr/bin/python3").resolve()
+    library = Path("/usr/lib", python.name)
+    unused = re.compile(r"/(test|config-[^/]*|lib2to3|distutils|pydoc_data|ensurepip|idlelib)/")
+    files = [
+        Path("/usr/bin/python3"),
+        *(path for path in library.rglob("*") if not unused.search(str(path))),
+        *Path("/usr/lib/python3/dist-packages/psycopg2").rglob("*"),
+    ]
+    scripts = {"usr/bin/apt-get": "#!/bin/sh\n"}
+    _write_image(archive, reference, files, scripts, {"Env": [f"PATH={_PATH}"]})
+
+
+def write_postgres_image(archive: Path, reference: str) -> None:
+    """Write an image that needs POSTGRES_USER and POSTGRES_PASSWORD_FILE."""
+    require("postgresql")
+    home = max(Path("/usr/lib/postgresql").glob("*/bin/initdb")).parent.parent
+    files = [
+        *(home / "bin" / name for name in ("postgres", "initdb", "pg_isready")),
+        *(home / "lib" / name for name in ("plpgsql.so", "dict_snowball.so")),
+        *(path for path in Path("/usr/share/postgresql", home.name).rglob("*")),
+    ]
+    data = "/var/lib/postgresql/data"
+    config = {
+        "Cmd": ["/entrypoint"],
+        "Env": [f"PATH={_PATH}:{home}/bin", f"BIN={home}/bin", f"PGDATA={data}"],
+        "Volumes": {data: {}},
+        "StopSignal": "SIGINT",
+    }
+    # Debian's PostgreSQL uses the machine's time zones.
+    files.append(Path("/usr/share/zoneinfo/UTC"))
+    _write_image(archive, reference, files, {"entrypoint": _POSTGRES_ENTRYPOINT}, config)
+
+
+def _write_image(
+    archive: Path,
+    reference: str,
+    files: Iterable[Path],
+    scripts: Mapping[str, str],
+    config: dict[str, Any],
+) -> None:
+    """Write an image with a shell, the scripts, and these files with the libraries they need."""
+    files = [path for path in files if path.is_file()]
+    content_by_name = {str(path)[1:]: path.read_bytes() for path in files}
+    programs = [f"/{name}" for name, data in content_by_name.items() if data.startswith(b"\x7fELF")]
+    linked = subprocess.run(["ldd", *programs], capture_output=True, text=True, check=True).stdout
+    for library in set(re.findall(r"/\S+(?= \(0x)", linked)):
+        content_by_name[f"usr{library.removeprefix('/usr')}"] = Path(library).read_bytes()
+    content_by_name["usr/bin/busybox"] = find_program("busybox").read_bytes()
+    content_by_name |= {name: text.encode() for name, text in {**_USERS, **scripts}.items()}
+    parents = {str(parent) for name in content_by_name for parent in Path(name).parents[:-1]}
+    entries = [
+        *map(Entry, sorted({*parents, *_FOLDERS})),
+        Entry("tmp", mode=0o1777),
+        *(Entry(folder, link=f"usr/{folder}") for folder in ("bin", "lib", "lib64")),
+        *(Entry(f"usr/bin/{name}", link="busybox") for name in _APPLETS),
+        *(Entry(name, data) for name, data in sorted(content_by_name.items())),
+    ]
+    write_archive(archive, reference, entries, config)
