@@ -47,6 +47,9 @@ class Build:
     # The content of each build secret, by the id under which the Dockerfile mounts it.
     secrets: dict[str, bytes] = field(repr=False)
     place: Place
+    # A lazy build runs only if its inputs have changed, in spite of `no_cache` and `pull`. It keeps
+    # an image that `compose build --build-arg` has made from the same files.
+    is_lazy: bool = False
 
 
 @dataclass(frozen=True, slots=True)

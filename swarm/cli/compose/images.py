@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import click
 
+from swarm import api
 from swarm.cli.compose.files import ComposeOptions
 from swarm.cli.compose.state import read_states
 from swarm.cli.framework.command import docker_command
@@ -27,6 +30,7 @@ from swarm.cli.output.tables import Column, print_list
 from swarm.client import Client, SwarmError
 from swarm.client.operations.images import find_image
 from swarm.client.operations.stack_builds import build_images, build_stack
+from swarm.client.operations.stacks import pulling_services
 from swarm.compose.stack import Build, Stack
 from swarm.model import reference
 from swarm.model.docker.image import size_of
@@ -55,40 +59,41 @@ image_flags = option_group(
 )
 
 
-def provide_images(
-    session: Session, stack: Stack, *, build: bool | None, pull: str, quiet: bool
-) -> None:
-    """Build and pull a stack's images before it is deployed. Raise SwarmError if that fails.
-
-    Images whose inputs have changed are built, unless `build` is False. If it is None, a service
-    without `pull_policy: build` also keeps an image whose context isn't on this machine, or that
-    `compose build` has made with other arguments.
-
-    `pull` is the value of `--pull`, and "policy" means each service's own `pull_policy`. Only
-    "always" pulls an image here, because nodes pull missing images themselves.
-    """
-    client = session.client
-    policies = {name: flow.pull_policy for name, flow in stack.workflows.items()}
-    built = {one.image for one in stack.builds}
-    pulled = {
-        spec.task.container.image
-        for spec in stack.services
-        if (policies[spec.annotations.name] if pull == "policy" else pull) == "always"
-    }
-    for image in sorted(pulled - built):
+def provide_images(session: Session, stack: Stack, flags: Mapping[str, Any]) -> None:
+    """Pull and build a stack's images before it is deployed. Raise SwarmError if that fails."""
+    for image in sorted({spec.task.container.image for spec in select_pulled(stack, flags)}):
         pull_image(session, image, quiet=True)
-    if build is False:
-        return
-    forced = [b for b in stack.builds if build or policies[f"{stack.name}_{b.service}"] == "build"]
+    with print_build(quiet=flags["quiet_build"] or flags["quiet"]) as on_output:
+        build_stack(session.client, select_builds(session.client, stack, flags), on_output)
+
+
+def select_pulled(stack: Stack, flags: Mapping[str, Any]) -> list[api.ServiceSpec]:
+    """Return the services whose `--pull` or `pull_policy` is "always".
+
+    Nodes pull the other images themselves if they lack them.
+    """
+    specs = pulling_services(stack)
+    if flags["pull"] == "policy":
+        return [s for s in specs if stack.workflows[s.annotations.name].pull_policy == "always"]
+    return specs if flags["pull"] == "always" else []
+
+
+def select_builds(client: Client, stack: Stack, flags: Mapping[str, Any]) -> Stack:
+    """Return a stack with the same specs, and with the builds that the flags ask for.
+
+    Without `--build` or `pull_policy: build`, builds are lazy. A service then also keeps an image
+    whose context isn't on this machine.
+    """
     builds: list[Build] = []
-    for one in stack.builds:
-        if one in forced or Path(one.context).is_dir() or not find_image(client, one.image):
+    for one in () if flags.get("no_build") else stack.builds:
+        policy = stack.workflows[f"{stack.name}_{one.service}"].pull_policy
+        if flags["build"] or flags.get("watch") or policy == "build":
             builds.append(one)
+        elif Path(one.context).is_dir() or find_image(client, one.image) is None:
+            builds.append(replace(one, is_lazy=True))
         else:
             print_warnings([f"{one.context} is missing, so image {one.image} is used as it is."])
-    with print_build(quiet=quiet) as on_output:
-        lazy = {one.service for one in builds if one not in forced}
-        build_stack(client, replace(stack, builds=builds), on_output, lazy=lazy)
+    return replace(stack, builds=builds)
 
 
 @docker_command(

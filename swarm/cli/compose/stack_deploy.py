@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from swarm import api
 from swarm.cli.compose.deploy import diff as show_diff
 from swarm.cli.compose.deploy import print_changes, print_deployment
 from swarm.cli.compose.files import file_flags, print_notes

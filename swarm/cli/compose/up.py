@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
@@ -14,7 +14,7 @@ from swarm import api
 from swarm.cli.compose.attached import AttachedUp
 from swarm.cli.compose.deploy import print_deployment
 from swarm.cli.compose.files import ComposeOptions, print_notes
-from swarm.cli.compose.images import image_flags, provide_images
+from swarm.cli.compose.images import image_flags, provide_images, select_builds, select_pulled
 from swarm.cli.compose.output import ProjectOutput
 from swarm.cli.compose.running import parse_scale
 from swarm.cli.compose.startup import Startup
@@ -22,7 +22,7 @@ from swarm.cli.compose.state import ServiceState, read_states
 from swarm.cli.compose.stop import remove_services, timeout_option
 from swarm.cli.compose.watcher import Watcher
 from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.flags import (
     STRING,
     docker_bool_option,
@@ -31,9 +31,11 @@ from swarm.cli.framework.flags import (
     option_group,
 )
 from swarm.cli.framework.session import Session
-from swarm.cli.service.change_flags import wait_timeout_flag
+from swarm.cli.service.change_flags import check_format, plan_flags, wait_timeout_flag
+from swarm.cli.service.plan import print_plan
+from swarm.client.operations.digests import pin_images
 from swarm.client.operations.services import services_of
-from swarm.client.operations.stacks import send_stack
+from swarm.client.operations.stacks import plan_stack, send_stack
 from swarm.client.registry_logins import registry_auth
 from swarm.compose.stack import Stack
 from swarm.model.limits import NAME_LENGTH_MAX
@@ -108,6 +110,7 @@ _create_flags = option_group(
 @docker_bool_option("--no-deps", help="Don't start linked services")
 @docker_bool_option("--no-log-prefix", help="Don't print prefix in logs")
 @docker_bool_option("--no-start", help="Don't start the services after creating them")
+@plan_flags
 @docker_bool_option("--quiet", "-q", help="Suppress progress output")
 @timeout_option
 @docker_bool_option("--timestamps", help="Show timestamps")
@@ -123,6 +126,9 @@ _create_flags = option_group(
 def up(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> int:
     stack = _read_request(options, services, flags)
     named = _find_names(stack, services) or stack.names
+    check_format(flags["plan"], flags["format"])
+    if flags["plan"]:
+        return _plan(options, Deployment.prepare(options.session, stack, flags), named, flags)
     watcher = None
     if flags["watch"]:
         watcher = Watcher(
@@ -189,13 +195,8 @@ class Deployment:
         Raise SwarmError if the project's name is too long, or if a build or a pull fails.
         """
         _check_project_name(stack)
-        provide_images(
-            session,
-            stack,
-            build=False if flags.get("no_build") else flags["build"] or flags.get("watch") or None,
-            pull=flags["pull"],
-            quiet=flags["quiet_build"] or flags["quiet"],
-        )
+        if not flags.get("plan"):
+            provide_images(session, stack, flags)
         before = read_states(session.client, services_of(session.client, stack.name))
         return cls(session, stack, before, flags["with_registry_auth"])
 
@@ -205,9 +206,20 @@ class Deployment:
         recreate: Collection[str] = (),
         keep: Collection[str] = (),
         prune: bool = False,
+        check_index: int | None = None,
         quiet: bool = False,
     ) -> None:
-        """Deploy the stack, and restart the services that have finished or are in `recreate`.
+        """Deploy the stack that `revise_stack` returns."""
+        stack, client = self.revise_stack(recreate, keep), self.session.client
+        answer = send_stack(client, stack, prune=prune, check_index=check_index, login=self.login)
+        print_deployment(answer, quiet=quiet)
+
+    @property
+    def login(self) -> Callable[[str], str] | None:
+        return partial(registry_auth, self.session.environment) if self.with_registry_auth else None
+
+    def revise_stack(self, recreate: Collection[str], keep: Collection[str]) -> Stack:
+        """Return a stack that restarts the services that have finished or are in `recreate`.
 
         The services in `keep` retain their deployed spec.
         """
@@ -218,11 +230,7 @@ class Deployment:
             if old is not None and (old.is_finished or old.name in recreate):
                 spec.task.force_update = old.view.spec.task.force_update + 1
             specs.append(old.view.spec if old is not None and old.name in keep else spec)
-        environment = self.session.environment
-        login = partial(registry_auth, environment) if self.with_registry_auth else None
-        stack = replace(self.stack, services=specs)
-        answer = send_stack(self.session.client, stack, prune=prune, login=login)
-        print_deployment(answer, quiet=quiet)
+        return replace(self.stack, services=specs)
 
 
 def _check_project_name(stack: Stack) -> None:
@@ -260,9 +268,10 @@ def _read_request(options: ComposeOptions, services: Sequence[str], flags: dict[
     return stack
 
 
-def _submit(
-    options: ComposeOptions, deployment: Deployment, named: Sequence[str], flags: dict[str, Any]
-) -> None:
+def _apply_flags(
+    deployment: Deployment, named: Sequence[str], flags: dict[str, Any]
+) -> tuple[set[str], set[str]]:
+    """Apply `--no-start` to the specs. Return the services to recreate, and those to keep."""
     stack = deployment.stack
     active = {state.name for state in deployment.before if not state.is_stopped}
     for spec in stack.services if flags["no_start"] else ():
@@ -273,7 +282,32 @@ def _submit(
             spec.replicated.replicas = 0
     recreate = set(named if flags["force_recreate"] else ())
     recreate |= set(stack.names) - set(named) if flags["always_recreate_deps"] else set[str]()
-    prune = flags["remove_orphans"]
+    return recreate, active if flags["no_recreate"] else set()
+
+
+def _plan(
+    options: ComposeOptions, deployment: Deployment, named: Sequence[str], flags: dict[str, Any]
+) -> int:
+    """Print what `_submit` would do after the pulls and builds. Return the exit code."""
+    client, prune = options.session.client, flags["remove_orphans"]
+    stack = deployment.revise_stack(*_apply_flags(deployment, named, flags))
+    deployed = {state.name: state.view.spec for state in deployment.before}
+    print_warnings(pin_images(client, select_pulled(stack, flags), deployed, deployment.login))
+    stack = select_builds(client, stack, flags)
+    inactive = options.find_inactive_names(stack.name) if prune else set[str]()
+    kept = [spec for name, spec in deployed.items() if name in inactive]
+    stack = replace(stack, services=[*stack.services, *kept])
+    answer, _ = plan_stack(
+        client, stack, prune=prune, check_index=flags["check_index"], resolve=None
+    )
+    return print_plan(answer, flags["format"])
+
+
+def _submit(
+    options: ComposeOptions, deployment: Deployment, named: Sequence[str], flags: dict[str, Any]
+) -> None:
+    stack, prune = deployment.stack, flags["remove_orphans"]
+    recreate, keep = _apply_flags(deployment, named, flags)
     inactive = options.find_inactive_names(stack.name) if prune else set[str]()
     if any(state.name in inactive for state in deployment.before):
         # Managers would also prune the services of inactive profiles, which Docker Compose keeps.
@@ -282,8 +316,9 @@ def _submit(
         prune = False
     deployment.submit(
         recreate=recreate,
-        keep=active if flags["no_recreate"] else (),
+        keep=keep,
         prune=prune,
+        check_index=flags.get("check_index"),
         quiet=flags["quiet"],
     )
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from graphlib import CycleError, TopologicalSorter
@@ -28,15 +28,9 @@ UNBUILT_ID = f"sha256:{'0' * 64}"
 _OnOutput = Callable[[str], object]
 
 
-def build_stack(
-    client: Client,
-    stack: Stack,
-    on_output: _OnOutput = lambda _: None,
-    *,
-    lazy: Collection[str] = (),
-) -> None:
-    """Build the stack's images, and pin its services to them. `lazy` is as in `build_images`."""
-    _pin_services(stack, build_images(client, stack.builds, on_output, lazy=lazy))
+def build_stack(client: Client, stack: Stack, on_output: _OnOutput = lambda _: None) -> None:
+    """Build or reuse the stack's images, and pin its services to them."""
+    _pin_services(stack, build_images(client, stack.builds, on_output))
 
 
 def build_images(
@@ -45,15 +39,13 @@ def build_images(
     on_output: _OnOutput = lambda _: None,
     *,
     arguments: Mapping[str, str] | None = None,
-    lazy: Collection[str] = (),
 ) -> list[tuple[Build, str]]:
     """Build or reuse each image, and return the builds with their image ids.
 
-    `arguments` override the build arguments of the Compose file. The services in `lazy` keep their
-    image if only such arguments differ, and their `pull` and `no_cache` don't force a build. Raise
-    BuildError at the first failure.
+    `arguments` override the build arguments of the Compose file. Raise BuildError at the first
+    failure.
     """
-    images = _Images(client, lazy)
+    images = _Images(client)
     done: list[tuple[Build, str]] = []
     for job in _read_jobs(client, builds, arguments or {}):
         with _locate_errors(job.build):
@@ -115,6 +107,10 @@ class _Job:
     def names(self) -> Sequence[str]:
         return self.settings.names
 
+    @property
+    def is_forced(self) -> bool:
+        return (self.settings.pull or self.settings.no_cache) and not self.build.is_lazy
+
 
 def _read_jobs(client: Client, builds: Sequence[Build], arguments: Mapping[str, str]) -> list[_Job]:
     """Read all builds before the first one starts. Sort each after the builds of its bases."""
@@ -173,7 +169,6 @@ class _Images:
     """The cluster's images, as they are after the builds so far."""
 
     client: Client
-    lazy_services: Collection[str] = ()
     # The names that these builds have given to images, and the bases that were looked up.
     id_by_name: dict[str, str] = field(default_factory=dict[str, str])
     # The images that these builds have made.
@@ -198,11 +193,10 @@ class _Images:
         digests = self._digest_inputs(job)
         if fresh := digests & self._id_by_digest.keys():
             return self._id_by_digest[min(fresh)]
-        is_lazy = job.build.service in self.lazy_services
-        if (job.settings.pull or job.settings.no_cache) and not is_lazy:
+        if job.is_forced:
             return ""
         current = self._find_named(job.names[0])
-        overridden = {_mark_overridden(digest) for digest in digests if is_lazy}
+        overridden = {_mark_overridden(digest) for digest in digests if job.build.is_lazy}
         found = [
             image
             for image in self._list_images()
@@ -214,8 +208,8 @@ class _Images:
 
     def explain_build(self, job: _Job) -> str:
         """Say why `find_reusable` has found no image."""
-        if job.settings.pull or job.settings.no_cache:
-            return f"{'pull' if job.settings.pull else 'no_cache'} is set"
+        if job.is_forced:
+            return f"you asked for {'the newest base images' if job.settings.pull else 'no cache'}"
         if unbuilt := [base for base in job.bases if self.id_by_name.get(base) == UNBUILT_ID]:
             return f"its base image {unbuilt[0]} is built first"
         digests = self._digest_inputs(job)

@@ -58,15 +58,15 @@ def plan_stack(
     *,
     prune: bool = False,
     check_index: int | None = None,
-    resolve: str = "always",
+    resolve: str | None = "always",
     login: Callable[[str], str] | None = None,
 ) -> tuple[api.PlanResponse, list[str]]:
     """Return what `deploy_stack` would build and change, and the warnings. Change nothing.
 
-    `resolve` is the value of `--resolve-image`.
+    `resolve` is the value of `--resolve-image`, or None to leave pulled images as they are.
     """
     stack = replace(stack, services=[copy_with(spec) for spec in stack.services])
-    warnings = resolve_images(client, stack, resolve, login)
+    warnings = resolve_images(client, stack, resolve, login) if resolve else []
     builds = plan_builds(client, stack)
     request = deploy_request(stack, prune=prune, check_index=check_index)
     with locate_errors(stack):
@@ -150,7 +150,7 @@ def resolve_images(
     `when` is the value of `--resolve-image`: "always", "changed" or "never". Return the warnings.
     """
     running = services_of(client, stack.name)
-    specs = _pulling_services(stack) if when == "always" else keep_images(stack, running)
+    specs = pulling_services(stack) if when == "always" else keep_images(stack, running)
     deployed = {view.service.name: view.spec for view in running}
     return [] if when == "never" else pin_images(client, specs, deployed, login)
 
@@ -163,7 +163,7 @@ def keep_images(stack: Stack, running: Iterable[api.ServiceView]) -> list[api.Se
     """
     before = {view.service.name: view.spec for view in running}
     changed: list[api.ServiceSpec] = []
-    for spec in _pulling_services(stack):
+    for spec in pulling_services(stack):
         old = before.get(spec.annotations.name)
         if old is not None and old.annotations.labels.get(IMAGE_LABEL) == spec.task.container.image:
             keep_image(spec, old)
@@ -172,7 +172,8 @@ def keep_images(stack: Stack, running: Iterable[api.ServiceView]) -> list[api.Se
     return changed
 
 
-def _pulling_services(stack: Stack) -> list[api.ServiceSpec]:
+def pulling_services(stack: Stack) -> list[api.ServiceSpec]:
+    """Return the services whose images the stack doesn't build."""
     built = {full_name(name) for build in stack.builds for name in (build.image, *build.tags)}
     return [spec for spec in stack.services if full_name(spec.task.container.image) not in built]
 

@@ -397,22 +397,6 @@ def test_port_and_version(shop, swarmctl):
     assert swarmctl("compose", "version", "--short").out[0].isdigit()
 
 
-def test_build_accepts_the_flags_of_docker_compose(folder, manager, swarmctl, monkeypatch):
-    (folder / "compose.yaml").write_text(
-        "name: a\nservices: {web: {build: {context: ., args: {A: file, B: file}}}}\n"
-    )
-    (folder / "Dockerfile").write_text("FROM scratch\n")
-    asked = []
-
-    def converse(_client, settings, *_):
-        asked.append((dict(settings.build_args), settings.no_cache, settings.pull))
-
-    monkeypatch.setattr("swarm.client.operations.builds._run_build", converse)
-    done = swarmctl("compose", "build", "-q", "--no-cache", "--pull", "--build-arg", "A=typed")
-    assert (done.code, done.err) == (0, "")
-    assert asked == [({"A": "typed", "B": "file"}, True, True)]
-
-
 @pytest.mark.parametrize(
     ("words", "flag"),
     [

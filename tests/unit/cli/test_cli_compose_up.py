@@ -6,7 +6,6 @@ import json
 import tarfile
 from pathlib import Path
 
-import grpc
 import pytest
 
 from swarm import api
@@ -40,13 +39,7 @@ def deployed(tmp_path, cluster, manager_class, monkeypatch, request):
                 cluster.settle(service_id)
         return api.DeployStackResponse()
 
-    def get_image(_self, asked, context):
-        if asked.reference != "shop-built":
-            context.abort(grpc.StatusCode.NOT_FOUND, "no such image")
-        return api.GetImageResponse()
-
     monkeypatch.setattr(manager_class, "DeployStack", deploy)
-    monkeypatch.setattr(manager_class, "GetImage", get_image)
     request.getfixturevalue("manager")
     monkeypatch.chdir(tmp_path)
     Path("compose.yaml").write_text(SHOP)
@@ -126,27 +119,6 @@ def test_create_starts_nothing_and_stops_nothing(deployed, swarmctl):
     swarmctl("compose", "up", "-d", "db")
     assert swarmctl("compose", "create").code == 0
     assert [spec.replicated.replicas for spec in deployed[-1].services] == [1, 0]
-
-
-@pytest.mark.parametrize(
-    ("words", "built"),
-    [
-        ("", ["missing", "always"]),
-        ("--build", ["built", "missing", "always"]),
-        ("--no-build", []),
-    ],
-)
-def test_up_builds_only_missing_images_by_default(deployed, swarmctl, monkeypatch, words, built):
-    Path("compose.yaml").write_text(
-        "name: shop\nservices:\n  built: {build: .}\n  missing: {build: .}\n"
-        "  always: {build: ., image: shop-built, pull_policy: build}\n"
-    )
-    asked = []
-    monkeypatch.setattr(
-        "swarm.cli.compose.images.build_images", lambda _, builds, quiet: asked.extend(builds)
-    )
-    done = swarmctl("compose", "up", "-d", "-q", *words.split())
-    assert (done.code, done.err, [build.service for build in asked]) == (0, "", built)
 
 
 @pytest.mark.parametrize(

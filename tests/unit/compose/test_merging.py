@@ -126,7 +126,7 @@ def test_values_as_go_reads_them(files):
     assert web["environment"] == {
         "A": "yes",
         "B": True,
-        "C": 16,
+        "C": "0x10",
         "D": 1.5,
         "E": "2001-01-01",
         "G": "010",

@@ -250,13 +250,12 @@ def test_duplicate_security_opt_is_rejected_as_in_docker(files):
     assert said == "compose.yml:4: services.web.security_opt contains the same item twice"
 
 
-@pytest.mark.parametrize(
-    ("written", "value"),
-    [("1.0", "1"), ("1e3", "1000"), ("16.8", "16.8"), ("010", "8"), ("yes", "yes"), (".5", "0.5")],
-)
-def test_numbers_are_written_as_go_writes_them(files, written, value):
-    text = f"services:\n  web:\n    image: x\n    environment: {{V: {written}}}\n"
-    assert list(files.spec(text).task.container.env) == [f"V={value}"]
+@pytest.mark.parametrize("value", ["1.0", "1.10", "1e3", "16.8", "010", "yes", ".5", "1_000"])
+def test_numbers_in_variables_keep_their_spelling(files, value):
+    keys = f"environment: {{V: {value}}}, build: {{args: {{V: {value}}}}}"
+    stack = files.stack(f"services: {{web: {{{keys}}}}}")
+    assert list(stack.services[0].task.container.env) == [f"V={value}"]
+    assert stack.builds[0].arguments == {"V": value}
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ from swarm import api
 from swarm.manager.core.store import RandomIds, Store
 from swarm.manager.core.store.objects import wrap
 from swarm.manager.core.validate import InvalidRequest, images, service
+from swarm.model.limits import BUILD_DIGESTS_MAX
 
 A, B = "sha256:" + "a" * 64, "sha256:" + "b" * 64
 CONFIG = "sha256:" + "c" * 64
@@ -45,6 +46,16 @@ def test_name_moves_to_the_latest_build(store: Store) -> None:
     assert images.resolve(store, "docker.io/library/web:1").id == B
     commit(store, images.register(store, [image(A, "web:1")], "me"))
     assert names(store) == {A: ["web:1"], B: ["web:2"]}
+
+
+def test_only_tagging_stores_build_digests(store: Store) -> None:
+    forged = image(A, "web:1")
+    forged.build_digests.append("forged")
+    commit(store, images.register(store, [forged], "me"))
+    assert images.resolve(store, A).build_digests == []
+    digests = [str(number) for number in range(BUILD_DIGESTS_MAX + 1)]
+    commit(store, images.tag(store, A, "web:1", "me", digests))
+    assert images.resolve(store, A).build_digests == digests[1:]
 
 
 @pytest.mark.parametrize("name", ["\x1b[31m:1", "-x:1", "a b:1", "", "web@" + A])

@@ -1,0 +1,133 @@
+"""Good and bad releases of examples/shop, while customers order without a pause."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster import Cluster, Clusters
+from tests.support.needs import needs
+from tests.support.shop import copy_shop, count_sold, load_shop_images, read_title, send_customers
+from tests.support.waiting import until
+
+pytestmark = [needs("buildah", "postgresql", "python3-psycopg2"), pytest.mark.timeout(600)]
+
+STACK_DEPLOY = "stack deploy -q --detach=false -c {folder}/compose.yaml shop"
+COMPOSE_UP = "compose -f {folder}/compose.yaml up -q -d"
+APP = {"shop_migrate", "shop_web"}
+
+
+class Shop:
+    """Deploys the files in `folder` with one command, through one of the managers."""
+
+    def __init__(self, cluster: Cluster, folder: Path, command: str) -> None:
+        self.cluster, self.folder, self.command = cluster, copy_shop(folder), command
+        self.host = cluster.hosts()[0]
+
+    def edit(self, name: str, old: str, new: str) -> None:
+        text = (self.folder / name).read_text()
+        assert old in text
+        (self.folder / name).write_text(text.replace(old, new, 1))
+
+    def set_migration(self, name: str, sql: str) -> None:
+        (self.folder / "app/migrations" / name).write_text(sql)
+
+    def release(self, *, builds: bool, code: int = 0, command: str = "") -> tuple[set[str], str]:
+        """Plan and deploy. Return the services that got new tasks, and the command's errors."""
+        words = ["-H", self.host, *(command or self.command).format(folder=self.folder).split()]
+        planned = self.cluster.run(*words, "--plan", "--format=json")
+        assert planned.stdout, planned.stderr
+        plan = json.loads(planned.stdout)
+        assert planned.returncode == (2 if plan["Changes"] else 0)
+        tasks, images = self.list_tasks(), self.list_images()
+        done = self.cluster.run(*words)
+        assert (done.returncode, done.stdout) == (code, ""), done.stderr
+        assert bool(plan["Builds"]) == bool(self.list_images() - images) == builds
+        started = {name for task, name in self.list_tasks().items() if task not in tasks}
+        expected = {task["Service"] for task in plan["Start"]}
+        # A plan assumes that everything works.
+        assert started == expected if code == 0 else started <= expected
+        return started, done.stderr
+
+    def list_tasks(self) -> dict[str, str]:
+        """Map the id of each task to the name of its service."""
+        with self.cluster.connect() as client:
+            return {view.task.id: view.task.service_name for view in client.tasks.list()}
+
+    def list_images(self) -> set[str]:
+        with self.cluster.connect() as client:
+            return {image.id for image in client.images.list()}
+
+
+def await_title(addresses: Sequence[str], title: str) -> None:
+    def is_shown() -> bool:
+        with suppress(OSError):
+            return {read_title(address) for address in addresses} == {title}
+        return False
+
+    until(is_shown, saying=title)
+
+
+def check_releases(cluster: Cluster, scratch: Path, command: str) -> None:
+    load_shop_images(cluster, scratch)
+    shop = Shop(cluster, scratch / "shop", command)
+    addresses = [cluster.address(name) for name in cluster.nodes()]
+    assert shop.release(builds=True)[0] == {"shop_db", *APP}
+    await_title(addresses, "The shop")
+    database = cluster.running("shop_db")
+
+    with send_customers(addresses) as visits:
+        shop.edit("app/web.py", '"The shop"', '"Good"')
+        assert shop.release(builds=True)[0] == APP
+        await_title(addresses, "Good")
+
+        shop.folder, shop.host = copy_shop(scratch / "clone", shop.folder), cluster.hosts()[1]
+        # As in Docker Compose, `up` runs a service again that has ended.
+        again = {"shop_migrate"} if command == COMPOSE_UP else set[str]()
+        assert shop.release(builds=False)[0] == again
+
+        # This version's page would fail without the migration.
+        slow = "SELECT pg_sleep(3); CREATE VIEW offers AS SELECT * FROM products"
+        shop.set_migration("002-slow.sql", slow)
+        shop.edit("app/web.py", '"Good"', '"Slow"')
+        shop.edit("app/web.py", "SELECT id FROM products", "SELECT id FROM offers")
+        assert shop.release(builds=True)[0] == APP
+        await_title(addresses, "Slow")
+        servers = cluster.running("shop_web")
+
+        shop.set_migration("003-new.sql", "DROP TABLE misspelled")
+        shop.edit("app/web.py", '"Slow"', '"Bad"')
+        started, errors = shop.release(builds=True, code=1)
+        assert started == {"shop_migrate"}
+        assert 'table "misspelled" does not exist' in errors
+        assert cluster.running("shop_web") == servers
+
+        shop.set_migration("003-new.sql", "SELECT 1")
+        shop.edit("app/web.py", 'HTTPStatus.OK, "healthy"', 'HTTPStatus.BAD_GATEWAY, "broken"')
+        started, errors = shop.release(builds=True, code=1)
+        assert (started, "unhealthy" in errors) == (APP, True)
+        assert cluster.running("shop_web") == servers
+
+        missing = "127.0.0.1:1/shop/web:missing"
+        shop.edit("compose.yaml", "build: app", f"image: {missing}")
+        started, errors = shop.release(builds=False, code=1)
+        assert missing in errors
+        assert cluster.running("shop_web") == servers
+
+        # The first rollback undoes the failed releases, and the second one the slow release.
+        assert shop.release(builds=False, command="stack rollback -q shop")[0] == set()
+        assert shop.release(builds=False, command="stack rollback -q shop")[0] == {"shop_web"}
+        await_title(addresses, "Good")
+
+    assert visits.failures == []
+    assert "Bad" not in visits.titles
+    assert count_sold(addresses[0]) == len(visits.orders) > 0
+    assert cluster.running("shop_db") == database
+
+
+def test_bad_releases_of_the_shop_fail_no_request(clusters: Clusters, tmp_path: Path) -> None:
+    check_releases(clusters.up(2, 0, "oci"), tmp_path, STACK_DEPLOY)

@@ -1,0 +1,278 @@
+"""When a deployment builds or reuses an image, and what its plan says about that."""
+
+import json
+import os
+import shutil
+from pathlib import Path
+
+import grpc
+import pytest
+
+from swarm import api
+from swarm.manager.core.planning.plan import plan
+from swarm.manager.core.store import Store
+from swarm.manager.core.validate import images, stack
+from tests.support.small_cluster import SmallCluster
+
+SHOP = """\
+name: shop
+services:
+  web: {build: web}
+  job: {build: web}
+  db: {build: {context: ., dockerfile: db/Dockerfile}}
+"""
+FILES = {
+    "compose.yaml": SHOP,
+    "web/Dockerfile": "FROM python\nARG A\nCOPY . /app\n",
+    "web/.dockerignore": "*.log",
+    "web/main.py": "1",
+    "db/Dockerfile": "FROM postgres\nCOPY db/settings /\n",
+    "db/settings": "1",
+}
+DEPLOY = ("stack", "deploy", "-c", "compose.yaml", "shop")
+UP = ("compose", "up", "--no-start")
+
+
+class Builder:
+    """Keeps images and services in a real store. Every build gives a new image."""
+
+    def __init__(self, swarmctl) -> None:
+        self.swarmctl = swarmctl
+        self.cluster = SmallCluster()
+        self.cluster.add_node("m1")
+        self.built: list[api.BuildSettings] = []
+        self.lost: set[str] = set()
+        self.failing = self.output = ""
+        self.while_building = lambda: None
+
+    def run(self, *words: str) -> list[str]:
+        """Run a command, and return the services whose images it has built."""
+        before = len(self.built)
+        done = self.swarmctl(*words)
+        assert done.code == 0, done.err
+        return [one.names[0].removeprefix("shop-").split(":")[0] for one in self.built[before:]]
+
+    def plan(self, *words: str) -> tuple[list[str], list[str]]:
+        """Return the services whose images would be built, and those that would be changed."""
+        done = self.swarmctl(*words, "--plan", "--format=json")
+        answer = json.loads(done.out)
+        assert done.code == (2 if answer["Builds"] or answer["Objects"] else 0)
+        return (
+            [build["Service"].removeprefix("shop_") for build in answer["Builds"]],
+            [changed["Name"].removeprefix("shop_") for changed in answer["Objects"]],
+        )
+
+    def image_of(self, service: str) -> str:
+        row = self.cluster.store.service_by_name(f"shop_{service}")
+        return self.cluster.store.spec(row.id, row.revision).task.container.image.partition("@")[2]
+
+    def add_image(self, *names: str) -> api.Image:
+        image = api.Image(id=f"sha256:{len(self.cluster.store.images()) + 1:064}", names=names)
+        self.cluster.apply([images.register(self.cluster.store, [image], "me")])
+        return image
+
+    def BuildImage(self, requests, context):
+        first, *_data = requests
+        settings = first.settings
+        yield api.ImageProgress(text=f"{self.output}building\n")
+        if settings.names[0] == self.failing:
+            context.abort(grpc.StatusCode.INVALID_ARGUMENT, "it failed")
+        self.while_building()
+        self.built.append(settings)
+        yield api.ImageProgress(images=[self.add_image(*settings.names)])
+
+    def ListImages(self, _request, _context):
+        return api.ListImagesResponse(images=self.cluster.store.images())
+
+    def GetImage(self, request, context):
+        image = images.find(self.cluster.store, request.reference)
+        if image is None:
+            context.abort(grpc.StatusCode.NOT_FOUND, "no such image")
+        return api.GetImageResponse(image=image, config=b"" if image.id in self.lost else b"{}")
+
+    def TagImage(self, request, _context):
+        store, digests = self.cluster.store, request.build_digests
+        self.cluster.apply([images.tag(store, request.source, request.target, "me", digests)])
+        return api.TagImageResponse()
+
+    def DeployStack(self, request, _context):
+        self.cluster.apply([stack.deploy(self.cluster.store, request, self.cluster.ids, "me")[0]])
+        return api.DeployStackResponse()
+
+    def Plan(self, request, _context):
+        copy = Store.from_image(self.cluster.store.snapshot(0, 0, api.ConfState()))
+        return plan(copy, request.changes, self.cluster.ids, 1)
+
+
+@pytest.fixture
+def builder(tmp_path, monkeypatch, manager_class, request) -> Builder:
+    made = Builder(lambda *words: request.getfixturevalue("swarmctl")(*words))
+    for name in ("BuildImage", "ListImages", "GetImage", "TagImage", "DeployStack", "Plan"):
+        monkeypatch.setattr(manager_class, name, getattr(made, name))
+    request.getfixturevalue("manager")
+    for name, text in FILES.items():
+        (tmp_path / "shop" / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / "shop" / name).write_text(text)
+    monkeypatch.chdir(tmp_path / "shop")
+    return made
+
+
+@pytest.mark.parametrize("deploy", [DEPLOY, UP])
+def test_fresh_clone_reuses_the_images(builder, deploy, tmp_path, monkeypatch):
+    assert builder.plan(*deploy) == (["web", "job", "db"], ["default", "web", "job", "db"])
+    assert builder.run(*deploy) == ["web", "db"]
+    assert builder.image_of("web") == builder.image_of("job")
+    monkeypatch.chdir(shutil.copytree(".", tmp_path / "clone"))
+    os.utime("web/main.py", (1, 1))
+    Path("web/debug.log").write_text("ignored")
+    Path("README").write_text("in db's context, but not copied")
+    assert builder.plan(*deploy) == ([], [])
+    assert builder.run(*deploy) == []
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        lambda: Path("web/main.py").write_text("2"),
+        lambda: Path("web/main.py").chmod(0o700),
+        lambda: Path("web/main.py").rename("web/other.py"),
+        lambda: Path("web/Dockerfile").write_text("FROM python\n"),
+        lambda: Path("compose.yaml").write_text(
+            SHOP.replace("build: web", "build: {context: web, args: [A=1]}")
+        ),
+    ],
+    ids=["content", "mode", "name", "dockerfile", "argument"],
+)
+@pytest.mark.parametrize("deploy", [DEPLOY, UP])
+def test_changed_input_is_planned_and_built(builder, deploy, change):
+    builder.run(*deploy)
+    change()
+    assert builder.plan(*deploy) == (["web", "job"], ["web", "job"])
+    assert builder.run(*deploy) == ["web"]
+
+
+def test_plan_and_diff_name_the_build_and_its_reason(builder):
+    builder.run(*DEPLOY)
+    Path("db/settings").write_text("2")
+    reason = "its files, build settings or base images have changed"
+    old = f"shop-db:latest@{builder.image_of('db')}"
+    expected = [
+        f"build image shop-db:latest of service shop_db, because {reason}",
+        "update service shop_db",
+        f"  ~ ContainerSpec.Image: {old} -> shop-db:latest (new build)",
+    ]
+    assert builder.swarmctl(*DEPLOY, "--plan").out.splitlines()[:3] == expected
+    done = builder.swarmctl("stack", "diff", *DEPLOY[2:])
+    assert (done.code, done.out.splitlines()) == (2, expected)
+
+
+def test_earlier_version_returns_without_a_build(builder):
+    builder.run(*DEPLOY)
+    first = builder.image_of("db")
+    Path("db/settings").write_text("2")
+    builder.run(*DEPLOY)
+    Path("db/settings").write_text("1")
+    assert builder.plan(*DEPLOY) == ([], ["db"])
+    assert (builder.run(*DEPLOY), builder.image_of("db")) == ([], first)
+    assert images.resolve(builder.cluster.store, "shop-db").id == first
+
+
+def test_plan_is_true_after_a_later_build_has_failed(builder):
+    builder.run(*DEPLOY)
+    for name in ("web/main.py", "db/settings"):
+        Path(name).write_text("2")
+    builder.failing = "shop-db:latest"
+    assert builder.swarmctl(*DEPLOY).code == 1
+    Path("db/settings").write_text("1")
+    assert builder.plan(*DEPLOY) == ([], ["web", "job"])
+    Path("web/main.py").write_text("1")
+    assert builder.plan(*DEPLOY) == ([], [])
+
+
+@pytest.mark.parametrize("deploy", [DEPLOY, UP])
+def test_quiet_prints_only_a_failed_build(builder, deploy):
+    assert builder.swarmctl(*deploy, "-q").out == ""
+    Path("db/settings").write_text("2")
+    builder.failing = "shop-db:latest"
+    done = builder.swarmctl(*deploy, "-q")
+    assert (done.code, done.out, done.err.splitlines()[0]) == (1, "", "building")
+
+
+@pytest.mark.parametrize("flag", ["--pull", "--no-cache"])
+def test_forced_build_replaces_the_image_for_good(builder, flag):
+    builder.run(*DEPLOY)
+    assert builder.plan(*DEPLOY, flag) == (["web", "job", "db"],) * 2
+    assert builder.run(*DEPLOY, flag) == ["web", "db"]
+    assert builder.plan(*DEPLOY) == ([], [])
+    assert builder.run("compose", "build", flag, "db") == ["db"]
+    assert (builder.built[-1].pull, builder.built[-1].no_cache) == (
+        flag == "--pull",
+        flag == "--no-cache",
+    )
+    assert builder.plan(*DEPLOY) == ([], ["db"])
+
+
+def test_changed_base_image_rebuilds_its_children(builder):
+    Path("web/Dockerfile").write_text("FROM shop-db\n")
+    assert builder.run(*DEPLOY) == ["db", "web"]
+    assert builder.plan(*DEPLOY) == ([], [])
+    builder.add_image("postgres:latest")
+    assert builder.plan(*DEPLOY)[0] == ["db", "web", "job"]
+    assert builder.run(*DEPLOY) == ["db", "web"]
+    assert builder.run(*DEPLOY, "--pull") == ["db", "web"]
+    assert [settings.pull for settings in builder.built[-2:]] == [True, False]
+
+
+def test_image_that_no_node_has_is_built_again(builder):
+    builder.run(*DEPLOY)
+    builder.lost.add(builder.image_of("db"))
+    assert "because no ready node has it" in builder.swarmctl(*DEPLOY, "--plan").out
+    assert builder.run(*DEPLOY) == ["db"]
+
+
+def test_all_files_count_if_the_base_has_a_trigger(builder):
+    builder.output = "STEP 2/3: COPY . /triggered\n"
+    builder.run(*DEPLOY)
+    assert builder.run(*DEPLOY) == []
+    Path("README").write_text("copied by the trigger")
+    assert builder.run(*DEPLOY) == ["db"]
+
+
+def test_all_files_count_if_a_source_is_a_link(builder):
+    Path("db/settings").rename("real")
+    Path("db/settings").symlink_to("../real")
+    builder.run(*DEPLOY)
+    Path("real").write_text("2")
+    assert builder.run(*DEPLOY) == ["db"]
+
+
+def test_image_of_files_edited_meanwhile_is_not_reused(builder):
+    builder.while_building = lambda: Path("db/settings").write_text("2")
+    builder.run("compose", "build", "db")
+    Path("db/settings").write_text("1")
+    assert builder.run("compose", "build", "db") == ["db"]
+
+
+def test_up_keeps_an_image_with_typed_arguments(builder):
+    assert builder.run("compose", "build", "--build-arg", "A=typed") == ["web", "db"]
+    assert builder.built[0].build_args == {"A": "typed"}
+    assert builder.run(*UP) == []
+    assert builder.run(*UP, "--build") == ["web", "db"]
+
+
+def test_up_uses_the_image_if_told_to_or_without_context(builder):
+    builder.run(*UP)
+    Path("db/settings").write_text("2")
+    assert builder.run(*UP, "--no-build") == []
+    shutil.rmtree("web")
+    done = builder.swarmctl(*UP)
+    assert (done.code, "is missing, so image shop-web is used as it is" in done.err) == (0, True)
+    assert builder.swarmctl(*UP, "--build").code == 1
+
+
+def test_plan_names_a_change_that_touches_no_service(builder):
+    builder.run(*DEPLOY)
+    Path("compose.yaml").write_text(
+        f"{SHOP}networks: {{default: {{attachable: false, labels: [a=b]}}}}"
+    )
+    assert builder.plan(*DEPLOY) == ([], ["default"])

@@ -1,0 +1,31 @@
+"""Which files of a build context a Dockerfile can read."""
+
+import pytest
+
+from swarm.images.context_sources import ContextSources
+from swarm.images.dockerfile import parse
+
+FILES = ["a.py", "b c", "src/a.py", "src/b.txt"]
+
+
+@pytest.mark.parametrize(
+    ("line", "read"),
+    [
+        ("RUN cat a.py", []),
+        ("COPY --from=build . /", []),
+        ("RUN --mount=type=cache,target=/c --mount=from=build,target=/b make", []),
+        ("COPY --chown=1 a.py ./src/b.txt src", ["a.py", "src/b.txt"]),
+        ('ADD ["b c", "/"]', ["b c"]),
+        ("COPY *.py /", ["a.py"]),
+        ("COPY ../src/ /", ["src/a.py", "src/b.txt"]),
+        ("RUN --mount=type=bind,source=src/a.py,target=/a make", ["src/a.py"]),
+        ("RUN --mount=target=/src make", FILES),
+        ("COPY ./ /", FILES),
+        ("COPY $FILE /", FILES),
+        ("COPY [a /", FILES),
+        ("ONBUILD COPY a.py /", FILES),
+    ],
+)
+def test_dockerfile_reads_only_its_sources(line, read):
+    sources = ContextSources(parse(f"FROM x\n{line}\n"))
+    assert list(filter(sources.includes, FILES)) == read
