@@ -125,7 +125,8 @@ def _read_jobs(client: Client, builds: Sequence[Build], arguments: Mapping[str, 
     try:
         return [jobs[index] for index in order.static_order()]
     except CycleError as error:
-        circle = " -> ".join(jobs[index].names[0] for index in error.args[1])
+        indexes: list[int] = error.args[1]
+        circle = " -> ".join(jobs[index].names[0] for index in indexes)
         raise SwarmError(f"The images are built from each other in a circle: {circle}") from None
 
 

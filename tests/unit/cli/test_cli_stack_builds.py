@@ -271,8 +271,7 @@ def test_up_uses_the_image_if_told_to_or_without_context(builder):
 
 
 def test_plan_names_a_change_that_touches_no_service(builder):
+    Path("compose.yaml").write_text(SHOP + "networks: {default: {labels: [a=1]}}")
     builder.run(*DEPLOY)
-    Path("compose.yaml").write_text(
-        f"{SHOP}networks: {{default: {{attachable: false, labels: [a=b]}}}}"
-    )
+    Path("compose.yaml").write_text(SHOP + "networks: {default: {labels: [a=2]}}")
     assert builder.plan(*DEPLOY) == ([], ["default"])
