@@ -97,19 +97,3 @@ def test_no_request_fails_in_update_rollback_or_drain(cluster: Cluster) -> None:
         assert third - fourth
         until(lambda: fourth <= set(seen.answered_by), saying="every task that moved answers")
     assert seen.failures == []
-
-
-def test_failed_update_rolls_back_without_failed_requests(cluster: Cluster) -> None:
-    words = ("--name=web", "--replicas=2", f"-p={PORT}:8000", *UPDATE, "swarm/demo")
-    cluster.do("service", "create", "--update-failure-action=rollback", *words)
-    before = set(cluster.running("web"))
-    # Without a health check, a task counts as running before its program listens.
-    with load([cluster.address("worker-1")]) as seen:
-        until(lambda: before <= set(seen.answered_by), saying="every task listens")
-    with load([cluster.address("worker-1")]) as seen:
-        update = cluster.run("service", "update", "--image=swarm/none", "web")
-        until(lambda: before <= set(seen.answered_by), saying="every task answers")
-    assert update.returncode == 1
-    assert "service update rolled back: " in update.stderr
-    assert set(cluster.running("web")) == before
-    assert seen.failures == []

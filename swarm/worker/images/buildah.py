@@ -111,7 +111,8 @@ class BuildahBuilder:
         # Always rewrite the Dockerfile in older syntax, because some distributions remove
         # here-document support even from recent versions of buildah.
         original = await read_dockerfile(context, settings)
-        older = await downgrade_for(settings, original)
+        # We pull the base images one by one, so `settings.pull` spares the helper image.
+        older = await downgrade_for(settings, original, pull=False)
         hider = ArgumentHider(settings, original)
         if _withholds_proxy(settings):
             yield PROXY_WARNING

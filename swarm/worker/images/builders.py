@@ -98,11 +98,12 @@ async def read_dockerfile(context: Path, settings: api.BuildSettings) -> str:
     return content.decode(errors="surrogateescape")
 
 
-async def downgrade_for(settings: api.BuildSettings, text: str) -> Downgraded:
+async def downgrade_for(settings: api.BuildSettings, text: str, *, pull: bool) -> Downgraded:
+    """Rewrite a Dockerfile in older syntax. `pull` says that the builder pulls every image."""
     automatic = automatic_arguments(platform.machine(), settings.platform)
     arguments = dict(settings.build_args)
     return await asyncio.to_thread(
-        downgrade, text, arguments, automatic, target=settings.target, pull=settings.pull
+        downgrade, text, arguments, automatic, target=settings.target, pull=pull
     )
 
 

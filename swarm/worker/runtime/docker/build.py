@@ -80,7 +80,7 @@ class DockerBuild:
 
     async def _adapt_dockerfile(self, text: str) -> None:
         """Replace the context's Dockerfile with one in older syntax, if the engine needs that."""
-        older = await downgrade_for(self._settings, text)
+        older = await downgrade_for(self._settings, text, pull=self._settings.pull)
         if older.text != text and not await self._knows_new_syntax(syntax_image(text)):
             await asyncio.to_thread(self._append_dockerfile, older.text)
             await load_inline_files(self._images, older, self._context.parent)
