@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 
 from swarm import api
-from swarm.manager.core.orchestrator.update_status import is_paused
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.validate import releases, service, stack
@@ -17,10 +16,10 @@ from swarm.manager.core.validate.errors import ChangedSincePlan, FailedPrecondit
 from swarm.manager.core.validate.release_result import has_completed, one_shot_names, result_of
 from swarm.model.messages import copy_with
 from swarm.model.networks import overlay_networks_of
+from swarm.model.updates import is_paused, is_rolling_back
 from swarm.model.volumes import is_named_volume
 
 DATA_NOTE = "Data in volumes, such as a database's schema, isn't rolled back."
-_ROLLED_BACK = (api.UPDATE_STATE_ROLLBACK_STARTED, api.UPDATE_STATE_ROLLBACK_COMPLETED)
 
 
 def rollback(
@@ -152,7 +151,7 @@ def _is_settled(view: View, row: api.Service, spec: api.ServiceSpec, *, is_one_s
     """Return True if the service shows no trace of a failed release."""
     if is_one_shot:
         return has_completed(view, row, spec)
-    return not (row.held or is_paused(row) or row.update.state in _ROLLED_BACK)
+    return not (row.held or is_paused(row) or is_rolling_back(row))
 
 
 def _has_running_task(view: View, row: api.Service) -> bool:
