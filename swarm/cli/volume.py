@@ -9,7 +9,7 @@ import click
 from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup
-from swarm.cli.framework.errors import CliError, act_on_each
+from swarm.cli.framework.errors import CliError, act_on_each, print_warnings
 from swarm.cli.framework.pruning import confirm_prune, prune_filters, prune_flags
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
@@ -58,7 +58,11 @@ def create(
     session: Session, name: str | None, driver: str, label: Sequence[str], opt: Sequence[str]
 ) -> None:
     wanted = api.Volume(name=name or "", driver=driver, labels=to_map(label), options=to_map(opt))
-    click.echo(create_volume(session.client, wanted).name)
+    made = create_volume(session.client, wanted)
+    has_labels = wanted.labels.items() <= made.labels.items()
+    if not has_labels or (opt and dict(made.options) != dict(wanted.options)):
+        print_warnings([f"Volume {made.name} already exists, and keeps its options and labels."])
+    click.echo(made.name)
 
 
 @volume.command("ls", aliases=("list",), help="List volumes")

@@ -13,7 +13,7 @@ import click
 from swarm.cli.compose.output import ProjectOutput
 from swarm.cli.compose.startup import Startup
 from swarm.cli.compose.stop import check_stoppable, stop_services
-from swarm.cli.framework.errors import EXIT_INTERRUPTED, CliError, try_each
+from swarm.cli.framework.errors import EXIT_INTERRUPTED, CliError, print_warnings, try_each
 from swarm.client import Client
 from swarm.client.operations.convergence import quote_log
 from swarm.client.operations.service_states import ServiceState, follow_states
@@ -93,11 +93,14 @@ class AttachedUp:
 
     def _stop_owned(self) -> None:
         try:
-            stop_services(
+            warnings = stop_services(
                 self.client, self._read_owned(), self.timeout_s, on_exit=self._show_states
             )
         except KeyboardInterrupt:
-            stop_services(self.client, self._read_owned(), 0, "SIGKILL", self._show_states)
+            warnings = stop_services(
+                self.client, self._read_owned(), 0, "SIGKILL", self._show_states
+            )
+        print_warnings(warnings)
         owned = {state.name: state for state in self._read_owned()}
         try:
             try_each(owned, lambda name: check_stoppable(owned[name]))

@@ -106,7 +106,12 @@ def select_builds(client: Client, stack: Stack, flags: Mapping[str, Any]) -> Sta
 )  # fmt: skip
 @list_option("--build-arg", "build_args", help="Set build-time variables")
 @docker_bool_option("--no-cache", help="Do not use cache when building the image")
-@click.option("--progress", type=STRING, expose_value=False, hidden=True)
+@click.option(
+    "--progress",
+    type=STRING,
+    expose_value=False,
+    help='Set type of progress output (always "plain")',
+)
 @docker_bool_option("--pull", help="Always attempt to pull a newer version of the image")
 @docker_bool_option("--with-dependencies", help="Also build dependencies (transitively)")
 @docker_bool_option("--quiet", "-q", help="Suppress the build output")

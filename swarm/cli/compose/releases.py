@@ -12,7 +12,12 @@ from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.flags import UINT, Value, format_option, no_trunc_option, quiet_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list, time_ago
-from swarm.cli.service.change_flags import check_format, plan_flags, waiting_flags
+from swarm.cli.service.change_flags import (
+    check_format,
+    plan_flags,
+    waiting_flags,
+    warn_of_unused_timeout,
+)
 from swarm.cli.service.plan import show_plan
 from swarm.client.operations.history import describe_release, describe_result
 from swarm.model.docker.json_values import rfc3339_nano
@@ -99,6 +104,7 @@ def rollback(
         print_changes(answer.changes)
     for note in answer.notes:
         click.echo(note, err=True)
+    warn_of_unused_timeout(wait_timeout, detach=detach)
     if not detach:
         await_deployment(
             session.client,

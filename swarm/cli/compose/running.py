@@ -24,6 +24,7 @@ from swarm.cli.service.change_flags import wait_timeout_flag
 from swarm.cli.service.create import read_env_flags
 from swarm.cli.service.flags import ENV
 from swarm.client import Client, SwarmError
+from swarm.client.operations.convergence import check_stopped
 from swarm.client.operations.service_states import ServiceState, follow_states, in_start_order
 from swarm.client.operations.services import (
     Change,
@@ -53,14 +54,17 @@ index_option = click.option(
 def restart(options: ComposeOptions, services: tuple[str, ...], timeout: int | None) -> None:
     states = options.require_states(services)
     changes: dict[str, Change] = {state.name: force_update for state in states}
+    problem = ""
     if any(state.is_scaled_to_zero for state in states):
         try:
             changes |= _start_changes(options.load_stack(services), states)
         except SwarmError as error:
-            click.echo(f"Stopped services were not started: {error.message}", err=True)
+            problem = f"Stopped services were not started: {error.message}"
     if timeout is not None:
         states = end_tasks(options.session.client, states, timeout)
     _change_each(options.session.client, states, changes)
+    if problem:
+        raise CliError(problem)
 
 
 @docker_command("start", help="Start services")
@@ -93,6 +97,8 @@ def scale(options: ComposeOptions, scales: tuple[str, ...]) -> None:
         lambda short: scale_service(client, name_by_short[short], _scale_to(wanted[short])),
     )
     Startup(states, quiet=True, scaling=True).wait(client, name_by_short.values())
+    if emptied := [state.view.service.id for state in states if not wanted[state.short_name]]:
+        check_stopped(client.tasks.list(service_ids=emptied))
 
 
 @docker_command(
@@ -107,11 +113,12 @@ def wait(options: ComposeOptions, services: tuple[str, ...]) -> int:
     with closing(follow_states(options.session.client, service_ids)) as changes:
         states = next(now for now in changes if all(state.is_stopped for state in now))
     last = [task for state in states for task in state.last_tasks]
-    code = 0
+    failed_code = 0
     for task in sorted(last, key=lambda task: task.meta.version):
         code = Container.of_task(api.TaskView(task=task)).exit_code
         click.echo(f'container "{task.id}" exited with status code {code}')
-    return code
+        failed_code = code or failed_code
+    return failed_code
 
 
 def _start_changes(stack: Stack, states: Sequence[ServiceState]) -> dict[str, Change]:

@@ -22,7 +22,12 @@ from swarm.cli.framework.errors import CliError, print_warnings, try_each
 from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.framework.session import Session
 from swarm.cli.image.build import print_build
-from swarm.cli.service.change_flags import check_format, plan_flags, wait_timeout_flag
+from swarm.cli.service.change_flags import (
+    check_format,
+    plan_flags,
+    wait_timeout_flag,
+    warn_of_unused_timeout,
+)
 from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, print_plan
 from swarm.cli.service.values import comma_separated
 from swarm.client import NotFoundError
@@ -106,11 +111,15 @@ def deploy(
         build_stack(client, read, on_output)
     answer = send_stack(client, read, prune=prune, check_index=check_index, login=login)
     print_deployment(answer, quiet=quiet)
+    is_explicit = was_given(click.get_current_context(), "detach")
+    # A user who sets a time limit expects the command to wait.
+    detach = detach and (is_explicit or wait_timeout is None)
+    warn_of_unused_timeout(wait_timeout, detach=detach)
     if not detach:
         await_deployment(
             client, name, read.services, answer.changes, quiet=quiet, timeout_ns=wait_timeout
         )
-    elif not (quiet or was_given(click.get_current_context(), "detach")):
+    elif not (quiet or is_explicit):
         click.echo(_NOT_WAITING, err=True)
 
 

@@ -20,6 +20,7 @@ from swarm.client.operations.containers import (
     kill_task,
     parse_signal,
     remove_if_exists,
+    require_stopped,
     stop_container,
     stop_options,
     stop_service,
@@ -44,8 +45,8 @@ timeout_option = click.option(
 @click.pass_obj
 def stop(options: ComposeOptions, services: tuple[str, ...], timeout: int | None) -> None:
     states = read_states(options.session.client, options.find_services(services))
-    stop_services(options.session.client, states, timeout)
-    _print_stopped(states)
+    warnings = stop_services(options.session.client, states, timeout)
+    _print_stopped(states, warnings)
 
 
 @docker_command("kill", help="Force stop service containers", unsupported=("--remove-orphans",))
@@ -58,8 +59,7 @@ def kill(options: ComposeOptions, services: tuple[str, ...], signal: str) -> Non
     client, number = options.session.client, parse_signal(signal)
     states = read_states(client, options.find_services(services))
     if number == SIGKILL:
-        stop_services(client, states, 0, signal)
-        _print_stopped(states)
+        _print_stopped(states, stop_services(client, states, 0, signal))
         return
     for state in states:
         for task in state.running_tasks:
@@ -82,7 +82,7 @@ def rm(options: ComposeOptions, services: tuple[str, ...], force: bool, stop: bo
     if not chosen:
         click.echo("No stopped containers", err=True)
     elif force or click.confirm(f"Going to remove {', '.join(chosen)}. Are you sure?"):
-        stop_services(client, list(chosen.values()))
+        print_warnings(stop_services(client, list(chosen.values())))
         act_on_each(chosen, lambda name: remove_if_exists(client, chosen[name].view.service.id))
 
 
@@ -101,22 +101,25 @@ def stop_services(
     timeout_s: int | None = None,
     signal: str = "",
     on_exit: Callable[[Sequence[ServiceState]], object] = lambda _: None,
-) -> None:
+) -> list[str]:
     """Stop services in reverse dependency order, and wait until their containers have exited.
 
     Each service is scaled to zero and keeps its tasks. `on_exit` then receives its state, and may
-    be called from any thread. Global services can't be stopped and are skipped.
+    be called from any thread. Global services can't be stopped and are skipped. Return a warning
+    for each container whose node is down.
     """
     options = stop_options(signal, timeout_s)
+    warnings: list[str] = []
 
     def stop_one(state: ServiceState) -> None:
         with suppress(NotFoundError):  # A `run --rm` container may be gone already.
-            print_warnings(stop_service(client, state.view.service.id, options))
+            warnings.extend(stop_service(client, state.view.service.id, options))
         on_exit(read_states(client, [state.view]))
 
     stoppable = [s for s in states if not (is_per_node(s.view.spec) or s.is_stopped)]
     for group in reversed(in_start_order(stoppable)):
         _run_in_parallel(stop_one, group)
+    return warnings
 
 
 def end_tasks(
@@ -142,7 +145,8 @@ def _run_in_parallel(act: Callable[[_Item], None], items: Sequence[_Item]) -> No
         pool.shutdown(wait=False, cancel_futures=True)
 
 
-def _print_stopped(states: Sequence[ServiceState]) -> None:
+def _print_stopped(states: Sequence[ServiceState], warnings: Sequence[str]) -> None:
+    require_stopped(warnings)
     by_name = {state.short_name: state for state in states}
     act_on_each(by_name, lambda name: check_stoppable(by_name[name]))
 

@@ -137,6 +137,10 @@ def up(options: ComposeOptions, services: tuple[str, ...], **flags: Any) -> int:
     deployment = Deployment.prepare(options.session, stack, flags)
     startup = Startup(deployment.before, must_run=flags["wait"], quiet=flags["quiet"])
     is_attached = not (flags["detach"] or flags["wait"] or flags["no_start"])
+    if flags["wait_timeout"] is not None and (is_attached or flags["no_start"]):
+        print_warnings(["--wait-timeout has no effect without --detach or --wait."])
+    if flags["timeout"] is not None and not is_attached:
+        print_warnings(["--timeout has no effect in the background. Set stop_grace_period."])
     foreground = _foreground(options.session, stack, named, startup, flags) if is_attached else None
     _submit(options, deployment, named, flags)
     if watcher is not None:
@@ -256,7 +260,9 @@ def _read_request(options: ComposeOptions, services: Sequence[str], flags: dict[
     print_notes(stack.notes)
     if services and flags["no_deps"]:
         stack = stack.only(_find_names(stack, services))
-    flags["remove_orphans"] &= not services
+    if services and flags["remove_orphans"]:
+        print_warnings(["--remove-orphans has no effect if you name services."])
+        flags["remove_orphans"] = False
     for service, replicas in map(parse_scale, flags["scale"]):
         (name,) = _find_names(stack, [service])
         spec = stack.services[stack.names.index(name)]

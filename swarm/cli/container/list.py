@@ -12,7 +12,7 @@ import click
 from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import EXIT_ERROR, EXIT_USAGE, CliError, act_on_each
+from swarm.cli.framework.errors import EXIT_ERROR, EXIT_USAGE, CliError, act_on_each, print_warnings
 from swarm.cli.framework.pruning import confirm_prune, prune_filters, prune_flags
 from swarm.cli.framework.session import Session
 from swarm.cli.output.ports import format_port
@@ -20,7 +20,12 @@ from swarm.cli.output.tables import Column, label_fields, print_list, time_ago
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.errors import WorkerNodeError
 from swarm.client.operations.container_lookup import IsServiceError, find_container, list_containers
-from swarm.client.operations.containers import prune_containers
+from swarm.client.operations.containers import (
+    prune_containers,
+    remove_if_exists,
+    stop_container,
+    stop_options,
+)
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import hostnames
 from swarm.model.containers import ALIVE_STATES, Container
@@ -144,7 +149,9 @@ def rm(session: Session, references: tuple[str, ...], force: bool) -> None:
                 f"cannot remove container {reference}: container is {container.state}: stop the "
                 "container before removing or force remove"
             )
-        session.client.services.remove(container.service.id)
+        if container.state in ("running", "dead"):
+            print_warnings(stop_container(session.client, container, stop_options("SIGKILL", 0)))
+        remove_if_exists(session.client, container.service.id)
 
     act_on_each(references, remove)
 

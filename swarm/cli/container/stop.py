@@ -6,11 +6,17 @@ import click
 
 from swarm.cli.container.exec import container_task
 from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import act_on_each, print_warnings
+from swarm.cli.framework.errors import act_on_each
 from swarm.cli.framework.flags import INT, STRING, option_group
 from swarm.cli.framework.session import Session
 from swarm.client.operations.container_lookup import find_container
-from swarm.client.operations.containers import kill_task, parse_signal, stop_container, stop_options
+from swarm.client.operations.containers import (
+    kill_task,
+    parse_signal,
+    require_stopped,
+    stop_container,
+    stop_options,
+)
 
 stop_flags = option_group(
     click.option("--signal", "-s", type=STRING, help="Signal to send to the container"),
@@ -35,7 +41,7 @@ def stop(
     client, options = session.client, stop_options(signal, timeout)
 
     def stop_one(reference: str) -> None:
-        print_warnings(stop_container(client, find_container(client, reference), options))
+        require_stopped(stop_container(client, find_container(client, reference), options))
 
     act_on_each(references, stop_one)
 
@@ -51,6 +57,6 @@ def kill(session: Session, references: tuple[str, ...], signal: str) -> None:
     parse_signal(signal)
 
     def kill_one(reference: str) -> None:
-        print_warnings(kill_task(client, container_task(client, reference), signal))
+        require_stopped(kill_task(client, container_task(client, reference), signal))
 
     act_on_each(references, kill_one)

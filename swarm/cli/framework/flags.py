@@ -128,8 +128,14 @@ def list_option(*names: str, help: str, type: Value = LIST) -> Decorator[F]:
 
 
 def ignored_option(*names: str, help: str, **settings: Any) -> Decorator[F]:
-    """Declare a boolean flag that is accepted for compatibility with Docker and has no effect."""
-    return click.option(*names, cls=BoolFlag, type=BOOL, help=help, expose_value=False, **settings)
+    """Declare a flag of Docker whose effect is always on. Turning it off gives a warning."""
+
+    def warn_if_off(_ctx: click.Context, _option: click.Parameter, value: bool | None) -> None:
+        if value is False:
+            click.echo(f"warning: {names[0]}=false has no effect.", err=True)
+
+    settings |= {"default": None, "expose_value": False, "callback": warn_if_off}
+    return click.option(*names, cls=BoolFlag, type=BOOL, help=help, **settings)
 
 
 _FORMAT_HELP = """Format output using a custom template:

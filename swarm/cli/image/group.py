@@ -48,7 +48,7 @@ image = DockerGroup(
 
 
 @image.command("ls", usage="[OPTIONS] [REPOSITORY[:TAG]]", aliases=("list",), help="List images")
-@flags.ignored_option("--all", "-a", help="Show all images (default hides intermediate images)")
+@flags.ignored_option("--all", "-a", help="Show all images (always on)")
 @flags.docker_bool_option("--digests", help="Show digests")
 @flags.filter_option()
 @flags.format_option()
@@ -86,7 +86,7 @@ image.add_command(inspect_command("image", image_json))
     type=flags.STRING,
     help="Read from tar archive file, instead of STDIN",
 )
-@flags.ignored_option("--quiet", "-q", help="Suppress the load output")
+@flags.ignored_option("--quiet", "-q", help="Suppress the load progress (always on)")
 @click.pass_obj
 def load(session: Session, source: str | None) -> None:
     if source is None and sys.stdin.isatty():
@@ -153,7 +153,7 @@ def tag(session: Session, source: str, target: str) -> None:
 
 @image.command("rm", aliases=("remove",), help="Remove one or more images")
 @flags.docker_bool_option("--force", "-f", help="Force removal of the image")
-@flags.ignored_option("--no-prune", help="Do not delete untagged parents")
+@flags.ignored_option("--no-prune", help="Do not delete untagged parents (always on)")
 @click.argument("references", metavar="IMAGE", nargs=-1, required=True)
 @click.pass_obj
 def rm(session: Session, references: tuple[str, ...], force: bool) -> None:

@@ -31,7 +31,7 @@ def wait_for_drain(
     except KeyboardInterrupt:
         click.echo("Operation continuing in background.")
         click.echo(f"Use `swarmctl node ps {name}` to check progress.")
-        return
+        raise
     click.echo(f"verify: Node {name} is empty")
 
 

@@ -7,12 +7,17 @@ from collections.abc import Callable
 import click
 
 from swarm import api
-from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import EXIT_USAGE, CliError
+from swarm.cli.framework.command import docker_command, was_given
+from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
 from swarm.cli.framework.flags import STRING, UINT, docker_bool_option, list_option
 from swarm.cli.framework.session import Session
 from swarm.cli.node.drain import wait_for_drain
-from swarm.cli.service.change_flags import check_format, plan_flags, wait_timeout_flag
+from swarm.cli.service.change_flags import (
+    check_format,
+    plan_flags,
+    wait_timeout_flag,
+    warn_of_unused_timeout,
+)
 from swarm.cli.service.plan import show_plan
 from swarm.cli.service.values import to_map
 from swarm.client import Client
@@ -80,7 +85,12 @@ def update(
         return show_plan(session.client, [api.PlannedChange(update_node=request)], format)
     node_id = change_node(session.client, node_reference, change, check_index)
     click.echo(node_reference)
-    if max_unavailable and not detach:
+    # As in Docker, a plain drain isn't awaited unless the user asks for it.
+    asks_to_wait = wait_timeout is not None or was_given(click.get_current_context(), "detach")
+    warn_of_unused_timeout(wait_timeout, detach=detach)
+    if asks_to_wait and not detach and availability != "drain":
+        print_warnings(["This command waits only with --availability drain."])
+    elif (max_unavailable or asks_to_wait) and not detach:
         wait_for_drain(
             session.client, node_id, node_reference, quiet=quiet, timeout_ns=wait_timeout
         )

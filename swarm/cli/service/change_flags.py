@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from swarm.cli.framework import flags
-from swarm.cli.framework.errors import EXIT_USAGE, CliError
+from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
 from swarm.cli.service.values import parse_positive_duration
 from swarm.model.units import NS_PER_SECOND
 
@@ -49,6 +49,11 @@ def wait_limit_s(wait_timeout_ns: int | None) -> float | None:
     if wait_timeout_ns is None:
         return None if sys.stdout.isatty() else _SCRIPT_TIMEOUT_S
     return wait_timeout_ns / NS_PER_SECOND
+
+
+def warn_of_unused_timeout(wait_timeout_ns: int | None, *, detach: bool) -> None:
+    if detach and wait_timeout_ns is not None:
+        print_warnings(["--wait-timeout has no effect with --detach."])
 
 
 def check_format(plan: bool, format: str | None) -> None:

@@ -11,7 +11,12 @@ from swarm import api
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.session import Session
-from swarm.cli.service.change_flags import check_format, plan_flags, waiting_flags
+from swarm.cli.service.change_flags import (
+    check_format,
+    plan_flags,
+    waiting_flags,
+    warn_of_unused_timeout,
+)
 from swarm.cli.service.flags import CREATE, UNSUPPORTED_IN_BOTH, spec_flags
 from swarm.cli.service.plan import show_plan
 from swarm.cli.service.spec import create_spec
@@ -53,6 +58,7 @@ def create(session: Session, image: str, command: tuple[str, ...], **flags: Any)
     print_warnings(answer.warnings)
     service_id = answer.service.service.id
     click.echo(service_id)
+    warn_of_unused_timeout(flags["wait_timeout"], detach=flags["detach"])
     if not flags["detach"]:
         quiet, timeout_ns = flags["quiet"], flags["wait_timeout"]
         show_progress(

@@ -6,13 +6,14 @@ import click
 
 from swarm import api
 from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.flags import UINT
 from swarm.cli.framework.session import Session
 from swarm.cli.service import change_flags
 from swarm.cli.service.plan import show_plan
 from swarm.cli.service.wait import show_progress
 from swarm.client import SwarmError
+from swarm.client.operations.deployment_monitor import describe_halted_update
 from swarm.client.operations.services import plan_change, scale_service, scale_to
 
 
@@ -42,6 +43,7 @@ def scale(
             plan_change(client, name, scale_to(count), check_index) for name, count in wanted
         ]
         return show_plan(client, changes, format)
+    change_flags.warn_of_unused_timeout(wait_timeout, detach=detach)
     errors: list[str] = []
     done: list[tuple[str, api.ServiceView]] = []
     for name, replicas in wanted:
@@ -52,6 +54,7 @@ def scale(
             continue
         done.append((name, answer.service))
         click.echo(f"{name} scaled to {replicas}")
+        print_warnings(describe_halted_update(answer.service.service) if detach else ())
     for name, view in () if detach else done:
         try:
             show_progress(client, view, name, timeout_ns=wait_timeout, scaling=True)

@@ -20,6 +20,7 @@ from swarm.cli.service.spec import removals_without_effect, update_spec
 from swarm.cli.service.values import resolve_env
 from swarm.cli.service.wait import show_progress
 from swarm.client import Client
+from swarm.client.operations.deployment_monitor import describe_halted_update
 from swarm.client.operations.digests import pin_new_image
 from swarm.client.operations.services import change_service, plan_change, scale_service
 from swarm.client.registry_logins import registry_auth
@@ -91,6 +92,9 @@ def _report_update(
     """Print the manager's warnings, then wait for the service unless --detach is given."""
     print_warnings(answer.warnings)
     click.echo(service)
+    change_flags.warn_of_unused_timeout(flags["wait_timeout"], detach=flags["detach"])
+    if flags["detach"] and scaling:
+        print_warnings(describe_halted_update(answer.service.service))
     if not flags["detach"]:
         show_progress(
             client,

@@ -6,7 +6,7 @@ dies. These functions only add the wait for the outcome.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from itertools import chain
 from signal import SIGKILL
@@ -14,6 +14,7 @@ from signal import SIGKILL
 from swarm import api
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.container_lookup import list_containers
+from swarm.client.operations.deployment_monitor import describe_lost_task
 from swarm.client.operations.filters import NO_FILTERS, Filters, Prunable, matcher
 from swarm.client.operations.runs import watch_container
 from swarm.client.operations.service_states import await_change, watch_changes
@@ -21,7 +22,7 @@ from swarm.model.containers import Container
 from swarm.model.limits import GRACE_NS_MAX
 from swarm.model.modes import is_per_node
 from swarm.model.signals import signal_number
-from swarm.model.tasks import container_name_of, has_process, is_terminal
+from swarm.model.tasks import has_process, is_terminal
 from swarm.model.units import NS_PER_SECOND
 
 
@@ -111,6 +112,12 @@ def kill_task(client: Client, task: api.Task, signal: str = "SIGKILL") -> list[s
     return _await_end(client, task.service_id, [task.id]) if number == SIGKILL else []
 
 
+def require_stopped(warnings: Sequence[str]) -> None:
+    """Raise SwarmError if a stop has returned warnings, because a container may then still run."""
+    if warnings:
+        raise SwarmError("\n".join(warnings))
+
+
 def _await_end(client: Client, service_id: str, task_ids: Collection[str]) -> list[str]:
     """Wait until the tasks have ended. Return a warning for each one whose node is down."""
     with watch_changes(client, service_id) as changes:
@@ -118,11 +125,7 @@ def _await_end(client: Client, service_id: str, task_ids: Collection[str]) -> li
             views = client.tasks.list(service_ids=[service_id])
             stopping = [v for v in views if v.task.id in task_ids and not is_terminal(v.task)]
             if all(view.node_down for view in stopping):
-                return [
-                    f"The node of {container_name_of(view.task)} is down. If the container still "
-                    "runs, it stops when the node returns."
-                    for view in stopping
-                ]
+                return [describe_lost_task(view.task) for view in stopping]
             await_change(changes)
 
 

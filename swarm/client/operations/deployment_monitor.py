@@ -139,13 +139,13 @@ class DeploymentMonitor:
 
     def _judge(self, state: ServiceState, now_ns: int) -> Convergence:
         must_complete = state.name in self.completing_names
-        is_halted = self._scaling and _is_update_halted(state)
+        is_halted = self._scaling and _is_update_halted(state.view.service)
         progress = progress_of(
             state.view, state.task_views, must_complete=must_complete, any_version=is_halted
         )
-        warnings = [*progress.warnings, *describe_lost_tasks(state.task_views)]
+        warnings = [*progress.warnings, *_describe_lost_tasks(state.task_views)]
         if is_halted:
-            warnings.append(_describe_halted_update(state.view))
+            warnings += describe_halted_update(state.view.service)
         progress = progress._replace(warnings=warnings)
         verified_ns = self._verified_at_ns(state, now_ns)
         if not progress.converged or progress.view.job or verified_ns <= now_ns:
@@ -182,7 +182,7 @@ class DeploymentMonitor:
             state = self._state_by_name.get(name)
             if state is not None and name not in found:
                 found[name] = state
-                if not (self._scaling and _is_update_halted(state)):
+                if not (self._scaling and _is_update_halted(state.view.service)):
                     left += (wait.partition(" ")[0] for wait in state.view.waits_for)
         return list(found.values())
 
@@ -204,8 +204,8 @@ class DeploymentMonitor:
         if update.state == api.UPDATE_STATE_ROLLBACK_STARTED:
             self._rollback_cause_by_name.setdefault(name, (_reason_of(update), task))
             return
-        known = task is not None and why_ended(task)
-        reason, task = self._rollback_cause_by_name.get(name, (known or update.message, task))
+        error = why_ended(task) if task is not None else ""
+        reason, task = self._rollback_cause_by_name.get(name, (error or _reason_of(update), task))
         message = (
             f"service update rolled back: {' '.join(reason.split()).rstrip('.')}. "
             f"Service {name} is back at its old version. Fix the cause, and update it again."
@@ -277,7 +277,7 @@ def _find_completing(states: Sequence[ServiceState]) -> set[str]:
     }
 
 
-def describe_lost_tasks(views: Iterable[api.TaskView]) -> Iterator[str]:
+def _describe_lost_tasks(views: Iterable[api.TaskView]) -> Iterator[str]:
     """Yield a message for each container of a removed replica whose node is down."""
     for view in views:
         is_removed = view.task.desired_state == api.TASK_STATE_REMOVE
@@ -292,16 +292,18 @@ def describe_lost_task(task: api.Task) -> str:
     )
 
 
-def _is_update_halted(state: ServiceState) -> bool:
-    service = state.view.service
+def _is_update_halted(service: api.Service) -> bool:
     return is_paused(service) or (service.held and service.stable_revision > 0)
 
 
-def _describe_halted_update(view: api.ServiceView) -> str:
-    name = view.service.name
-    why = "still waits for its dependencies" if view.service.held else "is still paused"
-    effect = ", so new tasks run the old version" if view.service.stable_revision else ""
-    return f"The update of service {name} {why}{effect}. See `swarmctl explain {name}`."
+def describe_halted_update(service: api.Service) -> list[str]:
+    """Return a warning if the service's update is paused or waits for a dependency."""
+    if not _is_update_halted(service):
+        return []
+    why = "still waits for its dependencies" if service.held else "is still paused"
+    effect = ", so new tasks run the old version" if service.stable_revision else ""
+    name = service.name
+    return [f"The update of service {name} {why}{effect}. See `swarmctl explain {name}`."]
 
 
 def _describe_pause(state: ServiceState) -> str:

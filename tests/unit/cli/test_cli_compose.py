@@ -212,7 +212,7 @@ def test_restart_starts_stopped_services(shop, swarmctl):
     swarmctl("compose", "stop", "db")
     Path("compose.yaml").unlink()
     done = swarmctl("compose", "-p", "shop", "restart")
-    assert (done.code, done.out) == (0, "db\nweb\n")
+    assert (done.code, done.out) == (1, "db\nweb\n")
     assert done.err.startswith("Stopped services were not started: No Compose file")
 
 

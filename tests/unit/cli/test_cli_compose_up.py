@@ -175,6 +175,28 @@ def test_up_ends_if_a_container_can_not_start(deployed, cluster, swarmctl, words
     )
 
 
+@pytest.mark.parametrize(
+    ("words", "code", "said"),
+    [
+        ("", 0, "Since --detach=false was not specified"),
+        ("--detach=false", 1, "Service shop_web: a task ended and won't be restarted (exit 3)"),
+        ("--wait-timeout 1m", 1, "Service shop_web: a task ended"),
+    ],
+)
+def test_stack_deploy_notices_a_later_failure(deployed, cluster, swarmctl, words, code, said):
+    """The database never starts, and comes first."""
+
+    def place(_cluster, service_id):
+        if (service := cluster.services[service_id]).name == "shop_web":
+            failed, shutdown = api.TASK_STATE_FAILED, api.TASK_STATE_SHUTDOWN
+            cluster.add_task(service, 1, "m1", failed, shutdown, err="exit 3")
+
+    cluster.place = place
+    Path("compose.yaml").write_text("services: {db: {image: db}, web: {image: a, restart: 'no'}}")
+    done = swarmctl("stack", "deploy", "-c", "compose.yaml", *words.split(), "shop")
+    assert (done.code, said in done.err) == (code, True), done
+
+
 def test_wait_timeout_names_the_service_that_is_missing(deployed, cluster, swarmctl):
     cluster.place = lambda *_: None
     done = swarmctl("compose", "up", "--wait", "--wait-timeout", "10ms")

@@ -219,11 +219,11 @@ def test_stop_survives_missing_container_and_conflict(manager, cluster, swarmctl
     assert first.request_id != second.request_id
 
 
-def test_stop_warns_if_the_node_is_down(manager, cluster, swarmctl) -> None:
+def test_stop_fails_if_the_node_is_down(manager, cluster, swarmctl) -> None:
     swarmctl("run", "-d", "--name", "one", "demo:1")
     cluster.nodes["m1"].node.status.state = api.NODE_STATE_DOWN
     done = swarmctl("stop", "one")
-    assert (done.code, done.out) == (0, "one\n")
+    assert (done.code, done.out) == (1, "")
     assert "it stops when the node returns" in done.err
 
 

@@ -310,3 +310,32 @@ def test_wait_ends_if_no_node_has_a_network(replicas) -> None:
     seen = check_convergence(service, [])
     assert not seen.converged
     assert "can't start, because n1 has no nftables" in seen.ended
+
+
+def test_error_ends_with_the_log_of_the_failed_task(manager, cluster, swarmctl) -> None:
+    def place(state, service_id) -> None:
+        service = state.services[service_id]
+        state.add_task(service, 1, "m1", api.TASK_STATE_FAILED, SHUTDOWN, err="exit 3")
+
+    cluster.place = place
+    cluster.log_answers = [api.ServiceLogsResponse(lines=[{"data": b"no \x1btable"}])]
+    words = "service create -q --name job --mode replicated-job --restart-condition none x"
+    result = swarmctl(*words.split())
+    assert result.code == 1
+    assert "(exit 3)" in result.err
+    assert result.err.endswith("The log of job.1 ends with:\n  no table\n")
+
+
+@pytest.mark.parametrize("words", ["scale web=1", "update --replicas 1 web"])
+def test_scaling_to_the_same_number_resumes_nothing(manager, cluster, swarmctl, words) -> None:
+    swarmctl("service", "create", "--name", "web", "x")
+    (service,) = cluster.services.values()
+    service.update.state = api.UPDATE_STATE_PAUSED
+    result = swarmctl("service", *words.split())
+    assert (result.code, "UpdateService" in manager.calls) == (0, False)
+    assert "The update of service web is still paused" in result.err
+
+
+@pytest.mark.parametrize("words", ["service create -d --wait-timeout 1s x", "rm -v=false nosuch"])
+def test_option_without_effect_says_so(manager, swarmctl, words) -> None:
+    assert "has no effect" in swarmctl(*words.split()).err

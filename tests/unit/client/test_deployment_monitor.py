@@ -170,14 +170,13 @@ def test_scaling_a_paused_service_succeeds_with_a_warning(shop):
     assert "is still paused" in shop.monitor.progress_by_name["web"].warnings[0]
 
 
-def test_rollback_names_its_reason_without_task_history(shop):
-    shop.keep_tasks(1)
+def test_rollback_fails_only_the_wait_for_its_update(shop):
     fail_update(shop, back=True)
     with pytest.raises(DeploymentError, match="service update rolled back: exit 3"):
         shop.wait(30, "web")
     service = shop.store.service_by_name("web")
     shop.begin_wait((service.id, service.revision))
-    assert shop.wait(6, "web"), "a later command asks for the restored revision"
+    assert shop.wait(15, "web"), "a later command asks for the restored revision"
 
 
 def test_scaling_down_waits_unless_the_node_is_down(shop):

@@ -12,6 +12,7 @@ from swarm.client.operations.containers import (
     kill_task,
     prune_containers,
     remove_if_exists,
+    require_stopped,
     start_container,
     stop_container,
     stop_options,
@@ -27,7 +28,7 @@ from swarm.gateways.engine_api.containers.lookup import (
 )
 from swarm.gateways.engine_api.protocol import ConflictError, Request, Response, Route, Stream
 from swarm.gateways.engine_api.volumes import remove_anonymous_volumes
-from swarm.model.containers import ALIVE_STATES, EXIT_NOT_STARTED, container_id_of
+from swarm.model.containers import ALIVE_STATES, EXIT_NOT_STARTED, container_id_of, is_stopped
 from swarm.model.docker.image import image_to_json
 from swarm.model.docker.json_values import ApiError, Json, get_text
 from swarm.model.reference import is_demo
@@ -110,7 +111,9 @@ def _stop_container(request: Request) -> Response:
     container = container_of(request)
     if container.state == "exited" or container.spec.unstarted:
         return _NOT_MODIFIED
-    stop_container(request.client, container, _stop_options(request))
+    if container.state == "dead" and is_stopped(container.spec):
+        return _NOT_MODIFIED  # An error would keep `docker compose down` from ever removing it.
+    require_stopped(stop_container(request.client, container, _stop_options(request)))
     return _DONE
 
 
@@ -131,7 +134,7 @@ def _restart_container(request: Request) -> Response:
 
 def _kill_container(request: Request) -> Response:
     container, signal = container_of(request), request.query.get("signal") or "KILL"
-    kill_task(request.client, running_task(container), signal)
+    require_stopped(kill_task(request.client, running_task(container), signal))
     return _DONE
 
 
@@ -182,11 +185,18 @@ def _wait_container(request: Request) -> Stream:
     condition = request.query.get("condition") or "not-running"
     if condition not in ("not-running", "next-exit", "removed"):
         raise ApiError(f'invalid condition: "{condition}"')
-    container, client = container_of(request), request.client.clone()
+    container = container_of(request)
+    if condition == "not-running" and container.state == "dead":
+        raise ConflictError(
+            f"The node of container {container.service.name} is down, so its exit code is unknown."
+        )
+    client = request.client.clone()
+    is_unplaced = container.state == "created" and not container.spec.unstarted
+    awaits_start = condition == "not-running" and is_unplaced
 
     def pieces() -> Iterator[bytes]:
-        code = container.exit_code
-        if condition != "not-running" or container.state in ALIVE_STATES:
+        code = EXIT_NOT_STARTED if awaits_start else container.exit_code
+        if condition != "not-running" or container.state in ALIVE_STATES or awaits_start:
             changes = watch_container(client, container)
             runs = next(changes)
             earlier = {key for key, task in runs.tasks.items() if is_terminal(task)}
@@ -197,6 +207,8 @@ def _wait_container(request: Request) -> Stream:
                 if (changed := next(changes, None)) is None:
                     break
                 runs = changed
+                if awaits_start and runs.tasks and all(map(is_terminal, runs.tasks.values())):
+                    break
             code = code if (found := _next_exit(runs, earlier)) is None else found
         yield json.dumps({"StatusCode": code, "Error": None}).encode() + b"\n"
 
