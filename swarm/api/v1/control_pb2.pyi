@@ -143,6 +143,7 @@ class ServiceView(_message.Message):
     NO_NODE_FIELD_NUMBER: _builtins.int
     PORT_FAULTS_FIELD_NUMBER: _builtins.int
     NO_NETWORK_FIELD_NUMBER: _builtins.int
+    CONSTRAINTS_UNMET_FIELD_NUMBER: _builtins.int
     running_tasks: _builtins.int
     """Tasks on nodes that are down don't count."""
     desired_tasks: _builtins.int
@@ -155,6 +156,8 @@ class ServiceView(_message.Message):
     """Explains why no node could run the service even if it were idle. Only GetService sets this."""
     no_network: _builtins.str
     """Explains why no node can give the tasks a network. Only GetService sets this."""
+    constraints_unmet: _builtins.bool
+    """True if `no_node` is set and no node meets the service's constraints. Only GetService sets this."""
     @_builtins.property
     def service(self) -> _service_pb2.Service: ...
     @_builtins.property
@@ -185,10 +188,11 @@ class ServiceView(_message.Message):
         no_node: _builtins.str = ...,
         port_faults: _abc.Iterable[_builtins.str] | None = ...,
         no_network: _builtins.str = ...,
+        constraints_unmet: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["previous_spec", b"previous_spec", "service", b"service", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed_tasks", b"completed_tasks", "desired_tasks", b"desired_tasks", "no_network", b"no_network", "no_node", b"no_node", "port_faults", b"port_faults", "previous_spec", b"previous_spec", "running_tasks", b"running_tasks", "service", b"service", "spec", b"spec", "spec_created_at_ns", b"spec_created_at_ns", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["completed_tasks", b"completed_tasks", "constraints_unmet", b"constraints_unmet", "desired_tasks", b"desired_tasks", "no_network", b"no_network", "no_node", b"no_node", "port_faults", b"port_faults", "previous_spec", b"previous_spec", "running_tasks", b"running_tasks", "service", b"service", "spec", b"spec", "spec_created_at_ns", b"spec_created_at_ns", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1304,6 +1308,8 @@ class PlanResponse(_message.Message):
     WAITING_FIELD_NUMBER: _builtins.int
     CUT_OFF_FIELD_NUMBER: _builtins.int
     NOTES_FIELD_NUMBER: _builtins.int
+    STACK_CHANGES_FIELD_NUMBER: _builtins.int
+    BUILDS_FIELD_NUMBER: _builtins.int
     index: _builtins.int
     """The store version that the plan is based on. It can be passed to --check-index."""
     tasks_started: _builtins.int
@@ -1324,6 +1330,14 @@ class PlanResponse(_message.Message):
     def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Sentences about a stack's rollback, such as which release it restores."""
 
+    @_builtins.property
+    def stack_changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___StackChange]:
+        """The changes to a stack's networks, secrets and configs."""
+
+    @_builtins.property
+    def builds(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlannedBuild]:
+        """The client adds these, because only it can read the build contexts."""
+
     def __init__(
         self,
         *,
@@ -1336,14 +1350,43 @@ class PlanResponse(_message.Message):
         waiting: _abc.Iterable[Global___WaitingTasks] | None = ...,
         cut_off: _builtins.bool = ...,
         notes: _abc.Iterable[_builtins.str] | None = ...,
+        stack_changes: _abc.Iterable[Global___StackChange] | None = ...,
+        builds: _abc.Iterable[Global___PlannedBuild] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cut_off", b"cut_off", "index", b"index", "notes", b"notes", "objects", b"objects", "started", b"started", "stopped", b"stopped", "tasks_started", b"tasks_started", "tasks_stopped", b"tasks_stopped", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["builds", b"builds", "cut_off", b"cut_off", "index", b"index", "notes", b"notes", "objects", b"objects", "stack_changes", b"stack_changes", "started", b"started", "stopped", b"stopped", "tasks_started", b"tasks_started", "tasks_stopped", b"tasks_stopped", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___PlanResponse: _TypeAlias = PlanResponse  # noqa: Y015
+
+@_typing.final
+class PlannedBuild(_message.Message):
+    """An image that a deployment would build, and the service that has the `build` section."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IMAGE_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    image: _builtins.str
+    service: _builtins.str
+    reason: _builtins.str
+    def __init__(
+        self,
+        *,
+        image: _builtins.str = ...,
+        service: _builtins.str = ...,
+        reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["image", b"image", "reason", b"reason", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PlannedBuild: _TypeAlias = PlannedBuild  # noqa: Y015
 
 @_typing.final
 class ExplainRequest(_message.Message):
@@ -2839,19 +2882,25 @@ class TagImageRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     SOURCE_FIELD_NUMBER: _builtins.int
     TARGET_FIELD_NUMBER: _builtins.int
+    BUILD_DIGESTS_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     source: _builtins.str
     target: _builtins.str
+    @_builtins.property
+    def build_digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Digests to add to the image's `build_digests`."""
+
     def __init__(
         self,
         *,
         request_id: _builtins.str = ...,
         source: _builtins.str = ...,
         target: _builtins.str = ...,
+        build_digests: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "source", b"source", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["build_digests", b"build_digests", "request_id", b"request_id", "source", b"source", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -7,13 +7,17 @@ from functools import partial
 import click
 
 from swarm import api
-from swarm.cli.compose.deploy import print_changes
-from swarm.cli.compose.stack_deploy import await_services
+from swarm.cli.compose.deploy import await_deployment, print_changes
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.flags import UINT, Value, format_option, no_trunc_option, quiet_option
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list, time_ago
-from swarm.cli.service.change_flags import check_format, plan_flags, waiting_flags
+from swarm.cli.service.change_flags import (
+    check_format,
+    plan_flags,
+    waiting_flags,
+    warn_of_unused_timeout,
+)
 from swarm.cli.service.plan import show_plan
 from swarm.client.operations.history import describe_release, describe_result
 from swarm.model.docker.json_values import rfc3339_nano
@@ -100,6 +104,14 @@ def rollback(
         print_changes(answer.changes)
     for note in answer.notes:
         click.echo(note, err=True)
+    warn_of_unused_timeout(wait_timeout, detach=detach)
     if not detach:
-        await_services(session.client, answer.services, quiet=quiet, timeout_ns=wait_timeout)
+        await_deployment(
+            session.client,
+            name,
+            answer.services,
+            answer.changes,
+            quiet=quiet,
+            timeout_ns=wait_timeout,
+        )
     return None

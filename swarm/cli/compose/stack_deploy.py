@@ -3,29 +3,39 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
 import click
 
 from swarm import api
-from swarm.cli.compose.deploy import build_images, print_changes, print_deployment
+from swarm.cli.compose.deploy import (
+    await_deployment,
+    print_changes,
+    print_deployment,
+)
 from swarm.cli.compose.deploy import diff as show_diff
 from swarm.cli.compose.files import file_flags, print_notes
-from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import CliError, print_warnings
-from swarm.cli.framework.flags import STRING, docker_bool_option, ignored_option
+from swarm.cli.framework.command import docker_command, was_given
+from swarm.cli.framework.errors import CliError, print_warnings, try_each
+from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.framework.session import Session
-from swarm.cli.service.change_flags import check_format, plan_flags, wait_timeout_flag
-from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, show_plan
+from swarm.cli.image.build import print_build
+from swarm.cli.service.change_flags import (
+    check_format,
+    plan_flags,
+    wait_timeout_flag,
+    warn_of_unused_timeout,
+)
+from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, print_plan
 from swarm.cli.service.values import comma_separated
-from swarm.cli.service.wait import show_progress
-from swarm.client import Client, NotFoundError
+from swarm.client import NotFoundError
+from swarm.client.operations.convergence import wait_for_removal
+from swarm.client.operations.stack_builds import build_stack
 from swarm.client.operations.stacks import (
-    awaited_names,
-    deploy_request,
     load_stack,
-    locate_errors,
+    plan_stack,
     read_project,
     resolve_images,
     send_stack,
@@ -33,6 +43,11 @@ from swarm.client.operations.stacks import (
 from swarm.client.registry_logins import registry_auth
 from swarm.compose.dialect import Dialect
 from swarm.compose.stack import Stack
+
+_NOT_WAITING = (
+    "Since --detach=false was not specified, tasks will be created in the background. "
+    "The exit code doesn't say whether they start."
+)
 
 
 @docker_command("deploy", aliases=("up",), help="Deploy a new stack or update an existing stack")
@@ -43,8 +58,10 @@ from swarm.compose.stack import Stack
     help="Exit immediately instead of waiting for the stack services to converge",
     default=True,
 )
+@docker_bool_option("--no-cache", help="Build the images again, without the cache")
 @docker_bool_option("--prune", help="Prune services that are no longer referenced")
 @plan_flags
+@docker_bool_option("--pull", help="Build the images again, with the newest base images")
 @docker_bool_option("--quiet", "-q", help="Suppress progress output")
 @click.option(
     "--resolve-image",
@@ -63,7 +80,9 @@ def deploy(
     session: Session,
     name: str,
     detach: bool,
+    no_cache: bool,
     prune: bool,
+    pull: bool,
     plan: bool,
     check_index: int | None,
     format: str | None,
@@ -79,29 +98,29 @@ def deploy(
     check_format(plan, format)
     client = session.client
     login = partial(registry_auth, session.environment) if with_registry_auth else None
-    print_warnings(resolve_images(client, read, resolve_image, login))
+    builds = [replace(b, pull=b.pull or pull, no_cache=b.no_cache or no_cache) for b in read.builds]
+    read = replace(read, builds=builds)
     if plan:
-        request = deploy_request(read, prune=prune, check_index=check_index)
-        change = api.PlannedChange(deploy_stack=request)
-        with locate_errors(read):
-            code = show_plan(client, [change], format)
-        raise click.exceptions.Exit(code)
-    build_images(client, read.builds)
+        planned, warnings = plan_stack(
+            client, read, prune=prune, check_index=check_index, resolve=resolve_image, login=login
+        )
+        print_warnings(warnings)
+        raise click.exceptions.Exit(print_plan(planned, format))
+    print_warnings(resolve_images(client, read, resolve_image, login))
+    with print_build(quiet=quiet) as on_output:
+        build_stack(client, read, on_output)
     answer = send_stack(client, read, prune=prune, check_index=check_index, login=login)
     print_deployment(answer, quiet=quiet)
+    is_explicit = was_given(click.get_current_context(), "detach")
+    # A user who sets a time limit expects the command to wait.
+    detach = detach and (is_explicit or wait_timeout is None)
+    warn_of_unused_timeout(wait_timeout, detach=detach)
     if not detach:
-        await_services(client, read.services, quiet=quiet, timeout_ns=wait_timeout)
-
-
-def await_services(
-    client: Client, specs: Sequence[api.ServiceSpec], *, quiet: bool, timeout_ns: int | None
-) -> None:
-    """Show the progress of a stack's services until they have converged."""
-    for service in awaited_names(specs):
-        if not quiet:
-            click.echo(f"{service}:")
-        if not show_progress(client, service, service, quiet=quiet, timeout_ns=timeout_ns):
-            break
+        await_deployment(
+            client, name, read.services, answer.changes, quiet=quiet, timeout_ns=wait_timeout
+        )
+    elif not (quiet or is_explicit):
+        click.echo(_NOT_WAITING, err=True)
 
 
 @docker_command("diff", help="Show how a stack differs from its Compose file")
@@ -111,7 +130,6 @@ def await_services(
 @click.pass_obj
 def diff(session: Session, name: str, prune: bool, **sources: Any) -> None:
     read = _load_stack(session, name, **sources)
-    print_warnings(resolve_images(session.client, read, "always"))
     differs = show_diff(session.client, read, prune=prune)
     raise click.exceptions.Exit(EXIT_CHANGES if differs else EXIT_NOTHING_TO_DO)
 
@@ -133,22 +151,28 @@ def config(session: Session, files: tuple[str, ...], **sources: Any) -> None:
 
 
 @docker_command("rm", aliases=("remove", "down"), help="Remove one or more stacks")
-@ignored_option("--detach", "-d", help="Do not wait for stack removal", default=True)
+@docker_bool_option("--detach", "-d", help="Do not wait for stack removal", default=True)
 @click.argument("names", metavar="STACK", nargs=-1, required=True)
 @click.pass_obj
-def rm(session: Session, names: tuple[str, ...]) -> None:
-    for name in names:
-        remove_stack(session, name)
+def rm(session: Session, names: tuple[str, ...], detach: bool) -> None:
+    service_ids: list[str] = []
+    try_each(names, lambda name: service_ids.extend(remove_stack(session, name)))
+    if not detach:
+        wait_for_removal(session.client, service_ids)
 
 
-def remove_stack(session: Session, name: str) -> None:
-    """Remove a stack and print what was removed. As in Docker, a missing stack isn't an error."""
+def remove_stack(session: Session, name: str) -> list[str]:
+    """Remove a stack, print what was removed, and return the IDs of its services.
+
+    As in Docker, a missing stack isn't an error.
+    """
     try:
         changes = session.client.stacks.remove(name)
     except NotFoundError:
         click.echo(f"Nothing found in stack: {name}", err=True)
-        return
+        return []
     print_changes(changes)
+    return [change.id for change in changes if change.table == api.TABLE_SERVICE]
 
 
 def _split_paths(files: Sequence[str]) -> list[str]:

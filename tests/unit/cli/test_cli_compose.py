@@ -212,7 +212,7 @@ def test_restart_starts_stopped_services(shop, swarmctl):
     swarmctl("compose", "stop", "db")
     Path("compose.yaml").unlink()
     done = swarmctl("compose", "-p", "shop", "restart")
-    assert (done.code, done.out) == (0, "db\nweb\n")
+    assert (done.code, done.out) == (1, "db\nweb\n")
     assert done.err.startswith("Stopped services were not started: No Compose file")
 
 
@@ -278,12 +278,12 @@ def test_down_removes_volumes_after_tasks_are_gone(
     assert done[:6] == [*["looked for tasks"] * 3, *["shop_rows"] * 2, "shop_shared"]
 
 
-def test_down_warns_if_tasks_do_not_stop_in_time(shop, swarmctl, monkeypatch):
+def test_down_fails_if_tasks_do_not_stop_in_time(shop, swarmctl, monkeypatch):
     _specs(shop)["shop_web"].task.container.stop_grace_period_ns = 0
-    monkeypatch.setattr(compose_down, "_TASKS_GONE_S", 0)
+    monkeypatch.setattr("swarm.client.operations.convergence._TASKS_GONE_S", 0)
     done = swarmctl("compose", "down", "web")
-    assert (done.code, done.out) == (0, "Removing service shop_web\n")
-    assert done.err.startswith("warning: Timed out waiting for the containers of shop_web to stop.")
+    assert (done.code, done.out) == (1, "Removing service shop_web\n")
+    assert done.err.startswith("Timed out waiting for the containers of shop_web to stop.")
 
 
 @pytest.mark.parametrize(
@@ -395,22 +395,6 @@ def test_port_and_version(shop, swarmctl):
     ]
     assert swarmctl("compose", "port", "web", "81").err == "no port 81/tcp for shop_web\n"
     assert swarmctl("compose", "version", "--short").out[0].isdigit()
-
-
-def test_build_accepts_the_flags_of_docker_compose(folder, manager, swarmctl, monkeypatch):
-    (folder / "compose.yaml").write_text(
-        "name: a\nservices: {web: {build: {context: ., args: {A: file, B: file}}}}\n"
-    )
-    (folder / "Dockerfile").write_text("FROM scratch\n")
-    asked = []
-
-    def converse(_client, settings, *_):
-        asked.append((dict(settings.build_args), settings.no_cache, settings.pull))
-
-    monkeypatch.setattr("swarm.client.operations.builds._run_build", converse)
-    done = swarmctl("compose", "build", "-q", "--no-cache", "--pull", "--build-arg", "A=typed")
-    assert (done.code, done.err) == (0, "")
-    assert asked == [({"A": "typed", "B": "file"}, True, True)]
 
 
 @pytest.mark.parametrize(

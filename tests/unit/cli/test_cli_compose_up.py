@@ -6,7 +6,6 @@ import json
 import tarfile
 from pathlib import Path
 
-import grpc
 import pytest
 
 from swarm import api
@@ -40,13 +39,7 @@ def deployed(tmp_path, cluster, manager_class, monkeypatch, request):
                 cluster.settle(service_id)
         return api.DeployStackResponse()
 
-    def get_image(_self, asked, context):
-        if asked.reference != "shop-built":
-            context.abort(grpc.StatusCode.NOT_FOUND, "no such image")
-        return api.GetImageResponse()
-
     monkeypatch.setattr(manager_class, "DeployStack", deploy)
-    monkeypatch.setattr(manager_class, "GetImage", get_image)
     request.getfixturevalue("manager")
     monkeypatch.chdir(tmp_path)
     Path("compose.yaml").write_text(SHOP)
@@ -129,27 +122,6 @@ def test_create_starts_nothing_and_stops_nothing(deployed, swarmctl):
 
 
 @pytest.mark.parametrize(
-    ("words", "built"),
-    [
-        ("", ["missing", "always"]),
-        ("--build", ["built", "missing", "always"]),
-        ("--no-build", []),
-    ],
-)
-def test_up_builds_only_missing_images_by_default(deployed, swarmctl, monkeypatch, words, built):
-    Path("compose.yaml").write_text(
-        "name: shop\nservices:\n  built: {build: .}\n  missing: {build: .}\n"
-        "  always: {build: ., image: shop-built, pull_policy: build}\n"
-    )
-    asked = []
-    monkeypatch.setattr(
-        "swarm.cli.compose.images.build_images", lambda _, builds, quiet: asked.extend(builds)
-    )
-    done = swarmctl("compose", "up", "-d", "-q", *words.split())
-    assert (done.code, done.err, [build.service for build in asked]) == (0, "", built)
-
-
-@pytest.mark.parametrize(
     ("words", "code"),
     [
         ("", 0),
@@ -201,6 +173,28 @@ def test_up_ends_if_a_container_can_not_start(deployed, cluster, swarmctl, words
         1,
         "container db-1 can't run: No such image: db",
     )
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "said"),
+    [
+        ("", 0, "Since --detach=false was not specified"),
+        ("--detach=false", 1, "Service shop_web: a task ended and won't be restarted (exit 3)"),
+        ("--wait-timeout 1m", 1, "Service shop_web: a task ended"),
+    ],
+)
+def test_stack_deploy_notices_a_later_failure(deployed, cluster, swarmctl, words, code, said):
+    """The database never starts, and comes first."""
+
+    def place(_cluster, service_id):
+        if (service := cluster.services[service_id]).name == "shop_web":
+            failed, shutdown = api.TASK_STATE_FAILED, api.TASK_STATE_SHUTDOWN
+            cluster.add_task(service, 1, "m1", failed, shutdown, err="exit 3")
+
+    cluster.place = place
+    Path("compose.yaml").write_text("services: {db: {image: db}, web: {image: a, restart: 'no'}}")
+    done = swarmctl("stack", "deploy", "-c", "compose.yaml", *words.split(), "shop")
+    assert (done.code, said in done.err) == (code, True), done
 
 
 def test_wait_timeout_names_the_service_that_is_missing(deployed, cluster, swarmctl):

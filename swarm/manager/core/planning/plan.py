@@ -40,6 +40,7 @@ class _Objects:
     )
     nodes: dict[str, api.NodeSpec] = field(default_factory=dict[str, api.NodeSpec])
     names: dict[str, str] = field(default_factory=dict[str, str])
+    stack_changes: list[api.StackChange] = field(default_factory=list[api.StackChange])
     notes: list[str] = field(default_factory=list[str])
 
 
@@ -76,6 +77,7 @@ def plan(
         tasks_stopped=len(stopped),
         waiting=waiting_groups(store, _newly_waiting(store, waited, objects.services)),
         cut_off=not complete,
+        stack_changes=objects.stack_changes,
         notes=objects.notes,
     )
     answer.started.extend(_planned_tasks(store, started))
@@ -142,9 +144,13 @@ def _change_stack(
 ) -> None:
     store = dry_run.store
     for part in parts:
-        if part.table == api.TABLE_SERVICE and part.action != api.STACK_ACTION_UNCHANGED:
+        if part.action == api.STACK_ACTION_UNCHANGED:
+            continue
+        if part.table == api.TABLE_SERVICE:
             _record_old_spec(store, objects, part.id, "")
             objects.names[part.id] = part.name
+        else:
+            objects.stack_changes.append(part)
     _commit_or_raise(dry_run, transaction)
 
 
