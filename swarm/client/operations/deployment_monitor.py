@@ -79,8 +79,6 @@ class DeploymentMonitor:
         self._rejections_by_place = Counter[tuple[SlotKey, str]]()
         self._running_since_ns_by_task: dict[str, int] = {}
         self._is_first_reading = True
-        # A completed rollback no longer says why it began.
-        self._rollback_cause_by_name: dict[str, tuple[str, api.Task | None]] = {}
         self._state_by_name: dict[str, ServiceState] = {}
         self.progress_by_name: dict[str, Convergence] = {}
         # These services must complete before others can start.
@@ -198,19 +196,12 @@ class DeploymentMonitor:
             message = failed if is_job_run else _describe_pause(state)
             raise self.build_error(state, message, _last_of_update(state))
         is_wanted = (service.id, service.revision) in self._wanted_revisions
-        if not is_rolling_back(service) or is_wanted:
-            return
-        task = _last_of_update(state)
-        if update.state == api.UPDATE_STATE_ROLLBACK_STARTED:
-            self._rollback_cause_by_name.setdefault(name, (_reason_of(update), task))
-            return
-        error = why_ended(task) if task is not None else ""
-        reason, task = self._rollback_cause_by_name.get(name, (error or _reason_of(update), task))
-        message = (
-            f"service update rolled back: {' '.join(reason.split()).rstrip('.')}. "
-            f"Service {name} is back at its old version. Fix the cause, and update it again."
-        )
-        raise self.build_error(state, message, task)
+        if update.state == api.UPDATE_STATE_ROLLBACK_COMPLETED and not is_wanted:
+            message = (
+                f"service update rolled back: {_reason_of(update)}. "
+                f"Service {name} is back at its old version. Fix the cause, and update it again."
+            )
+            raise self.build_error(state, message, _last_of_update(state))
 
     def _check_not_stopped(self, state: ServiceState) -> None:
         """Raise DeploymentError if a user has stopped a job that another service waits for."""

@@ -17,7 +17,7 @@ from swarm.model import defaults
 from swarm.model.messages import copy_with
 from swarm.model.tasks import has_failed, task_name
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.updates import in_progress, is_paused, is_rolling_back
+from swarm.model.updates import in_progress, is_paused, is_rolling_back, was_rolled_back
 
 _ENDED_BY_ITSELF = (api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
 _DEFAULT_CONFIG = api.UpdateConfig(parallelism=defaults.UPDATE_PARALLELISM)
@@ -71,6 +71,9 @@ def complete_update(ctx: PassContext, service: api.Service) -> None:
     status = copy_with(service.update)
     status.state = api.UPDATE_STATE_ROLLBACK_COMPLETED if back else api.UPDATE_STATE_COMPLETED
     status.message = "rollback completed" if back else "update completed"
+    if was_rolled_back(service):
+        # Keep the reason, because a rollback can complete before any client has seen it start.
+        status.message += f": {service.update.message}"
     status.completed_at_ns = ctx.now_ns
     _write_status(ctx, copy_with(service, stable_revision=0), status)
 

@@ -367,7 +367,7 @@ def test_rollback_ends_at_the_old_spec(cluster):
     assert cluster.store.service("web").previous_revision == 0
     cluster.pass_time(10)
     assert status(cluster).state == api.UPDATE_STATE_ROLLBACK_COMPLETED
-    assert status(cluster).message == "rollback completed"
+    assert status(cluster).message.startswith("rollback completed: update rolled back due to")
     assert revisions(cluster) == [1, 1, 1, 1]
     assert len(kept & {task.id for task in cluster.live("web")}) == 2
     assert cluster.run() == 0
