@@ -114,9 +114,6 @@ def _about_to_end(service: api.Service, store: Store) -> str | None:
 def _service_problem(service: api.Service, spec: api.ServiceSpec, store: Store) -> str | None:
     if problem := _update_problem(service, spec):
         return f"service {service.name} {problem}"
-    awaited = (store.service_by_name(dependency.service_name) for dependency in spec.depends_on)
-    if service.held and any(not other or other.HasField("quarantine") for other in awaited):
-        return None
     if service.held or (service.stable_revision and not is_paused(service)):
         return f"service {service.name} hasn't finished its update"
     if is_job(spec) or service.name == MIGRATION:

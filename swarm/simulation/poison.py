@@ -18,6 +18,7 @@ from swarm.manager.core.orchestrator import update_status
 from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Store, StoreChange
 from swarm.simulation.patching import Patch, Real
+from swarm.simulation.releases import MIGRATION
 from swarm.simulation.violation import Violation
 
 SCHEDULER, UPDATER, RESTART_POLICY = "scheduler", "updater", "restart policy"
@@ -35,6 +36,8 @@ class Poison:
         self._share = share
 
     def fails_on(self, place: str, service_name: str, revision: int) -> bool:
+        if service_name == MIGRATION:
+            return False  # Its release would wait forever, and the cluster would never be at rest.
         number = crc32(f"{self._seed}/{place}/{service_name}/{revision}".encode())
         return number < self._share * (1 << 32)
 
