@@ -84,6 +84,7 @@ def check_releases(cluster: Cluster, scratch: Path, command: str) -> None:
         shop.edit("app/web.py", '"The shop"', '"Good"')
         assert shop.release(builds=True)[0] == APP
         await_title(addresses, "Good")
+        good = cluster.do("stack", "history", "-q", "shop").split()[0]
 
         shop.folder, shop.host = copy_shop(scratch / "clone", shop.folder), cluster.hosts()[1]
         # As in Docker Compose, `up` runs a service again that has ended.
@@ -113,14 +114,15 @@ def check_releases(cluster: Cluster, scratch: Path, command: str) -> None:
         assert cluster.running("shop_web") == servers
 
         missing = "127.0.0.1:1/shop/web:missing"
-        shop.edit("compose.yaml", "build: app", f"image: {missing}")
+        shop.edit("compose.yaml", "  web:\n", f"  web:\n    image: {missing}\n    build: !reset\n")
         started, errors = shop.release(builds=False, code=1)
         assert missing in errors
         assert cluster.running("shop_web") == servers
 
-        # The first rollback undoes the failed releases, and the second one the slow release.
+        # The web servers already run the last good release, and its migration isn't repeated.
         assert shop.release(builds=False, command="stack rollback -q shop")[0] == set()
-        assert shop.release(builds=False, command="stack rollback -q shop")[0] == {"shop_web"}
+        further = f"stack rollback -q --to {good} shop"
+        assert shop.release(builds=False, command=further)[0] == {"shop_web"}
         await_title(addresses, "Good")
 
     assert visits.failures == []
