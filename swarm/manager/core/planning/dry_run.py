@@ -67,8 +67,12 @@ class DryRun:
 
     def commit(self, transaction: api.Transaction) -> api.Result:
         """Apply a user's transaction to the store copy and return its result."""
-        for change in transaction.changes:
-            self._awaited |= awaited_to_complete([change.create.service_revision.spec])
+        specs = [change.create.service_revision.spec for change in transaction.changes]
+        self._awaited |= awaited_to_complete(specs)
+        # A job that runs again also releases the updates that already wait for it.
+        held = (self.store.spec(row.id, row.revision) for row in self.store.services() if row.held)
+        changed = {spec.annotations.name for spec in specs}
+        self._awaited |= changed & awaited_to_complete([spec for spec in held if spec is not None])
         return self._apply_entry([_speed_up_updates(transaction)])[0]
 
     def run_until_idle(self) -> bool:

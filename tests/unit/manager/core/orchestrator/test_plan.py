@@ -162,6 +162,20 @@ def test_a_job_is_planned_to_its_last_completion(cluster) -> None:
     assert answer.tasks_started == 5
 
 
+def test_plan_of_a_repaired_job_starts_its_dependents(cluster) -> None:
+    job, web = cluster.spec(), cluster.spec()
+    job.task.restart.condition = api.RESTART_CONDITION_NONE
+    web.depends_on.add(service_name="job", condition=api.DEPENDENCY_CONDITION_COMPLETED)
+    web.annotations.name = "web"
+    make(cluster, "job", job)
+    cluster.apply([validate.create(cluster.store, web, cluster.ids, "me")])
+    cluster.fail_over()
+    cluster.obey()
+    cluster.report(cluster.running("job")[0], api.TASK_STATE_FAILED)
+    answer = plan_of(cluster, changed(cluster, "job", image="nginx:2"))
+    assert [task.service_name for task in answer.started] == ["job", "web"]
+
+
 def test_plan_from_a_stale_read_is_rejected(cluster) -> None:
     make(cluster, "web", cluster.spec(1))
     change = changed(cluster, "web", replicas=2)
