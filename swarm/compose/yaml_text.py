@@ -129,7 +129,8 @@ class _Reader:
             raise ComposeError(place, f"unknown tag {tag}. Use !reset or !override.")
         if isinstance(node, ScalarNode):
             value = _scalar_value(node, place)
-            return Scalar(value, place, own, str(node.value) if type(value) in (int, float) else "")
+            written = _scalar_text(node, place) if type(value) in (int, float) else ""
+            return Scalar(value, place, own, written)
         if isinstance(node, SequenceNode):
             return Listing(tuple(self.read_node(item) for item in _items_of(node)), place, own)
         return self._read_mapping(node, place, own)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from swarm import api
 from swarm.manager.core.allocator.addresses import pick_node_number
 from swarm.manager.core.allocator.revision import next_revision
-from swarm.manager.core.orchestrator.depends_on import must_wait
+from swarm.manager.core.orchestrator.depends_on import begin_wait, must_wait
 from swarm.manager.core.quarantine import Failure
 from swarm.manager.core.raft import Role, Status
 from swarm.manager.core.reconciler import Budget, Reconciler, ReconcilerOutput
@@ -203,6 +203,8 @@ class SmallCluster:
         old = self.store.service(name)
         service, row = next_revision(self.store, old, spec, "user")
         service.held = must_wait(self.store, old, service, spec)
+        if service.held and not old.held:
+            begin_wait(self.store, service, spec)
         self._write_service(service, row)
 
     def keep_tasks(self, limit: int) -> None:

@@ -1396,6 +1396,7 @@ class Service(_message.Message):
     UPDATE_FIELD_NUMBER: _builtins.int
     HELD_FIELD_NUMBER: _builtins.int
     ABSENT_DEPENDENCIES_FIELD_NUMBER: _builtins.int
+    HELD_SINCE_VERSION_FIELD_NUMBER: _builtins.int
     STABLE_REVISION_FIELD_NUMBER: _builtins.int
     RUN_SKIPPED_FIELD_NUMBER: _builtins.int
     REGISTRY_AUTH_FIELD_NUMBER: _builtins.int
@@ -1421,6 +1422,8 @@ class Service(_message.Message):
     """True while the service waits for its dependencies. No task of `task_revision` is created
     meanwhile, and the tasks of `stable_revision` keep running.
     """
+    held_since_version: _builtins.int
+    """The store's version when the wait began. A dependency's update that failed earlier is ignored."""
     stable_revision: _builtins.int
     """The task revision that an unfinished update replaces, or 0 if there is none. New tasks get this
     revision while the update is held or paused.
@@ -1481,6 +1484,7 @@ class Service(_message.Message):
         update: Global___UpdateStatus | None = ...,
         held: _builtins.bool = ...,
         absent_dependencies: _abc.Iterable[_builtins.str] | None = ...,
+        held_since_version: _builtins.int = ...,
         stable_revision: _builtins.int = ...,
         run_skipped: _builtins.bool = ...,
         registry_auth: _builtins.str = ...,
@@ -1492,7 +1496,7 @@ class Service(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "pending", b"pending", "quarantine", b"quarantine", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "held", b"held", "id", b"id", "meta", b"meta", "name", b"name", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run_skipped", b"run_skipped", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "meta", b"meta", "name", b"name", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run_skipped", b"run_skipped", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

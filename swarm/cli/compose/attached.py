@@ -73,7 +73,7 @@ class AttachedUp:
                 self._show_states(states)
                 if self._abort_code is not None:
                     break
-                waiting = self.startup.check(states)
+                waiting = self.startup.check(states, self.names)
                 is_over = all(state.is_stopped for state in states if state.name in self.awaited)
                 if is_over and not waiting and not self.is_watching:
                     return 0

@@ -25,18 +25,25 @@ from swarm.cli.service.create import read_env_flags
 from swarm.cli.service.flags import ENV
 from swarm.client import Client, SwarmError
 from swarm.client.operations.convergence import check_stopped
-from swarm.client.operations.service_states import ServiceState, follow_states, in_start_order
+from swarm.client.operations.service_states import (
+    ServiceState,
+    follow_states,
+    in_start_order,
+    read_states,
+)
 from swarm.client.operations.services import (
     Change,
     change_service,
     force_update,
     scale_service,
     scale_to,
+    services_of,
 )
 from swarm.compose.stack import Stack
 from swarm.model.containers import Container
 from swarm.model.detach_keys import DetachKeys
 from swarm.model.modes import replicas_of
+from swarm.model.stacks import stack_of
 
 _COUNT = re.compile("[0-9]{1,9}")
 
@@ -92,11 +99,12 @@ def scale(options: ComposeOptions, scales: tuple[str, ...]) -> None:
     wanted = dict(map(parse_scale, scales))
     states = options.require_states(tuple(wanted))
     client, name_by_short = options.session.client, {s.short_name: s.name for s in states}
+    startup = Startup(_read_project(client, states), quiet=True, scaling=True)
     act_on_each(
         name_by_short,
         lambda short: scale_service(client, name_by_short[short], _scale_to(wanted[short])),
     )
-    Startup(states, quiet=True, scaling=True).wait(client, name_by_short.values())
+    startup.wait(client, name_by_short.values())
     if emptied := [state.view.service.id for state in states if not wanted[state.short_name]]:
         check_stopped(client.tasks.list(service_ids=emptied))
 
@@ -156,8 +164,15 @@ def _change_each(
     """
     ordered = chain[ServiceState].from_iterable(in_start_order(states))
     names = {state.short_name: state.name for state in ordered if state.name in changes}
+    startup = Startup(_read_project(client, states), must_run=must_run, quiet=True)
     act_on_each(names, lambda short: change_service(client, names[short], changes[names[short]]))
-    Startup(states, must_run=must_run, quiet=True).wait(client, names.values(), timeout_ns)
+    startup.wait(client, names.values(), timeout_ns)
+
+
+def _read_project(client: Client, states: Sequence[ServiceState]) -> list[ServiceState]:
+    """Read all services of the project, because the changed ones may have to wait for others."""
+    projects = {stack_of(state.view.spec.annotations.labels) for state in states}
+    return read_states(client, [view for name in projects for view in services_of(client, name)])
 
 
 def _scale_to(replicas: int) -> Change:

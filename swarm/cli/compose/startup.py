@@ -12,10 +12,15 @@ from swarm import api
 from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.service.change_flags import wait_limit_s
 from swarm.client import Client
-from swarm.client.operations.convergence import quote_log
+from swarm.client.operations.convergence import get_dependencies, quote_log
 from swarm.client.operations.deployment_monitor import DeploymentMonitor
 from swarm.client.operations.progress import Convergence
-from swarm.client.operations.service_states import ServiceState, ended_task_ids, follow_states
+from swarm.client.operations.service_states import (
+    ServiceState,
+    ended_task_ids,
+    follow_states,
+    get_existing,
+)
 from swarm.model.tasks import has_exited, has_failed, is_healthy, slot_key
 
 
@@ -53,13 +58,15 @@ class Startup:
         """Wait until the services have started. Raise SwarmError on a failure or a timeout."""
         timeout_s = wait_limit_s(timeout_ns)
         began = time.monotonic()
-        with closing(follow_states(client, names)) as changes, quote_log(client):
+        dependencies = get_dependencies(client, get_existing(client, names))
+        followed = [*names, *(view.service.name for view in dependencies)]
+        with closing(follow_states(client, followed)) as changes, quote_log(client):
             for states in changes:
                 if removed := set(names) - {state.name for state in states} - self._started:
                     raise CliError(f"Service {min(removed)} was removed.")
-                waiting = self.check(states)
+                waiting = self.check(states, names)
                 if not waiting:
-                    self._warn_of_failures(states)
+                    self._warn_of_failures([state for state in states if state.name in names])
                     return
                 if timeout_s is not None and time.monotonic() - began >= timeout_s:
                     raise self._monitor.build_timeout_error(waiting, timeout_s)
@@ -79,13 +86,13 @@ class Startup:
                 for state in held:
                     self._print_progress(state)
 
-    def check(self, states: Sequence[ServiceState]) -> list[str]:
-        """Print new progress messages, and return the names of the services that are starting.
+    def check(self, states: Sequence[ServiceState], names: Collection[str]) -> list[str]:
+        """Print new progress messages, and return those of `names` that are still starting.
 
-        Raise DeploymentError if a service or one of its dependencies can't start.
+        `states` also holds their dependencies. Raise DeploymentError if one of them can't start.
         """
         self._ingest_states(states)
-        unfinished = [state for state in states if state.name not in self._started]
+        unfinished = [s for s in states if s.name in names and s.name not in self._started]
         started = {state.name for state in unfinished if self._has_started(state)}
         # A service that has started is checked too if it may have started by rolling back.
         self._monitor.check_services(
@@ -97,7 +104,7 @@ class Startup:
         for state in unfinished:
             self._print_progress(state)
             print_warnings(self._progress(state).warnings if state.name in started else ())
-        return [state.name for state in states if state.name not in self._started]
+        return [state.name for state in unfinished if state.name not in started]
 
     def _ingest_states(self, states: Sequence[ServiceState]) -> None:
         self._monitor.ingest_states(states, time.time_ns())

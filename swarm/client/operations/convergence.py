@@ -88,7 +88,7 @@ def wait_for_services(
     deadline = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
     views = [_get_service(client, reference) for reference in references]
     names = [view.service.name for view in views]
-    dependencies = _get_dependencies(client, views)
+    dependencies = get_dependencies(client, views)
     accepted = [v for v, r in zip(views, references, strict=True) if r in rollback_requested]
     # An earlier rollback of a dependency isn't a failure of this change.
     wanted = {(view.service.id, view.service.revision) for view in (*accepted, *dependencies)}
@@ -122,7 +122,7 @@ def _get_service(client: Client, reference: str) -> api.ServiceView:
         raise NotFoundError(f"Service {reference} was removed.") from None
 
 
-def _get_dependencies(client: Client, views: Sequence[api.ServiceView]) -> list[api.ServiceView]:
+def get_dependencies(client: Client, views: Sequence[api.ServiceView]) -> list[api.ServiceView]:
     """Return the other services that the held ones among `views` depend on, also indirectly."""
     found = list(views)
     known_names = {view.service.name for view in views}

@@ -191,10 +191,7 @@ class DeploymentMonitor:
         if is_paused(service):
             if self._scaling:
                 return
-            is_job_run = name in self.completing_names
-            failed = f"Service {name} didn't complete: {_reason_of(update)}."
-            message = failed if is_job_run else _describe_pause(state)
-            raise self.build_error(state, message, _last_of_update(state))
+            raise self.build_error(state, _describe_pause(state), _last_of_update(state))
         is_wanted = (service.id, service.revision) in self._wanted_revisions
         if update.state == api.UPDATE_STATE_ROLLBACK_COMPLETED and not is_wanted:
             message = (
@@ -220,8 +217,8 @@ class DeploymentMonitor:
     def _count_failures(self, state: ServiceState, *, is_early: bool) -> None:
         """Count the new failures, and raise DeploymentError if a replica fails too often."""
         progress, name = self.progress_by_name[state.name], state.name
-        # During an update, its failure action decides.
-        is_updating = in_progress(state.view.service)
+        # During an update, its failure action decides. A migration's update ignores failures.
+        is_updating = in_progress(state.view.service) and name not in self.completing_names
         for task in _failed_tasks(state):
             if task.id in self._counted_ids:
                 continue

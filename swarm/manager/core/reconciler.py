@@ -22,7 +22,12 @@ from swarm.manager.core.orchestrator.drain import Drains
 from swarm.manager.core.orchestrator.global_ import slot_on
 from swarm.manager.core.orchestrator.image_placement import ImagePlacement
 from swarm.manager.core.orchestrator.reaper import prune_releases, prune_revisions
-from swarm.manager.core.orchestrator.services import clear_slot, plan_service, reconcile_slot
+from swarm.manager.core.orchestrator.services import (
+    clear_slot,
+    plan_service,
+    reconcile_slot,
+    release_if_ready,
+)
 from swarm.manager.core.orchestrator.update import Rollouts
 from swarm.manager.core.orchestrator.update_status import was_paused, was_resumed
 from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
@@ -110,6 +115,8 @@ class Reconciler:
         self._global_services: dict[str, None] = {}
         # Maps each service that is blocked by `depends_on` to the names of its dependencies.
         self._dependents = ReverseIndex[str]()
+        # The waiting services whose dependencies have changed since the last pass.
+        self._maybe_ready: dict[str, None] = {}
         self._prune: dict[str, None] = {}
         # The monotonic time of the next Raft membership check. -inf means immediately.
         self._members_at: float | None = None
@@ -370,6 +377,7 @@ class Reconciler:
             old is None
             or old.revision != new.revision
             or old.held != new.held
+            or old.held_since_version != new.held_since_version
             or old.transition != new.transition
             or was_resumed(old, new)
             or was_paused(old, new)
@@ -396,8 +404,7 @@ class Reconciler:
             self._global_services.pop(service_id, None)
 
     def _queue_dependents(self, service_name: str) -> None:
-        for service_id in self._dependents.ids_with(service_name):
-            self._work_queue.add_service(service_id)
+        self._maybe_ready.update(dict.fromkeys(self._dependents.ids_with(service_name)))
 
     def _queue_node_slots(self, node_id: str, view: View) -> None:
         """Queue a check of every replica on the node, including one for each global service."""
@@ -472,6 +479,7 @@ class Reconciler:
         for node_id in self._orphans.pop_due(now_ns):
             self._queue_node_slots(node_id, view)
         self._work_queue.fire_timers(now_ns)
+        self._release_dependents(ctx)
         self._run_orchestrators(ctx)
         output.failures += self._isolation.isolate_failed(draft, now_ns)
         self._scheduler.run(draft, now_ns, self._budget.changes)
@@ -507,6 +515,13 @@ class Reconciler:
         output.notices += decision.notices
         for change in decision.roles:
             self._node_rows.set_role(ctx.draft, change.node_id, change.role)
+
+    def _release_dependents(self, ctx: PassContext) -> None:
+        for service_id in self._maybe_ready:
+            if not self._quarantine.contains(api.TABLE_SERVICE, service_id):
+                with ctx.guard_service(service_id):
+                    release_if_ready(ctx, service_id)
+        self._maybe_ready.clear()
 
     def _run_orchestrators(self, ctx: PassContext) -> None:
         self._tried.clear()

@@ -235,8 +235,10 @@ class Manager(ControlServicer, DaemonServicer):
             desired = spec.replicated_job.max_concurrent
         else:
             desired = spec.replicated.replicas if is_replicated else len(wanted)
+        service = self.cluster.services[service_id]
         return api.ServiceView(
-            service=self.cluster.services[service_id],
+            service=service,
+            waits_for=[f"{one.service_name} to run" for one in spec.depends_on if service.held],
             spec=spec,
             running_tasks=sum(t.status.state == api.TASK_STATE_RUNNING for t in wanted),
             desired_tasks=desired,

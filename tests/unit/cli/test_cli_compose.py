@@ -216,6 +216,15 @@ def test_restart_starts_stopped_services(shop, swarmctl):
     assert done.err.startswith("Stopped services were not started: No Compose file")
 
 
+def test_restart_fails_if_it_waits_for_a_failed_service(shop, swarmctl):
+    services = {service.name: service for service in shop.services.values()}
+    _specs(shop)["shop_web"].depends_on.add(service_name="shop_db")
+    services["shop_web"].held = True
+    services["shop_db"].update.state = api.UPDATE_STATE_PAUSED
+    done = swarmctl("compose", "restart", "web")
+    assert (done.code, "Fix shop_db, and deploy again." in done.err) == (1, True), done
+
+
 def test_start_gives_a_stopped_job_its_completions(shop, swarmctl):
     job = "{image: db:1, deploy: {mode: replicated-job, replicas: 2}}"
     Path("compose.yaml").write_text(f"name: shop\nservices:\n  db: {job}\n")

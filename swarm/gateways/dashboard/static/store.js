@@ -198,8 +198,20 @@ function putTask(id, row, change) {
     change.serviceIds.add(old.serviceId);
   }
   if (!row) return void cluster.tasks.delete(id);
-  const [serviceId, slot, nodeId, revision, state, desiredState, createdAt, runningAt, changedAt, error, failures, failingSince] =
-    row;
+  const [
+    serviceId,
+    slot,
+    nodeId,
+    revision,
+    state,
+    desiredState,
+    createdAt,
+    runningAt,
+    changedAt,
+    error,
+    failures,
+    failingSince,
+  ] = row;
   const task = {
     id,
     serviceId,

@@ -43,10 +43,30 @@ def unmet_dependencies(view: View, service: api.Service) -> Iterator[api.Service
             yield dependency
 
 
-def absent_dependencies(view: View, spec: api.ServiceSpec) -> list[str]:
-    """Return the names of the spec's dependencies that don't exist."""
+def begin_wait(view: View, service: api.Service, spec: api.ServiceSpec) -> None:
+    """Record in the service what its wait ignores: missing dependencies and earlier failures."""
     names = (dependency.service_name for dependency in spec.depends_on)
-    return [name for name in names if view.service_by_name(name) is None]
+    service.absent_dependencies[:] = [name for name in names if view.service_by_name(name) is None]
+    service.held_since_version = view.store_version
+
+
+def is_migration(view: View, service: api.Service) -> bool:
+    """Return True if the service runs once, and another service depends on its completion.
+
+    As with a job, only its restart policy reacts to a failure, so no old version replaces it.
+    """
+    spec = view.spec(service.id, service.revision)
+    if spec is None or spec.task.restart.condition == api.RESTART_CONDITION_ANY:
+        return False
+    return next(view.services_awaiting(service.name), None) is not None
+
+
+def is_held_by_failure(view: View, service: api.Service) -> bool:
+    """Return True if the update of a dependency has failed while the service waited."""
+    spec = view.spec(service.id, service.revision) if service.held else None
+    dependencies = spec.depends_on if spec is not None else ()
+    others = (view.service_by_name(dependency.service_name) for dependency in dependencies)
+    return any(_failed_during_wait(view, other, service) for other in filter(None, others))
 
 
 def must_wait(view: View, old: api.Service, new: api.Service, spec: api.ServiceSpec) -> bool:
@@ -57,7 +77,8 @@ def must_wait(view: View, old: api.Service, new: api.Service, spec: api.ServiceS
     if not spec.depends_on:
         return False
     if new.stable_revision or is_job(spec):
-        return old.held or new.task_revision != old.task_revision
+        is_resumed = is_paused(old) and not is_paused(new)
+        return old.held or is_resumed or new.task_revision != old.task_revision
     has_tasks = any(map(is_desired_running, view.tasks_of_service(old.id)))
     return not has_tasks and not is_scaled_to_zero(spec)
 
@@ -94,16 +115,22 @@ def find_cycle(specs: Sequence[api.ServiceSpec]) -> list[str]:
 def _blocks_by_update(
     view: View, service: api.Service, dependent: api.Service, dependency: api.ServiceDependency
 ) -> bool:
-    """Return True if the service's update is unfinished, or has failed while `dependent` waited.
+    """Return True if the service's update is under way, or has failed while `dependent` waited.
 
     After an earlier failure, the service's old tasks are as good a dependency as any.
     """
     awaits_end = dependency.condition == api.DEPENDENCY_CONDITION_COMPLETED
-    if not was_rolled_back(service) and (awaits_end or not is_paused(service)):
-        return bool(service.stable_revision) and not awaits_end
-    began_with = dependent.task_revision if dependent.stable_revision else dependent.revision
-    row = view.revision_row(dependent.id, began_with)
-    return row is not None and row.meta.version < service.meta.version
+    is_under_way = bool(service.stable_revision) and not is_paused(service)
+    return (is_under_way and not awaits_end) or _failed_during_wait(view, service, dependent)
+
+
+def _failed_during_wait(view: View, service: api.Service, dependent: api.Service) -> bool:
+    """Return True if the service's update has paused or rolled back since the wait began."""
+    if is_paused(service):
+        return service.meta.version > dependent.held_since_version
+    # The rollback wrote this row when it began. The service's row changes again when it ends.
+    row = view.revision_row(service.id, service.revision) if was_rolled_back(service) else None
+    return row is not None and row.meta.version > dependent.held_since_version
 
 
 def _is_met(

@@ -36,8 +36,7 @@ def plan_service(ctx: PassContext, rollouts: Rollouts, drains: Drains, service_i
         drains.forget_service(service_id)
         plan = _plan_removal(service_id)
     else:
-        if service.held:
-            _release_if_ready(ctx, service)
+        release_if_ready(ctx, service_id)
         if _is_frozen(service):
             return
         spec = ctx.draft.spec(service_id, service.revision)
@@ -150,11 +149,14 @@ def _is_frozen(service: api.Service) -> bool:
     return service.held and not service.stable_revision
 
 
-def _release_if_ready(ctx: PassContext, service: api.Service) -> None:
+def release_if_ready(ctx: PassContext, service_id: str) -> None:
     """Allow a waiting service to start or update its tasks if all its dependencies are ready."""
+    service = ctx.draft.service(service_id)
+    if service is None or not service.held:
+        return
     if any(depends_on.unmet_dependencies(ctx.draft.base, service)):
         return
-    released = copy_with(service, held=False)
+    released = copy_with(service, held=False, held_since_version=0)
     with ctx.draft.group(("release", service.id)):
         ctx.replace_service(released)
 

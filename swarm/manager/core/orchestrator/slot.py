@@ -34,6 +34,7 @@ from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable, pick_task_addresses
 from swarm.manager.core.orchestrator import node_rules
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.depends_on import is_migration
 from swarm.manager.core.orchestrator.update_status import count_failure
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.store import is_down
@@ -258,7 +259,7 @@ def _can_prepare_successor(ctx: PassContext, service: api.Service, old: api.Task
     spec = ctx.draft.spec(service.id, service.task_revision)
     if spec is None or is_container(spec) or old.status.state != api.TASK_STATE_RUNNING:
         return False
-    return can_keep_running(ctx, old)
+    return can_keep_running(ctx, old) and not is_migration(ctx.draft, service)
 
 
 def _awaits_successor(ctx: PassContext, old: api.Task, current: api.Task) -> bool:

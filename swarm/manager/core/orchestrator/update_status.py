@@ -13,6 +13,7 @@ from swarm.manager.core.allocator.addresses import AddressUnavailable
 from swarm.manager.core.allocator.ports import PortUnavailable
 from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.orchestrator.depends_on import is_migration
 from swarm.model import defaults
 from swarm.model.messages import copy_with
 from swarm.model.tasks import has_failed, task_name
@@ -89,8 +90,10 @@ def count_failure(ctx: PassContext, task: api.Task) -> None:
     if service is None or spec is None or not in_progress(service) or _is_expected_exit(ctx, task):
         return
     config = config_of(service, spec)
-    if config.failure_action == api.UPDATE_FAILURE_ACTION_CONTINUE or not _is_monitored(
-        service, task, config
+    if (
+        config.failure_action == api.UPDATE_FAILURE_ACTION_CONTINUE
+        or not _is_monitored(service, task, config)
+        or is_migration(ctx.draft, service)
     ):
         return
     status = copy_with(service.update)

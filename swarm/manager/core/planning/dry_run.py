@@ -70,9 +70,9 @@ class DryRun:
         specs = [change.create.service_revision.spec for change in transaction.changes]
         self._awaited |= awaited_to_complete(specs)
         # A job that runs again also releases the updates that already wait for it.
-        held = (self.store.spec(row.id, row.revision) for row in self.store.services() if row.held)
-        changed = {spec.annotations.name for spec in specs}
-        self._awaited |= changed & awaited_to_complete([spec for spec in held if spec is not None])
+        for name in (spec.annotations.name for spec in specs):
+            if any(dependent.held for dependent in self.store.services_awaiting(name)):
+                self._awaited.add(name)
         return self._apply_entry([_speed_up_updates(transaction)])[0]
 
     def run_until_idle(self) -> bool:

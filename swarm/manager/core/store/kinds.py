@@ -13,6 +13,7 @@ from typing import Any, Generic, TypeVar
 
 from swarm import api
 from swarm.model.rejections import IMAGE_CONFLICT
+from swarm.model.updates import awaited_to_complete
 
 StoreObject = (
     api.Cluster
@@ -100,6 +101,10 @@ def by_used_object(revision: api.ServiceRevision) -> list[RowKey]:
     return objects_used_by(revision.spec)
 
 
+def by_awaited_service(revision: api.ServiceRevision) -> list[str]:
+    return sorted(awaited_to_complete([revision.spec]))
+
+
 def by_stack(release: api.Release) -> tuple[str]:
     return (release.stack,)
 
@@ -119,7 +124,11 @@ KINDS: Sequence[Kind[Any]] = (
         hidden_field="registry_auth",
         name_taken="service {name} already exists. Choose another name, or update that service.",
     ),
-    Kind(api.ServiceRevision, api.TABLE_SERVICE_REVISION, indexes=[by_used_object]),
+    Kind(
+        api.ServiceRevision,
+        api.TABLE_SERVICE_REVISION,
+        indexes=[by_used_object, by_awaited_service],
+    ),
     Kind(api.Task, api.TABLE_TASK),  # tasks have specialized indexes in task_index.py
     Kind(api.Member, api.TABLE_MEMBER),
     Kind(

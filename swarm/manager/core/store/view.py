@@ -1,7 +1,7 @@
 """The read-only interface to the cluster's state, with or without uncommitted changes."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Hashable, Sequence
+from collections.abc import Collection, Hashable, Iterator, Sequence
 
 from swarm import api
 from swarm.manager.core.store.address_index import AddressIndex
@@ -10,6 +10,7 @@ from swarm.manager.core.store.kinds import (
     Index,
     Row,
     StoreObject,
+    by_awaited_service,
     by_hostname,
     by_ingress,
     by_keeper,
@@ -176,6 +177,13 @@ class View(ABC):
     def images_kept_by(self, node_id: str) -> list[str]:
         """Return the ids of the images that the node is assigned to store."""
         return [row.id for row in self.find(api.Image, by_keeper, node_id)]
+
+    def services_awaiting(self, name: str) -> Iterator[api.Service]:
+        """Yield the services that depend on the completion of the named service."""
+        for row in self.find(api.ServiceRevision, by_awaited_service, name):
+            service = self.service(row.service_id)
+            if service is not None and service.revision == row.revision:
+                yield service
 
     def releases_of(self, stack: str) -> list[api.Release]:
         """Return the stack's stored releases, oldest first."""

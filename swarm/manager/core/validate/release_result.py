@@ -22,6 +22,9 @@ def result_of(view: View, release: api.Release) -> api.ReleaseResult:
     if release.HasField("result"):
         return release.result
     specs = specs_of(view, release)
+    if specs and all(map(is_scaled_to_zero, specs.values())):
+        # `compose create` proves nothing, and a rollback to its release would stop the stack.
+        return api.ReleaseResult(state=api.RELEASE_STATE_UNFINISHED, reason="it started nothing")
     one_shots = one_shot_names(specs)
     results = [
         _judge_service(view, entry, specs[entry.name], is_one_shot=entry.name in one_shots)

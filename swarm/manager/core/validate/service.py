@@ -8,7 +8,7 @@ from swarm.manager.core.allocator.revision import (
     with_endpoints,
 )
 from swarm.manager.core.entry_order import keep_entry_order
-from swarm.manager.core.orchestrator.depends_on import absent_dependencies, must_wait
+from swarm.manager.core.orchestrator.depends_on import begin_wait, must_wait
 from swarm.manager.core.store import Ids, View, precondition, revision_id
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, objects_used_by
 from swarm.manager.core.store.objects import deletion_of, replacement_of
@@ -47,7 +47,8 @@ def create(view: View, spec: api.ServiceSpec, ids: Ids, who: str) -> api.Transac
     service = api.Service(
         id=ids.new(), name=name, revision=1, task_revision=1, held=bool(spec.depends_on)
     )
-    service.absent_dependencies.extend(absent_dependencies(view, spec))
+    if service.held:
+        begin_wait(view, service, spec)
     service = with_endpoints(view, service, spec)
     transaction = api.Transaction(who=who, preconditions=_preconditions_of(view, spec))
     # Fill in the nested protobuf messages in place, because their constructors make slow copies.
@@ -67,9 +68,9 @@ def update(
 ) -> api.Transaction:
     """Build a transaction that gives a service a new spec.
 
-    An unchanged spec creates no revision, but resumes a paused update. Scaling doesn't resume it.
-    A job gets a new revision and runs again on every update. Raise InvalidRequest if
-    `check_version` fails or the spec is invalid.
+    An unchanged spec creates no revision, but resumes an update that a failure has halted. Scaling
+    doesn't resume it. A job gets a new revision and runs again on every update. Raise
+    InvalidRequest if `check_version` fails or the spec is invalid.
     """
     current = check_version(view, service_id, version, check_index)
     old_spec = view.spec(service_id, current.revision)
@@ -81,11 +82,14 @@ def update(
     if spec != old_spec or is_job(spec):
         service, row = next_revision(view, current, spec, who)
         service.held = must_wait(view, current, service, spec)
-        if not current.held or service.task_revision != current.task_revision:
-            service.absent_dependencies[:] = absent_dependencies(view, spec)
-        return _replace_service(view, service, row, spec, who)
-    service = same_revision(view, current, spec)
-    return _replace_service(view, service, None, spec, who)
+    else:
+        service, row = same_revision(view, current, spec), None
+        if service.stable_revision:
+            service.held = must_wait(view, current, service, spec)
+    is_scaled = row is not None and service.task_revision == current.task_revision
+    if service.held and not (current.held and is_scaled):
+        begin_wait(view, service, spec)
+    return _replace_service(view, service, row, spec, who)
 
 
 def rollback(

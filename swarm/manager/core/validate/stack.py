@@ -14,7 +14,11 @@ from functools import partial
 from typing import TypeVar
 
 from swarm import api
-from swarm.manager.core.orchestrator.depends_on import find_cycle
+from swarm.manager.core.orchestrator.depends_on import (
+    find_cycle,
+    is_held_by_failure,
+    is_of_latest_run,
+)
 from swarm.manager.core.store import Draft, Ids, View, files_of_container, noun_of, table_of
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, KIND_BY_TYPE
 from swarm.manager.core.store.objects import deletion_of, unwrap
@@ -323,9 +327,10 @@ class Deployment:
         # Preserve the counter that `service update --force` increments, to avoid a needless update.
         spec.task.force_update = spec.task.force_update or before.task.force_update
         normal = service.normalize_spec(self.draft, spec, before)
+        is_halted = is_paused(old) or is_held_by_failure(self.view, old)
         if _must_run_again(self.view, old, before, normal):
             spec.task.force_update += 1
-        elif normal == before and registry_auth in ("", old.registry_auth) and not is_paused(old):
+        elif normal == before and registry_auth in ("", old.registry_auth) and not is_halted:
             self.record_action(old.id, api.TABLE_SERVICE, name, api.STACK_ACTION_UNCHANGED)
             return
         version = old.meta.version
@@ -416,9 +421,8 @@ def _must_run_again(
     tasks = view.tasks_of_service(row.id)
     if spec.task != before.task or is_scaled_to_zero(before) or not has_run(row, before, tasks):
         return False
-    return any(
-        map(has_failed, furthest_per_slot(t for t in tasks if t.revision == row.task_revision))
-    )
+    latest_run = (task for task in tasks if is_of_latest_run(view, row, task))
+    return any(map(has_failed, furthest_per_slot(latest_run)))
 
 
 def _is_running_one_off(view: View, row: api.Service) -> bool:

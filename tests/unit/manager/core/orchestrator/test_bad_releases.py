@@ -4,6 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.manager.core.validate import stack
+from swarm.model.updates import is_paused
 from tests.support.small_cluster import CPU
 
 COMPLETED = api.DEPENDENCY_CONDITION_COMPLETED
@@ -113,11 +114,13 @@ class Shop:
     def __init__(self, cluster, kind):
         self.cluster, self.kind = cluster, kind
 
-    def deploy(self, version, **api_update):
-        specs = {name: self.cluster.spec(image=f"{name}:{version}") for name in NAMES}
+    def deploy(self, version, failure_action=api.UPDATE_FAILURE_ACTION_PAUSE, **others):
+        """Deploy `version` of each service, unless `others` names another one for it."""
+        versions = dict.fromkeys(NAMES, version) | others
+        specs = {name: self.cluster.spec(image=f"{name}:{versions[name]}") for name in NAMES}
         for name, spec in specs.items():
             spec.annotations.name = name
-        specs["api"].update.CopyFrom(api.UpdateConfig(**api_update))
+        specs["api"].update.failure_action = failure_action
         specs["migrate"].task.restart.condition = api.RESTART_CONDITION_NONE
         if self.kind == "job":
             specs["migrate"].replicated_job.total_completions = 1
@@ -169,13 +172,22 @@ def test_old_version_is_kept_up_after_a_failed_migration(shop):
 
 
 def test_same_file_runs_a_failed_migration_again(shop):
-    shop.deploy(2)
-    shop.end("migrate", api.TASK_STATE_FAILED)
-    shop.deploy(2)
+    for version in (2, 1):  # The first success of version 1 doesn't count for its second run.
+        shop.deploy(version)
+        shop.end("migrate", api.TASK_STATE_FAILED)
+        shop.deploy(version)
+        shop.end("migrate", api.TASK_STATE_COMPLETE)
+        assert shop.web_images() == [f"web:{version}"]
+        shop.deploy(version)
+        assert not shop.running("migrate")
+
+
+def test_migration_may_end_after_replacing_one_that_hung(shop):
+    for version in (2, 3):
+        shop.deploy(version)
     shop.end("migrate", api.TASK_STATE_COMPLETE)
-    assert shop.web_images() == ["web:2"]
-    shop.deploy(2)
-    assert not shop.running("migrate")
+    assert not is_paused(shop.cluster.store.service_by_name("migrate"))
+    assert shop.web_images() == ["web:3"]
 
 
 @pytest.mark.parametrize(
@@ -190,6 +202,30 @@ def test_failed_update_of_a_dependency_holds_the_release(shop, action):
     shop.deploy(2, failure_action=action)
     shop.cluster.pass_time(12)
     assert shop.web_images() == ["web:2"]
+
+
+@pytest.mark.parametrize("rollback_s", [0, 12])
+def test_release_without_the_failed_update_goes_live(shop, rollback_s):
+    """The second file changes no service, because the cluster has already rolled `api` back."""
+    action = api.UPDATE_FAILURE_ACTION_ROLLBACK
+    shop.deploy(1, failure_action=action)
+    shop.deploy(2, failure_action=action)
+    shop.cluster.report(*shop.running("migrate"), api.TASK_STATE_COMPLETE)
+    shop.cluster.report(*shop.running("api"), api.TASK_STATE_FAILED)
+    shop.cluster.pass_time(rollback_s)
+    shop.deploy(2, failure_action=action, api=1)
+    shop.cluster.pass_time(12)
+    assert shop.web_images() == ["web:2"]
+
+
+def test_resumed_update_waits_for_the_new_migration(shop):
+    shop.deploy(2)
+    shop.cluster.report(*shop.running("migrate"), api.TASK_STATE_COMPLETE)
+    while shop.web_images() != ["web:2"]:
+        shop.cluster.pass_time(1)
+    shop.end("web", api.TASK_STATE_FAILED)
+    shop.deploy(2, migrate=3)
+    assert shop.web_images() == ["web:1"]
 
 
 def test_rollback_of_a_waiting_update_ends_the_wait(shop):

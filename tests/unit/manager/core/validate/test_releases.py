@@ -142,6 +142,11 @@ def test_release_that_is_replaced_early_is_unfinished(shop):
     assert shop.results() == {1: SUCCEEDED, 2: api.RELEASE_STATE_UNFINISHED, 3: SUCCEEDED}
 
 
+def test_release_that_starts_nothing_has_not_succeeded(shop):
+    shop.deploy(spec("web", replicas=0))
+    assert shop.results() == {1: api.RELEASE_STATE_UNFINISHED}
+
+
 def test_release_fails_if_its_tasks_never_run(shop):
     nowhere = spec("db")
     nowhere.task.placement.constraints.append("node.labels.disk==ssd")
