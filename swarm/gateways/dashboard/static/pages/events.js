@@ -70,8 +70,8 @@ function Choice({ noun, objects, value, onChange }) {
 
 let rowsMade = 0;
 
-function toRow({ kind, action, atNs, attributes = {} }) {
-  const { name = "", service = "", node = "", count, first, ...others } = attributes;
+function toRow({ kind, action, atNs, attributes }) {
+  const { name = "", service = "", node = "", count, first, ...others } = attributes ?? {};
   const repeats =
     count && `${Number(count).toLocaleString()} times since ${new Date(first).toLocaleString()}`;
   return {
