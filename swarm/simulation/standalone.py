@@ -59,7 +59,7 @@ class ContainerUser:
         spec.task.container.stop_grace_period_ns = NS_PER_SECOND
         spec.task.restart.delay_ns = rng.choice((0, NS_PER_SECOND))
         spec.task.placement.constraints.extend(["node.id==none"] * (rng.random() < 0.15))
-        spec.endpoint.ports.extend([_PORT] * (rng.random() < 0.5))
+        spec.endpoint.ports.extend([_PORT] * (rng.random() < 0.8))
         if rng.random() < 0.7:
             spec.task.restart.condition = api.RESTART_CONDITION_ANY
         return lambda view, ids, _: service.create(view, spec, ids, _NAME)
