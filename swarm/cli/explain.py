@@ -79,9 +79,12 @@ def _show_tasks(client: Client, answer: api.ExplainResponse, head: str) -> None:
     lines = [head]
     if answer.quarantine:
         lines += ["", f"The service is {answer.quarantine}.", "See the leader's log."]
+    if answer.note:
+        lines += ["", answer.note]
     if answer.waits_for:
+        first = answer.waits_for[0].partition(" ")[0]
         lines += ["", f"It waits for {' and '.join(answer.waits_for)}."]
-        lines.append("See why that takes time with `swarmctl explain service NAME`.")
+        lines.append(f"See whether {first} is slow or has failed with `swarmctl explain {first}`.")
     if answer.waiting:
         lines += ["", *waiting_lines(answer.waiting, "")]
         lines.append("It starts as soon as one of these nodes can run it.")

@@ -8,6 +8,10 @@ from database import transaction
 
 try:
     with transaction() as cursor:
+        # A query that waits for a lock blocks the shop's queries behind it, so give up early.
+        cursor.execute("SET lock_timeout = '10s'")
+        # If this container is stopped, PostgreSQL must end its query and release the locks.
+        cursor.execute("SET client_connection_check_interval = '1s'")
         cursor.execute("CREATE TABLE IF NOT EXISTS migrations (name text PRIMARY KEY)")
         for path in sorted(Path("migrations").glob("*.sql")):
             cursor.execute("INSERT INTO migrations VALUES (%s) ON CONFLICT DO NOTHING", [path.name])

@@ -1592,12 +1592,15 @@ class ExplainResponse(_message.Message):
     PLACED_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     WAITS_FOR_FIELD_NUMBER: _builtins.int
+    NOTE_FIELD_NUMBER: _builtins.int
     QUARANTINE_FIELD_NUMBER: _builtins.int
     index: _builtins.int
     """The store version that the explanation is based on."""
     name: _builtins.str
     running: _builtins.int
     wanted: _builtins.int
+    note: _builtins.str
+    """Says that the service's update is paused or was rolled back, or that a job's run was skipped."""
     quarantine: _builtins.str
     """Why a service, a task's service or a node is in quarantine."""
     @_builtins.property
@@ -1628,11 +1631,12 @@ class ExplainResponse(_message.Message):
         placed: _abc.Iterable[Global___PlacedTask] | None = ...,
         node: Global___NodeUse | None = ...,
         waits_for: _abc.Iterable[_builtins.str] | None = ...,
+        note: _builtins.str = ...,
         quarantine: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing", b"failing", "index", b"index", "name", b"name", "node", b"node", "placed", b"placed", "quarantine", b"quarantine", "running", b"running", "waiting", b"waiting", "waits_for", b"waits_for", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing", b"failing", "index", b"index", "name", b"name", "node", b"node", "note", b"note", "placed", b"placed", "quarantine", b"quarantine", "running", b"running", "waiting", b"waiting", "waits_for", b"waits_for", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

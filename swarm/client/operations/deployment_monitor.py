@@ -23,6 +23,7 @@ from swarm.client.operations.service_states import ServiceState, ended_task_ids
 from swarm.model import defaults
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job, is_scaled_to_zero
+from swarm.model.stacks import stack_of
 from swarm.model.tasks import (
     SlotKey,
     container_name_of,
@@ -133,6 +134,8 @@ class DeploymentMonitor:
         progress = self.progress_by_name[state.name]
         running = next(iter(_of_current_spec(state, state.running_tasks)), None)
         message = timeout_message(state.name, progress, timeout_s)
+        if any(other.view.waits_for for other in states):
+            message += "\nThe timeout cancels nothing, so the new version can still go live."
         return self.build_error(state, message, _last_ended(state) or running)
 
     def _judge(self, state: ServiceState, now_ns: int) -> Convergence:
@@ -310,6 +313,8 @@ def _describe_pause(state: ServiceState) -> str:
         )
     if service.previous_revision:
         parts.append(f"Undo the update with `swarmctl service rollback {name}`.")
+        if stack := stack_of(state.view.spec.annotations.labels):
+            parts.append(f"To undo a whole deployment, run `swarmctl stack rollback {stack}`.")
     else:
         parts.append(f"See `swarmctl service ps {name}`.")
     return " ".join(parts)

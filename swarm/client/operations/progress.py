@@ -277,6 +277,7 @@ def _check_job(service: api.ServiceView, tasks: Iterable[api.Task]) -> Convergen
         for task in current
         if is_desired_running(task) and task.status.state < api.TASK_STATE_COMPLETE
     ]
+    concurrent_max = service.spec.replicated_job.max_concurrent or total
     view = ServiceProgress(
         running=complete,
         total=total,
@@ -284,9 +285,7 @@ def _check_job(service: api.ServiceView, tasks: Iterable[api.Task]) -> Convergen
         message=_waiting_note(service),
         job=True,
         active=0 if per_node else len(active),
-        active_max=0
-        if per_node
-        else min(total - complete, service.spec.replicated_job.max_concurrent),
+        active_max=0 if per_node else min(total - complete, concurrent_max),
     )
     is_to_come = per_node and not total
     if complete >= total and not is_to_come and not in_progress(service.service):
@@ -382,7 +381,9 @@ def _slot_views(
 def timeout_message(name: str, seen: Convergence, timeout_s: float) -> str:
     view = seen.view
     errors = [slot.error for slot in view.slots if slot.error]
-    reason = view.message or next(iter(errors), seen.failure) or "tasks are still starting"
+    is_at_work = view.job and any(slot.state == "running" for slot in view.slots)
+    usual = "it runs, but hasn't ended" if is_at_work else "tasks are still starting"
+    reason = view.message or next(iter(errors), seen.failure) or usual
     waited = format_duration(int(timeout_s * NS_PER_SECOND))
     done = "complete" if view.job else "running"
     why = " ".join(reason.split()).rstrip(".")

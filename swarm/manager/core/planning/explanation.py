@@ -38,6 +38,7 @@ from swarm.model.tasks import (
     task_name,
 )
 from swarm.model.units import NS_PER_SECOND
+from swarm.model.updates import is_paused, was_rolled_back
 
 _PLACED_MAX = 100
 _FAILING_MAX = 20
@@ -61,6 +62,7 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
                 answer.running, answer.wanted = count.running, desired_tasks(spec, count.wanted)
                 answer.waiting.extend(_skipped_nodes(view, service, spec, tasks))
             answer.waits_for.extend(waited_for(view, service))
+            answer.note = _describe_last_change(service)
             return answer
         case "task":
             # A slot can have several tasks, as during a rolling drain. The answer covers them all.
@@ -80,6 +82,15 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
             return _explain_node(view, node)
         case _:
             raise InvalidRequest("Give a service, a task or a node.")
+
+
+def _describe_last_change(service: api.Service) -> str:
+    """Say why the service doesn't run what was last deployed, or return an empty string."""
+    if service.run_skipped:
+        return "A rollback of its stack has restored this job, and didn't run it again."
+    if is_paused(service) or was_rolled_back(service):
+        return f"Status of the last update: {service.update.message}."
+    return ""
 
 
 def _explain_quarantine(

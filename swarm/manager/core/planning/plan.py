@@ -5,7 +5,7 @@ Several requests, such as those for a stack's services, can be planned together.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
@@ -25,6 +25,7 @@ from swarm.manager.core.validate import (
 )
 from swarm.manager.core.validate.errors import rejection_error
 from swarm.manager.core.validate.objects import remove
+from swarm.manager.core.validate.release_result import result_of
 
 # A plan lists at most this many tasks. The rest are only counted.
 _LISTED_MAX = 5_000
@@ -59,12 +60,12 @@ def plan(
     index = store.store_version
     for change in changes:
         _check_version(store, change)
+    objects = _Objects(notes=list(_describe_unfinished(store, changes)))
     dry_run = DryRun(store, ids, now_ns, is_awaited)
     complete = dry_run.run_until_idle()
     before = [task for task in store.tasks() if is_active(task)]
     waited = frozenset(task.id for task in store.tasks_unassigned())
     dry_run.record_placements()
-    objects = _Objects()
     for change in changes:
         _apply_change(dry_run, change, ids, objects)
     complete = dry_run.run_until_idle() and complete
@@ -98,6 +99,14 @@ def _check_version(view: View, change: api.PlannedChange) -> None:
             node.check_version(view, asked_node.node_id, asked_node.version, index)
         case _:
             pass
+
+
+def _describe_unfinished(view: View, changes: Iterable[api.PlannedChange]) -> Iterator[str]:
+    """Yield a note for each stack whose newest release is still in progress."""
+    for change in changes:
+        for release in view.releases_of(change.deploy_stack.name)[-1:]:
+            if result_of(view, release).state == api.RELEASE_STATE_IN_PROGRESS:
+                yield f"Release {release.number} is still in progress. The plan leaves it out."
 
 
 def _apply_change(dry_run: DryRun, change: api.PlannedChange, ids: Ids, objects: _Objects) -> None:

@@ -4,6 +4,7 @@ import pytest
 
 from swarm import api
 from swarm.manager.core import requests
+from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.planning.plan import plan
 from swarm.manager.core.store import Store
 from swarm.manager.core.store.retention import KEPT_REVISIONS
@@ -74,6 +75,13 @@ class Shop(SmallCluster):
     def images(self) -> dict[str, str]:
         running = (t for t in self.store.tasks() if t.running_at_ns and not is_terminal(t))
         return {task.service_name: self.image_of(task) for task in running}
+
+    def explain(self, name: str) -> api.ExplainResponse:
+        return explain(self.store, api.ExplainRequest(service=name), self.now_ns)
+
+    def plan(self, **change) -> api.PlanResponse:
+        copy = Store.from_image(self.store.snapshot(0, 0, api.ConfState()))
+        return plan(copy, [api.PlannedChange(**change)], self.ids, self.now_ns)
 
     def results(self) -> dict[int, int]:
         found = releases.history(self.store, "shop")
@@ -219,17 +227,32 @@ def test_rollback_runs_no_migration(shop, second, as_job):
     assert shop.images() == {"db": "v1", "web": "v1"}
     assert set(shop.started) <= {("web", "v1")}
     assert shop.results()[3] == SUCCEEDED
+    assert "didn't run it again" in shop.explain("migrate").note
     shop.deploy(*with_migration("v3", as_job=as_job))
     assert ("migrate", "v3") in shop.started
     assert shop.images()["web"] == "v3"
 
 
+def test_plan_says_that_a_release_is_in_progress(shop):
+    again = api.DeployStackRequest(name="shop", services=[spec("web", "v2")])
+    shop.deploy(spec("web"))
+    shop.deploy(spec("web", "v2"), seconds=0)
+    assert shop.plan(deploy_stack=again).notes[0].startswith("Release 2 is still in progress")
+    shop.pass_time(20)
+    assert not shop.plan(deploy_stack=again).notes
+
+
+def test_explain_says_that_an_update_is_paused(shop):
+    shop.deploy(spec("web"))
+    assert not shop.explain("web").note
+    shop.deploy(spec("web", "bad"))
+    assert "update paused due to failure" in shop.explain("web").note
+
+
 def test_plan_names_the_release_and_its_tasks(shop):
     shop.deploy(spec("db"), spec("web"))
     shop.deploy(spec("web", "v2"))
-    copy = Store.from_image(shop.store.snapshot(0, 0, api.ConfState()))
-    change = api.PlannedChange(rollback_stack=api.RollbackStackRequest(name="shop"))
-    answer = plan(copy, [change], shop.ids, shop.now_ns)
+    answer = shop.plan(rollback_stack=api.RollbackStackRequest(name="shop"))
     assert answer.notes == ["The rollback restores release 1.", stack_rollback.DATA_NOTE]
     assert [task.service_name for task in (*answer.started, *answer.stopped)] == ["web", "web"]
     shop.deploy(spec("db"), prune=True)
