@@ -45,6 +45,7 @@ PROXY_WARNING = (
 )
 _ROOM_POLL_S = 0.05  # A fast disk fills less than half of the reserved space in this time.
 _REGISTRIES = Path("/etc/containers/registries.conf")
+_IMAGE_ID = re.compile("^[0-9a-f]{64}$", re.MULTILINE)
 _SEARCHED = "unqualified-search-registries"
 _PROXIES = ("http_proxy", "https_proxy", "no_proxy", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY")
 # Matches the variables that would change how buildah, runc or the C library behave.
@@ -102,8 +103,12 @@ class BuildahBuilder:
         reference = parse(name).with_default_tag()
         bind = BindMount(str(archive), "/base.tar", read_only=True)
         pulled = await self._run_buildah("pull", "-q", "docker-archive:/base.tar", binds=[bind])
+        # Warnings can come before or after the id, because the sandbox joins stderr to stdout.
+        image_id = _IMAGE_ID.search(pulled)
+        if image_id is None:
+            raise RuntimeFailed(f"buildah pull: it printed no id for {name}")
         names = [name, f"{reference.name}:{reference.tag}"]
-        await self._run_buildah("tag", pulled.strip().splitlines()[-1], *dict.fromkeys(names))
+        await self._run_buildah("tag", image_id.group(), *dict.fromkeys(names))
 
     async def build(
         self, settings: api.BuildSettings, context: Path, result: Path
