@@ -99,17 +99,15 @@ def report_volume_while_task_waits(cluster: Cluster, user: Client) -> Steps:
     yield from user.change_node(other, lambda node: node.annotations.labels.update(a="b"))
 
 
-def update_while_home_is_paused(cluster: Cluster, user: Client) -> Steps:
+def drain_home_of_replica(cluster: Cluster, user: Client) -> Steps:
     """Make a replica wait for its node, while another node has a volume of the same name."""
     spec = new_spec(replicas=2)
-    spec.update.order = api.UPDATE_ORDER_STOP_FIRST
     spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="data", target="/data")
     yield from user.create_service(spec)
     yield 2.0
     home = next(m.name for m in cluster.machines.values() if m.containers.volumes)
-    paused = api.NODE_AVAILABILITY_PAUSE
-    yield from user.change_node(home, lambda node: setattr(node, "availability", paused))
-    yield from update(user, lambda new: setattr(new.task.container, "image", "image:1"))
+    drained = api.NODE_AVAILABILITY_DRAIN
+    yield from user.change_node(home, lambda node: setattr(node, "availability", drained))
 
 
 def recover_after_a_promotion(cluster: Cluster, user: Client) -> Steps:
@@ -160,7 +158,7 @@ def publish_port_on_two_addresses(cluster: Cluster, user: Client) -> Steps:
 SCRIPTS: dict[str, tuple[Script, str]] = {
     "start-after-rollback": (roll_back_while_tasks_wait, OVERLAP),
     "late-volume-ignored": (report_volume_while_task_waits, WITH_VOLUME),
-    "history-forgets-volume": (update_while_home_is_paused, WITH_VOLUME),
+    "history-forgets-volume": (drain_home_of_replica, WITH_VOLUME),
     "recover-without-members": (recover_after_a_promotion, "equal tables at an equal index"),
     "failed-save-forgotten": (start_task_while_disks_are_full, CONVERGES),
     "node-says-anything": (forge_huge_description, "an entry is small enough for every manager"),
