@@ -13,7 +13,7 @@ from tests.e2e.networks.test_reach import (
     test_all_names_answer_by_tcp_udp_and_ping,
     test_published_ports_balance_and_keep_client_address,
 )
-from tests.support.networks.lab import IMAGE, IMAGE_MOUNT, Lab, Node
+from tests.support.networks.lab import Lab, Node
 from tests.support.networks.settings import runs_on
 from tests.support.networks.traffic import Target, wait_until_balanced
 from tests.support.waiting import WAIT_S, until
@@ -64,7 +64,7 @@ def test_local_cluster_answers_on_localhost_once_it_is_free(lab: Lab) -> None:
 def test_waiting_command_names_the_program_that_has_a_port(lab: Lab) -> None:
     node = lab.nodes[1]
     with occupy_port(node, node.address, 8080):
-        lab.swarmctl(f"service create --detach --name web -p 8080:80 {IMAGE_MOUNT} {IMAGE}")
+        lab.create_service("web", "-p 8080:80")
         until(lambda: lab.client.services.get("web").port_faults, WAIT_S, "a fault is known")
         said = lab.swarmctl("service scale web=1 2>&1")
         assert f"warning: service web: Node {node.name} can't listen on port 8080/tcp" in said

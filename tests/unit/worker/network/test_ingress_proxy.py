@@ -17,6 +17,7 @@ from swarm import api
 from swarm.host.sockets import relay
 from swarm.host.sockets.listener import allow_many_connections
 from swarm.worker.core.effects import TaskPort
+from swarm.worker.core.network import reservations
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.network import ports, proxy, proxy_process, task_ports
 from swarm.worker.network.ports import NodePorts, PortError
@@ -373,6 +374,7 @@ async def test_connections_made_while_the_listener_closes_are_served(nodes):
 
 
 async def test_busy_published_port_is_reported_and_bound_later(nodes, monkeypatch):
+    monkeypatch.setattr(reservations, "LISTEN_AFTER_S", 0.05)
     monkeypatch.setattr(ports, "RETRY_BIND_S", 0.05)
     here, _ = nodes
     async with serving(names_itself("a")) as endpoint:

@@ -10,6 +10,7 @@ import pytest
 from swarm import api
 from swarm.host.sockets import datagrams
 from swarm.worker.core.effects import TaskPort
+from swarm.worker.core.network import reservations
 from swarm.worker.network.port_holder import holder_of
 from swarm.worker.network.ports import PortError
 from swarm.worker.network.task_ports import READY
@@ -100,7 +101,10 @@ async def test_silent_clients_are_forgotten_the_oldest_first(
     assert (await clients[0].ask("2")).endswith(" 2")
 
 
-async def test_host_mode_port_in_use_names_its_holder(node: Node) -> None:
+async def test_host_mode_port_in_use_names_its_holder(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reservations, "LISTEN_AFTER_S", 0.05)
     program = await node.program("a")
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
         taken.bind((ANY, 0))
