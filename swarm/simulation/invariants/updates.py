@@ -11,7 +11,7 @@ from swarm.manager.core.orchestrator.update_status import (
 )
 from swarm.manager.core.store import StoreChange
 from swarm.model.tasks import SlotKey, is_desired_running, slot_key
-from swarm.model.updates import in_progress, is_paused
+from swarm.model.updates import awaited_to_complete, in_progress, is_paused
 from swarm.simulation.invariants.mirror import EXITED_STATES, Mirror, created_tasks, task_updates
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
@@ -129,7 +129,14 @@ class UpdateInvariants:
             and is_desired_running(old)
             and new.desired_state == api.TASK_STATE_SHUTDOWN
             and (not old.running_at_ns or ran_ns <= monitor_ns(config))
+            and not self._is_migration(service)
         )
+
+    def _is_migration(self, service: api.Service) -> bool:
+        """Return True if the service runs once for another, so its update ignores failures."""
+        condition = self._mirror.spec_of(service).task.restart.condition
+        specs = map(self._mirror.spec_of, self._mirror.services.values())
+        return condition != api.RESTART_CONDITION_ANY and service.name in awaited_to_complete(specs)
 
     def _check_rollback(self, old: api.Service, new: api.Service) -> None:
         state, before = new.update.state, old.update.state
