@@ -22,6 +22,14 @@ def is_waiting(service: api.Service) -> bool:
     return service.held or is_paused(service)
 
 
+def is_frozen(service: api.Service) -> bool:
+    """Return True if the service waits for its dependencies, and has no stable revision to run.
+
+    It can still have tasks, if they were created while the request that holds it was in flight.
+    """
+    return service.held and not service.stable_revision
+
+
 def is_rolling_back(service: api.Service) -> bool:
     """Return True if the latest change is a rollback, whether or not it has finished."""
     return service.update.state in (

@@ -14,7 +14,7 @@ from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
 from swarm.model.networks import ingress_ports, predefined_network_of
 from swarm.model.tasks import is_desired_running
-from swarm.model.updates import is_paused
+from swarm.model.updates import is_frozen, is_paused
 
 
 def next_revision(
@@ -61,7 +61,7 @@ def _record_update(view: View, current: api.Service, service: api.Service) -> No
 def _stable_revision(view: View, current: api.Service, service: api.Service) -> int:
     """Return the revision that new tasks get if the update to `service` has to wait, or 0."""
     spec = view.spec(current.id, current.revision)
-    if spec is None or is_job(spec) or is_container(spec):
+    if spec is None or is_job(spec) or is_container(spec) or is_frozen(current):
         return 0
     if not any(map(is_desired_running, view.tasks_of_service(current.id))):
         return 0

@@ -20,7 +20,7 @@ from swarm.model.tasks import (
     is_healthy,
     slot_key,
 )
-from swarm.model.updates import is_paused, was_rolled_back
+from swarm.model.updates import is_frozen, is_paused, was_rolled_back
 
 
 def unmet_dependencies(view: View, service: api.Service) -> Iterator[api.ServiceDependency]:
@@ -80,7 +80,7 @@ def must_wait(view: View, old: api.Service, new: api.Service, spec: api.ServiceS
         is_resumed = is_paused(old) and not is_paused(new)
         return old.held or is_resumed or new.task_revision != old.task_revision
     has_tasks = any(map(is_desired_running, view.tasks_of_service(old.id)))
-    return not has_tasks and not is_scaled_to_zero(spec)
+    return (is_frozen(old) or not has_tasks) and not is_scaled_to_zero(spec)
 
 
 def waited_for(view: View, service: api.Service) -> list[str]:

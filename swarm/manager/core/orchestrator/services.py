@@ -23,7 +23,7 @@ from swarm.manager.core.store import precondition
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job, is_per_node
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
-from swarm.model.updates import in_progress, is_waiting, last_started
+from swarm.model.updates import in_progress, is_frozen, is_waiting, last_started
 
 
 def plan_service(ctx: PassContext, rollouts: Rollouts, drains: Drains, service_id: str) -> None:
@@ -37,7 +37,7 @@ def plan_service(ctx: PassContext, rollouts: Rollouts, drains: Drains, service_i
         plan = _plan_removal(service_id)
     else:
         release_if_ready(ctx, service_id)
-        if _is_frozen(service):
+        if is_frozen(service):
             return
         spec = ctx.draft.spec(service_id, service.revision)
         plan = _plan_by_mode(rollouts, service, spec) if spec is not None else None
@@ -67,7 +67,7 @@ def reconcile_slot(
             slots.remove_tasks(ctx, tasks)
         return
     spec = ctx.draft.spec(service.id, service.revision)
-    if spec is None or _is_frozen(service):
+    if spec is None or is_frozen(service):
         with ctx.draft.group(key):
             slots.clean_up_stopped(ctx, tasks)
         return
@@ -142,11 +142,6 @@ def clear_slot(ctx: PassContext, key: SlotKey) -> None:
         elif task.desired_state != api.TASK_STATE_REMOVE:
             ctx.draft.replace(copy_with(task, desired_state=api.TASK_STATE_REMOVE))
         ctx.changes += 1
-
-
-def _is_frozen(service: api.Service) -> bool:
-    """Return True if the service waits for its dependencies, and has no older spec to run."""
-    return service.held and not service.stable_revision
 
 
 def release_if_ready(ctx: PassContext, service_id: str) -> None:

@@ -18,6 +18,7 @@ from swarm.manager.core.validate import (
     stack_rollback,
     volumes,
 )
+from swarm.model.messages import copy_with
 from swarm.model.stacks import ONE_OFF_OF_LABEL
 from swarm.model.tasks import is_terminal
 from tests.support.small_cluster import SmallCluster
@@ -231,6 +232,19 @@ def test_rollback_runs_no_migration(shop, second, as_job):
     shop.deploy(*with_migration("v3", as_job=as_job))
     assert ("migrate", "v3") in shop.started
     assert shop.images()["web"] == "v3"
+
+
+@pytest.mark.parametrize("image", ["v2", "v3"])
+def test_wait_survives_tasks_that_overtook_its_request(shop, image):
+    shop.deploy(*with_migration("v1"))
+    shop.deploy(*with_migration("v2", "bad"))
+    # A request that was validated before the tasks of v1 existed records no stable revision.
+    web = copy_with(shop.store.service_by_name("web"), stable_revision=0)
+    shop.propose(lambda draft: draft.replace(web))
+    services = with_migration(image, "bad")
+    services[-1].replicated.replicas = 2
+    shop.deploy(*services)
+    assert [shop.image_of(task) for task in shop.live(web.id)] == ["v1"]
 
 
 def test_plan_says_that_a_release_is_in_progress(shop):
