@@ -164,8 +164,8 @@ class Nodes(Collection[api.NodeView]):
     def update(self, request: api.UpdateNodeRequest) -> api.UpdateNodeResponse:
         return self._connection.call(lambda s: s.control.UpdateNode, request)
 
-    def remove(self, reference: str, *, force: bool = False) -> None:
-        self._call("RemoveNode", reference=reference, force=force)
+    def remove(self, reference: str, *, force: bool = False, abandon_volumes: bool = False) -> None:
+        self._call("RemoveNode", reference=reference, force=force, abandon_volumes=abandon_volumes)
 
 
 class Networks(Collection[api.Network]):
@@ -370,8 +370,9 @@ class Volumes(_Calls):
     def remove(self, request: api.RemoveVolumesRequest) -> Sequence[api.VolumeRemoval]:
         return self._connection.call(lambda s: s.control.RemoveVolumes, request).removals
 
-    def abandon(self, request: api.AbandonVolumeRequest) -> api.AbandonVolumeResponse:
-        return self._connection.call(lambda s: s.control.AbandonVolume, request)
+    def choose(self, request: api.ChooseVolumesRequest) -> Sequence[api.VolumeChoice]:
+        """Say which nodes' volumes the tasks use, and return the volumes that this changes."""
+        return self._connection.call(lambda s: s.control.ChooseVolumes, request).volumes
 
 
 class Cluster(_Calls):

@@ -180,7 +180,7 @@ class NodeVolumes:
             answer = await VolumeNodeStub(channel).Remove(request, timeout=_VOLUME_TIMEOUT_S)
             for removal in answer.removals:
                 removal.node_id = node_id
-            return answer.removals
+            return [removal for removal in answer.removals if removal.name in request.names]
 
         addresses = {key: at for key, at in self._agents.addresses().items() if key in names}
         answers = await self._agents.ask(addresses, ask, _VOLUME_TIMEOUT_S)

@@ -167,6 +167,8 @@ TEMPLATE_LENGTH_PER_STACK_MAX = 64 << 10
 
 # Volume definitions are capped because `volume ls` returns them all in one message.
 VOLUME_DEFINITIONS_MAX = 10_000
+# A volume remembers this many writers, because each `run --rm` adds one under a new name.
+VOLUME_WRITERS_MAX = 100
 
 # The limit on a node's description leaves room for 2,000 images and 2,000 volumes (370 KiB).
 NODE_DESCRIPTION_BYTES_MAX = 512 << 10
@@ -308,8 +310,9 @@ FROM_NODE = FieldLimits(
         # A SHA-256 digest with its prefix has 71 characters.
         "NodeImages.digests": 128,
         "NodeDescription.routes": len("255.255.255.255/32"),
+        "TaskStatus.data": 255,
     },
-    list_items={"NodeDescription.routes": ROUTES_MAX},
+    list_items={"NodeDescription.routes": ROUTES_MAX, "TaskStatus.data": 2 * IMAGE_VOLUMES_MAX},
     message_bytes={
         "NodeDescription": NODE_DESCRIPTION_BYTES_MAX,
         "TaskStatus": TASK_STATUS_BYTES_MAX,

@@ -36,11 +36,27 @@ def _parse_delay_ns(text: str) -> int:
     return delay_ns
 
 
+def _parse_switch(text: str) -> bool:
+    if text not in ("true", "false"):
+        raise ValueError("it must be true or false")
+    return text == "true"
+
+
+def _parse_names(text: str) -> frozenset[str]:
+    return frozenset(name.strip().rstrip("/") for name in text.split(","))
+
+
 # A longer limit would keep an application down long after its database is back (KEP-4603).
 RESTART_MAX_DELAY = Setting("swarm.restart.max-delay", "1m", _parse_delay_ns)
+# If true, the service's program can share a volume with other writers.
+MULTI_WRITER = Setting("swarm.volumes.multi-writer", "false", _parse_switch)
+# These volumes and folders are the same on every node, so they tie no task to a node.
+SHARED_VOLUMES = Setting("swarm.volumes.shared", "", _parse_names)
 
-_SETTING_BY_LABEL: Mapping[str, Setting[Any]] = {s.label: s for s in (RESTART_MAX_DELAY,)}
-_PREFIXES = ("swarm.restart.",)
+_SETTING_BY_LABEL: Mapping[str, Setting[Any]] = {
+    setting.label: setting for setting in (RESTART_MAX_DELAY, MULTI_WRITER, SHARED_VOLUMES)
+}
+_PREFIXES = ("swarm.restart.", "swarm.volumes.")
 
 
 def is_setting(label: str) -> bool:

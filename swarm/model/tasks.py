@@ -60,6 +60,13 @@ def is_desired_running(task: api.Task) -> bool:
     return task.desired_state <= api.TASK_STATE_RUNNING
 
 
+def data_of(task: api.Task) -> list[str]:
+    """Return the local volumes and folders that an assigned task is known to use."""
+    if not (task.volumes or task.status.data):
+        return []
+    return list(dict.fromkeys([*(volume.name for volume in task.volumes), *task.status.data]))
+
+
 def container_name_of(task: api.Task) -> str:
     """Return Docker's name for the task's container: SERVICE.SLOT.ID, or SERVICE.NODE.ID."""
     return f"{task.service_name}.{task.slot or task.node_id}.{task.id}"

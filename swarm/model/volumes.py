@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import posixpath
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from swarm import api
 from swarm.model.defaults import TMPFS_MODE
 
-# Volumes on these network or in-memory file systems don't tie a task to a node.
+# Volumes on these network, in-memory or kernel file systems don't tie a task to a node.
 _NOT_ON_DISK = re.compile(
     r"nfs\d?|cifs|smb\w*|ceph|glusterfs|lustre|beegfs|afs|ocfs2|gfs2|9p|virtiofs|fuse\..*|tmpfs|ramfs"
+    r"|proc|sysfs|dev(tmpfs|pts)|cgroup2?|debugfs|tracefs|bpf|mqueue|hugetlbfs"
 )
+_ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
 # A mount's `tmpfs_options` go to the kernel, so only these are allowed.
 _TMPFS_OPTION = re.compile(r"(no)?exec|[ug]id=(0|[1-9][0-9]{0,9})")
 # The kernel's user and group ids have 32 bits, and the largest value means "none".
@@ -22,6 +25,41 @@ _TMPFS_DEFAULTS = ("rw", "noexec", "nosuid", "nodev")
 
 def is_named_volume(mount: api.Mount) -> bool:
     return mount.type == api.MOUNT_TYPE_VOLUME and bool(mount.source)
+
+
+def is_local_volume(mount: api.Mount) -> bool:
+    """Return True if the mount names a volume that keeps its data on the node's disk."""
+    return (
+        is_named_volume(mount)
+        and mount.volume_driver in ("", "local")
+        and is_disk_file_system(mount.volume_options.get("type", ""))
+    )
+
+
+def is_anonymous_name(name: str) -> bool:
+    """Return True if the name was generated for a volume that the user didn't name."""
+    return bool(_ANONYMOUS_NAME.fullmatch(name))
+
+
+def is_folder(name: str) -> bool:
+    """Return True if the name is a bind-mounted path, and not a volume's name."""
+    return name.startswith("/")
+
+
+def short_volume_name(name: str) -> str:
+    """Shorten the name to 12 characters if the volume is anonymous."""
+    return name[:12] if is_anonymous_name(name) else name
+
+
+def describe_volume(name: str) -> str:
+    """Return a text such as "volume data" or "folder /srv/data"."""
+    return f"folder {name}" if is_folder(name) else f"volume {short_volume_name(name)}"
+
+
+def writable_sources(mounts: Iterable[api.Mount], kind: api.MountType.ValueType) -> list[str]:
+    """Return the volume names or normalized paths of the writable mounts of one type."""
+    sources = (mount.source for mount in mounts if mount.type == kind and not mount.read_only)
+    return list(dict.fromkeys(posixpath.normpath(source) for source in sources if source))
 
 
 def binds_folder(options: Mapping[str, str]) -> bool:

@@ -3,12 +3,15 @@
 The file has no secrets. Keys are in certificates/, and the Raft log is in raft/.
 """
 
+import hashlib
 import json
+import secrets
 import shutil
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
+from swarm import api
 from swarm.host.disk import write_durably
 from swarm.host.trees import remove_tree
 from swarm.node.errors import StateError
@@ -41,6 +44,8 @@ class StateFolder:
         self.volumes = self.worker / "runtime" / "oci" / "volumes"
         self.lock = KeyLock(folder)
         self._path = folder / "node.json"
+        # Like the volumes, this file is kept when the node leaves its cluster.
+        self._volume_key = folder / "volume-key.json"
         # node.json is renamed to this path while the cluster's files are being deleted.
         self._forgotten = folder / "node.json.forgotten"
 
@@ -82,6 +87,20 @@ class StateFolder:
         state = replace(self.load(), **changes)  # pyright: ignore[reportArgumentType]
         self.save(state)
         return state
+
+    def load_volume_key(self, node_id: str) -> api.VolumeKey:
+        """Return the proof that this machine has its former node's volumes (decision 46).
+
+        Each new node id gets a new key, because the previous key is revealed to the managers.
+        """
+        try:
+            owner, key, former = json.loads(self._volume_key.read_text())
+        except (OSError, ValueError, TypeError):
+            owner = key = former = ""
+        if owner != node_id:
+            key, former = secrets.token_hex(16), key
+            write_durably(self._volume_key, json.dumps([node_id, key, former]).encode())
+        return api.VolumeKey(digest=hashlib.sha256(key.encode()).digest(), former=former.encode())
 
     def forget_raft(self) -> None:
         """Delete the Raft log, its encryption key and this node's Raft id."""

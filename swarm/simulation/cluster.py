@@ -52,6 +52,8 @@ class Cluster:
             message_bytes=scenario.message_bytes,
         )
         self.machines: dict[str, Machine] = {}
+        # The machines that have left the cluster. They stay switched off.
+        self.former_machines: dict[str, Machine] = {}
         self._clock_rng = self.streams.of("clocks")
         self._number = 0
         self._raft_id = 0
@@ -75,7 +77,7 @@ class Cluster:
         return Disk(self.loop, self.streams.of(f"disk/{name}/{self.new_number()}"))
 
     def new_machine(self, role: api.NodeRole.ValueType) -> Machine:
-        name = f"n{len(self.machines) + 1}"
+        name = f"n{len(self.machines) + len(self.former_machines) + 1}"
         rng = self._clock_rng
         clock = Clock(
             rate=1.0 + self.scenario.clock_drift * rng.uniform(-1, 1),
@@ -142,6 +144,10 @@ class Cluster:
         (result,) = store.apply(1, 1, payload).results
         assert result.code == api.RESULT_OK, result.message
         return NewCluster(1, 1, conf_state, store.snapshot(1, 1, conf_state))
+
+    def machine_of(self, node_id: str) -> Machine:
+        """Return the machine that is or was this node."""
+        return self.machines.get(node_id) or self.former_machines[node_id]
 
     def managers(self) -> list[ManagerHost]:
         """Return the managers whose process is running."""

@@ -11,12 +11,17 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from swarm import api
-from swarm.model.volumes import is_named_volume
+from swarm.model.volumes import is_named_volume, writable_sources
 from swarm.simulation.files import check_task_files
 from swarm.simulation.loop import Loop, Signal
 from swarm.simulation.violation import Violation
 from swarm.worker.core import events
-from swarm.worker.runtime.mounts import container_mounts, volume_names
+from swarm.worker.runtime.mounts import (
+    check_required,
+    container_mounts,
+    volume_names,
+    writable_volumes,
+)
 from swarm.worker.runtime.port import (
     ContainerState,
     Endpoint,
@@ -24,6 +29,7 @@ from swarm.worker.runtime.port import (
     Found,
     Health,
     HealthStatus,
+    RuntimeRefused,
     Started,
     TaskRun,
 )
@@ -74,6 +80,14 @@ class Container:
         return Health(HealthStatus.HEALTHY if self.is_healthy else HealthStatus.UNHEALTHY)
 
 
+@dataclass(slots=True, eq=False)
+class Volume:
+    """A volume on a machine's disk. Each task that starts with write access adds its id."""
+
+    description: api.NodeVolume
+    rows: set[str] = field(default_factory=set[str])
+
+
 @dataclass(slots=True)
 class Containers:
     """The containers and volumes of one machine.
@@ -88,9 +102,11 @@ class Containers:
     starts: dict[str, str]
     name: str
     router: Router
+    # Is called with a task's id before its container starts.
+    on_start: Callable[[Containers, str], None]
     by_task: dict[str, Container] = field(default_factory=dict[str, Container])
     # The machine's volumes, keyed by name. They outlive their containers.
-    volumes: dict[str, api.NodeVolume] = field(default_factory=dict[str, api.NodeVolume])
+    volumes: dict[str, Volume] = field(default_factory=dict[str, Volume])
     # Callbacks that notify the agent when a container exits, keyed by task ID.
     _waiting: dict[str, Notify] = field(default_factory=dict[str, Notify])
     # Callbacks that notify the agent when a container's health changes, keyed by task ID.
@@ -138,13 +154,23 @@ class Containers:
         if self.rng.random() < self.behaviour.prepare_fails:
             refused = self.rng.random() < 0.3
             return delay, events.PrepareFailed(run.task_id, "no such image", refused)
+        try:
+            check_required(run, self.volumes_on_disk())
+        except RuntimeRefused as error:
+            return delay, events.PrepareFailed(run.task_id, str(error), True)
         self.by_task.setdefault(run.task_id, Container(run))
-        mounted = [
-            self.volumes.setdefault(mount.source, node_volume(mount.source, mount.volume_labels))
-            for mount in container_mounts(run, {}, self.name)
-            if is_named_volume(mount)
-        ]
-        return delay, events.Prepared(run.task_id, mounted)
+        mounts = list(filter(is_named_volume, container_mounts(run, {}, self.name)))
+        for mount in mounts:
+            self.volumes.setdefault(
+                mount.source, Volume(node_volume(mount.source, mount.volume_labels))
+            )
+        mounted = [self.volumes[mount.source].description for mount in mounts]
+        return delay, events.Prepared(run.task_id, mounted, writable_volumes(run, mounted))
+
+    def written_by(self, task_id: str) -> list[Volume]:
+        """Return the volumes that a task's container can write to."""
+        mounts = container_mounts(self.by_task[task_id].run, {}, self.name)
+        return [self.volumes[name] for name in writable_sources(mounts, api.MOUNT_TYPE_VOLUME)]
 
     def start(self, task_id: str, now_ns: int) -> tuple[float, events.Event]:
         delay = self.rng.uniform(0.01, 0.2)
@@ -165,6 +191,7 @@ class Containers:
         ):
             container.state, container.exit = ContainerState.EXITED, Exit(127, now_ns)
             return delay, events.StartFailed(task_id, "exec format error")
+        self.on_start(self, task_id)
         self._number += 1
         endpoints = {
             port: Endpoint("127.0.0.1", 20_000 + (self._number * 10 + offset) % 20_000)
@@ -223,7 +250,7 @@ class Containers:
 
     def volumes_on_disk(self) -> list[api.NodeVolume]:
         """Return the machine's volumes, sorted by name."""
-        return [self.volumes[name] for name in sorted(self.volumes)]
+        return [self.volumes[name].description for name in sorted(self.volumes)]
 
     def remove_volumes(self, names: Sequence[str]) -> list[api.NodeVolume]:
         """Remove the named volumes unless they are in use, and return the remaining ones."""

@@ -64,9 +64,9 @@ def _managers_problem(cluster: Cluster, leader: ManagerHost) -> str | None:
             return f"node {node.id} is not ready"
         if node.role != node.spec.role:
             return f"node {node.id} does not have the role it should have"
-        if node.description != cluster.machines[node.id].full_description():
+        if node.description != cluster.machine_of(node.id).full_description():
             return f"node {node.id} is not described as it is"
-        member, machine = members.get(node.id), cluster.machines[node.id]
+        member, machine = members.get(node.id), cluster.machine_of(node.id)
         if (member is not None) != (node.role == api.NODE_ROLE_MANAGER):
             return f"node {node.id} is a manager or a member, not both"
         if member is not None and (member.learner or machine.manager is None):

@@ -6,6 +6,8 @@ manager.
 
 from __future__ import annotations
 
+import hashlib
+import random
 from collections.abc import Sequence
 from copy import deepcopy
 from dataclasses import dataclass
@@ -14,7 +16,7 @@ from typing import TYPE_CHECKING
 from swarm import api
 from swarm.manager.core import events as ev
 from swarm.manager.core.store import View
-from swarm.manager.core.validate.node import new_node
+from swarm.manager.core.validate.node import join, new_node
 from swarm.model.host_access import KINDS
 from swarm.simulation import control
 from swarm.simulation.agent_host import AgentHost
@@ -65,6 +67,7 @@ class Machine:
             platform=api.Platform(architecture="x86_64", os="linux"),
             resources=self.whole,
             routes=[MACHINE_ROUTE],
+            volume_key=api.VolumeKey(digest=hashlib.sha256(name.encode()).digest()),
         )
         self.router = Router(self)
         self.containers = Containers(
@@ -74,6 +77,7 @@ class Machine:
             cluster.starts,
             name,
             self.router,
+            cluster.invariants.volumes.on_start,
         )
         self.agent = AgentHost(cluster, self, self.containers)
         # Neither the agent nor the manager can start while the power is off.
@@ -141,8 +145,24 @@ class Machine:
         self.router.cut_power()
 
     def power_on(self) -> None:
-        self.powered = True
+        self.powered = self.name not in self.cluster.former_machines
         self.start_manager()
+        self.start_agent()
+
+    def join_cluster(self, rng: random.Random) -> control.Steps:
+        """Add this machine's node to the store, and start its agent."""
+        cluster, active = self.cluster, api.NODE_AVAILABILITY_ACTIVE
+        others = [cluster.machines[name] for name in cluster.manager_names()]
+        self.known_managers = [machine.address for machine in others]
+        request = control.Change(
+            f"join.{self.name}",
+            lambda view, _, now_ns: join(
+                view, self.name, self.role, self.description, active, self.name, now_ns
+            ),
+        )
+        caller = control.Caller(cluster, self.name, rng, timeout_s=10.0)
+        while not isinstance((yield from caller.write(request)), control.Done):
+            pass
         self.start_agent()
 
     def on_removed_from_raft(self, reason: str) -> None:

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core import events as ev
-from swarm.manager.core.validate import node
 from swarm.model.host_access import KINDS
 from swarm.simulation import control
 from swarm.simulation.agent_faults import AgentFaults
@@ -72,6 +71,7 @@ class Nemesis:
             **self._disks.faults,
             **AgentFaults(cluster).faults,
             **RouterFaults(cluster).faults,
+            "worker_rejoin": (5.0, self._rejoin_worker),
             "force_new_cluster": (9.0, lambda: force_new_cluster(cluster, self._rng)),
             "hostile_worker": (3.0, hostile.act_as_worker),
             "hostile_client": (1.0, hostile.act_as_client),
@@ -139,11 +139,6 @@ class Nemesis:
                 (yield from self._operator.change_node(name, change)), control.Done
             ):
                 yield 0.2
-        if drained:
-            # A forged description hides the node's real volumes, which must be abandoned.
-            while self._has_forged_description(drained):
-                yield 0.2
-            yield from self._operator.abandon_volumes_on(drained)
         others = [name for name in machines if name != drained]
         # Take resources away from the busiest node, so that some of its tasks must be evicted.
         small = max(others, key=lambda name: len(machines[name].containers.running_ids()))
@@ -156,15 +151,6 @@ class Nemesis:
         for machine in machines.values():
             machine.known_managers = addresses
             machine.agent.submit(agent_events.ManagersGiven(addresses))
-
-    def _has_forged_description(self, name: str) -> bool:
-        """Return True if the leader's store still has a description from a hostile worker."""
-        if "hostile_worker" not in self._cluster.scenario.faults:
-            return False
-        leader = self._cluster.leader()
-        node = leader.store.node(name) if leader is not None else None
-        real_hostname = self._cluster.machines[name].description.hostname
-        return node is not None and node.description.hostname != real_hostname
 
     def _set_resources(self, machine: Machine, *, less: bool) -> None:
         resources = quarter_of(machine.whole) if less else machine.whole
@@ -360,28 +346,38 @@ class Nemesis:
         ):
             yield 1.0
             return False
-        known = [cluster.machines[name].address for name in cluster.manager_names()]
         machine = cluster.new_machine(role)
-        machine.known_managers = known
-        request_id = f"join.{machine.name}"
-        request = control.Change(
-            request_id,
-            lambda view, _, now_ns: node.join(
-                view,
-                machine.name,
-                machine.role,
-                machine.description,
-                api.NODE_AVAILABILITY_ACTIVE,
-                machine.name,
-                now_ns,
-            ),
-        )
-        caller = control.Caller(cluster, machine.name, self._rng, timeout_s=10.0)
-        while not isinstance((yield from caller.write(request)), control.Done):
-            pass
-        machine.start_agent()
+        yield from machine.join_cluster(self._rng)
         if role == api.NODE_ROLE_MANAGER:
             machine.join_group()
+        return True
+
+    def _rejoin_worker(self) -> control.Steps:
+        """Let a worker leave, and join again with the same disk. Its former node is removed."""
+        cluster, leader = self._cluster, self._cluster.leader()
+        nodes = leader.store.nodes() if leader is not None else ()
+        names = [n.id for n in nodes if n.role == n.spec.role == api.NODE_ROLE_WORKER]
+        workers = [m for m in cluster.machines.values() if m.name in names and m.manager is None]
+        if not workers or self._disks.members_change:
+            return False
+        self._disks.members_change = True
+        old = max(workers, key=lambda machine: len(machine.containers.volumes))
+        old.agent.submit(agent_events.Deregister())
+        yield 0.1
+        cluster.former_machines[old.name] = cluster.machines.pop(old.name)
+        old.power_off()
+        yield self._rng.uniform(0.0, 1.0)
+        removes_first = self._rng.random() < 0.3
+        if removes_first:
+            yield from self._operator.remove_node(old.name)
+        new = cluster.new_machine(api.NODE_ROLE_WORKER)
+        new.containers.volumes = old.containers.volumes
+        new.description.volume_key.former = old.name.encode()
+        yield from new.join_cluster(self._rng)
+        yield self._rng.uniform(0.0, 2.0)
+        if not removes_first:
+            yield from self._operator.remove_node(old.name)
+        self._disks.members_change = False
         return True
 
     def _promote_demote(self) -> control.Steps:

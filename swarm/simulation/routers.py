@@ -57,7 +57,11 @@ class Router:
         self._watched_numbers: Sequence[int] = ()
         self._pinging_epoch = 0
         # Let some nodes share a host, as they do in a `swarmctl local` cluster.
-        host = 1 if self._rng.random() < 0.25 else len(self._cluster.machines) + 1
+        host = (
+            1
+            if self._rng.random() < 0.25
+            else len(self._cluster.machines) + len(self._cluster.former_machines) + 1
+        )
         self.data_path = api.DataPath(
             address=f"192.0.2.{host}",
             port=DEFAULT_DATA_PATH_PORT,

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from swarm.simulation.cluster import Cluster
 from swarm.simulation.convergence import why_not_converged
+from swarm.simulation.databases import DatabaseUser, follow_advice
 from swarm.simulation.invariants import files, ingress
 from swarm.simulation.invariants.refusals import check_indexes
 from swarm.simulation.loop import spawn
@@ -96,7 +97,11 @@ def _run_scenario(cluster: Cluster, nemesis: Nemesis) -> None:
         spawn(loop, client.run(scenario.fault_period_s))
     if "containers" in scenario.workloads:
         spawn(loop, cluster.container_user.run(scenario.fault_period_s))
-    users = [ReleaseUser(cluster)] if "releases" in scenario.workloads else []
+    users: list[ReleaseUser | DatabaseUser] = []
+    if "releases" in scenario.workloads:
+        users.append(ReleaseUser(cluster))
+    if "databases" in scenario.workloads:
+        users.append(DatabaseUser(cluster))
     awaited = [spawn(loop, user.run(scenario.fault_period_s)) for user in users]
     spawn(loop, ingress.watch_backends(cluster))
     spawn(loop, files.watch_usage(cluster))
@@ -108,6 +113,8 @@ def _run_scenario(cluster: Cluster, nemesis: Nemesis) -> None:
         return any(c.busy for c in clients) or loop.now < cluster.container_user.busy_until
 
     awaited.append(spawn(loop, nemesis.make_satisfiable(is_busy)))
+    if scenario.workloads & {"volumes", "databases"}:
+        spawn(loop, follow_advice(cluster, awaited[-1].done))
     _await_convergence(cluster, lambda: all(process.done.is_set for process in awaited))
     _stay_quiet(cluster)
     if scenario.has_networks:

@@ -6,7 +6,6 @@ import random
 from copy import deepcopy
 
 from swarm import api
-from swarm.manager.core.scheduler.volumes import volumes_in_use
 from swarm.manager.core.store import View
 from swarm.model.host_access import needed_access
 from swarm.model.settings import RESTART_MAX_DELAY
@@ -196,12 +195,6 @@ def draw_volume(rng: random.Random, spec: api.ServiceSpec) -> None:
         mounts.add(type=api.MOUNT_TYPE_VOLUME, source=source, target="/data")
     elif mounts[0].source:
         mounts[0].source = rng.choice(_VOLUME_NAMES)
-
-
-def volumes_on(view: View, node_id: str) -> list[str]:
-    """Return the names of the volumes that tie tasks to this node."""
-    node = view.node(node_id)
-    return sorted(volumes_in_use(node)) if node is not None else []
 
 
 def fit_on_one_node(spec: api.ServiceSpec) -> None:

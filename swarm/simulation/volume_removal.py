@@ -25,12 +25,22 @@ def list_places(view: View) -> list[api.VolumePlace]:
 def remove_volumes(caller: control.Caller, rng: random.Random) -> control.Steps:
     """Prune all volumes, or try to remove each of them by its name."""
     found = yield from caller.read(rng.choice((_find_prunable, _find_removable)))
+    removed: list[api.VolumeRemoval] = []
     for place in found.answer if isinstance(found, control.Done) else ():
-        machine = caller.cluster.machines[place.node_id]
+        machine = caller.cluster.machine_of(place.node_id)
         if machine.agent.connected:
             caller.cluster.note(machine.name, "removes volume", place.name)
             machine.containers.remove_volumes([place.name])
             machine.agent.submit(events.VolumesRemoved())
+            if place.name not in machine.containers.volumes:
+                removed.append(api.VolumeRemoval(name=place.name, node_id=place.node_id))
+    if removed:
+        request_id = f"forget.{caller.cluster.new_number()}"
+        yield from caller.write(
+            control.Change(
+                request_id, lambda view, _ids, _ns: volumes.forget(view, removed, "user")
+            )
+        )
 
 
 def _find_prunable(view: View) -> list[api.VolumePlace]:

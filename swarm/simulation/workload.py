@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING
 
 from swarm import api
 from swarm.manager.core.store import Ids, View
-from swarm.manager.core.validate import abandoned_volumes, node, objects, service
+from swarm.manager.core.validate import node, objects, service, volume_choices
 from swarm.model.containers import is_container
-from swarm.model.modes import is_job, is_per_node
+from swarm.model.modes import is_job, is_per_node, with_replicas
+from swarm.model.settings import MULTI_WRITER
 from swarm.model.units import NS_PER_SECOND
 from swarm.simulation import control, host_access, overlays, specs, volume_removal
 from swarm.simulation.containers import BROKEN_IMAGE, LONG_GRACE_S
@@ -20,6 +21,7 @@ from swarm.simulation.files import ClientFiles
 from swarm.simulation.health import add_advisory_check
 from swarm.simulation.inspections import inspect_cluster
 from swarm.simulation.invariants.history import WRITER, IntendedWrite, writer_of
+from swarm.simulation.invariants.volumes import ORDERS
 from swarm.simulation.releases import release_of
 from swarm.simulation.scenario import FLAPPING_HEALTH, HOST_ACCESS
 
@@ -112,7 +114,7 @@ class Client:
             "jobs": [update()],
             "volumes": [
                 update("volumes"),
-                lambda _: self._abandon_some_volume(),
+                lambda _: self.choose_some_volume(),
                 lambda _: volume_removal.remove_volumes(self._caller, self._rng_of("volumes")),
             ],
             "secrets": [update("secrets"), lambda _: self._change_files()],
@@ -206,6 +208,8 @@ class Client:
             match concern:
                 case "scaling" if spec.HasField("replicated"):
                     spec.replicated.replicas = rng.randint(0, _REPLICAS_MAX)
+                    if spec.task.container.mounts and rng.random() < 0.5:
+                        spec.annotations.labels[MULTI_WRITER.label] = "true"
                 case "updates" if rng.random() < 0.1:
                     spec.task.force_update += 1
                 case "updates" | "rollbacks":
@@ -315,31 +319,42 @@ class Client:
         names = list(self._cluster.machines)
         yield from self.change_node(rng.choice(names), change)
 
-    def _abandon_some_volume(self) -> control.Steps:
-        """Give up a random volume as lost, or take that decision back."""
+    def choose_some_volume(self) -> control.Steps:
+        """Abandon a random volume, take that back, or choose it over the others of its name."""
         rng = self._rng_of("volumes")
         found = yield from self._caller.read(volume_removal.list_places)
         if isinstance(found, control.Done) and found.answer:
             place = rng.choice(found.answer)
             nodes = rng.choice(((), (place.node_id,)))
-            yield from self._abandon_volume(place.name, nodes, undo=rng.random() < 0.5)
+            yield from self.choose_volume(place.name, nodes, rng.choice(api.VolumeAction.values()))
 
-    def abandon_volumes_on(self, machine: str) -> control.Steps:
-        """Give up a drained node's volumes as lost, so that its tasks can start elsewhere."""
-        while True:
-            found = yield from self._caller.read(lambda view: specs.volumes_on(view, machine))
-            if not isinstance(found, control.Done):
-                continue
-            if not found.answer:
-                return
-            yield from self._abandon_volume(found.answer[0], (machine,), undo=False)
+    def choose_volume(
+        self, name: str, nodes: Sequence[str], action: api.VolumeAction.ValueType
+    ) -> control.Steps:
+        request = api.ChooseVolumesRequest(names=[name], nodes=nodes, action=action, force=True)
+        yield from self._write(
+            f"{api.VolumeAction.Name(action).rpartition('_')[2].lower()}s {name}",
+            lambda view, _ids, _ns: volume_choices.choose(view, request, self.name),
+        )
 
-    def _abandon_volume(self, name: str, nodes: Sequence[str], *, undo: bool) -> control.Steps:
+    def remove_node(self, name: str) -> control.Steps:
+        """Remove a node, and give up its data. Try until the outcome is known."""
+
         def build(view: View, _ids: Ids, _now_ns: int) -> api.Transaction:
-            full_name, found = abandoned_volumes.find(view, name, nodes)
-            return abandoned_volumes.abandon(view, full_name, found, self.name, undo=undo)
+            return node.remove(view, name, True, self.name, abandon_volumes=True)
 
-        yield from self._write(f"abandons {name}", build)
+        while True:
+            found = yield from self._caller.read(lambda view: view.node(name))
+            if isinstance(found, control.Done) and found.answer is None:
+                return
+            yield from self._write(f"removes {name}", build)
+            yield 0.2
+
+    def scale_named(self, name: str, replicas: int) -> control.Steps:
+        found = yield from self._caller.read(_read_services)
+        for service_id, version, spec, _ in found.answer if isinstance(found, control.Done) else ():
+            if spec.annotations.name == name:
+                yield from self._replace_spec(service_id, version, with_replicas(spec, replicas))
 
     def change_role(self, name: str, *, manager: bool) -> control.Steps:
         def change(spec: api.NodeSpec) -> None:
@@ -450,8 +465,8 @@ class Client:
 
 
 def _is_own(spec: api.ServiceSpec) -> bool:
-    """Return False for the containers and the stack that other simulated users look after."""
-    return not is_container(spec) and not release_of(spec)
+    """Return False for the containers, stack and database that other simulated users look after."""
+    return not (is_container(spec) or release_of(spec) or ORDERS in spec.annotations.labels)
 
 
 def _read_services(view: View) -> list[tuple[str, int, api.ServiceSpec | None, int]]:

@@ -20,6 +20,7 @@ from typing import Any
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
 from swarm.host.background import cancel_and_wait
+from swarm.model.volumes import writable_sources
 from swarm.worker.actions import CONTAINER_ACTIONS
 from swarm.worker.attach import attach, execute
 from swarm.worker.core import effects, events
@@ -32,6 +33,7 @@ from swarm.worker.network.builds import BuildNetworks
 from swarm.worker.network.node import NodeNetwork
 from swarm.worker.network.ports import NodePorts
 from swarm.worker.network.router import Router
+from swarm.worker.runtime.mounts import check_required, local_folders, writable_volumes
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused, TaskRun
 from swarm.worker.session import ManagerStreams, OpenChannel
 
@@ -278,6 +280,9 @@ class Agent:
     async def _prepare_task(self, effect: effects.Prepare) -> None:
         run = effect.run
         try:
+            if run.required_volumes:
+                check_required(run, await self._runtime.volumes.on_disk(run.required_volumes))
+            folders = writable_sources(run.container.mounts, api.MOUNT_TYPE_BIND)
             if self._images is not None:
                 run = await self._images.provide_image(run)
             if self._docker_socket is not None:
@@ -286,11 +291,13 @@ class Agent:
                 with CONTAINER_ACTIONS["create"].measure():
                     names = await self._runtime.prepare(run)
             volumes = await self._runtime.volumes.on_disk(names) if names else ()
+            data = writable_volumes(run, volumes)
+            data += await asyncio.to_thread(local_folders, folders) if folders else ()
         except Exception as error:
             refused = isinstance(error, RuntimeRefused) and not await self._repair_image(run, error)
             self.deliver(events.PrepareFailed(run.task_id, error_text(error), refused))
         else:
-            self.deliver(events.Prepared(run.task_id, volumes))
+            self.deliver(events.Prepared(run.task_id, volumes, data))
 
     async def _repair_image(self, run: TaskRun, error: RuntimeRefused) -> bool:
         """Evict the task's image if it is damaged, and return True if a retry may succeed."""

@@ -98,6 +98,8 @@ class Config:
     memory_bytes: int = 0
     generic_resources: list[str] = field(default_factory=list[str])
     allowed: list[str] = field(default_factory=list[str])
+    # A serialized VolumeKey, in hexadecimal.
+    volume_key: str = field(default="", repr=False)
     localhost_lock: str = ""
     serves_metrics: bool = False
     log_level: str = "info"
@@ -169,7 +171,7 @@ class Process:
         self._end = asyncio.Event()
         self._agent: Agent | None = None
         self._images: NodeImages | None = None
-        self._identity = Identity(config.cluster_id, config.node_id)
+        self._identity = Identity(config.cluster_id, config.node_id, config.is_local)
         self._router: Router | None = None
         self._path_without_router = api.DataPath()
         self._has_left_cluster = False
@@ -412,6 +414,7 @@ def describe(config: Config, choice: Choice) -> api.NodeDescription:
     return api.NodeDescription(
         hostname=config.hostname,
         platform=describe_platform(),
+        volume_key=api.VolumeKey.FromString(bytes.fromhex(config.volume_key)),
         resources=describe_resources(
             config.cpus, config.memory_bytes, parse_generic_resources(config.generic_resources)
         ),

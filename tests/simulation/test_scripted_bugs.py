@@ -22,7 +22,7 @@ from swarm.simulation.scenario import Scenario
 from swarm.simulation.trace import Trace
 from swarm.simulation.violation import Violation
 from swarm.simulation.workload import Client
-from tests.support.planted_bugs import BUGS, CONVERGES, OVERLAP, WITH_VOLUME
+from tests.support.planted_bugs import BUGS, CONVERGES, OVERLAP
 
 SECOND_NS = 1_000_000_000
 
@@ -81,35 +81,6 @@ def roll_back_while_tasks_wait(cluster: Cluster, user: Client) -> Steps:
     yield from update(user, lambda new: new.annotations.labels.update(a="b"))
 
 
-def report_volume_while_task_waits(cluster: Cluster, user: Client) -> Steps:
-    """Let a node report an anonymous volume when the replica's next task is already pending."""
-    spec = new_spec(replicas=1)
-    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, target="/data")
-    yield from user.create_service(spec)
-    while not (homes := [m for m in cluster.machines.values() if m.containers.volumes]):
-        yield 0.001
-    homes[0].agent.pause()
-    yield from update(user, lambda new: new.task.placement.constraints.append("node.labels.a==b"))
-    yield 0.5
-    homes[0].agent.resume()
-    yield 1.0
-    # The invariant trusts a volume only when two versions of its node have it.
-    yield from user.change_node(homes[0].name, lambda node: node.annotations.labels.update(a="c"))
-    other = next(name for name in cluster.machines if name != homes[0].name)
-    yield from user.change_node(other, lambda node: node.annotations.labels.update(a="b"))
-
-
-def drain_home_of_replica(cluster: Cluster, user: Client) -> Steps:
-    """Make a replica wait for its node, while another node has a volume of the same name."""
-    spec = new_spec(replicas=2)
-    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="data", target="/data")
-    yield from user.create_service(spec)
-    yield 2.0
-    home = next(m.name for m in cluster.machines.values() if m.containers.volumes)
-    drained = api.NODE_AVAILABILITY_DRAIN
-    yield from user.change_node(home, lambda node: setattr(node, "availability", drained))
-
-
 def recover_after_a_promotion(cluster: Cluster, user: Client) -> Steps:
     """Force a new cluster from a log that has membership changes after its snapshot."""
     worker = next(name for name, machine in cluster.machines.items() if machine.manager is None)
@@ -157,8 +128,6 @@ def publish_port_on_two_addresses(cluster: Cluster, user: Client) -> Steps:
 # Maps each planted bug to its script and the invariant that it must violate.
 SCRIPTS: dict[str, tuple[Script, str]] = {
     "start-after-rollback": (roll_back_while_tasks_wait, OVERLAP),
-    "late-volume-ignored": (report_volume_while_task_waits, WITH_VOLUME),
-    "history-forgets-volume": (drain_home_of_replica, WITH_VOLUME),
     "recover-without-members": (recover_after_a_promotion, "equal tables at an equal index"),
     "failed-save-forgotten": (start_task_while_disks_are_full, CONVERGES),
     "node-says-anything": (forge_huge_description, "an entry is small enough for every manager"),

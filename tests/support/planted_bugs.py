@@ -18,7 +18,7 @@ class Bug:
 CONVERGES = "the cluster converges"
 OVERLAP = "no two tasks of a slot run at once when the order is stop-first"
 UNROUTED = "connections go only to tasks with a route"
-WITH_VOLUME = "a task goes back to its volume"
+WITH_DATA = "a task sees all acknowledged writes"
 # Committing an entry without a quorum can violate any of these invariants.
 LOST = (
     "a quorum has what is committed",
@@ -61,7 +61,7 @@ UPDATED = ("an update respects its parallelism", CONVERGES)
 
 # The bugs that seeds rarely find are in tests/simulation/test_scripted_bugs.py.
 BUGS = {
-    "abandoned-volume-binds": Bug(CONVERGES, needs="volumes"),
+    "anonymous-volume-unrecorded": Bug(WITH_DATA, needs="volumes"),
     "ack-before-fsync": Bug(*LOST),
     "acknowledged-by-state": Bug(*ACKNOWLEDGED),
     "acknowledged-on-change": Bug(*ACKNOWLEDGED),
@@ -135,7 +135,6 @@ BUGS = {
     "one-stops-all": Bug(*STUCK, needs="poisoned_services"),
     "only-first-release-waits": Bug(MIGRATED, needs="releases"),
     "outdated-read-not-repeated": Bug(CONVERGES, needs="networks"),
-    "own-volume-forgotten": Bug(WITH_VOLUME, needs="volumes"),
     # Jobs use the same code to limit their concurrency.
     "parallelism-off-by-one": Bug(
         "an update respects its parallelism", "a job respects max-concurrent"
@@ -208,7 +207,12 @@ BUGS = {
     "update-delay-by-worker": Bug(*UPDATED),
     "update-delay-from-creation": Bug(*UPDATED),
     "volume-freed-early": Bug("a volume in use is never removed", needs="volumes"),
-    "volume-left-when-full": Bug(WITH_VOLUME, needs="volumes"),
-    "volumes-ignored": Bug(WITH_VOLUME, needs="volumes"),
+    "ended-writer-forgotten": Bug(WITH_DATA, needs="databases"),
+    "global-volume-counts": Bug(WITH_DATA, needs="databases"),
+    "renamed-service-starts-empty": Bug(WITH_DATA, needs="databases"),
+    "stopping-writer-ignored": Bug(
+        "no task starts on a volume that a stopping task writes to", needs="databases"
+    ),
+    "volumes-ignored": Bug(WITH_DATA, needs="databases"),
     "vote-without-fsync": Bug(*LOST),
 }

@@ -33,6 +33,8 @@ class SmallCluster:
         # The offset of the wall clock, used to simulate clock jumps.
         self.clock_set_s = 0.0
         self.silent: set[str] = set()
+        # Maps a service name to the anonymous volumes and local folders that its tasks report.
+        self.unnamed_data: dict[str, list[str]] = {}
         self.notices: list[str] = []
         self.failures: list[Failure] = []
         self.largest_proposal = 0
@@ -214,6 +216,13 @@ class SmallCluster:
         cluster.spec.task_history_limit = limit
         self.propose(lambda draft: draft.replace(cluster))
 
+    def request(self, transaction: api.Transaction) -> None:
+        """Apply a user's transaction, and let the workers obey."""
+        applied = self.apply([transaction])
+        assert applied.results[0].code == api.RESULT_OK
+        self.commit(self.handle(applied.changes))
+        self.obey()
+
     def roll_back(self, name: str) -> None:
         """Roll the service back, as `service rollback` does."""
         version = self.store.service(name).meta.version
@@ -252,7 +261,11 @@ class SmallCluster:
     def report(
         self, task: api.Task, state: int, at_ns: int | None = None, health: str = ""
     ) -> None:
+        """Report a task's state, with the data that `unnamed_data` and its volumes give it."""
         status = api.TaskStatus(state=state, timestamp_ns=at_ns or self.now_ns)
+        status.data.extend(volume.name for volume in task.volumes if volume.writable)
+        status.data.extend(self.unnamed_data.get(task.service_name, ()))
+        status.never_started = state == api.TASK_STATE_REJECTED
         if health:
             status.container.health = health
         change = api.TaskStatusChange(task_id=task.id, status=status)

@@ -71,6 +71,29 @@ STACK_ACTION_UPDATED: StackAction.ValueType  # 2
 STACK_ACTION_REMOVED: StackAction.ValueType  # 3
 Global___StackAction: _TypeAlias = StackAction  # noqa: Y015
 
+class _VolumeAction:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _VolumeActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_VolumeAction.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    VOLUME_ACTION_ABANDON: _VolumeAction.ValueType  # 0
+    """Give up the volumes' data."""
+    VOLUME_ACTION_UNDO: _VolumeAction.ValueType  # 1
+    """Let tasks use abandoned volumes again."""
+    VOLUME_ACTION_CHOOSE: _VolumeAction.ValueType  # 2
+    """Let tasks use the volumes on the given nodes, and abandon those on other nodes."""
+
+class VolumeAction(_VolumeAction, metaclass=_VolumeActionEnumTypeWrapper): ...
+
+VOLUME_ACTION_ABANDON: VolumeAction.ValueType  # 0
+"""Give up the volumes' data."""
+VOLUME_ACTION_UNDO: VolumeAction.ValueType  # 1
+"""Let tasks use abandoned volumes again."""
+VOLUME_ACTION_CHOOSE: VolumeAction.ValueType  # 2
+"""Let tasks use the volumes on the given nodes, and abandon those on other nodes."""
+Global___VolumeAction: _TypeAlias = VolumeAction  # noqa: Y015
+
 @_typing.final
 class ManagerView(_message.Message):
     """A manager's status. It is computed for each request and never stored."""
@@ -202,10 +225,13 @@ Global___ServiceView: _TypeAlias = ServiceView  # noqa: Y015
 class TaskView(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    IS_STATEFUL_FIELD_NUMBER: _builtins.int
     TASK_FIELD_NUMBER: _builtins.int
     SPEC_FIELD_NUMBER: _builtins.int
     NODE_DOWN_FIELD_NUMBER: _builtins.int
     LEFT_AS_IS_FIELD_NUMBER: _builtins.int
+    is_stateful: _builtins.bool
+    """True if the task can run only on its node, because its data is there."""
     node_down: _builtins.bool
     """True if the task's node is down or removed, so the task's real state is unknown."""
     left_as_is: _builtins.bool
@@ -219,6 +245,7 @@ class TaskView(_message.Message):
     def __init__(
         self,
         *,
+        is_stateful: _builtins.bool = ...,
         task: _task_pb2.Task | None = ...,
         spec: _service_pb2.ServiceSpec | None = ...,
         node_down: _builtins.bool = ...,
@@ -226,7 +253,7 @@ class TaskView(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec", "task", b"task"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["left_as_is", b"left_as_is", "node_down", b"node_down", "spec", b"spec", "task", b"task"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_stateful", b"is_stateful", "left_as_is", b"left_as_is", "node_down", b"node_down", "spec", b"spec", "task", b"task"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -742,7 +769,7 @@ class UpdateNodeResponse(_message.Message):
     def node(self) -> Global___NodeView: ...
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """One warning for each service that the drain leaves without a node."""
+        """One warning for each service that a drain can't move, because its data is on the node."""
 
     def __init__(
         self,
@@ -765,19 +792,23 @@ class RemoveNodeRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     REFERENCE_FIELD_NUMBER: _builtins.int
     FORCE_FIELD_NUMBER: _builtins.int
+    ABANDON_VOLUMES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     reference: _builtins.str
     force: _builtins.bool
+    abandon_volumes: _builtins.bool
+    """Give up the data on the node. Otherwise a node with data isn't removed."""
     def __init__(
         self,
         *,
         request_id: _builtins.str = ...,
         reference: _builtins.str = ...,
         force: _builtins.bool = ...,
+        abandon_volumes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "reference", b"reference", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandon_volumes", b"abandon_volumes", "force", b"force", "reference", b"reference", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1099,6 +1130,8 @@ class PlannedChange(_message.Message):
     UPDATE_SERVICE_FIELD_NUMBER: _builtins.int
     REMOVE_SERVICE_FIELD_NUMBER: _builtins.int
     UPDATE_NODE_FIELD_NUMBER: _builtins.int
+    REMOVE_NODE_FIELD_NUMBER: _builtins.int
+    CHOOSE_VOLUMES_FIELD_NUMBER: _builtins.int
     DEPLOY_STACK_FIELD_NUMBER: _builtins.int
     ROLLBACK_STACK_FIELD_NUMBER: _builtins.int
     @_builtins.property
@@ -1110,6 +1143,10 @@ class PlannedChange(_message.Message):
     @_builtins.property
     def update_node(self) -> Global___UpdateNodeRequest: ...
     @_builtins.property
+    def remove_node(self) -> Global___RemoveNodeRequest: ...
+    @_builtins.property
+    def choose_volumes(self) -> Global___ChooseVolumesRequest: ...
+    @_builtins.property
     def deploy_stack(self) -> Global___DeployStackRequest: ...
     @_builtins.property
     def rollback_stack(self) -> Global___RollbackStackRequest: ...
@@ -1120,14 +1157,16 @@ class PlannedChange(_message.Message):
         update_service: Global___UpdateServiceRequest | None = ...,
         remove_service: Global___RemoveServiceRequest | None = ...,
         update_node: Global___UpdateNodeRequest | None = ...,
+        remove_node: Global___RemoveNodeRequest | None = ...,
+        choose_volumes: Global___ChooseVolumesRequest | None = ...,
         deploy_stack: Global___DeployStackRequest | None = ...,
         rollback_stack: Global___RollbackStackRequest | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["create_service", b"create_service", "deploy_stack", b"deploy_stack", "kind", b"kind", "remove_service", b"remove_service", "rollback_stack", b"rollback_stack", "update_node", b"update_node", "update_service", b"update_service"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["choose_volumes", b"choose_volumes", "create_service", b"create_service", "deploy_stack", b"deploy_stack", "kind", b"kind", "remove_node", b"remove_node", "remove_service", b"remove_service", "rollback_stack", b"rollback_stack", "update_node", b"update_node", "update_service", b"update_service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["create_service", b"create_service", "deploy_stack", b"deploy_stack", "kind", b"kind", "remove_service", b"remove_service", "rollback_stack", b"rollback_stack", "update_node", b"update_node", "update_service", b"update_service"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["choose_volumes", b"choose_volumes", "create_service", b"create_service", "deploy_stack", b"deploy_stack", "kind", b"kind", "remove_node", b"remove_node", "remove_service", b"remove_service", "rollback_stack", b"rollback_stack", "update_node", b"update_node", "update_service", b"update_service"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["create_service", "update_service", "remove_service", "update_node", "deploy_stack", "rollback_stack"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["create_service", "update_service", "remove_service", "update_node", "remove_node", "choose_volumes", "deploy_stack", "rollback_stack"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -1310,6 +1349,8 @@ class PlanResponse(_message.Message):
     NOTES_FIELD_NUMBER: _builtins.int
     STACK_CHANGES_FIELD_NUMBER: _builtins.int
     BUILDS_FIELD_NUMBER: _builtins.int
+    WARNINGS_FIELD_NUMBER: _builtins.int
+    VOLUMES_FIELD_NUMBER: _builtins.int
     index: _builtins.int
     """The store version that the plan is based on. It can be passed to --check-index."""
     tasks_started: _builtins.int
@@ -1338,6 +1379,12 @@ class PlanResponse(_message.Message):
     def builds(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlannedBuild]:
         """The client adds these, because only it can read the build contexts."""
 
+    @_builtins.property
+    def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The warnings that the real requests would return."""
+
+    @_builtins.property
+    def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeChoice]: ...
     def __init__(
         self,
         *,
@@ -1352,10 +1399,12 @@ class PlanResponse(_message.Message):
         notes: _abc.Iterable[_builtins.str] | None = ...,
         stack_changes: _abc.Iterable[Global___StackChange] | None = ...,
         builds: _abc.Iterable[Global___PlannedBuild] | None = ...,
+        warnings: _abc.Iterable[_builtins.str] | None = ...,
+        volumes: _abc.Iterable[Global___VolumeChoice] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["builds", b"builds", "cut_off", b"cut_off", "index", b"index", "notes", b"notes", "objects", b"objects", "stack_changes", b"stack_changes", "started", b"started", "stopped", b"stopped", "tasks_started", b"tasks_started", "tasks_stopped", b"tasks_stopped", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["builds", b"builds", "cut_off", b"cut_off", "index", b"index", "notes", b"notes", "objects", b"objects", "stack_changes", b"stack_changes", "started", b"started", "stopped", b"stopped", "tasks_started", b"tasks_started", "tasks_stopped", b"tasks_stopped", "volumes", b"volumes", "waiting", b"waiting", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3185,8 +3234,11 @@ class RemoveVolumesRequest(_message.Message):
 
     VOLUMES_FIELD_NUMBER: _builtins.int
     DANGLING_FIELD_NUMBER: _builtins.int
+    DRY_RUN_FIELD_NUMBER: _builtins.int
     dangling: _builtins.bool
     """If set, volumes that a service needs are skipped. Otherwise a volume in use fails the request."""
+    dry_run: _builtins.bool
+    """If set, the request is only checked, and the response has only the refusals."""
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumePlace]: ...
     def __init__(
@@ -3194,10 +3246,11 @@ class RemoveVolumesRequest(_message.Message):
         *,
         volumes: _abc.Iterable[Global___VolumePlace] | None = ...,
         dangling: _builtins.bool = ...,
+        dry_run: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dangling", b"dangling", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dangling", b"dangling", "dry_run", b"dry_run", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3226,18 +3279,22 @@ class RemoveVolumesResponse(_message.Message):
 Global___RemoveVolumesResponse: _TypeAlias = RemoveVolumesResponse  # noqa: Y015
 
 @_typing.final
-class AbandonVolumeRequest(_message.Message):
+class ChooseVolumesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     REQUEST_ID_FIELD_NUMBER: _builtins.int
-    NAME_FIELD_NUMBER: _builtins.int
+    NAMES_FIELD_NUMBER: _builtins.int
     NODES_FIELD_NUMBER: _builtins.int
-    UNDO_FIELD_NUMBER: _builtins.int
+    ACTION_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
-    name: _builtins.str
-    """A volume's name, or the first digits of an anonymous volume's name."""
-    undo: _builtins.bool
-    """Revert an earlier abandon, so that tasks are placed with the volume again."""
+    action: Global___VolumeAction.ValueType
+    force: _builtins.bool
+    """Data is abandoned only if this is set."""
+    @_builtins.property
+    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Each is a volume's name, the first digits of an anonymous volume's name, or a folder's path."""
+
     @_builtins.property
     def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Node ids, hostnames or id prefixes. Empty selects all nodes that have the volume."""
@@ -3246,42 +3303,63 @@ class AbandonVolumeRequest(_message.Message):
         self,
         *,
         request_id: _builtins.str = ...,
-        name: _builtins.str = ...,
+        names: _abc.Iterable[_builtins.str] | None = ...,
         nodes: _abc.Iterable[_builtins.str] | None = ...,
-        undo: _builtins.bool = ...,
+        action: Global___VolumeAction.ValueType = ...,
+        force: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "nodes", b"nodes", "request_id", b"request_id", "undo", b"undo"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "force", b"force", "names", b"names", "nodes", b"nodes", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___AbandonVolumeRequest: _TypeAlias = AbandonVolumeRequest  # noqa: Y015
+Global___ChooseVolumesRequest: _TypeAlias = ChooseVolumesRequest  # noqa: Y015
 
 @_typing.final
-class AbandonVolumeResponse(_message.Message):
+class VolumeChoice(_message.Message):
+    """A volume on one node that a request abandons, or lets tasks use."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
-    NAME_FIELD_NUMBER: _builtins.int
-    HOSTNAMES_FIELD_NUMBER: _builtins.int
-    name: _builtins.str
-    @_builtins.property
-    def hostnames(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Hostnames of the nodes on which the volume's status changed."""
-
+    DESCRIPTION_FIELD_NUMBER: _builtins.int
+    ABANDONED_FIELD_NUMBER: _builtins.int
+    description: _builtins.str
+    """A text such as "volume shop_data on n1, written by shop_db"."""
+    abandoned: _builtins.bool
     def __init__(
         self,
         *,
-        name: _builtins.str = ...,
-        hostnames: _abc.Iterable[_builtins.str] | None = ...,
+        description: _builtins.str = ...,
+        abandoned: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostnames", b"hostnames", "name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "description", b"description"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___AbandonVolumeResponse: _TypeAlias = AbandonVolumeResponse  # noqa: Y015
+Global___VolumeChoice: _TypeAlias = VolumeChoice  # noqa: Y015
+
+@_typing.final
+class ChooseVolumesResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOLUMES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeChoice]: ...
+    def __init__(
+        self,
+        *,
+        volumes: _abc.Iterable[Global___VolumeChoice] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["volumes", b"volumes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ChooseVolumesResponse: _TypeAlias = ChooseVolumesResponse  # noqa: Y015
 
 @_typing.final
 class BackupRequest(_message.Message):

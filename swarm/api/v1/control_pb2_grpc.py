@@ -319,10 +319,10 @@ class ControlStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumesRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumesResponse.FromString,
                 _registered_method=True)
-        self.AbandonVolume = channel.unary_unary(
-                '/swarm.api.v1.Control/AbandonVolume',
-                request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.AbandonVolumeRequest.SerializeToString,
-                response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.AbandonVolumeResponse.FromString,
+        self.ChooseVolumes = channel.unary_unary(
+                '/swarm.api.v1.Control/ChooseVolumes',
+                request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.ChooseVolumesRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.ChooseVolumesResponse.FromString,
                 _registered_method=True)
         self.GetTask = channel.unary_unary(
                 '/swarm.api.v1.Control/GetTask',
@@ -742,7 +742,7 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListVolumes(self, request, context):
-        """The manager that receives one of these two requests queries the nodes directly.
+        """These two requests call the nodes directly.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -754,8 +754,8 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def AbandonVolume(self, request, context):
-        """Stops tasks from waiting for a volume's node. The data stays on that node.
+    def ChooseVolumes(self, request, context):
+        """Says which nodes' volumes the tasks use. No data is deleted.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1150,10 +1150,10 @@ def add_ControlServicer_to_server(servicer, server):
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumesRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveVolumesResponse.SerializeToString,
             ),
-            'AbandonVolume': grpc.unary_unary_rpc_method_handler(
-                    servicer.AbandonVolume,
-                    request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.AbandonVolumeRequest.FromString,
-                    response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.AbandonVolumeResponse.SerializeToString,
+            'ChooseVolumes': grpc.unary_unary_rpc_method_handler(
+                    servicer.ChooseVolumes,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.ChooseVolumesRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.ChooseVolumesResponse.SerializeToString,
             ),
             'GetTask': grpc.unary_unary_rpc_method_handler(
                     servicer.GetTask,
@@ -2764,7 +2764,7 @@ class Control:
             _registered_method=True)
 
     @staticmethod
-    def AbandonVolume(request,
+    def ChooseVolumes(request,
             target,
             options=(),
             channel_credentials=None,
@@ -2777,9 +2777,9 @@ class Control:
         return grpc.experimental.unary_unary(
             request,
             target,
-            '/swarm.api.v1.Control/AbandonVolume',
-            swarm_dot_api_dot_v1_dot_control__pb2.AbandonVolumeRequest.SerializeToString,
-            swarm_dot_api_dot_v1_dot_control__pb2.AbandonVolumeResponse.FromString,
+            '/swarm.api.v1.Control/ChooseVolumes',
+            swarm_dot_api_dot_v1_dot_control__pb2.ChooseVolumesRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_control__pb2.ChooseVolumesResponse.FromString,
             options,
             channel_credentials,
             insecure,

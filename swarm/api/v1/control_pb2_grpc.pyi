@@ -97,10 +97,10 @@ class ControlStub:
     CreateVolume: _grpc.UnaryUnaryMultiCallable[_control_pb2.CreateVolumeRequest, _control_pb2.CreateVolumeResponse]
     RemoveVolumeDefinition: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveVolumeDefinitionRequest, _control_pb2.RemoveVolumeDefinitionResponse]
     ListVolumes: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListVolumesRequest, _control_pb2.ListVolumesResponse]
-    """The manager that receives one of these two requests queries the nodes directly."""
+    """These two requests call the nodes directly."""
     RemoveVolumes: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveVolumesRequest, _control_pb2.RemoveVolumesResponse]
-    AbandonVolume: _grpc.UnaryUnaryMultiCallable[_control_pb2.AbandonVolumeRequest, _control_pb2.AbandonVolumeResponse]
-    """Stops tasks from waiting for a volume's node. The data stays on that node."""
+    ChooseVolumes: _grpc.UnaryUnaryMultiCallable[_control_pb2.ChooseVolumesRequest, _control_pb2.ChooseVolumesResponse]
+    """Says which nodes' volumes the tasks use. No data is deleted."""
     GetTask: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetTaskRequest, _control_pb2.GetTaskResponse]
     ListTasks: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListTasksRequest, _control_pb2.ListTasksResponse]
     ServiceLogs: _grpc.UnaryStreamMultiCallable[_control_pb2.ServiceLogsRequest, _control_pb2.ServiceLogsResponse]
@@ -185,10 +185,10 @@ class ControlAsyncStub(ControlStub):
     CreateVolume: _aio.UnaryUnaryMultiCallable[_control_pb2.CreateVolumeRequest, _control_pb2.CreateVolumeResponse]  # type: ignore[assignment]
     RemoveVolumeDefinition: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveVolumeDefinitionRequest, _control_pb2.RemoveVolumeDefinitionResponse]  # type: ignore[assignment]
     ListVolumes: _aio.UnaryUnaryMultiCallable[_control_pb2.ListVolumesRequest, _control_pb2.ListVolumesResponse]  # type: ignore[assignment]
-    """The manager that receives one of these two requests queries the nodes directly."""
+    """These two requests call the nodes directly."""
     RemoveVolumes: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveVolumesRequest, _control_pb2.RemoveVolumesResponse]  # type: ignore[assignment]
-    AbandonVolume: _aio.UnaryUnaryMultiCallable[_control_pb2.AbandonVolumeRequest, _control_pb2.AbandonVolumeResponse]  # type: ignore[assignment]
-    """Stops tasks from waiting for a volume's node. The data stays on that node."""
+    ChooseVolumes: _aio.UnaryUnaryMultiCallable[_control_pb2.ChooseVolumesRequest, _control_pb2.ChooseVolumesResponse]  # type: ignore[assignment]
+    """Says which nodes' volumes the tasks use. No data is deleted."""
     GetTask: _aio.UnaryUnaryMultiCallable[_control_pb2.GetTaskRequest, _control_pb2.GetTaskResponse]  # type: ignore[assignment]
     ListTasks: _aio.UnaryUnaryMultiCallable[_control_pb2.ListTasksRequest, _control_pb2.ListTasksResponse]  # type: ignore[assignment]
     ServiceLogs: _aio.UnaryStreamMultiCallable[_control_pb2.ServiceLogsRequest, _control_pb2.ServiceLogsResponse]  # type: ignore[assignment]
@@ -600,7 +600,7 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.ListVolumesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.ListVolumesResponse, _abc.Awaitable[_control_pb2.ListVolumesResponse]]:
-        """The manager that receives one of these two requests queries the nodes directly."""
+        """These two requests call the nodes directly."""
 
     @_abc_1.abstractmethod
     def RemoveVolumes(
@@ -610,12 +610,12 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_control_pb2.RemoveVolumesResponse, _abc.Awaitable[_control_pb2.RemoveVolumesResponse]]: ...
 
     @_abc_1.abstractmethod
-    def AbandonVolume(
+    def ChooseVolumes(
         self,
-        request: _control_pb2.AbandonVolumeRequest,
+        request: _control_pb2.ChooseVolumesRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_control_pb2.AbandonVolumeResponse, _abc.Awaitable[_control_pb2.AbandonVolumeResponse]]:
-        """Stops tasks from waiting for a volume's node. The data stays on that node."""
+    ) -> _typing.Union[_control_pb2.ChooseVolumesResponse, _abc.Awaitable[_control_pb2.ChooseVolumesResponse]]:
+        """Says which nodes' volumes the tasks use. No data is deleted."""
 
     @_abc_1.abstractmethod
     def GetTask(

@@ -88,16 +88,20 @@ class DrainInTurn(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     MAX_UNAVAILABLE_FIELD_NUMBER: _builtins.int
+    STOP_STATEFUL_FIELD_NUMBER: _builtins.int
     max_unavailable: _builtins.int
     """The number of tasks per replicated service that may move at the same time. At least 1."""
+    stop_stateful: _builtins.bool
+    """If true, tasks whose data is on the node stop until it is active again. Otherwise they stay."""
     def __init__(
         self,
         *,
         max_unavailable: _builtins.int = ...,
+        stop_stateful: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["max_unavailable", b"max_unavailable"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["max_unavailable", b"max_unavailable", "stop_stateful", b"stop_stateful"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -230,6 +234,32 @@ class NodeVolume(_message.Message):
 Global___NodeVolume: _TypeAlias = NodeVolume  # noqa: Y015
 
 @_typing.final
+class VolumeKey(_message.Message):
+    """Lets a machine that leaves and joins again prove that it has its former node's volumes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DIGEST_FIELD_NUMBER: _builtins.int
+    FORMER_FIELD_NUMBER: _builtins.int
+    digest: _builtins.bytes
+    """The SHA-256 digest of a random key, which the machine keeps secret while it is this node."""
+    former: _builtins.bytes
+    """The key that the machine had as its former node."""
+    def __init__(
+        self,
+        *,
+        digest: _builtins.bytes = ...,
+        former: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "former", b"former"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VolumeKey: _TypeAlias = VolumeKey  # noqa: Y015
+
+@_typing.final
 class PortFault(_message.Message):
     """An ingress port on which the node can't listen, usually because another program uses it."""
 
@@ -265,6 +295,7 @@ class NodeDescription(_message.Message):
     ENGINE_FIELD_NUMBER: _builtins.int
     IMAGES_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
+    VOLUME_KEY_FIELD_NUMBER: _builtins.int
     DATA_PATH_FIELD_NUMBER: _builtins.int
     PORT_FAULTS_FIELD_NUMBER: _builtins.int
     ROUTES_FIELD_NUMBER: _builtins.int
@@ -279,8 +310,10 @@ class NodeDescription(_message.Message):
     def images(self) -> _image_pb2.NodeImages: ...
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeVolume]:
-        """The node's volumes, sorted by name. Tasks that mount one of them are placed on this node."""
+        """The node's volumes, sorted by name. The list may be incomplete, and never attracts a task."""
 
+    @_builtins.property
+    def volume_key(self) -> Global___VolumeKey: ...
     @_builtins.property
     def data_path(self) -> _network_pb2.DataPath: ...
     @_builtins.property
@@ -298,13 +331,14 @@ class NodeDescription(_message.Message):
         engine: Global___EngineDescription | None = ...,
         images: _image_pb2.NodeImages | None = ...,
         volumes: _abc.Iterable[Global___NodeVolume] | None = ...,
+        volume_key: Global___VolumeKey | None = ...,
         data_path: _network_pb2.DataPath | None = ...,
         port_faults: _abc.Iterable[Global___PortFault] | None = ...,
         routes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "engine", b"engine", "images", b"images", "platform", b"platform", "resources", b"resources"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "engine", b"engine", "images", b"images", "platform", b"platform", "resources", b"resources", "volume_key", b"volume_key"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "platform", b"platform", "port_faults", b"port_faults", "resources", b"resources", "routes", b"routes", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "platform", b"platform", "port_faults", b"port_faults", "resources", b"resources", "routes", b"routes", "volume_key", b"volume_key", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -352,7 +386,6 @@ class Node(_message.Message):
     ROLE_FIELD_NUMBER: _builtins.int
     CERTIFICATE_PEM_FIELD_NUMBER: _builtins.int
     QUARANTINE_FIELD_NUMBER: _builtins.int
-    ABANDONED_VOLUMES_FIELD_NUMBER: _builtins.int
     NUMBER_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """25 characters of base36, from the digest of the node's first public key."""
@@ -374,10 +407,6 @@ class Node(_message.Message):
     def quarantine(self) -> _types_pb2.Quarantine:
         """Set while the node is in quarantine. It gets no new tasks."""
 
-    @_builtins.property
-    def abandoned_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Names of abandoned volumes on this node. Tasks no longer wait for them."""
-
     def __init__(
         self,
         *,
@@ -389,12 +418,11 @@ class Node(_message.Message):
         role: Global___NodeRole.ValueType = ...,
         certificate_pem: _builtins.bytes = ...,
         quarantine: _types_pb2.Quarantine | None = ...,
-        abandoned_volumes: _abc.Iterable[_builtins.str] | None = ...,
         number: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "meta", b"meta", "quarantine", b"quarantine", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned_volumes", b"abandoned_volumes", "certificate_pem", b"certificate_pem", "description", b"description", "id", b"id", "meta", b"meta", "number", b"number", "quarantine", b"quarantine", "role", b"role", "spec", b"spec", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate_pem", b"certificate_pem", "description", b"description", "id", b"id", "meta", b"meta", "number", b"number", "quarantine", b"quarantine", "role", b"role", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -146,6 +146,8 @@ class TaskStatus(_message.Message):
     ERR_FIELD_NUMBER: _builtins.int
     CONTAINER_FIELD_NUMBER: _builtins.int
     ENDPOINTS_FIELD_NUMBER: _builtins.int
+    DATA_FIELD_NUMBER: _builtins.int
+    NEVER_STARTED_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     timestamp_ns: _builtins.int
     """When the state was reached."""
@@ -153,10 +155,16 @@ class TaskStatus(_message.Message):
     """A short status text, such as "started" or "preparing"."""
     err: _builtins.str
     """The error if the task failed, such as "task: non-zero exit (1)"."""
+    never_started: _builtins.bool
+    """True if the task has ended before the agent tried to start it, so it has written nothing."""
     @_builtins.property
     def container(self) -> Global___ContainerStatus: ...
     @_builtins.property
     def endpoints(self) -> _containers.RepeatedCompositeFieldContainer[Global___PortEndpoint]: ...
+    @_builtins.property
+    def data(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The volumes and bind-mounted folders on the node's own disk that the task can write to."""
+
     def __init__(
         self,
         *,
@@ -166,14 +174,44 @@ class TaskStatus(_message.Message):
         err: _builtins.str = ...,
         container: Global___ContainerStatus | None = ...,
         endpoints: _abc.Iterable[Global___PortEndpoint] | None = ...,
+        data: _abc.Iterable[_builtins.str] | None = ...,
+        never_started: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["container", b"container"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["container", b"container", "endpoints", b"endpoints", "err", b"err", "message", b"message", "state", b"state", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["container", b"container", "data", b"data", "endpoints", b"endpoints", "err", b"err", "message", b"message", "never_started", b"never_started", "state", b"state", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TaskStatus: _TypeAlias = TaskStatus  # noqa: Y015
+
+@_typing.final
+class TaskVolume(_message.Message):
+    """A local volume that a task mounts, with the placeholders in its name filled in."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    WRITABLE_FIELD_NUMBER: _builtins.int
+    MUST_EXIST_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    writable: _builtins.bool
+    must_exist: _builtins.bool
+    """If true, the agent rejects the task instead of creating an empty volume."""
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        writable: _builtins.bool = ...,
+        must_exist: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["must_exist", b"must_exist", "name", b"name", "writable", b"writable"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TaskVolume: _TypeAlias = TaskVolume  # noqa: Y015
 
 @_typing.final
 class Task(_message.Message):
@@ -200,6 +238,7 @@ class Task(_message.Message):
     FAILURES_FIELD_NUMBER: _builtins.int
     FAILING_SINCE_NS_FIELD_NUMBER: _builtins.int
     OUTGOING_FIELD_NUMBER: _builtins.int
+    VOLUMES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     service_name: _builtins.str
@@ -256,6 +295,10 @@ class Task(_message.Message):
     def stop(self) -> Global___StopOptions:
         """Set if a user has asked to end the task. Its agent then sends the signal without a drain."""
 
+    @_builtins.property
+    def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___TaskVolume]:
+        """Set when the task is assigned to a node. Each volume has a VolumeRecord."""
+
     def __init__(
         self,
         *,
@@ -280,10 +323,11 @@ class Task(_message.Message):
         failures: _builtins.int = ...,
         failing_since_ns: _builtins.int = ...,
         outgoing: _builtins.bool = ...,
+        volumes: _abc.Iterable[Global___TaskVolume] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "status", b"status", "stop", b"stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "assigned_generic", b"assigned_generic", "by_update", b"by_update", "desired_state", b"desired_state", "evicted", b"evicted", "failing_since_ns", b"failing_since_ns", "failures", b"failures", "id", b"id", "meta", b"meta", "node_id", b"node_id", "outgoing", b"outgoing", "replaces", b"replaces", "restarts_at_ns", b"restarts_at_ns", "revision", b"revision", "running_at_ns", b"running_at_ns", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "start_after_ns", b"start_after_ns", "status", b"status", "stop", b"stop"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "assigned_generic", b"assigned_generic", "by_update", b"by_update", "desired_state", b"desired_state", "evicted", b"evicted", "failing_since_ns", b"failing_since_ns", "failures", b"failures", "id", b"id", "meta", b"meta", "node_id", b"node_id", "outgoing", b"outgoing", "replaces", b"replaces", "restarts_at_ns", b"restarts_at_ns", "revision", b"revision", "running_at_ns", b"running_at_ns", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "start_after_ns", b"start_after_ns", "status", b"status", "stop", b"stop", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

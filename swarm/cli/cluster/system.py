@@ -187,5 +187,5 @@ def prune(
         ctx.invoke(prune_containers, filter=filter, force=True)
         ctx.invoke(prune_networks, filter=filter, force=True)
         if volumes:
-            ctx.invoke(prune_volumes, all=False, filter=filter, force=True)
+            ctx.invoke(prune_volumes, all=False, filter=filter, force=True, plan=False)
         ctx.invoke(prune_images, all=all, filter=filter, force=True)

@@ -126,7 +126,12 @@ def _remove_volumes_of(client: Client, stack: str, names: Collection[str] | None
     volumes, warnings = list_volumes(client)
     print_warnings(warnings)
     for found in volumes:
-        if stack_of(found.labels) == stack and (names is None or found.name in names):
+        # The labels of a volume on an unreachable node are unknown.
+        is_unlabelled = bool(found.status) and not found.labels and found.name in (names or ())
+        is_ours = stack_of(found.labels) == stack or (
+            is_unlabelled and found.name.startswith(f"{stack}_")
+        )
+        if is_ours and (names is None or found.name in names):
             copies.setdefault(found.name, []).append(found)
     try_each(copies, lambda name: _remove_once_free(client, copies[name]))
 

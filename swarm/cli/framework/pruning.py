@@ -1,12 +1,14 @@
-"""The flags, filters and confirmation prompt that all `prune` commands share."""
+"""The flags and filters of the `prune` commands, and the questions before a removal."""
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
 import click
 
+from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import docker_bool_option, list_option, metavar, parse_filters
 from swarm.cli.framework.session import Session
 from swarm.client.operations.filters import Filters, matcher
@@ -27,6 +29,15 @@ def prune_filters(session: Session, values: Sequence[str], noun: str = "prune") 
     filters = parse_filters(values)
     matcher(session.client, noun, filters)
     return filters
+
+
+def require_consent(warning: str, flag: str) -> None:
+    """Ask before data is lost or given up. Raise CliError unless a user at a terminal agrees."""
+    if not sys.stdin.isatty():
+        raise CliError(f"{warning}\nTo continue, add {flag}.")
+    click.echo(f"WARNING! {warning}")
+    if not click.confirm("Are you sure you want to continue?", default=False):
+        raise CliError("Nothing was changed.")
 
 
 def confirm_prune(what: str) -> bool:

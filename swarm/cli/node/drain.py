@@ -13,6 +13,8 @@ from swarm.cli.service.change_flags import wait_limit_s
 from swarm.cli.service.plan import replica_name
 from swarm.client import Client, NotFoundError
 from swarm.client.operations.names import natural_key
+from swarm.model.modes import is_job
+from swarm.model.tasks import is_desired_running, is_terminal
 from swarm.model.units import NS_PER_SECOND, format_duration
 
 _PAUSE_S = 0.5
@@ -55,15 +57,27 @@ def _poll_drain(
 
 
 def _remaining_tasks(client: Client, node_id: str, name: str) -> list[api.Task]:
-    """Return the node's unfinished tasks. Raise CliError if the node is no longer draining."""
+    """Return the node's unfinished tasks. Raise CliError if the drain can't empty the node."""
     try:
         node = client.nodes.get(node_id).node
     except NotFoundError as error:
         raise CliError(f"Node {name} was removed before it was empty.") from error
     if node.spec.availability != api.NODE_AVAILABILITY_DRAIN:
         raise CliError(f"Another update has ended the drain of node {name}.")
-    listed = client.tasks.list(node_ids=[node_id])
-    return [view.task for view in listed if view.task.status.state <= api.TASK_STATE_RUNNING]
+    left = [view for view in client.tasks.list(node_ids=[node_id]) if not is_terminal(view.task)]
+    keeps_stateful = node.spec.HasField("drain") and not node.spec.drain.stop_stateful
+    if left and keeps_stateful and all(map(_must_stay, left)):
+        names = ", ".join(sorted({replica_name(v.task.service_name, v.task.slot) for v in left}))
+        raise CliError(
+            f"Node {name} isn't empty, because these tasks have their data there: {names}. To "
+            f"stop them until the node is back, run `swarmctl node update --availability drain "
+            f"--stop-stateful {name}`."
+        )
+    return [view.task for view in left]
+
+
+def _must_stay(view: api.TaskView) -> bool:
+    return view.is_stateful and is_desired_running(view.task) and not is_job(view.spec)
 
 
 def _progress_line(client: Client, left: Sequence[api.Task]) -> str:

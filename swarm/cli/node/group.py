@@ -1,4 +1,4 @@
-"""`swarmctl node`: lists and removes nodes. The other subcommands are imported on first use."""
+"""`swarmctl node`: lists nodes. The other subcommands are imported on first use."""
 
 from __future__ import annotations
 
@@ -7,10 +7,8 @@ import click
 from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup, lazy_verb
-from swarm.cli.framework.errors import act_on_each
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list
-from swarm.client import Client
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import natural_key
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_STATE, REACHABILITY
@@ -35,6 +33,7 @@ node = DockerGroup(
         lazy_verb("inspect", "node.inspect:inspect"),
         lazy_verb("promote", "node.roles:promote"),
         lazy_verb("ps", "node.ps:ps"),
+        lazy_verb("rm", "node.remove:rm", aliases=("remove",)),
         lazy_verb("update", "node.update:update"),
     ),
 )
@@ -85,22 +84,3 @@ def _manager_status(view: api.NodeView) -> str:
     if view.manager.learner:
         return "Joining"
     return REACHABILITY.name_of(view.manager.reachability).capitalize()
-
-
-@node.command(
-    "rm",
-    usage="[OPTIONS] NODE [NODE...]",
-    aliases=("remove",),
-    help="Remove one or more nodes from the swarm",
-)
-@flags.docker_bool_option("--force", "-f", help="Force remove a node from the swarm")
-@click.argument("nodes", nargs=-1, required=True)
-@click.pass_obj
-def rm(session: Session, nodes: tuple[str, ...], force: bool) -> None:
-    act_on_each(nodes, lambda reference: _remove_node(session.client, reference, force))
-
-
-def _remove_node(client: Client, reference: str, force: bool) -> None:
-    if reference == "self":
-        reference = client.nodes.get(reference).node.id
-    client.nodes.remove(reference, force=force)

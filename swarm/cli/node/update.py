@@ -39,6 +39,9 @@ from swarm.model.docker.json_values import ApiError
     help="Drain in steps: replace at most this many tasks of a service at a time",
 )
 @docker_bool_option(
+    "--stop-stateful", help="Stop the tasks whose data is on the node until it is active again"
+)
+@docker_bool_option(
     "--detach", "-d", help="Exit immediately instead of waiting until the node is empty"
 )
 @docker_bool_option("--quiet", "-q", help="Suppress progress output")
@@ -54,6 +57,7 @@ def update(
     label_rm: tuple[str, ...],
     role: str | None,
     max_unavailable: int | None,
+    stop_stateful: bool,
     detach: bool,
     quiet: bool,
     wait_timeout: int | None,
@@ -64,7 +68,9 @@ def update(
     check_format(plan, format)
     availability = availability and availability.lower()
     role = role and role.lower()
-    _check_max_unavailable(max_unavailable, availability)
+    _check_drain_flags(max_unavailable, stop_stateful, availability)
+    if stop_stateful:
+        max_unavailable = max_unavailable or 1
 
     def change(spec: api.NodeSpec) -> None:
         if availability is not None:
@@ -72,6 +78,7 @@ def update(
             spec.ClearField("drain")
         if max_unavailable:
             spec.drain.max_unavailable = max_unavailable
+            spec.drain.stop_stateful = stop_stateful
         if role is not None:
             spec.role = NODE_ROLE.value_of(role)
         spec.annotations.labels.update(to_map(label_add))
@@ -97,10 +104,11 @@ def update(
     return None
 
 
-def _check_max_unavailable(most: int | None, availability: str | None) -> None:
-    """Raise CliError if --max-unavailable is 0 or is used without `--availability drain`."""
-    if most is not None and availability != "drain":
-        raise CliError("--max-unavailable can only be used with --availability drain", EXIT_USAGE)
+def _check_drain_flags(most: int | None, stop_stateful: bool, availability: str | None) -> None:
+    """Raise CliError if --max-unavailable is 0, or a drain's flag is used without a drain."""
+    if (most is not None or stop_stateful) and availability != "drain":
+        flag = "--stop-stateful" if stop_stateful else "--max-unavailable"
+        raise CliError(f"{flag} can only be used with --availability drain", EXIT_USAGE)
     if most == 0:
         raise CliError(
             'invalid argument "0" for "--max-unavailable" flag: at least one task must be allowed '

@@ -31,10 +31,11 @@ wait_timeout_flag: flags.Decorator[Any] = click.option(
 waiting_flags = flags.option_group(
     detach_flag, flags.quiet_option("Suppress progress output"), wait_timeout_flag
 )
+plan_flag: flags.Decorator[Any] = flags.docker_bool_option(
+    "--plan", help="Show what would change, without changing it (exit code 2: changes)"
+)
 plan_flags = flags.option_group(
-    flags.docker_bool_option(
-        "--plan", help="Show what would change, without changing it (exit code 2: changes)"
-    ),
+    plan_flag,
     click.option(
         "--check-index",
         type=flags.UINT,

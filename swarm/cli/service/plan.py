@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable, Sequence
 
 import click
 
 from swarm import api
+from swarm.cli.framework.errors import print_warnings
+from swarm.cli.framework.pruning import require_consent
 from swarm.client import Client
 from swarm.client.operations.plans import (
     NOUN_BY_TABLE,
@@ -32,7 +35,9 @@ def show_plan(client: Client, changes: Sequence[api.PlannedChange], format: str 
     return print_plan(client.cluster.plan(changes), format)
 
 
-def print_plan(answer: api.PlanResponse, format: str | None) -> int:
+def print_plan(
+    answer: api.PlanResponse, format: str | None, *, can_check_index: bool = True
+) -> int:
     """Print a plan and return the exit code."""
     if format == "json":
         plan = plan_to_json(answer)
@@ -40,8 +45,23 @@ def print_plan(answer: api.PlanResponse, format: str | None) -> int:
         click.echo(to_json(plan, indent=4))
     else:
         diffs, has_changes = find_changes(answer)
-        click.echo("\n".join(_plan_lines(answer, diffs, has_changes)))
+        click.echo("\n".join(_plan_lines(answer, diffs)))
+        click.echo(_summary_line(answer, has_changes, can_check_index))
+        print_warnings(answer.warnings)
     return EXIT_CHANGES if has_changes else EXIT_NOTHING_TO_DO
+
+
+def ask_to_abandon(client: Client, change: api.PlannedChange, flag: str) -> bool:
+    """Return True if the change abandons data and the user agrees. Raise CliError if not agreed.
+
+    In a script, return False, so that the managers refuse the change unless it abandons nothing.
+    """
+    if not sys.stdin.isatty():
+        return False
+    lost = [one.description for one in client.cluster.plan([change]).volumes if one.abandoned]
+    if lost:
+        require_consent("\n  ".join(["Services will run without this data:", *lost]), flag)
+    return bool(lost)
 
 
 def change_lines(
@@ -59,6 +79,9 @@ def change_lines(
         f"{VERB_BY_ACTION[change.action]} {NOUN_BY_TABLE[change.table]} {change.name}"
         for change in answer.stack_changes
     ]
+    lines += [
+        f"{'abandon' if one.abandoned else 'use'} {one.description}" for one in answer.volumes
+    ]
     for planned, all_found in zip(answer.objects, diffs, strict=True):
         found = _omit_defaults(all_found) if action_of(planned) == "create" else all_found
         if found:
@@ -70,17 +93,14 @@ def change_lines(
     return lines
 
 
-def _plan_lines(
-    answer: api.PlanResponse, diffs: list[list[Difference]], has_changes: bool
-) -> list[str]:
+def _plan_lines(answer: api.PlanResponse, diffs: list[list[Difference]]) -> list[str]:
     lines = change_lines(answer, diffs)
     if answer.started or answer.stopped or answer.waiting:
         lines += ["", "tasks"]
         lines += _task_lines("+", "start", answer.started, answer.tasks_started)
         lines += _task_lines("-", "stop", answer.stopped, answer.tasks_stopped)
         lines += waiting_lines(answer.waiting, "  ! ")
-    lines += ["", *answer.notes, _summary_line(answer, has_changes)]
-    return lines
+    return [*lines, "", *answer.notes]
 
 
 def _omit_defaults(found: list[Difference]) -> list[Difference]:
@@ -129,7 +149,7 @@ def replica_name(service: str, slot: int) -> str:
     return f"{service}.{slot}" if slot else service
 
 
-def _summary_line(answer: api.PlanResponse, has_changes: bool) -> str:
+def _summary_line(answer: api.PlanResponse, has_changes: bool, can_check_index: bool) -> str:
     if not has_changes:
         return f"Nothing to do (index {answer.index})."
     waiting = sum(group.tasks for group in answer.waiting)
@@ -137,7 +157,7 @@ def _summary_line(answer: api.PlanResponse, has_changes: bool) -> str:
     parts += [f"{answer.tasks_started} to start", f"{answer.tasks_stopped} to stop"]
     parts += [f"{waiting} without a node"] if waiting else []
     cut = " The plan was too long to compute, so this is only its beginning."
-    return (
-        f"Plan: {', '.join(parts)}. Nothing was changed.{(cut if answer.cut_off else '')}\nTo "
-        f"do exactly this, add --check-index {answer.index}"
-    )
+    summary = f"Plan: {', '.join(parts)}. Nothing was changed.{(cut if answer.cut_off else '')}"
+    if not can_check_index:
+        return summary
+    return f"{summary}\nTo do exactly this, add --check-index {answer.index}"

@@ -109,12 +109,14 @@ def find_changes(answer: api.PlanResponse) -> tuple[list[list[Difference]], bool
     """Return the differences in each planned object, and whether the plan changes anything."""
     diffs = [_diff_object(planned) for planned in answer.objects]
     moves_tasks = answer.tasks_started or answer.tasks_stopped or answer.cut_off
-    return diffs, bool(any(diffs) or moves_tasks or answer.builds or answer.stack_changes)
+    others = answer.builds or answer.stack_changes or answer.volumes
+    return diffs, bool(any(diffs) or moves_tasks or others)
 
 
 def _diff_object(planned: api.PlannedObject) -> list[Difference]:
-    if planned.HasField("old_node") or planned.HasField("new_node"):
-        return diff_specs(node_spec_to_json(planned.old_node), node_spec_to_json(planned.new_node))
+    if planned.HasField("old_node"):
+        new = node_spec_to_json(planned.new_node) if planned.HasField("new_node") else {}
+        return diff_specs(node_spec_to_json(planned.old_node), new)
     old = readable_spec_to_json(planned.old_service) if planned.HasField("old_service") else {}
     new = readable_spec_to_json(planned.new_service) if planned.HasField("new_service") else {}
     return diff_specs(old, new)
@@ -122,7 +124,7 @@ def _diff_object(planned: api.PlannedObject) -> list[Difference]:
 
 def action_of(planned: api.PlannedObject) -> str:
     if planned.HasField("old_node"):
-        return "update"
+        return "update" if planned.HasField("new_node") else "remove"
     if not planned.HasField("old_service"):
         return "create"
     return "update" if planned.HasField("new_service") else "remove"
@@ -162,6 +164,11 @@ def plan_to_json(answer: api.PlanResponse) -> Json:
             }
             for planned, found in zip(answer.objects, diffs, strict=True)
         ],
+        "Volumes": [
+            {"Description": volume.description, "Abandoned": volume.abandoned}
+            for volume in answer.volumes
+        ],
+        "Warnings": list(answer.warnings),
         "TasksStarted": answer.tasks_started,
         "TasksStopped": answer.tasks_stopped,
         "Start": [_task_to_json(task) for task in answer.started],

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -78,8 +78,24 @@ def remove_volumes(
         _remove_definitions(client, volumes)
 
 
-def prune_volumes(client: Client, filters: Filters = NO_FILTERS, *, every: bool = False) -> Pruned:
-    """Remove unused anonymous volumes. If `every` is True, also remove unused named volumes."""
+def check_removable(client: Client, volumes: Sequence[api.Volume]) -> None:
+    """Raise the error that `remove_volumes` would raise, as far as the managers know it."""
+    request = api.RemoveVolumesRequest(volumes=map(_place_of, volumes), dry_run=True)
+    if refused := client.volumes.remove(request):
+        raise SwarmError("\n".join(one.refusal for one in refused))
+
+
+def prune_volumes(
+    client: Client,
+    filters: Filters = NO_FILTERS,
+    *,
+    every: bool = False,
+    confirm: Callable[[Sequence[api.Volume]], bool] = lambda _: True,
+) -> Pruned:
+    """Remove unused anonymous volumes. If `every` is True, also remove unused named volumes.
+
+    `confirm` gets the volumes first. If it returns False, nothing is removed.
+    """
     should_prune = matcher(client, "volume prune", filters)
     known, warnings = list_volumes(client)
     dangling = [
@@ -89,12 +105,16 @@ def prune_volumes(client: Client, filters: Filters = NO_FILTERS, *, every: bool 
         and (every or ANONYMOUS_LABEL in found.labels)
         and should_prune(Prunable(found.created_at_ns, found.labels))
     ]
-    removals, errors = _try_remove(client, dangling, dangling=True)
+    removals, errors = _try_remove(client, dangling if confirm(dangling) else [], dangling=True)
     freed = {(one.name, one.node_id): one.reclaimed_bytes for one in removals}
     gone = [(one, freed[key]) for one in known if (key := (one.name, one.node_id)) in freed]
     remaining = {one.name for one in known if (one.name, one.node_id) not in freed}
     _remove_definitions(client, [one for one, _ in gone if one.name not in remaining])
     return Pruned(gone, errors, warnings)
+
+
+def _place_of(volume: api.Volume) -> api.VolumePlace:
+    return api.VolumePlace(name=volume.name, node_id=volume.node_id)
 
 
 def _remove_definitions(client: Client, volumes: Sequence[api.Volume]) -> None:
@@ -109,8 +129,7 @@ def _try_remove(
     """Remove volumes. Return the successful removals and an error line for each failure."""
     if not volumes:
         return [], []
-    places = [api.VolumePlace(name=found.name, node_id=found.node_id) for found in volumes]
-    request = api.RemoveVolumesRequest(volumes=places, dangling=dangling)
+    request = api.RemoveVolumesRequest(volumes=map(_place_of, volumes), dangling=dangling)
     removals = client.volumes.remove(request)
     errors = [f"Error response from daemon: {one.refusal}" for one in removals if one.refusal]
     answered = {(removal.node_id, removal.name) for removal in removals}

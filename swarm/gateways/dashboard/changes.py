@@ -46,7 +46,7 @@ def plan_change(client: Client, change: Change) -> Json:
     with locate_errors(change.stack) if change.stack else nullcontext():
         answer = client.cluster.plan([change.request])
     getattr(change.request, change.request.WhichOneof("kind") or "").check_index = answer.index
-    return plan_to_json(answer) | {"Warnings": change.warnings}
+    return plan_to_json(answer) | {"Warnings": [*change.warnings, *answer.warnings]}
 
 
 def apply_change(client: Client, change: Change) -> None:
@@ -101,6 +101,7 @@ def _set_availability(client: Client, asked: Json) -> Change:
     node.spec.ClearField("drain")
     if asked.get("isRolling"):
         node.spec.drain.max_unavailable = 1
+        node.spec.drain.stop_stateful = bool(asked.get("stopsStateful"))
     request = api.UpdateNodeRequest(node_id=node.id, version=node.meta.version, spec=node.spec)
     return Change(api.PlannedChange(update_node=request))
 

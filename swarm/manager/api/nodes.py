@@ -55,8 +55,10 @@ class NodeMethods(requests.ControlRequests):
             return api.RemoveNodeResponse(node_id=request.reference)
         store = self.store
         node_id = resolve.node(store, request.reference).id
+        force, abandon = request.force, request.abandon_volumes
         await self.commit(
-            request.request_id, lambda: node.remove(store, node_id, request.force, who)
+            request.request_id,
+            lambda: node.remove(self.store, node_id, force, who, abandon_volumes=abandon),
         )
         return api.RemoveNodeResponse(node_id=node_id)
 

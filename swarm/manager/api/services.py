@@ -12,8 +12,7 @@ from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.explain import describe_port_faults, why_no_node
 from swarm.manager.core.store import Ids, redacted
 from swarm.manager.core.validate import resolve, service
-from swarm.manager.core.validate.node_support import warn_of_waiting, why_no_network
-from swarm.manager.core.validate.service_spec import warnings_about
+from swarm.manager.core.validate.node_support import why_no_network
 from swarm.model.login import restrict_to_registry
 from swarm.model.modes import is_per_node
 
@@ -33,7 +32,7 @@ class ServiceMethods(ControlRequests):
             return transaction
 
         created = self._current_view(await self.create_object(request.request_id, build))
-        warnings = warnings_about(request.spec) + warn_of_waiting(self.store, created.spec)
+        warnings = service.find_warnings(self.store, created.spec)
         return api.CreateServiceResponse(service=created, warnings=warnings)
 
     async def GetService(
@@ -93,9 +92,8 @@ class ServiceMethods(ControlRequests):
             return transaction
 
         await self.commit(request.request_id, build)
-        warnings = [] if request.rollback else warnings_about(request.spec)
         updated = self._current_view(request.service_id)
-        warnings += warn_of_waiting(self.store, updated.spec)
+        warnings = service.find_warnings(self.store, updated.spec)
         return api.UpdateServiceResponse(service=updated, warnings=warnings)
 
     @on_leader

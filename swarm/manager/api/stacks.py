@@ -5,9 +5,9 @@ from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.requests import RequestIds
 from swarm.manager.core.validate import releases, stack, stack_rollback
-from swarm.manager.core.validate.node_support import warn_of_missing_names, warn_of_waiting
+from swarm.manager.core.validate.node_support import warn_of_missing_names
 from swarm.manager.core.validate.release_result import specs_of
-from swarm.manager.core.validate.service_spec import warnings_about
+from swarm.manager.core.validate.service import find_warnings
 from swarm.model.login import restrict_to_registry
 
 
@@ -84,7 +84,7 @@ class StackMethods(ControlRequests):
         warnings = [
             f"service {spec.annotations.name}: {warning}"
             for spec in request.services
-            for warning in warnings_about(spec) + warn_of_waiting(self.store, spec)
+            for warning in find_warnings(self.store, spec)
         ]
         warnings += warn_of_missing_names(self.store, request.services)
         return api.DeployStackResponse(

@@ -6,6 +6,7 @@ from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.explain import why_unfit
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store, View, is_down, redacted
+from swarm.manager.core.volumes.records import records_of_task
 from swarm.manager.manager import Manager
 from swarm.model.modes import desired_tasks, is_job
 from swarm.model.tasks import is_desired_running
@@ -64,6 +65,7 @@ def task_view(task: api.Task, view: View) -> api.TaskView:
         spec=view.spec(task.service_id, task.revision),
         node_down=bool(task.node_id) and is_down(view.node(task.node_id)),
         left_as_is=_is_left_as_is(task, view),
+        is_stateful=bool(records_of_task(view, task)),
     )
     service = view.service(task.service_id)
     if service is None or task.status.err:

@@ -2,14 +2,14 @@
 
 from collections import defaultdict
 from dataclasses import dataclass
-from itertools import chain
 
 from swarm import api
 from swarm.manager.agents import NodeVolumes
 from swarm.manager.api.interceptor import Context
-from swarm.manager.api.requests import ControlRequests, on_leader
+from swarm.manager.api.requests import READ_TIMEOUT_S, ControlRequests, on_leader
+from swarm.manager.core.store import is_down
 from swarm.manager.core.store.objects import hostname_of
-from swarm.manager.core.validate import abandoned_volumes, volumes
+from swarm.manager.core.validate import volume_choices, volumes
 
 
 @dataclass
@@ -44,45 +44,61 @@ class VolumeMethods(ControlRequests):
         needed = volumes.NeededVolumes(store)
         hostnames = {node.id: hostname_of(node) for node in store.nodes()}
         answer = api.ListVolumesResponse(
-            volumes=volumes.with_definitions(store, chain(*found.values())),
+            volumes=volumes.with_definitions(store, volumes.with_records(store, found)),
             missing_nodes=[hostnames[key] for key in hostnames if key not in found],
         )
         for volume in answer.volumes:
-            volume.hostname = hostnames.get(volume.node_id, volume.node_id)
+            volume.hostname = hostnames.get(volume.node_id) or volume.hostname
             volume.dangling = not (volume.in_use or needed.has(volume.node_id, volume.name))
         return answer
 
+    @on_leader
     async def RemoveVolumes(
-        self, request: api.RemoveVolumesRequest, context: Context
+        self, request: api.RemoveVolumesRequest, who: str
     ) -> api.RemoveVolumesResponse:
-        await self.read(context)
+        await self.manager.read(READ_TIMEOUT_S)
         store = self.store
         if not request.dangling:
             volumes.check_free(store, request.volumes)
         needed = volumes.NeededVolumes(store) if request.dangling else None
         going: defaultdict[str, list[str]] = defaultdict(list)
-        left: list[api.VolumeRemoval] = []
+        removals: list[api.VolumeRemoval] = []
         for place in request.volumes:
+            removal = api.VolumeRemoval(name=place.name, node_id=place.node_id)
+            node = store.node(place.node_id)
             if needed is not None and needed.has(place.node_id, place.name):
-                refusal = f"Volume {place.name} was not removed, because a service needs it now."
-                left.append(
-                    api.VolumeRemoval(name=place.name, node_id=place.node_id, refusal=refusal)
+                removal.refusal = (
+                    f"Volume {place.name} was not removed, because a service needs it now."
                 )
-            elif not place.node_id:  # No node has this volume, so there is no data to remove.
-                left.append(api.VolumeRemoval(name=place.name, reclaimed_bytes=0))
+            elif node is None:  # No node of the cluster has this volume, so no data is removed.
+                removal.reclaimed_bytes = 0
+            elif is_down(node):
+                removal.refusal = (
+                    f"Volume {place.name} was not removed from {hostname_of(node)}, because the "
+                    "node is down. Start the node, or remove it with `swarmctl node rm`."
+                )
             else:
                 going[place.node_id].append(place.name)
-        return api.RemoveVolumesResponse(removals=[*left, *await self.node_volumes.remove(going)])
+                continue
+            removals.append(removal)
+        if request.dry_run:
+            return api.RemoveVolumesResponse(removals=[one for one in removals if one.refusal])
+        removals += await self.node_volumes.remove(going)
+        removed = [one for one in removals if not one.refusal]
+        await self.commit("", lambda: volumes.forget(self.store, removed, who))
+        return api.RemoveVolumesResponse(removals=removals)
 
     @on_leader
-    async def AbandonVolume(
-        self, request: api.AbandonVolumeRequest, who: str
-    ) -> api.AbandonVolumeResponse:
-        store = self.store
-        name, nodes = abandoned_volumes.find(store, request.name, request.nodes)
-        await self.commit(
-            request.request_id,
-            lambda: abandoned_volumes.abandon(store, name, nodes, who, undo=request.undo),
-        )
-        hostnames = [hostname_of(node) for node in nodes]
-        return api.AbandonVolumeResponse(name=name, hostnames=hostnames)
+    async def ChooseVolumes(
+        self, request: api.ChooseVolumesRequest, who: str
+    ) -> api.ChooseVolumesResponse:
+        answer = api.ChooseVolumesResponse()
+
+        def build() -> api.Transaction:
+            transaction = volume_choices.choose(self.store, request, who)
+            answer.ClearField("volumes")
+            answer.volumes.extend(volume_choices.describe_choices(self.store, transaction))
+            return transaction
+
+        await self.commit(request.request_id, build)
+        return answer

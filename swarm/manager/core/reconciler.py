@@ -38,6 +38,8 @@ from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Draft, Ids, StoreChange, StoreObject, View, is_down
 from swarm.manager.core.store.grouping import BATCH_CHANGES_MAX
 from swarm.manager.core.store.objects import unwrap
+from swarm.manager.core.volumes.recorder import Recorder
+from swarm.manager.core.volumes.records import find_abandoned
 from swarm.model.limits import DEREGISTRATIONS_PER_NODE, DESCRIPTIONS_PER_NODE
 from swarm.model.modes import is_per_node
 from swarm.model.rate_limit import RateLimit
@@ -105,6 +107,7 @@ class Reconciler:
         self._rollouts = Rollouts()
         self._drains = Drains()
         self._image_placement = ImagePlacement(self._quarantine)
+        self._recorder = Recorder(self._quarantine)
         self._isolation = Isolation(
             self._quarantine, self._work_queue, self._scheduler, self._rollouts, self._drains
         )
@@ -137,6 +140,7 @@ class Reconciler:
         """
         self.liveness.start(view, now)
         self._image_placement.start(view)
+        self._recorder.start(view)
         self._members_at = float("-inf")
         for node in view.nodes():
             self._membership.node_changed(node.id, node)
@@ -283,6 +287,7 @@ class Reconciler:
     def _dispatch_change(self, change: StoreChange, view: View) -> None:
         old, row, removed = change.old, change.row, change.new is None
         self._image_placement.ingest_change(change, view)
+        self._recorder.ingest_change(change)
         self._scheduler.watch_addresses(change)
         if isinstance(row, api.Task) and removed:
             self._task_removed(row, view)
@@ -293,6 +298,8 @@ class Reconciler:
         elif isinstance(row, api.Service):
             before = old if isinstance(old, api.Service) and not removed else None
             self._service_changed(before, row, view)
+        elif isinstance(row, api.VolumeRecord):
+            self._record_changed(row, view)
         elif isinstance(row, api.Release) and removed:
             self._queue_released(row)
         elif isinstance(row, api.Member):
@@ -300,6 +307,11 @@ class Reconciler:
         elif isinstance(row, api.Cluster):
             for key in view.slots_over_history():
                 self._work_queue.add_slot(key)
+
+    def _record_changed(self, record: api.VolumeRecord, view: View) -> None:
+        self._scheduler.retry_tasks_with_data()
+        if record.abandoned:
+            self._queue_node_slots(record.node_id, view)
 
     def _task_removed(self, task: api.Task, view: View) -> None:
         self._scheduler.task_removed(task)
@@ -385,6 +397,7 @@ class Reconciler:
             self._work_queue.add_service(service_id)
             self._prune[service_id] = None
             self._scheduler.reason_changed(service_id)
+            self._scheduler.retry_tasks_with_data()
         elif in_progress(old) and not in_progress(new):
             # The update has ended, so the old tasks kept to track its progress can be deleted.
             for key in view.slots_over_history():
@@ -430,12 +443,14 @@ class Reconciler:
 
     def _load_task(self, task: api.Task, view: View) -> None:
         self._scheduler.task_changed(task, view)
+        self._recorder.load_task(task)
         if is_terminal(task):
             self._scheduler.nodes.record_failure(task)
         elif task.node_id:
             # Recheck the task's node, in case the previous leader died before evicting the task.
             demand = self._scheduler.nodes.demand(view, task.service_id, task.revision)
-            if not node_rules.keeps_tasks(view.node(task.node_id), demand):
+            is_kept = node_rules.keeps_tasks(view.node(task.node_id), demand)
+            if not is_kept or find_abandoned(view, task):
                 self._work_queue.add_slot(slot_key(task))
 
     def _requeue_row(self, row: StoreObject, view: View) -> None:
@@ -459,6 +474,9 @@ class Reconciler:
             self._work_queue.add_service(row.id)
         elif isinstance(row, api.Image):
             self._image_placement.requeue_image(row.id)
+        elif isinstance(row, api.VolumeRecord):
+            self._recorder.retry_record(view.get(api.VolumeRecord, row.id) or row, view)
+            return
         elif isinstance(row, api.Release):
             self._queue_released(view.get(api.Release, row.id) or row)
             return
@@ -476,6 +494,7 @@ class Reconciler:
         self._write_nodes(ctx, now, output)
         self._decide_members(ctx, now, output)
         self._image_placement.place_images(draft)
+        self._recorder.write_records(draft, self._budget.changes)
         for node_id in self._orphans.pop_due(now_ns):
             self._queue_node_slots(node_id, view)
         self._work_queue.fire_timers(now_ns)
@@ -563,7 +582,7 @@ class Reconciler:
             return None
         news = self.liveness.has_news or self._node_rows.has_news or self._rollouts.has_work
         news = news or self._image_placement.has_work or self._drains.has_work
-        news = news or self._quarantine.has_unwritten
+        news = news or self._quarantine.has_unwritten or self._recorder.has_work
         if news or self._work_queue.has_work or self._scheduler.has_work:
             return now
         timers = (self._work_queue, self._rollouts, self._orphans)
@@ -583,6 +602,8 @@ def _touched_rows(transaction: api.Transaction) -> Iterator[StoreObject]:
             yield api.Task(id=key)
         elif table == api.TABLE_SERVICE:
             yield api.Service(id=key)
+        elif table == api.TABLE_VOLUME_RECORD:
+            yield api.VolumeRecord(id=key)
         elif table == api.TABLE_RELEASE:
             yield api.Release(id=key)
         elif table == api.TABLE_SERVICE_REVISION:

@@ -28,5 +28,7 @@ def node_to_json(view: api.NodeView, tls_info: Json | None = None) -> Json:
 def node_spec_to_json(spec: api.NodeSpec) -> Json:
     shown = to_json(spec)
     # The "Drain" key is an extension to Docker's API, which doesn't support rolling drains.
-    drain = {"MaxUnavailable": spec.drain.max_unavailable} if spec.HasField("drain") else None
-    return without_empty({"Name": shown.pop("Name"), "Drain": drain}) | shown
+    drain = without_empty(
+        {"MaxUnavailable": spec.drain.max_unavailable, "StopStateful": spec.drain.stop_stateful}
+    )
+    return without_empty({"Name": shown.pop("Name"), "Drain": drain or None}) | shown

@@ -45,7 +45,7 @@ class Invariants:
         self.poison = cluster.poison
         self.placement = PlacementInvariants(mirror)
         self.carried = KeepInPlaceInvariants(mirror)
-        self.volumes = VolumeInvariants(mirror)
+        self.volumes = VolumeInvariants(mirror, lambda name: cluster.machine_of(name).containers)
         self.networks = NetworkInvariants()
         self.ports = PortInvariants(mirror)
         self.files = FileInvariants()
@@ -56,7 +56,7 @@ class Invariants:
         self.expiry = ExpiryInvariants(mirror)
         self.overlap = OverlapInvariants(
             mirror,
-            lambda node_id, task_id: cluster.machines[node_id].containers.is_running(task_id),
+            lambda node_id, task_id: cluster.machine_of(node_id).containers.is_running(task_id),
         )
         self.refusals = RejectionInvariants(self.log.refused_requests)
         self.statuses = StatusInvariants()

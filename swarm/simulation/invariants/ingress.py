@@ -56,7 +56,7 @@ def table_problem(cluster: Cluster, name: str, store: Store) -> str | None:
         return f"{name} forwards to {len(table)} services, {len(expected)} are within its reach"
     for service in expected.values():
         listening = {
-            task.id: cluster.machines[task.node_id].agent.listening.get(task.id, [])
+            task.id: cluster.machine_of(task.node_id).agent.listening.get(task.id, [])
             for task in store.tasks_of_service(service.id)
             if _is_serving(task) and (service.ports or task.addresses)
         }

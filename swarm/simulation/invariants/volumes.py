@@ -1,135 +1,129 @@
-"""Checks that no task starts with an empty volume while its data is on another node."""
+"""Checks that follow the data itself, and not the managers' records of it.
+
+Each task writes one row to its volumes when it starts. The row is acknowledged when the managers
+have stored that the task runs, because only then can clients reach it.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Callable, Hashable, Sequence
+from typing import NamedTuple
 
 from swarm import api
 from swarm.manager.core.store import StoreChange
-from swarm.model.tasks import is_desired_running, is_terminal, slot_key
-from swarm.simulation.invariants.mirror import Mirror, created_tasks
+from swarm.model.settings import MULTI_WRITER
+from swarm.model.tasks import is_desired_running
+from swarm.simulation.containers import Containers, Volume
+from swarm.simulation.invariants.mirror import Mirror
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
 
+# One database keeps its data in this volume, whatever its service is called.
+ORDERS = "orders"
+
+
+class _Row(NamedTuple):
+    task_id: str
+    volume: Volume
+    disk: Containers
+
 
 class VolumeInvariants:
-    """Checks that tasks are placed on the nodes that hold their volumes.
+    """Checks that a writer sees all of its acknowledged rows, and has its volume to itself."""
 
-    The check ignores volumes that first appeared in a node's latest update, because the scheduler
-    may not have seen them yet.
-    """
-
-    def __init__(self, mirror: Mirror) -> None:
+    def __init__(self, mirror: Mirror, disk_of: Callable[[str], Containers]) -> None:
         self._mirror = mirror
-        # Maps a pending task's ID to its predecessor, if the history limit has deleted that task.
-        self._deleted_predecessor: dict[str, api.Task] = {}
+        self._disk_of = disk_of
+        self._task_by_id: dict[str, api.Task] = {}
+        self._written_by_task_id: defaultdict[str, list[_Row]] = defaultdict(list)
+        self._acknowledged_by_owner: defaultdict[Hashable, list[_Row]] = defaultdict(list)
+        # Users have given up these tasks' rows in these volumes, including rows not yet written.
+        self._given_up: set[tuple[str, str]] = set()
+        # These map a task's id to the number of the entry that did this to the task.
+        self._assigned_at: dict[str, int] = {}
+        self._acknowledged_at: dict[str, int] = {}
+        self._released_at: dict[str, int] = {}
+        self._stopped_at: dict[str, int] = {}
+        self._entries = 0
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
-        created = {task.id for task in created_tasks(changes)}
+        self._entries += 1
         for change in changes:
-            old, new = change.old, change.new
-            if new is None and isinstance(old, api.Task) and _was_replaced(old):
-                for task_id in self._mirror.desired_in_slot(old).keys() - created:
-                    self._deleted_predecessor[task_id] = old
-        for change in changes:
-            old, new = change.old, change.new
-            if (
-                isinstance(new, api.Task)
-                and new.status.state >= api.TASK_STATE_ASSIGNED
-                and not _had_node(old)
-            ):
-                self._check_placed(new)
+            row = change.row
+            if isinstance(row, api.Task):
+                self._track_task(row, is_deleted=change.new is None)
+            elif isinstance(change.new, api.VolumeRecord) and change.new.abandoned:
+                self._give_up(change.new)
 
-    def _check_placed(self, task: api.Task) -> None:
-        if not task.slot:
-            return
-        for name in self._volumes_of(task):
-            known = {
-                node_id for node_id, rows in self._mirror.nodes.items() if _all_have(rows, name)
-            }
-            earlier = [
-                other
-                for other in self._mirror.tasks[slot_key(task)].values()
-                if other.id != task.id and _had_node(other)
-            ]
-            if not earlier and task.id in self._deleted_predecessor:
-                earlier = [self._deleted_predecessor[task.id]]
-            own = {other.node_id for other in earlier} & known
-            is_back = any(other.node_id == task.node_id for other in earlier)
-            if own and not (is_back and self._any_has(task.node_id, name)):
-                raise Violation(
-                    "a task goes back to its volume",
-                    f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}, "
-                    f"and its volume {name} is on {', '.join(sorted(own))}",
-                )
-            if known and not self._may_find(task, name, known, earlier):
-                raise Violation(
-                    "no task starts with an empty volume while one with data is known",
-                    f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}, and "
-                    f"volume {name} is on {', '.join(sorted(known))}",
-                )
-
-    def _may_find(
-        self, task: api.Task, name: str, known: set[str], earlier: Sequence[api.Task]
-    ) -> bool:
-        if self._any_has(task.node_id, name):
-            return True
-        if any(other.node_id == task.node_id for other in earlier):
-            return True
-        others = [
-            other
-            for tasks in self._mirror.tasks.values()
-            for other in tasks.values()
-            if other.id != task.id and _had_node(other)
-        ]
-        # Another task on this node may be about to create the volume.
-        if any(
-            other.node_id == task.node_id and name in self._volumes_of(other)
-            for other in others
-            if not is_terminal(other)
+    def _track_task(self, task: api.Task, *, is_deleted: bool) -> None:
+        self._task_by_id[task.id] = task
+        if task.status.state >= api.TASK_STATE_ASSIGNED:
+            self._assigned_at.setdefault(task.id, self._entries)
+        if is_deleted or not is_desired_running(task):
+            self._stopped_at.setdefault(task.id, self._entries)
+        elif (
+            task.desired_state == api.TASK_STATE_RUNNING
+            and task.status.state >= api.TASK_STATE_ASSIGNED
         ):
-            return True
-        # A new replica may get a new volume if other replicas use all the existing ones. A task
-        # that has just failed still counts, because its replica returns to the same node.
-        siblings = {
-            o.node_id for o in others if o.service_id == task.service_id and is_desired_running(o)
-        }
-        return not earlier and known <= siblings
+            self._released_at.setdefault(task.id, self._entries)
+        if task.status.state == api.TASK_STATE_RUNNING and is_desired_running(task):
+            self._acknowledged_at.setdefault(task.id, self._entries)
+            for row in self._written_by_task_id.pop(task.id, ()):
+                self._acknowledged_by_owner[_owner_of(task, row.volume)].append(row)
 
-    def _any_has(self, node_id: str, name: str) -> bool:
-        return any(_has_volume(row, name) for row in self._mirror.nodes.get(node_id, ()))
+    def _give_up(self, record: api.VolumeRecord) -> None:
+        disk = self._disk_of(record.node_id).volumes
+        for task in self._task_by_id.values():
+            if task.node_id and self._disk_of(task.node_id).volumes is disk:
+                self._given_up.add((task.id, record.name))
 
-    def _volumes_of(self, task: api.Task) -> set[str]:
-        """Return the names of the task's named volumes and known anonymous volumes."""
-        mounts = self._mirror.spec_of(task).task.container.mounts
-        sources = [mount.source for mount in mounts if mount.type == api.MOUNT_TYPE_VOLUME]
-        named = {source.replace("{{.Task.Slot}}", str(task.slot)) for source in sources if source}
-        anonymous = {
-            volume.name
-            for rows in self._mirror.nodes.values()
-            for volume in rows[0].description.volumes
-            if (volume.service_id, volume.slot) == (task.service_id, task.slot)
-        }
-        return named | anonymous
+    def on_start(self, disk: Containers, task_id: str) -> None:
+        """Check the volumes of a container that starts, and write its row to them."""
+        task = self._task_by_id.get(task_id)
+        if task is None:
+            return
+        for volume in disk.written_by(task_id):
+            self._check_alone(task, volume, disk)
+            if task.slot and (task_id, volume.description.name) not in self._given_up:
+                self._check_complete(task, volume, disk)
+                self._written_by_task_id[task_id].append(_Row(task_id, volume, disk))
+            volume.rows.add(task_id)
+
+    def _check_complete(self, task: api.Task, volume: Volume, disk: Containers) -> None:
+        name = volume.description.name
+        for row in self._acknowledged_by_owner[_owner_of(task, volume)]:
+            if (
+                self._acknowledged_at[row.task_id] > self._assigned_at[task.id]
+                and volume.description.slot
+            ):
+                continue  # Managers learn of an anonymous volume only when its task starts.
+            is_removed = row.disk.volumes.get(name) is not row.volume
+            if not (
+                row.task_id in volume.rows or is_removed or (row.task_id, name) in self._given_up
+            ):
+                raise Violation(
+                    "a task sees all acknowledged writes",
+                    f"task {short_id(task.id)} of {task.service_name} starts on {disk.name}, but "
+                    f"task {short_id(row.task_id)} wrote to volume {name} on {row.disk.name}",
+                )
+
+    def _check_alone(self, task: api.Task, volume: Volume, disk: Containers) -> None:
+        if MULTI_WRITER.value_in(self._mirror.spec_of(task)):
+            return
+        released_at = self._released_at.get(task.id, 0)
+        for other in disk.running_ids():
+            if self._stopped_at.get(other, released_at) < released_at and volume in disk.written_by(
+                other
+            ):
+                raise Violation(
+                    "no task starts on a volume that a stopping task writes to",
+                    f"task {short_id(task.id)} of {task.service_name} starts on {disk.name}, while "
+                    f"task {short_id(other)} still writes to volume {volume.description.name}",
+                )
 
 
-def _had_node(task: object) -> bool:
-    return (
-        isinstance(task, api.Task)
-        and task.status.state >= api.TASK_STATE_ASSIGNED
-        and task.node_id != ""
-    )
-
-
-def _was_replaced(task: api.Task) -> bool:
-    return _had_node(task) and task.desired_state == api.TASK_STATE_SHUTDOWN
-
-
-def _has_volume(row: api.Node, name: str) -> bool:
-    name = name.replace("{{.Node.ID}}", row.id)
-    volumes = {volume.name for volume in row.description.volumes}
-    return name in volumes and name not in row.abandoned_volumes
-
-
-def _all_have(rows: Sequence[api.Node], name: str) -> bool:
-    return bool(rows) and all(_has_volume(row, name) for row in rows)
+def _owner_of(task: api.Task, volume: Volume) -> Hashable:
+    """Return who must see a row again: the database, or the same replica of any other service."""
+    name = volume.description.name
+    return name if name == ORDERS else (name, task.service_name, task.slot)

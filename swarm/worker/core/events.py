@@ -171,6 +171,8 @@ class Prepared:
 
     task_id: str
     volumes: Sequence[api.NodeVolume] = ()
+    # The volumes and folders on the node's own disk that the task can write to.
+    data: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)

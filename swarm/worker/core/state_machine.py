@@ -37,6 +37,7 @@ from swarm.worker.core.subscriptions import Attachments, Subscriptions
 from swarm.worker.core.task import Phase, TaskStateMachine, TaskTimes
 from swarm.worker.core.timers import Retries, Wakeups
 from swarm.worker.core.volumes import Volumes
+from swarm.worker.core.writers import WriterQueue
 from swarm.worker.runtime.port import Found
 
 TASK = "task"
@@ -79,6 +80,7 @@ class AgentCore:
             "start": ConcurrencyLimit(self._config.parallel_starts),
             "remove": ConcurrencyLimit(self._config.parallel_removes),
         }
+        self._writers = WriterQueue()
         self._tasks: dict[str, TaskStateMachine] = {}
         # The dict serves as an ordered set, so the order of effects doesn't depend on hashing.
         self._assigned: dict[str, None] = {}
@@ -141,7 +143,6 @@ class AgentCore:
         self._dispatch_event(event, now, now_ns)
         self._out += self._volumes.handle(event, now)
         if self._volumes.changed:
-            # Report a new volume to the managers before the status of the task that created it.
             self._set_description(self._description, now, now_ns)
         self._wake_tasks(now, now_ns)
         self._serve_network(now, now_ns)
@@ -453,9 +454,12 @@ class AgentCore:
         self, machine: TaskStateMachine, output: effects.Effect | task_messages.AgentRequest
     ) -> None:
         match output:
+            case task_messages.AcquireLimit("start"):
+                self._writers.enter(machine)
             case task_messages.AcquireLimit(limit):
                 self._limits[limit].enter(machine.id)
             case task_messages.ReleaseLimit(limit):
+                self._writers.leave(machine.id)
                 self._limits[limit].leave(machine.id)
             case task_messages.SaveTask(wait):
                 if machine.id in self._assigned:
@@ -495,6 +499,8 @@ class AgentCore:
                 self._out.append(output)
 
     def _admit_tasks(self, now: float, now_ns: int) -> None:
+        for task_id in self._writers.pop_free(self._tasks.values()):
+            self._limits["start"].enter(task_id)
         for limit in self._limits.values():
             while (task_id := limit.admit_next()) is not None:
                 self._step_task(task_id, task_messages.Admitted(), now, now_ns)

@@ -20,6 +20,10 @@ def next_status(
 ) -> api.TaskStatus:
     """Return a status for the new state that keeps the previous container details."""
     status = api.TaskStatus(state=state, timestamp_ns=at_ns, message=previous.message)
+    status.data.extend(previous.data)
+    status.never_started = (
+        previous.state < api.TASK_STATE_STARTING and state > api.TASK_STATE_RUNNING
+    )
     if previous.HasField("container"):
         status.container.CopyFrom(previous.container)
     if started is not None:

@@ -159,6 +159,11 @@ class TaskStateMachine:
         return self._started if self.phase is Phase.UP else None
 
     @property
+    def is_stopping(self) -> bool:
+        """True if the task is ending, but its container may still run."""
+        return self._is_ending and self.phase in (Phase.STARTING, Phase.UP)
+
+    @property
     def can_be_attached(self) -> bool:
         """True if the task has started or never will, so attach requests can be answered."""
         return self._touched and self.phase in (Phase.UP, *_OVER)
@@ -209,8 +214,8 @@ class TaskStateMachine:
                 self._on_saved(now_ns)
             case task_messages.Due():
                 self._retries.end_pauses(now)
-            case events.Prepared():
-                self._on_prepared(now_ns)
+            case events.Prepared(data=data):
+                self._on_prepared(data, now_ns)
             case events.PrepareFailed(error=error, refused=refused):
                 self._prepare_failed(error, refused, now_ns)
             case events.TaskStarted(started=started):
@@ -256,7 +261,9 @@ class TaskStateMachine:
             task.status.state >= api.TASK_STATE_COMPLETE
             and self.status.state < api.TASK_STATE_COMPLETE
         ):
+            data = list(self.status.data)
             self.task.status.CopyFrom(task.status)
+            self.status.data[:] = data
             changed = True
         if task.HasField("stop") and task.stop != self.task.stop:
             self.task.stop.CopyFrom(task.stop)
@@ -341,8 +348,10 @@ class TaskStateMachine:
             self._was_started = True
             self._out.append(effects.Start(self.id))
 
-    def _on_prepared(self, now_ns: int) -> None:
+    def _on_prepared(self, data: Sequence[str], now_ns: int) -> None:
         if self.phase is Phase.PREPARING:
+            if self.status.state < api.TASK_STATE_READY:
+                self.status.data[:] = data
             self._finish_step(Phase.CREATED)
             self._set_state(api.TASK_STATE_READY, "prepared", now_ns)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import posixpath
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from copy import deepcopy
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from swarm import api
 from swarm.model.limits import IMAGE_VOLUMES_MAX
 from swarm.model.stacks import ANONYMOUS_LABEL
-from swarm.model.volumes import binds_folder, is_disk_file_system, is_named_volume
+from swarm.model.volumes import binds_folder, is_disk_file_system, is_named_volume, writable_sources
 from swarm.worker.runtime.port import RuntimeRefused, TaskRun
 from swarm.worker.runtime.volumes import SERVICE_LABEL, SLOT_LABEL
 
@@ -105,6 +105,32 @@ def file_system_type(path: Path) -> str:
     """Return the type of the file system that contains the path, or "" if it is unknown."""
     mount = find_host_mount(path)
     return mount.file_system if mount else ""
+
+
+def writable_volumes(run: TaskRun, volumes: Iterable[api.NodeVolume]) -> list[str]:
+    """Return those of the task's local `volumes` that it can write to."""
+    mounts = run.container.mounts
+    read_only = set(volume_names(mounts)) - set(writable_sources(mounts, api.MOUNT_TYPE_VOLUME))
+    return [volume.name for volume in volumes if volume.name not in read_only]
+
+
+def local_folders(paths: Iterable[str]) -> list[str]:
+    """Return the paths that are folders on a local disk. This call blocks."""
+    return [
+        path
+        for path in paths
+        if is_disk_file_system(file_system_type(Path(path).resolve())) and Path(path).is_dir()
+    ]
+
+
+def check_required(run: TaskRun, found: Iterable[api.NodeVolume]) -> None:
+    """Raise RuntimeRefused if a volume that should have data isn't among those `found`."""
+    for name in sorted(set(run.required_volumes) - {volume.name for volume in found}):
+        raise RuntimeRefused(
+            f"Volume {name} had data on this node, but is missing. Restore it, or start with an "
+            f"empty one with `swarmctl volume choose --node NODE {name}`.",
+            "mounts",
+        )
 
 
 def is_on_local_disk(options: Mapping[str, str]) -> bool:

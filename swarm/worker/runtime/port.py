@@ -149,6 +149,8 @@ class TaskRun:
     # The replica number that the task's anonymous volumes belong to (0 in a global service). If it
     # is None, the volumes are removed with the task.
     slot: int | None = None
+    # These volumes have data, so the task is refused if one is missing.
+    required_volumes: tuple[str, ...] = ()
     # The networks that the task joins through the node's router. If this is empty and the task
     # doesn't use "host" or "none" networking, it joins the engine's default bridge, if any.
     networks: tuple[TaskNetwork, ...] = ()
@@ -599,6 +601,8 @@ class Identity:
 
     cluster_id: str
     node_id: str
+    # True if other nodes on this machine use the same container engine.
+    shares_engine: bool = False
 
 
 def merge_env(own: Iterable[str], given: Iterable[str]) -> dict[str, str]:

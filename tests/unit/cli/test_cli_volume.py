@@ -24,6 +24,8 @@ def removed(manager_class, monkeypatch):
 
     def remove(_self, request, context):
         places = [(place.name, place.node_id.removeprefix("id-of-")) for place in request.volumes]
+        if request.dry_run:
+            return api.RemoveVolumesResponse()
         asked.append((request.dangling, places))
         if ("data", "beta") in places:
             said = "remove data: volume is in use - [t1]"
@@ -47,8 +49,8 @@ MISSING = "Some volumes are missing from this list, because these nodes can't be
 
 def test_volumes_of_all_nodes_are_listed(removed, manager, swarmctl):
     shown = swarmctl("volume", "ls")
-    assert shown.out.splitlines() == [
-        "DRIVER    VOLUME NAME   NODE",
+    assert [line.rstrip() for line in shown.out.splitlines()] == [
+        "DRIVER    VOLUME NAME   NODE      STATUS",
         "local     cafe          alpha",
         "local     data          alpha",
         "local     data          beta",
@@ -88,16 +90,31 @@ def test_inspect_shows_each_node_that_has_it(removed, manager, swarmctl):
 
 
 def test_rm_removes_a_volume_from_all_nodes_or_one(removed, manager, swarmctl):
-    everywhere = swarmctl("volume", "rm", "data", "data2", "data2")
+    everywhere = swarmctl("volume", "rm", "-f", "data", "data2", "data2")
     assert (everywhere.code, everywhere.out) == (1, "data2\n")
     said = "Error response from daemon: remove data: volume is in use - [t1]\n"
     assert everywhere.err == MISSING + said
-    assert swarmctl("volume", "rm", "--node", "alpha", "data").code == 0
+    assert swarmctl("volume", "rm", "-f", "--node", "alpha", "data").code == 0
     assert removed == [
         (False, [("data", "alpha"), ("data", "beta")]),
         (False, [("data2", "alpha")]),
         (False, [("data", "alpha")]),
     ]
+
+
+@pytest.mark.parametrize(
+    ("words", "code", "text"),
+    [
+        (["rm", "data2"], 1, "This deletes the data in volume data2 on alpha.\nTo continue, add"),
+        (["rm", "--plan", "data"], 2, "remove volume data on alpha\nremove volume data on beta\n"),
+        (["prune", "--plan", "-f"], 2, "remove volume cafe on alpha\nPlan: 1 to remove."),
+        (["prune"], 1, "This will remove the data in volume cafe on alpha."),
+    ],
+)
+def test_data_is_named_before_it_is_removed(removed, manager, swarmctl, words, code, text):
+    shown = swarmctl("volume", *words)
+    assert (shown.code, removed) == (code, [])
+    assert text in shown.out + shown.err
 
 
 def test_rm_of_missing_volume(removed, manager, swarmctl):
@@ -107,7 +124,7 @@ def test_rm_of_missing_volume(removed, manager, swarmctl):
 
 
 def test_rm_fails_if_a_node_has_not_confirmed(removed, manager, swarmctl):
-    shown = swarmctl("volume", "rm", "data10")
+    shown = swarmctl("volume", "rm", "-f", "data10")
     assert (shown.code, shown.out) == (1, "")
     assert "Node alpha hasn't confirmed yet that volume data10 is removed" in shown.err
 

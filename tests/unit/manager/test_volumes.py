@@ -45,13 +45,18 @@ def methods(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> VolumeMethods:
     """Return the volume API of a cluster in which a service with 0 replicas mounts "rows"."""
     store = Draft(Store())
     for key in ("n1", "n2"):
-        store.create(api.Node(id=key, description=api.NodeDescription(hostname=f"host-{key}")))
+        node = api.Node(id=key, description=api.NodeDescription(hostname=f"host-{key}"))
+        node.status.state = api.NODE_STATE_READY if key == "n1" else api.NODE_STATE_DOWN
+        store.create(node)
+    store.create(api.VolumeRecord(id="away@n2", name="away", node_id="n2", adopted=True))
     store.create(api.Service(id="s", name="db", revision=1, task_revision=1))
     row = api.ServiceRevision(id="s.1", service_id="s", revision=1)
     row.spec.task.container.mounts.append(api.Mount(type=api.MOUNT_TYPE_VOLUME, source="rows"))
     store.create(row)
-    manager = cast("Any", SimpleNamespace(store=store))
-    made = VolumeMethods(manager, NOTHING, cast("Any", nodes))
+    manager = SimpleNamespace(store=store, read=lambda _: asyncio.sleep(0))
+    forwarding = SimpleNamespace(on_leader=lambda _, request, here, _name: here(request, "user"))
+    made = VolumeMethods(cast("Any", manager), cast("Any", forwarding), cast("Any", nodes))
+    monkeypatch.setattr(made, "commit", lambda *_: asyncio.sleep(0))
     monkeypatch.setattr(made, "read", lambda _: asyncio.sleep(0))
     return made
 
@@ -66,6 +71,7 @@ async def test_volume_used_by_a_service_is_not_dangling(methods: VolumeMethods) 
     assert {v.name: (v.hostname, v.dangling) for v in answer.volumes} == {
         "rows": ("host-n1", False),
         "old": ("host-n1", True),
+        "away": ("host-n2", False),
     }
     assert answer.missing_nodes == ["host-n2"]
 
@@ -87,6 +93,12 @@ async def test_one_volume_in_use_blocks_the_whole_removal(
     with pytest.raises(InvalidRequest, match=r"remove rows: volume is in use - \[service db\]"):
         await methods.RemoveVolumes(request("old", "rows", dangling=False), NOTHING)
     assert nodes.asked == []
+
+
+async def test_volume_on_a_down_node_is_not_reported_removed(methods: VolumeMethods) -> None:
+    place = api.VolumePlace(name="away", node_id="n2")
+    answer = await methods.RemoveVolumes(api.RemoveVolumesRequest(volumes=[place]), NOTHING)
+    assert "not removed from host-n2, because the node is down" in answer.removals[0].refusal
 
 
 async def test_node_reached_late_is_not_asked_to_remove_volumes(

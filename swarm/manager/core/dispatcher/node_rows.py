@@ -79,9 +79,6 @@ class NodeRows:
         description, address = self._reported.get(node.id, (None, ""))
         if description is not None:
             node.description.CopyFrom(description)
-            there = {volume.name for volume in description.volumes}
-            abandoned = [name for name in node.abandoned_volumes if name in there]
-            node.abandoned_volumes[:] = abandoned
         if address:
             node.status.address = address
 

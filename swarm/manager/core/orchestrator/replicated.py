@@ -14,6 +14,7 @@ from swarm.manager.core.orchestrator.slot import keep_in_place
 from swarm.manager.core.orchestrator.update import last_update_task, updating_until_ns
 from swarm.manager.core.orchestrator.update_status import config_of
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Intents, Plan, Slice
+from swarm.manager.core.volumes import records
 from swarm.model.containers import is_container, is_stopped
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
 
@@ -48,7 +49,11 @@ def plan_slots(service: api.Service, spec: api.ServiceSpec) -> Plan:
         ctx = yield Slice(_by_slot_key(service, intents), len(tasks_))
     surplus = len(occupants) - spec.replicated.replicas
     if surplus > 0:
-        for numbers in in_slices(_slots_to_remove(occupants, surplus)):
+        # Replicas with data leave in the reverse order of their arrival, as in a StatefulSet.
+        # Otherwise scaling down and up again could exchange one replica's data for another's.
+        has_data = records.has_data(ctx.draft, service, spec)
+        going = sorted(occupants)[-surplus:] if has_data else _slots_to_remove(occupants, surplus)
+        for numbers in in_slices(going):
             yield _make_slice(service, numbers, Intent.REMOVE)
     unused = filterfalse(occupants.__contains__, count(1))
     while surplus < 0:

@@ -38,6 +38,7 @@ from swarm.manager.core.orchestrator.depends_on import is_migration
 from swarm.manager.core.orchestrator.update_status import count_failure
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.store import is_down
+from swarm.manager.core.volumes import records
 from swarm.model import restart
 from swarm.model.containers import is_container
 from swarm.model.limits import time_after
@@ -45,6 +46,7 @@ from swarm.model.networks import fixed_addresses_of
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import is_waiting
+from swarm.model.volumes import describe_volume
 
 # Extra time allowed for stopping a task that never started (see SwarmKit's restart.go).
 STOP_WAIT_NS = 60 * NS_PER_SECOND
@@ -66,7 +68,7 @@ def newest_desired(tasks: Sequence[api.Task]) -> api.Task | None:
 
 
 def newest_assigned(tasks: Sequence[api.Task]) -> api.Task | None:
-    """Return the newest task that was sent to an agent. Its node has the replica's data."""
+    """Return the newest task that was sent to an agent. Its node has a container's files."""
     return next((task for task in reversed(tasks) if not never_assigned(task)), None)
 
 
@@ -123,6 +125,8 @@ def _eviction_reason(ctx: PassContext, task: api.Task) -> str:
 
     Down and drained nodes need no reason, because their status already shows it.
     """
+    if name := records.find_abandoned(ctx.draft, task):
+        return f"its {describe_volume(name)} was abandoned"
     node = ctx.node_of(task)
     if node is None or is_down(node) or node.spec.availability == api.NODE_AVAILABILITY_DRAIN:
         return ""
@@ -448,6 +452,7 @@ def may_stay(ctx: PassContext, task: api.Task, demand: Demand | None = None) -> 
         not is_down(node)
         and (node_rules.keeps_tasks(node, demand) or may_await_drain(ctx, task))
         and not ctx.is_in_excess(task)
+        and not records.find_abandoned(ctx.draft, task)
     )
 
 
@@ -467,6 +472,7 @@ def may_await_drain(ctx: PassContext, task: api.Task) -> bool:
         and demand.allows_node(node)
         # A replacement can't start while this task holds the service's static IP address.
         and not fixed_addresses_of(demand.networks)
+        and not (node.spec.drain.stop_stateful and records.records_of_task(ctx.draft, task))
     )
 
 

@@ -128,9 +128,9 @@ class DryRun:
     def _next_status(self, task_id: str) -> api.Change | None:
         task = self.store.task(task_id)
         state = self._next_state(task) if task is not None else None
-        if state is None:
+        if task is None or state is None:
             return None
-        status = api.TaskStatus(state=state, timestamp_ns=self.now_ns)
+        status = api.TaskStatus(state=state, timestamp_ns=self.now_ns, data=task.status.data)
         return api.Change(task_status=api.TaskStatusChange(task_id=task_id, status=status))
 
     def _next_state(self, task: api.Task) -> api.TaskState.ValueType | None:

@@ -23,14 +23,15 @@ from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_active
 from swarm.manager.core.scheduler.ranking import Ranking
 from swarm.manager.core.scheduler.scheduler import needs_node, outgoing_before
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
-from swarm.manager.core.scheduler.volumes import short_volume_name
 from swarm.manager.core.store import Store, View, is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.validate import InvalidRequest, resolve
+from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model import restart
 from swarm.model.modes import desired_tasks, is_per_node
 from swarm.model.tasks import (
     SlotKey,
+    data_of,
     has_failed,
     is_desired_running,
     is_terminal,
@@ -39,6 +40,7 @@ from swarm.model.tasks import (
 )
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import is_paused, was_rolled_back
+from swarm.model.volumes import describe_volume
 
 _PLACED_MAX = 100
 _FAILING_MAX = 20
@@ -226,8 +228,11 @@ def _placement_reason(view: View, nodes: NodeSet, task: api.Task, now_ns: int) -
     nodes.put_task(task, view)
     if refused is not None:
         return f"It would not start there today, because the node {refused}."
-    if affinity is not None and own.node.id in affinity.node_ids:
-        return f"Its volume {short_volume_name(next(iter(affinity.node_ids_by_volume)))} is there."
+    for name, node_ids in affinity.node_ids_by_volume.items() if affinity is not None else ():
+        if own.node.id in node_ids:
+            return f"Its {describe_volume(name)} is there."
+    if affinity is not None and affinity.undecided:
+        return f"It would not start again today, because {advice_for(view, nodes, task, ())}"
     if len(taking) == 1:
         return "No other node could run it."
     every = len(taking) == len(nodes)
@@ -246,7 +251,8 @@ def _placement_reason(view: View, nodes: NodeSet, task: api.Task, now_ns: int) -
 def _still_stopping(view: View, task: api.Task) -> api.Task | None:
     """Return the earlier task that has to stop before this task can start, if any."""
     if task.desired_state != api.TASK_STATE_READY:
-        return None
+        names = data_of(task) if task.status.state == api.TASK_STATE_READY else ()
+        return find_stopping_writer(view, task, task.node_id, names)
     of_slot = view.tasks_of_slot(*slot_key(task))
     leaving = (other for other in of_slot if other.outgoing or not is_desired_running(other))
     return next((other for other in leaving if not is_terminal(other)), None)
@@ -380,9 +386,7 @@ def count_nodes(view: View) -> NodeSet:
     """Build the scheduler's view of nodes and reservations, skipping quarantined nodes."""
     nodes = NodeSet()
     for node in view.nodes():
-        if node.HasField("quarantine"):
-            nodes.exclude_node(node)
-        else:
+        if not node.HasField("quarantine"):
             nodes.put_node(node, view.tasks_of_node(node.id), view)
     return nodes
 

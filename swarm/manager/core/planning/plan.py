@@ -22,10 +22,12 @@ from swarm.manager.core.validate import (
     service,
     stack,
     stack_rollback,
+    volume_choices,
 )
 from swarm.manager.core.validate.errors import rejection_error
 from swarm.manager.core.validate.objects import remove
 from swarm.manager.core.validate.release_result import result_of
+from swarm.model.messages import copy_with
 
 # A plan lists at most this many tasks. The rest are only counted.
 _LISTED_MAX = 5_000
@@ -43,6 +45,8 @@ class _Objects:
     names: dict[str, str] = field(default_factory=dict[str, str])
     stack_changes: list[api.StackChange] = field(default_factory=list[api.StackChange])
     notes: list[str] = field(default_factory=list[str])
+    warnings: list[str] = field(default_factory=list[str])
+    volumes: list[api.VolumeChoice] = field(default_factory=list[api.VolumeChoice])
 
 
 def plan(
@@ -80,6 +84,8 @@ def plan(
         cut_off=not complete,
         stack_changes=objects.stack_changes,
         notes=objects.notes,
+        warnings=[*objects.warnings, *_service_warnings(store, objects)],
+        volumes=objects.volumes,
     )
     answer.started.extend(_planned_tasks(store, started))
     answer.stopped.extend(_planned_tasks(store, stopped))
@@ -127,6 +133,13 @@ def _apply_change(dry_run: DryRun, change: api.PlannedChange, ids: Ids, objects:
             everybody = [member.raft_id for member in store.members()]
             spec = change.update_node.spec
             transaction = node.update(store, node_id, 0, spec, everybody, _WHO)
+        case "remove_node":
+            node_id = resolve.node(store, change.remove_node.reference).id
+            force = change.remove_node.force
+            transaction = node.remove(store, node_id, force, _WHO, abandon_volumes=True)
+        case "choose_volumes":
+            asked = copy_with(change.choose_volumes, force=True)
+            transaction = volume_choices.choose(store, asked, _WHO)
         case "deploy_stack":
             transaction, parts = stack.deploy(store, change.deploy_stack, ids, _WHO)
             _change_stack(dry_run, transaction, parts, objects)
@@ -139,10 +152,19 @@ def _apply_change(dry_run: DryRun, change: api.PlannedChange, ids: Ids, objects:
         case _:
             raise InvalidRequest("a change of a kind that this version can't plan")
     _record_old_spec(store, objects, service_id, node_id)
+    objects.volumes += volume_choices.describe_choices(store, transaction)
     _commit_or_raise(dry_run, transaction)
     found = store.service(service_id)
     if found is not None:
         objects.names[service_id] = found.name
+    if (machine := store.node(node_id)) is not None:
+        objects.warnings += node.drain_warnings(store, machine)
+
+
+def _service_warnings(view: View, objects: _Objects) -> Iterator[str]:
+    for found in filter(None, map(view.service, objects.services)):
+        spec = view.spec(found.id, found.revision) or api.ServiceSpec()
+        yield from (f"service {found.name}: {text}" for text in service.find_warnings(view, spec))
 
 
 def _change_stack(

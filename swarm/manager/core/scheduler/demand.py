@@ -11,7 +11,7 @@ from swarm.manager.core.scheduler.constraint import Constraint, label_key, match
 from swarm.model.host_access import missing_access, needed_access
 from swarm.model.isolation import find_container_need, runs_only_demo
 from swarm.model.networks import ingress_ports, overlay_networks_of, predefined_network_of
-from swarm.model.volumes import is_disk_file_system, is_named_volume
+from swarm.model.volumes import is_local_volume, writable_sources
 
 # Maps Go's architecture names to those of `uname`. Images and nodes may use either.
 _ARCHITECTURES = {"amd64": "x86_64", "arm64": "aarch64"}
@@ -41,6 +41,8 @@ class Demand:
     preferences: tuple[str, ...] = ()
     # The names of the node-local volumes. Templates in them are not yet expanded.
     volumes: tuple[str, ...] = ()
+    # The paths that the task bind-mounts with write access.
+    folders: tuple[str, ...] = ()
     # The overlay networks that the task joins, if its node supports them.
     networks: tuple[api.NetworkReference, ...] = field(default=(), hash=False)
     # True if the task's ports are published over an overlay network. Placement isn't affected.
@@ -136,9 +138,10 @@ def demand_of(spec: api.ServiceSpec | None) -> Demand:
         publishes=bool(ingress_ports(spec.endpoint.ports)) and not predefined_network_of(spec.task),
         needs_link=not predefined_network_of(spec.task),
         container_need=find_container_need(spec.task),
+        folders=tuple(writable_sources(spec.task.container.mounts, api.MOUNT_TYPE_BIND)),
         volumes=tuple(
             dict.fromkeys(
-                mount.source for mount in spec.task.container.mounts if _is_data_on_node(mount)
+                mount.source for mount in spec.task.container.mounts if is_local_volume(mount)
             )
         ),
     )
@@ -172,14 +175,6 @@ def _host_ports(spec: api.ServiceSpec) -> tuple[tuple[HostPort, str], ...]:
         ((port.protocol, port.published_port), port.host_ip)
         for port in spec.endpoint.ports
         if port.publish_mode == api.PUBLISH_MODE_HOST and port.published_port
-    )
-
-
-def _is_data_on_node(mount: api.Mount) -> bool:
-    return (
-        is_named_volume(mount)
-        and mount.volume_driver in ("", "local")
-        and is_disk_file_system(mount.volume_options.get("type", ""))
     )
 
 

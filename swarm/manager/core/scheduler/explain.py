@@ -17,11 +17,12 @@ from swarm.manager.core.scheduler.constraint import Constraint, value_of
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_available
-from swarm.manager.core.scheduler.volumes import short_volume_name
 from swarm.manager.core.store import View, is_down
+from swarm.manager.core.volumes import records
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.tasks import is_desired_running, slot_key
 from swarm.model.units import bytes_size, format_cpus
+from swarm.model.volumes import describe_volume, short_volume_name
 
 _SUMMARIES = {
     Reason.NOT_AVAILABLE: "{} not available for new tasks",
@@ -41,6 +42,7 @@ _STOP_FIRST = (
 )
 _STILL_STOPPING = "is still stopping the previous task, which uses the same volume"
 _PORT_FAULTS_SHOWN = 5
+_NODES_SHOWN = 10
 _NUMBERS = re.compile(r"\b\d+ nodes?\b")
 
 
@@ -78,7 +80,7 @@ def advice_for(view: View, nodes: NodeSet, task: api.Task, reasons: Collection[R
     if Reason.HOST_ACCESS in reasons:
         return _access_advice(nodes.demand(view, task.service_id, task.revision))
     affinity = volume_affinity.affinity_of(view, nodes, task)
-    if affinity is not None and not volume_affinity.may_go_elsewhere(nodes, task, affinity):
+    if affinity is not None:
         return _volume_advice(view, affinity)
     return _start_first_advice(view, nodes, task) or _name_lack(view, nodes, task, reasons)
 
@@ -109,27 +111,67 @@ def _access_advice(demand: Demand) -> str:
 
 
 def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
-    """Say where a pending task's volumes are, and how to start the task without them."""
-    places = {
-        short_volume_name(name): " or ".join(_describe_node(view, node_id) for node_id in node_ids)
-        for name, node_ids in affinity.node_ids_by_volume.items()
-    }
-    where = ", and ".join(f"volume {name} is on {place}" for name, place in places.items())
+    """Say where a pending task's volumes are, and what the user can do about it."""
+    for name, node_ids in affinity.undecided.items():
+        return _volume_question(view, name, node_ids)
+    if not affinity.node_ids_by_volume:
+        node_id, name = next(iter(affinity.abandoned_by_node.items()))
+        return (
+            f"{describe_volume(name)} on {records.node_name(view, name, node_id)} is abandoned. To "
+            f"use it again, run `swarmctl volume abandon --undo {short_volume_name(name)}`."
+        )
+    where = ", and ".join(
+        f"{describe_volume(name)} is on {' or '.join(_describe_node(view, name, i) for i in ids)}"
+        for name, ids in affinity.node_ids_by_volume.items()
+    )
     if any(map(_takes_tasks, map(view.node, affinity.node_ids))):
         # The volume's node is busy rather than down, so don't suggest abandoning the volume.
         return where
-    first = next(iter(places))
+    names = " ".join(map(short_volume_name, affinity.node_ids_by_volume))
+    holders = [view.node(i) for ids in affinity.node_ids_by_volume.values() for i in ids]
+    if successor := _find_successor(view, holders, next(iter(affinity.node_ids_by_volume))):
+        return (
+            f"{where}. If node {successor} is the same machine and has the same data, run "
+            f"`swarmctl volume choose --node {successor} {names}`."
+        )
+    if all(node is not None and _is_drained(node) for node in holders):
+        return f"{where}. The task starts when you make the node active again."
     return (
-        f"{where}. To start with an empty volume on another node, run "
-        f"`swarmctl volume abandon {first}`."
+        f"{where}. To start without this data on another node, run "
+        f"`swarmctl volume abandon {names}`."
     )
 
 
-def _describe_node(view: View, node_id: str) -> str:
-    node = view.node(node_id)
+def _is_drained(node: api.Node) -> bool:
+    return node.spec.availability == api.NODE_AVAILABILITY_DRAIN
+
+
+def _find_successor(view: View, holders: Iterable[api.Node | None], name: str) -> str:
+    """Return the id of a node that has a down holder's hostname, and reports the volume too."""
+    hostnames = {node.description.hostname for node in holders if node and is_down(node)}
+    reporters = records.find_unrecorded(view, name)
+    return next((node.id for node in reporters if node.description.hostname in hostnames), "")
+
+
+def _volume_question(view: View, name: str, node_ids: Sequence[str]) -> str:
+    hostnames = [records.node_name(view, name, node_id) for node_id in node_ids[:_NODES_SHOWN]]
+    short = short_volume_name(name)
+    if len(node_ids) > 1:
+        return (
+            f"{describe_volume(name)} exists on {', '.join(hostnames)}. Say which one to use with "
+            f"`swarmctl volume choose --node NODE {short}`."
+        )
+    return (
+        f"{describe_volume(name)} exists on {hostnames[0]}, but this cluster didn't put it there. "
+        f"Use it with `swarmctl volume choose --node {hostnames[0]} {short}`, or start with an "
+        f"empty one elsewhere with `swarmctl volume abandon {short}`."
+    )
+
+
+def _describe_node(view: View, name: str, node_id: str) -> str:
+    node, hostname = view.node(node_id), records.node_name(view, name, node_id)
     if node is None:
-        return node_id
-    hostname = node.description.hostname or node_id
+        return f"{hostname}, which was removed"
     if _takes_tasks(node):
         return hostname
     reason = "is in quarantine" if node.HasField("quarantine") else _why_unavailable(node)
@@ -161,13 +203,10 @@ def explain_for_task(view: View, nodes: NodeSet, task: api.Task, info: NodeInfo)
     This takes the location of the task's volumes into account.
     """
     affinity = volume_affinity.affinity_of(view, nodes, task)
-    if affinity is not None and not volume_affinity.may_go_elsewhere(nodes, task, affinity):
-        for name, node_ids in affinity.node_ids_by_volume.items():
-            if info.node.id not in node_ids:
-                return f"doesn't have the task's volume {short_volume_name(name)}"
-        if info.node.id in volume_affinity.affinity_rejections(view, nodes, task, affinity):
-            demand = nodes.demand(view, task.service_id, task.revision)
-            return explain_rejection(info, task.service_id, demand) or _STILL_STOPPING
+    if affinity is not None and (obstacle := affinity.obstacle_on(info.node.id)):
+        return obstacle
+    if volume_affinity.rejection_on(view, nodes, task, info.node.id) is Reason.STILL_STOPPING:
+        return _STILL_STOPPING
     return explain_rejection(
         info, task.service_id, nodes.demand(view, task.service_id, task.revision)
     )

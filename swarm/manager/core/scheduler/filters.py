@@ -25,7 +25,7 @@ class Reason(IntEnum):
     NETWORK = 6
     HOST_PORT = 7
     MAX_REPLICAS = 8
-    # An earlier task that uses the same volume is still shutting down on the node.
+    # Another task must stop first, because it writes to the same volume on the node.
     STILL_STOPPING = 9
 
 

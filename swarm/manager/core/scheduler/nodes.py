@@ -17,7 +17,6 @@ from swarm.manager.core.scheduler.demand import (
     demand_of,
     names_of,
 )
-from swarm.manager.core.scheduler.volumes import VolumeIndex
 from swarm.manager.core.store import View
 from swarm.manager.core.store.task_counts import add_count
 from swarm.model import defaults
@@ -66,8 +65,6 @@ class NodeInfo:
     node: api.Node
     # Nodes are numbered as they are added, which gives a deterministic tie-breaker.
     number: int
-    # The cluster-wide index of which node holds which volume. All nodes share one instance.
-    volumes: VolumeIndex = field(default_factory=VolumeIndex)
     available: bool = False
     # True if the node has no router or no container runtime.
     is_limited: bool = False
@@ -187,8 +184,6 @@ class NodeInfo:
             add_count(self.ports.setdefault(port, {}), host_ip, sign)
             if not self.ports[port]:
                 del self.ports[port]
-        if demand.volumes:
-            self.volumes.count_mounts(self.node.id, claim.service_id, demand.volumes, sign)
         if claim.active:
             self.total += sign
             add_count(self.tasks_of, claim.service_id, sign)
@@ -205,7 +200,6 @@ class NodeSet:
         self._quarantine = quarantine or Quarantine()
         self._infos: dict[str, NodeInfo] = {}
         self._by_number: dict[int, NodeInfo] = {}
-        self.volumes = VolumeIndex()
         self._attributes = AttributeIndex()
         self._demands: dict[RevisionKey, Demand] = {}
         # All tasks of a revision share one Claim object, so claims can be compared by identity.
@@ -290,13 +284,10 @@ class NodeSet:
 
     def put_node(self, node: api.Node, tasks: Iterable[api.Task], view: View) -> None:
         """Add or update a node. If the node is new, also reserve resources for its `tasks`."""
-        self.volumes.put_node(node)
         info = self._infos.get(node.id)
         if info is None:
             self._arrivals += 1
-            info = self._infos[node.id] = NodeInfo(
-                api.Node(id=node.id), self._arrivals, self.volumes
-            )
+            info = self._infos[node.id] = NodeInfo(api.Node(id=node.id), self._arrivals)
             self._by_number[info.number] = info
             for task in tasks:
                 self.put_task(task, view)
@@ -305,15 +296,6 @@ class NodeSet:
         self.mark_changed(~info.number)
 
     def remove_node(self, node_id: str) -> None:
-        self.volumes.remove_node(node_id)
-        self._remove_info(node_id)
-
-    def exclude_node(self, node: api.Node) -> None:
-        """Stop scheduling on a quarantined node, but remember which volumes it holds."""
-        self.volumes.put_node(node)
-        self._remove_info(node.id)
-
-    def _remove_info(self, node_id: str) -> None:
         info = self._infos.pop(node_id, None)
         if info is not None:
             for task_id in list(info.claims):

@@ -30,6 +30,7 @@ from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.scheduler.ranking import Rankings
 from swarm.manager.core.store import Draft, StoreChange, View
 from swarm.manager.core.store.address_index import addresses_held_by
+from swarm.manager.core.volumes import records
 from swarm.model.containers import has_started, is_container, was_cancelled
 from swarm.model.messages import copy_with
 from swarm.model.tasks import SlotKey, is_desired_running, slot_key
@@ -90,10 +91,8 @@ class Scheduler:
         """Update the scheduler after a node was added, changed or removed."""
         node = view.node(node_id)
         with self._quarantine.guard(api.TABLE_NODE, node_id) as attempt:
-            if node is None:
+            if node is None or self._quarantine.contains(api.TABLE_NODE, node_id):
                 self.nodes.remove_node(node_id)
-            elif self._quarantine.contains(api.TABLE_NODE, node_id):
-                self.nodes.exclude_node(node)
             else:
                 self.nodes.put_node(node, view.tasks_of_node(node_id), view)
         if attempt.failed:
@@ -124,6 +123,12 @@ class Scheduler:
             kept = addresses_held_by(change.new)
             if any(address not in kept for address in addresses_held_by(change.old)):
                 self.retry_shortages()
+
+    def retry_tasks_with_data(self) -> None:
+        """Requeue the blocked tasks with volumes, after a record or a service's labels changed."""
+        for key in self._blocked:
+            if key.slot:
+                self._queue.setdefault(key, OrderedDict())
 
     def retry_shortages(self) -> None:
         """Requeue the tasks that are waiting for a free IP address."""
@@ -180,10 +185,12 @@ class Scheduler:
                     _write_reason(draft, service, self._pending_reason(draft, service_id))
         self._reasons.clear()
 
-    def _enqueue_task(self, task: api.Task, view: View) -> None:
-        takes_room = self.nodes.demand(view, task.service_id, task.revision).takes_room
-        is_special = volume_affinity.is_bound_to_data(view, self.nodes, task) or (
-            takes_room and outgoing_before(view, task) is not None
+    def _enqueue_task(self, task: api.Task, view: View, *, has_data: bool = False) -> None:
+        demand = self.nodes.demand(view, task.service_id, task.revision)
+        is_special = (
+            has_data
+            or demand.volumes
+            or (demand.takes_room and outgoing_before(view, task) is not None)
         )
         key = GroupKey(task.service_id, task.revision, task.node_id, task.slot if is_special else 0)
         self._group_of[task.id] = key
@@ -221,9 +228,8 @@ class Scheduler:
             with self._quarantine.guard(api.TABLE_SERVICE, key.service_id):
                 for node_id, row_changed in nodes.items():
                     if (key.slot or key.node_id) and (row_changed or node_id in blocked.rejected):
-                        # The node may have gained or lost a volume, which changes where the task
-                        # can run. An abandoned volume is lost only when its last user there ends.
-                        # The room of an outgoing task is also counted only when the group runs.
+                        # Volumes, their writers and the room of an outgoing task are considered
+                        # only when the group runs.
                         self._queue.setdefault(key, OrderedDict())
                     elif row_changed or blocked.rejected.get(node_id) in USAGE_REASONS:
                         self._recheck_node(key, blocked, node_id)
@@ -279,24 +285,20 @@ class Scheduler:
     def _pop_waiting(
         self, draft: Draft, key: GroupKey, ids: OrderedDict[str, None], most: int
     ) -> list[api.Task]:
+        demand = self.nodes.demand(draft, key.service_id, key.revision)
+        is_mixed = not key.slot and records.has_unnamed_data(draft, key.service_id, demand.folders)
         tasks: list[api.Task] = []
         while ids and len(tasks) < most:
             task_id, _ = ids.popitem(last=False)
             task = draft.task(task_id)
             if task is None or not needs_node(task):
                 self._group_of.pop(task_id, None)
-            elif not key.slot and self._is_newly_bound(task):
-                self._enqueue_task(task, draft)
+            elif is_mixed and volume_affinity.affinity_of(draft, self.nodes, task) is not None:
+                # The task leaves its group, whose tasks can run anywhere.
+                self._enqueue_task(task, draft, has_data=True)
             else:
                 tasks.append(task)
         return tasks
-
-    def _is_newly_bound(self, task: api.Task) -> bool:
-        """Return True if a node has reported the replica's anonymous volume while the task waited.
-
-        The task must then leave its group, whose tasks can run anywhere.
-        """
-        return bool(task.slot and self.nodes.volumes.nodes_of_slot((task.service_id, task.slot)))
 
     def _choose_nodes(
         self, draft: Draft, key: GroupKey, tasks: Sequence[api.Task], now_ns: int
@@ -304,15 +306,12 @@ class Scheduler:
         """Choose a node for each task in order, stopping at the first task that doesn't fit."""
         demand = self.nodes.demand(draft, key.service_id, key.revision)
         if key.node_id:
-            fits = self._reason_on(key.node_id, key.service_id, demand) is None
+            fits = volume_affinity.rejection_on(draft, self.nodes, tasks[0], key.node_id) is None
             return [key.node_id] if fits else []
         affinity = volume_affinity.affinity_of(draft, self.nodes, tasks[0]) if key.slot else None
         if affinity is not None:
             node_id = volume_affinity.choose_node(draft, self.nodes, tasks[0], affinity, now_ns)
-            if node_id is not None:
-                return [node_id]
-            if not volume_affinity.may_go_elsewhere(self.nodes, tasks[0], affinity):
-                return []
+            return [node_id] if node_id is not None else []
         home = _home_of_container(draft, tasks[0]) if len(tasks) == 1 else ""
         if home and self._reason_on(home, key.service_id, demand) is None:
             return [home]
@@ -353,6 +352,9 @@ class Scheduler:
         if demand.generic and info is not None:
             assigned.assigned_generic.extend(info.assign_generic(task.id, demand))
         slots = [slot_key(assigned)]
+        if info is not None and (demand.volumes or self._group_of[task.id].slot):
+            with draft.group(slots[0]):
+                records.record_assignment(draft, assigned, demand.volumes, info.node)
         if demand.max_replicas_per_node:
             slots += _slots_making_room(draft, assigned)
         for slot in slots:
@@ -375,27 +377,16 @@ class Scheduler:
             if key.slot and first is not None
             else None
         )
-        if (
-            first is not None
-            and affinity is not None
-            and not volume_affinity.may_go_elsewhere(self.nodes, first, affinity)
-        ):
-            rejected = volume_affinity.affinity_rejections(draft, self.nodes, first, affinity)
+        if first is not None and (affinity is not None or key.node_id):
+            node_ids = affinity.node_ids if affinity is not None else [key.node_id]
+            rejected = volume_affinity.rejections_on(draft, self.nodes, first, node_ids)
         else:
-            rejected = self._group_rejections(draft, key, known)
+            demand = self.nodes.demand(draft, key.service_id, key.revision)
+            others = (info for info in self.nodes if info.node.id not in known)
+            rejected = known | rejections_by_node(others, key.service_id, demand)
         self._blocked[key] = _Blocked(tasks, rejected)
         self._blocked_of.setdefault(key.service_id, {})[key] = None
         self._reasons[key.service_id] = None
-
-    def _group_rejections(
-        self, draft: Draft, key: GroupKey, known: dict[str, Reason]
-    ) -> dict[str, Reason]:
-        demand = self.nodes.demand(draft, key.service_id, key.revision)
-        if key.node_id:
-            reason = self._reason_on(key.node_id, key.service_id, demand)
-            return {} if reason is None else {key.node_id: reason}
-        others = (info for info in self.nodes if info.node.id not in known)
-        return known | rejections_by_node(others, key.service_id, demand)
 
     def _newest_blocked(self, service_id: str) -> tuple[int, dict[Reason, int]]:
         """Return the service's newest unschedulable revision, or 0 if there is none.
@@ -474,7 +465,7 @@ def _slots_making_room(draft: Draft, placed: api.Task) -> list[SlotKey]:
         slot_key(task)
         for task in draft.tasks_of_node(placed.node_id)
         if task.service_id == placed.service_id
-        and not is_desired_running(task)
+        and (task.outgoing or not is_desired_running(task))
         and draft.has_changed(task)
     ]
 

@@ -1,192 +1,241 @@
-"""Volume affinity: schedule a task on the node that holds its volumes.
+"""Volume affinity: schedule a task on the node that holds its data.
 
-Affinity takes priority over spreading. A replacement task returns to the node where its predecessor
-used the volumes. A new replica goes to a node that already has the named volume, or to any node if
-the volume doesn't exist yet.
+For each volume that a task mounts, the first rule that finds a record decides:
+
+1. The task's replica has written to the volume. Replicas are known by name, so this rule survives
+   the removal of a service.
+2. Another service's replica has written to the volume, or a user has adopted it.
+3. A node reports the volume, but the managers didn't place it. The user must decide.
+4. Another service uses the volume now, or a global service has written to it.
+
+If a rule finds several nodes, the user must decide, unless running replicas keep these copies side
+by side on purpose. If no rule applies, the task gets a new volume on any node.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
 
 from swarm import api
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
 from swarm.manager.core.store import View
-from swarm.model.gotemplate import UNTRUSTED_LIMITS, Template, TemplateError
-from swarm.model.tasks import is_desired_running, is_terminal, slot_key
+from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.writers import find_stopping_writer
+from swarm.model.modes import desired_tasks
+from swarm.model.settings import MULTI_WRITER
+from swarm.model.volumes import describe_volume, is_folder
+
+_Records = Sequence[api.VolumeRecord]
 
 
-class VolumeAffinity(NamedTuple):
-    """The nodes, if any, that hold all of a task's volumes."""
+@dataclass(slots=True)
+class VolumeAffinity:
+    """The limits that a task's data puts on its placement."""
 
-    node_ids: Sequence[str]
-    node_ids_by_volume: dict[str, Sequence[str]]
-    # True if this replica has never run, so any existing volumes were created by other tasks.
-    is_new_slot: bool
+    # The nodes that may run the task. It is empty while a volume is undecided.
+    node_ids: list[str] = field(default_factory=list[str])
+    # Maps a volume's name to the nodes whose copies are equally right for the task.
+    node_ids_by_volume: dict[str, list[str]] = field(default_factory=dict[str, list[str]])
+    # Maps a volume's name to the nodes between which the user must decide.
+    undecided: dict[str, list[str]] = field(default_factory=dict[str, list[str]])
+    # Maps a node's id to the name of abandoned data that the task would find there.
+    abandoned_by_node: dict[str, str] = field(default_factory=dict[str, str])
+
+    def obstacle_on(self, node_id: str) -> str:
+        """Return why the task's data keeps it off the node, or an empty string."""
+        for name, node_ids in self.undecided.items():
+            has = "has" if node_id in node_ids else "doesn't have"
+            return f"{has} a {describe_volume(name)}, and you haven't chosen one"
+        if node_id in self.abandoned_by_node:
+            return f"has the abandoned {describe_volume(self.abandoned_by_node[node_id])}"
+        for name, node_ids in self.node_ids_by_volume.items():
+            if node_id not in node_ids:
+                return f"doesn't have the task's {describe_volume(name)}"
+        return ""
 
 
 def affinity_of(view: View, nodes: NodeSet, task: api.Task) -> VolumeAffinity | None:
-    """Return the nodes that a task must run on to reach its volumes, or None if any will do.
+    """Return the limits that a task's data puts on its placement, or None if there are none.
 
     The result is always None for global services, whose tasks already have a fixed node.
     """
-    if not is_bound_to_data(view, nodes, task):
-        return None
-    demand = nodes.demand(view, task.service_id, task.revision)
-    earlier = _earlier_tasks(view, task)
-    found: dict[str, Sequence[str]] = {}
-    for source in demand.volumes:
-        found |= _locate_volume(view, nodes, task, source, earlier)
-    slot = (task.service_id, task.slot)
-    own = nodes.volumes.nodes_of_slot(slot)
-    if own:
-        last = next((old.node_id for old in earlier if old.node_id in own), None)
-        node_ids = [last] if last is not None else sorted(own)
-        found[nodes.volumes.names_of_slot(slot, node_ids[0])[0]] = node_ids
-    if not found:
-        return None
-    first, *others = found.values()
-    return VolumeAffinity(
-        node_ids=[node_id for node_id in first if all(node_id in other for other in others)],
-        node_ids_by_volume=found,
-        is_new_slot=not earlier and not own,
-    )
-
-
-def is_bound_to_data(view: View, nodes: NodeSet, task: api.Task) -> bool:
-    """Return True if the task mounts volumes whose data is on some node's disk."""
     if not task.slot:
-        return False
+        return None
     demand = nodes.demand(view, task.service_id, task.revision)
-    return bool(demand.volumes or nodes.volumes.nodes_of_slot((task.service_id, task.slot)))
+    search = _Search(view, nodes, task, demand, records.current_spec(view, task.service_id))
+    shared = records.shared_sources(view, task.service_id)
+    for source in (*demand.volumes, *demand.folders):
+        if source not in shared:
+            search.locate_source(source)
+    search.locate_own(list(records.anonymous_records(view, task)))
+    affinity = search.affinity
+    if not (affinity.node_ids_by_volume or affinity.undecided or affinity.abandoned_by_node):
+        return None
+    anywhere = (info.node.id for info in nodes.find_matching(demand))
+    candidates = next(iter(affinity.node_ids_by_volume.values()), anywhere)
+    affinity.node_ids = [node_id for node_id in candidates if not affinity.obstacle_on(node_id)]
+    return affinity
+
+
+@dataclass(slots=True)
+class _Search:
+    """Applies the module's rules to the volumes of one task, and fills in `affinity`."""
+
+    view: View
+    nodes: NodeSet
+    task: api.Task
+    demand: Demand
+    # The service's current spec, which has its number of replicas and its labels.
+    spec: api.ServiceSpec
+    affinity: VolumeAffinity = field(default_factory=VolumeAffinity)
+
+    def locate_source(self, source: str) -> None:
+        if ".Node" in source:
+            self.locate_own(self._find_per_node(source))
+            return
+        name = records.volume_name(self.view, self.task, source, api.Node())
+        rows = list(records.records_named(self.view, name)) if name else []
+        if not is_folder(source):
+            self._exclude_abandoned(rows)
+        own = [row for row in rows if records.is_written_by(row, self.task)]
+        if not self.locate_own(own) and name:
+            self._locate_foreign(name, [row for row in rows if self._is_open(row)])
+
+    def locate_own(self, rows: _Records) -> bool:
+        """Apply rule 1 to records that the replica has written. Return True if one is in force."""
+        self._exclude_abandoned(rows)
+        active = [row for row in rows if not row.abandoned]
+        for name in dict.fromkeys(row.name for row in active):
+            self._require(name, [row for row in active if row.name == name], are_equal=False)
+        return bool(active)
+
+    def _find_per_node(self, source: str) -> _Records:
+        """Return the replica's records of a volume whose name differs from node to node."""
+        view, task = self.view, self.task
+        return [
+            row
+            for row in records.records_written_by(view, task.service_name, task.slot)
+            if row.name == records.volume_name(view, task, source, self._node_of(row))
+        ]
+
+    def _node_of(self, row: api.VolumeRecord) -> api.Node:
+        removed = api.Node(id=row.node_id, description=api.NodeDescription(hostname=row.hostname))
+        return self.view.node(row.node_id) or removed
+
+    def _exclude_abandoned(self, rows: _Records) -> None:
+        for row in rows:
+            if row.abandoned and records.holds_data(row):
+                self.affinity.abandoned_by_node[row.node_id] = row.name
+
+    def _locate_foreign(self, name: str, rows: _Records) -> None:
+        """Apply rules 2 to 4 to a volume that the replica hasn't written to."""
+        allowed = [row for row in rows if self.demand.meets_constraints(self._node_of(row))]
+        with_data = list(filter(records.holds_data, allowed))
+        if is_folder(name):
+            # Unrelated services use the same path, so only a single replica follows a folder.
+            with_data = with_data if self._replicas == 1 else []
+        elif not with_data:
+            with_data = list(filter(records.holds_data, rows))
+        if with_data:
+            has_room_for_all = self._wants_own_copy and len(with_data) <= self._replicas
+            self._require(name, with_data, are_equal=has_room_for_all or self._are_used(with_data))
+        elif is_folder(name):
+            return
+        elif reporters := self._find_unrecorded(name):
+            self.affinity.undecided[name] = reporters
+        elif used := [row for row in allowed if self._is_used_by_others(row)]:
+            self._require(name, used, are_equal=True)
+        elif written := [row for row in allowed if row.writers]:
+            self._require(name, written, are_equal=False)
+
+    def _require(self, name: str, rows: _Records, *, are_equal: bool) -> None:
+        is_clear = are_equal or len(rows) == 1
+        found = self.affinity.node_ids_by_volume if is_clear else self.affinity.undecided
+        found[name] = sorted(row.node_id for row in rows)
+
+    def _find_unrecorded(self, name: str) -> list[str]:
+        """Return the nodes for rule 3. If only one node may run the task, nobody has to choose."""
+        if len(list(islice(self.nodes.find_matching(self.demand), 2))) < 2:
+            return []
+        reporters = records.find_unrecorded(self.view, name)
+        return sorted(node.id for node in reporters if self.demand.meets_constraints(node))
+
+    @property
+    def _replicas(self) -> int:
+        return desired_tasks(self.spec, 0)
+
+    @property
+    def _wants_own_copy(self) -> bool:
+        """True if the service's replicas spread over the nodes, and each gets its own volume."""
+        shares = MULTI_WRITER.value_in(self.spec) or not self.spec.HasField("replicated")
+        return self._replicas > 1 and (not shares or self.demand.max_replicas_per_node > 0)
+
+    def _is_open(self, row: api.VolumeRecord) -> bool:
+        """Return False if the volume is abandoned, or belongs to another replica of the service."""
+        if row.abandoned or not self._wants_own_copy:
+            return not row.abandoned
+        info, limit = self.nodes.get(row.node_id), self.demand.max_replicas_per_node
+        if limit and info is not None and info.tasks_of.get(self.task.service_id, 0) >= limit:
+            return False
+        names = {writer.service_name for writer in row.writers if writer.slot}
+        if self.task.service_name not in names:
+            return True
+        return not limit and (len(names) > 1 or row.adopted)
+
+    def _are_used(self, rows: _Records) -> bool:
+        return len(rows) > 1 and all(
+            any(user.slot for user in records.users_of(self.view, row)) for row in rows
+        )
+
+    def _is_used_by_others(self, row: api.VolumeRecord) -> bool:
+        users = records.users_of(self.view, row)
+        return any(user.service_id != self.task.service_id for user in users)
 
 
 def choose_node(
     view: View, nodes: NodeSet, task: api.Task, affinity: VolumeAffinity, now_ns: int
 ) -> str | None:
-    """Return the best node that has the task's volumes and can accept the task, or None."""
+    """Return the best node that the task's data allows and that can accept the task, or None."""
     key = (task.service_id, task.revision)
-    demand = nodes.demand(view, *key)
-    fitting = [
-        info
-        for node_id in affinity.node_ids
-        if (info := nodes.get(node_id)) is not None
-        and _rejection_on(view, task, info, demand) is None
-    ]
+    rejected = rejections_on(view, nodes, task, affinity.node_ids)
+    fitting = filter(None, (nodes.get(i) for i in affinity.node_ids if i not in rejected))
 
     def rank(info: NodeInfo) -> tuple[bool, int, int, int]:
         tasks = info.tasks_of.get(task.service_id, 0)
         return info.is_failing(key, now_ns), tasks, info.total, info.number
 
-    return min(fitting, key=rank).node.id if fitting else None
+    best = min(fitting, key=rank, default=None)
+    return best.node.id if best is not None else None
 
 
-def affinity_rejections(
-    view: View, nodes: NodeSet, task: api.Task, affinity: VolumeAffinity
+def rejections_on(
+    view: View, nodes: NodeSet, task: api.Task, node_ids: Iterable[str]
 ) -> dict[str, Reason]:
-    """Return why each node that holds the task's volumes currently rejects the task."""
-    demand = nodes.demand(view, task.service_id, task.revision)
-    infos = [info for node_id in affinity.node_ids if (info := nodes.get(node_id)) is not None]
-    reasons = {info.node.id: _rejection_on(view, task, info, demand) for info in infos}
+    """Return why each of these nodes currently rejects the task."""
+    reasons = {node_id: rejection_on(view, nodes, task, node_id) for node_id in node_ids}
     return {node_id: reason for node_id, reason in reasons.items() if reason is not None}
 
 
-def _rejection_on(view: View, task: api.Task, info: NodeInfo, demand: Demand) -> Reason | None:
+def rejection_on(view: View, nodes: NodeSet, task: api.Task, node_id: str) -> Reason | None:
+    """Return why the node rejects the task, including writers that must stop first."""
+    info = nodes.get(node_id)
+    if info is None:
+        return Reason.NOT_AVAILABLE
+    demand = nodes.demand(view, task.service_id, task.revision)
     reason = first_rejection(info, task.service_id, demand)
-    if reason is None and _is_used_by_earlier(view, task, info.node.id):
+    if reason is None and find_stopping_writer(
+        view, task, node_id, _names(view, task, demand, info)
+    ):
         return Reason.STILL_STOPPING
     return reason
 
 
-def may_go_elsewhere(nodes: NodeSet, task: api.Task, affinity: VolumeAffinity) -> bool:
-    """Return True if a new replica may start on a node that doesn't have its volumes.
-
-    This is allowed if every node with the volumes already runs a replica. Otherwise a service
-    limited to one replica per node could never scale up.
-    """
-    infos = [nodes.get(node_id) for node_id in affinity.node_ids]
-    return (
-        affinity.is_new_slot
-        and bool(infos)
-        and all(info is not None and info.tasks_of.get(task.service_id, 0) > 0 for info in infos)
-    )
-
-
-def _earlier_tasks(view: View, task: api.Task) -> list[api.Task]:
-    """Return the same replica's other tasks that were assigned to a node, newest first."""
-    return [
-        other
-        for other in reversed(list(view.tasks_of_slot(*slot_key(task))))
-        if other.id != task.id and other.node_id and other.status.state >= api.TASK_STATE_ASSIGNED
-    ]
-
-
-def _is_used_by_earlier(view: View, task: api.Task, node_id: str) -> bool:
-    """Return True if an earlier task of the same replica is still shutting down on the node.
-
-    This can happen after a node outage. The old and new tasks must not use a volume concurrently.
-    """
-    return task.desired_state == api.TASK_STATE_RUNNING and any(
-        other.node_id == node_id and not is_desired_running(other) and not is_terminal(other)
-        for other in _earlier_tasks(view, task)
-    )
-
-
-def _locate_volume(
-    view: View, nodes: NodeSet, task: api.Task, source: str, earlier: Sequence[api.Task]
-) -> dict[str, Sequence[str]]:
-    """Return the nodes that hold a volume, keyed by its name after template expansion.
-
-    If the replica has used the volume before, only its most recent node is returned. The result is
-    empty if no node has the volume.
-    """
-    for other in earlier:
-        node = view.node(other.node_id)
-        if node is not None and _had_volume(view, nodes, other, node, source):
-            return {volume_name(view, other, source, node) or source: [node.id]}
-    if ".Node" not in source:
-        name = volume_name(view, task, source, api.Node())
-        holders = nodes.volumes.nodes_with(name, task.service_id) if name is not None else ()
-        return {name: sorted(holders)} if name is not None and holders else {}
-    named = [
-        (name, info.node.id)
-        for info in nodes
-        if info.node.description.volumes
-        and (name := volume_name(view, task, source, info.node)) is not None
-        and nodes.volumes.is_reported(name, info.node.id)
-    ]
-    return {named[0][0]: [node_id for _, node_id in named]} if named else {}
-
-
-def _had_volume(view: View, nodes: NodeSet, task: api.Task, node: api.Node, source: str) -> bool:
-    name = volume_name(view, task, source, node)
-    if name is None or name in node.abandoned_volumes:
-        return False
-    has_run = task.running_at_ns > 0 or task.status.state == api.TASK_STATE_RUNNING
-    mounted = nodes.demand(view, task.service_id, task.revision).volumes
-    return nodes.volumes.is_reported(name, node.id) or (has_run and source in mounted)
-
-
-def volume_name(view: View, task: api.Task, source: str, node: api.Node) -> str | None:
-    """Expand the template in a volume name for a node. Return None if that fails."""
-    if "{{" not in source:
-        return source
-    spec = view.spec(task.service_id, task.revision)
-    labels = dict(spec.annotations.labels) if spec is not None else {}
-    platform = node.description.platform
-    values = {
-        "Service": {"ID": task.service_id, "Name": task.service_name, "Labels": labels},
-        "Node": {
-            "ID": node.id,
-            "Hostname": node.description.hostname,
-            "Platform": {"Architecture": platform.architecture, "OS": platform.os},
-        },
-        "Task": {"Slot": str(task.slot)},
-    }
-    try:
-        return Template.parse(source).render(values, strict=True, limits=UNTRUSTED_LIMITS)
-    except TemplateError:
-        return None  # A name that depends on the task id can't refer to an existing volume.
+def _names(view: View, task: api.Task, demand: Demand, info: NodeInfo) -> Collection[str]:
+    """Return the volumes and folders that the task would mount on the node."""
+    named = (records.volume_name(view, task, source, info.node) for source in demand.volumes)
+    anonymous = records.anonymous_records(view, task) if task.slot else ()
+    return {*filter(None, named), *demand.folders, *(row.name for row in anonymous)}

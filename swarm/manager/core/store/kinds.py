@@ -27,6 +27,7 @@ StoreObject = (
     | api.Image
     | api.Network
     | api.Volume
+    | api.VolumeRecord
     | api.Release
 )
 Row = TypeVar("Row", bound=StoreObject)
@@ -83,6 +84,10 @@ def by_number(node: api.Node) -> list[int]:
     return [node.number] if node.number else []
 
 
+def by_reported_volume(node: api.Node) -> list[str]:
+    return [volume.name for volume in node.description.volumes]
+
+
 def by_ingress(network: api.Network) -> tuple[bool]:
     return (network.spec.ingress,)
 
@@ -113,9 +118,32 @@ def by_revision(release: api.Release) -> list[tuple[str, int]]:
     return [(entry.service_id, entry.revision) for entry in release.services]
 
 
+def by_volume_name(record: api.VolumeRecord) -> tuple[str]:
+    return (record.name,)
+
+
+def by_node(record: api.VolumeRecord) -> tuple[str]:
+    return (record.node_id,)
+
+
+def by_key_digest(record: api.VolumeRecord) -> tuple[bytes]:
+    return (record.key_digest,)
+
+
+def by_writer(record: api.VolumeRecord) -> list[tuple[str, int]]:
+    return [(writer.service_name, writer.slot) for writer in record.writers]
+
+
+def by_owner(record: api.VolumeRecord) -> list[Hashable]:
+    """Index an anonymous volume under its service's id, and under that id with its slot."""
+    return [record.service_id, (record.service_id, record.slot)] if record.service_id else []
+
+
 KINDS: Sequence[Kind[Any]] = (
     Kind(api.Cluster, api.TABLE_CLUSTER, hidden_field="secrets"),
-    Kind(api.Node, api.TABLE_NODE, indexes=[by_hostname, by_readiness, by_number]),
+    Kind(
+        api.Node, api.TABLE_NODE, indexes=[by_hostname, by_readiness, by_number, by_reported_volume]
+    ),
     Kind(
         api.Service,
         api.TABLE_SERVICE,
@@ -163,6 +191,11 @@ KINDS: Sequence[Kind[Any]] = (
         name_taken="network with name {name} already exists. Choose another name, or remove it.",
     ),
     Kind(api.Volume, api.TABLE_VOLUME, names=lambda volume: [volume.name]),
+    Kind(
+        api.VolumeRecord,
+        api.TABLE_VOLUME_RECORD,
+        indexes=[by_volume_name, by_node, by_key_digest, by_writer, by_owner],
+    ),
     Kind(api.Release, api.TABLE_RELEASE, indexes=[by_stack, by_revision]),
 )
 TABLES = tuple(kind.table for kind in KINDS)

@@ -4,15 +4,14 @@ from collections.abc import Collection
 
 from swarm import api
 from swarm.manager.core.allocator.addresses import pick_node_number
-from swarm.manager.core.scheduler.demand import demand_of
-from swarm.manager.core.scheduler.volume_affinity import volume_name
-from swarm.manager.core.scheduler.volumes import short_volume_name
 from swarm.manager.core.store import View, precondition
 from swarm.manager.core.store.objects import deletion_of, hostname_of, replacement_of
-from swarm.manager.core.validate import errors, objects
+from swarm.manager.core.validate import errors, objects, volume_choices
 from swarm.manager.core.validate.annotations import check_labels
+from swarm.manager.core.volumes import records
 from swarm.model.messages import copy_with
 from swarm.model.tasks import is_terminal
+from swarm.model.volumes import describe_volume
 
 
 def join(
@@ -79,29 +78,21 @@ def update(
 
 
 def drain_warnings(view: View, node: api.Node) -> list[str]:
-    """Return a warning for each service that can't leave the drained node because of a volume."""
+    """Return a warning for each service that can't leave the drained node because of its data."""
     if node.spec.availability != api.NODE_AVAILABILITY_DRAIN:
         return []
-    anonymous = {(v.service_id, v.slot): v.name for v in node.description.volumes if v.service_id}
-    warnings: dict[str, None] = {}
-    for task in view.tasks_of_node(node.id):
-        sources = demand_of(view.spec(task.service_id, task.revision)).volumes
-        named = [volume_name(view, task, source, node) for source in sources]
-        names = list(filter(None, [*named, anonymous.get((task.service_id, task.slot))]))
-        if (
-            names
-            and task.slot
-            and not is_terminal(task)
-            and view.service(task.service_id) is not None
-        ):
-            volume = short_volume_name(names[0])
-            warnings[
-                f"Service {task.service_name} waits for node {hostname_of(node)}, where its volume "
-                f"{volume} is. Activate the node again, or run `swarmctl volume abandon "
-                f"{volume}` to start with an empty volume on another node. The "
-                "old data is kept."
-            ] = None
-    return list(warnings)
+    name = hostname_of(node)
+    outcome = f"It stops until {name} is active again."
+    if node.spec.HasField("drain") and not node.spec.drain.stop_stateful:
+        outcome = f"It keeps running. To stop it until {name} is back, add --stop-stateful."
+    warnings = {
+        task.service_id: f"Service {task.service_name} can't move, because its "
+        f"{describe_volume(record.name)} is on {name}. {outcome}"
+        for task in view.tasks_of_node(node.id)
+        if not is_terminal(task) and view.service(task.service_id) is not None
+        for record in records.records_of_task(view, task)[:1]
+    }
+    return list(warnings.values())
 
 
 def check_version(
@@ -120,10 +111,13 @@ def check_version(
     return node
 
 
-def remove(view: View, node_id: str, force: bool, who: str) -> api.Transaction:
-    """Build a transaction that removes a node.
+def remove(
+    view: View, node_id: str, force: bool, who: str, *, abandon_volumes: bool = False
+) -> api.Transaction:
+    """Build a transaction that removes a node, and abandons its data if the user allows that.
 
-    Raise InvalidRequest if the node is a Raft member, or if it is ready and `force` is not set.
+    Raise InvalidRequest if the node is a Raft member, if it is ready and `force` is not set, or if
+    it has data and `abandon_volumes` is not set.
     """
     node = objects.require(view, api.Node, node_id)
     if any(member.node_id == node_id for member in _active_members(view)):
@@ -138,7 +132,17 @@ def remove(view: View, node_id: str, force: bool, who: str) -> api.Transaction:
             "leave` on it first, or use --force."
         )
     version = 0 if force else node.meta.version
-    return api.Transaction(who=who, changes=[deletion_of(api.TABLE_NODE, node_id, version)])
+    data = list(filter(records.holds_data, records.active_on_node(view, node_id)))
+    if data and not abandon_volumes:
+        raise errors.FailedPrecondition(
+            f"Node {hostname_of(node)} has data, and services would start without it: "
+            f"{volume_choices.describe_all(view, data)}. If the machine will join again, remove "
+            "the node afterwards. To give up the data, run `swarmctl node rm --abandon-volumes "
+            f"{records.unique_name(view, node)}`."
+        )
+    changes = [replacement_of(copy_with(record, abandoned=True)) for record in data]
+    changes.append(deletion_of(api.TABLE_NODE, node_id, version))
+    return api.Transaction(who=who, changes=changes)
 
 
 def _check_demotion(

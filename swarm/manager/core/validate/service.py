@@ -20,6 +20,7 @@ from swarm.manager.core.validate import (
     objects,
     secret_config_references,
     service_spec,
+    volume_writers,
     volumes,
 )
 from swarm.manager.core.validate.errors import (
@@ -77,6 +78,7 @@ def update(
     assert old_spec is not None, "a service's current revision is never pruned"
     spec = normalize_spec(view, spec, old_spec)
     _check_unchangeable(old_spec, spec)
+    volume_writers.check_scaling(view, old_spec, spec)
     if spec.annotations.name != current.name:
         objects.check_name_free(view, api.Service, spec.annotations.name)
     if spec != old_spec or is_job(spec):
@@ -126,6 +128,15 @@ def rollback(
     if not is_job(earlier):
         service.update.CopyFrom(status)
     return _replace_service(view, service, row, earlier, who)
+
+
+def find_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
+    """Return the warnings for a user who creates or updates a service with this spec."""
+    return [
+        *service_spec.warnings_about(spec),
+        *node_support.warn_of_waiting(view, spec),
+        *volume_writers.warn_of_writers(view, spec),
+    ]
 
 
 def check_version(

@@ -5,20 +5,22 @@ Anonymous volumes aren't named in any spec, so each node reports which replica t
 
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 from itertools import chain
 
 from swarm import api
-from swarm.manager.core.store import Ids, View
+from swarm.manager.core.store import Ids, View, is_down
+from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
+from swarm.manager.core.volumes import records
 from swarm.model.limits import VOLUME_DEFINITIONS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.rejections import volume_in_use_message
 from swarm.model.tasks import is_desired_running, is_terminal, slot_key_of
-from swarm.model.volumes import is_named_volume
+from swarm.model.volumes import is_folder, is_named_volume
 
 # An unclosed placeholder extends to the end. Otherwise the search would restart at every "{{".
 _PLACEHOLDER = re.compile(r"\{\{.*?(?:\}\}|\Z)", re.DOTALL)
@@ -82,6 +84,55 @@ def with_definitions(view: View, on_nodes: Iterable[api.Volume]) -> list[api.Vol
             volume.MergeFrom(definition)
     placed = {volume.name for volume in listed}
     return [*listed, *(row for name, row in definitions.items() if name not in placed)]
+
+
+def with_records(view: View, listed: Mapping[str, Sequence[api.Volume]]) -> Iterator[api.Volume]:
+    """Yield the volumes that nodes have listed, and those that only the managers' records show.
+
+    `listed` maps the id of each node that has answered to its volumes.
+    """
+    seen: set[str] = set()
+    for volume in chain(*listed.values()):
+        seen.add(records.record_id(volume.name, volume.node_id))
+        record = records.get_record(view, volume.name, volume.node_id)
+        yield copy_with(volume, status="abandoned" if record and record.abandoned else "")
+    for record in view.rows(api.VolumeRecord):
+        if record.id in seen or is_folder(record.name) or not (record.writers or record.adopted):
+            continue
+        node = view.node(record.node_id)
+        if node is None:
+            status = "node was removed"
+        elif node.id not in listed:
+            status = "node is down" if is_down(node) else "node doesn't answer"
+        elif records.is_reported(node, record.name):
+            status = "made by hand"
+        elif record.created:
+            status = "missing"
+        else:
+            continue
+        yield api.Volume(
+            name=record.name,
+            node_id=record.node_id,
+            hostname=record.hostname,
+            driver=_LOCAL_DRIVER,
+            in_use=True,  # Nothing can prune it.
+            status=f"abandoned, {status}" if record.abandoned else status,
+        )
+
+
+def forget(view: View, removed: Iterable[api.VolumeRemoval], who: str) -> api.Transaction:
+    """Build a transaction that deletes the records of removed volumes.
+
+    If a task was assigned to a volume meanwhile, the record stays, and the task may create it.
+    """
+    rows = (records.get_record(view, place.name, place.node_id) for place in removed)
+    changes = [
+        replacement_of(copy_with(row, created=False))
+        if records.users_of(view, row)
+        else deletion_of(api.TABLE_VOLUME_RECORD, row.id, row.meta.version)
+        for row in {row.id: row for row in filter(None, rows)}.values()
+    ]
+    return api.Transaction(who=who, changes=changes)
 
 
 def describe_definition(row: api.Volume) -> api.Volume:

@@ -131,7 +131,7 @@ class DockerRuntime(port.Runtime):
 
     @property
     def volumes(self) -> DockerVolumes:
-        return DockerVolumes(self._docker, self._identity.cluster_id, self._scratch / "volumes")
+        return DockerVolumes(self._docker, self._identity, self._scratch / "volumes")
 
     async def probe(self) -> str:
         try:

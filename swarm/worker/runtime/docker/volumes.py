@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any, cast
@@ -11,13 +10,12 @@ from typing import Any, cast
 from aiodocker import Docker, DockerError
 
 from swarm import api
+from swarm.model.volumes import is_anonymous_name
 from swarm.worker.runtime.docker.errors import describe_error, engine_errors
 from swarm.worker.runtime.docker.logs import unix_ns
 from swarm.worker.runtime.mounts import is_on_local_disk
-from swarm.worker.runtime.port import CLUSTER_LABEL, RuntimeRefused
+from swarm.worker.runtime.port import CLUSTER_LABEL, Identity, RuntimeRefused
 from swarm.worker.runtime.volumes import Volumes, node_volume
-
-_ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
 
 
 class DockerVolumes(Volumes):
@@ -25,12 +23,13 @@ class DockerVolumes(Volumes):
 
     Docker sets labels only when it creates a volume, so an existing volume can't be relabelled as
     ours. Instead, the folder `adopted` has a marker file for each volume of another cluster that
-    one of our tasks has used.
+    one of our tasks has used. If several nodes share the engine, every volume needs such a marker.
     """
 
-    def __init__(self, docker: Docker, cluster_id: str, adopted: Path) -> None:
+    def __init__(self, docker: Docker, identity: Identity, adopted: Path) -> None:
         self._docker = docker
-        self._cluster_id = cluster_id
+        self._cluster_id = identity.cluster_id
+        self._shares_engine = identity.shares_engine
         self._adopted = adopted
 
     async def list(self) -> list[api.Volume]:
@@ -67,9 +66,9 @@ class DockerVolumes(Volumes):
 
     def _is_relevant(self, name: str, labels: Mapping[str, str], *, asked_for: bool) -> bool:
         owner = labels.get(CLUSTER_LABEL)
-        if owner is None:
-            return not _ANONYMOUS_NAME.fullmatch(name)
-        if owner == self._cluster_id:
+        if owner is None and is_anonymous_name(name):
+            return False
+        if owner in (None, self._cluster_id) and not self._shares_engine:
             return True
         if asked_for:
             self._adopted.mkdir(parents=True, exist_ok=True)
@@ -81,8 +80,12 @@ class DockerVolumes(Volumes):
             try:
                 volume = await self._docker.volumes.get(name)
                 shown = cast("dict[str, Any]", await volume.show())
-                if (shown.get("Labels") or {}).get(CLUSTER_LABEL) == self._cluster_id:
-                    await volume.delete()
+                if (shown.get("Labels") or {}).get(CLUSTER_LABEL) != self._cluster_id:
+                    raise RuntimeRefused(
+                        f"This cluster didn't create volume {name}. Remove it on its node with "
+                        f"`docker volume rm {name}`."
+                    )
+                await volume.delete()
             except DockerError as error:
                 if error.status == 409:
                     raise RuntimeRefused(describe_error(error)) from None

@@ -148,14 +148,16 @@ function RefusedTasks({ node }) {
 
 function AvailabilityDialog({ node, availability, onClose }) {
   const [isRolling, setRolling] = useState(true);
+  const [stopsStateful, setStopsStateful] = useState(false);
   const isDrain = availability === "drain";
   const choice = (value, text) => html`
     <label class="choice"><input type="radio" name="pace" checked=${isRolling === value} onChange=${() => setRolling(value)} /> ${text}</label>`;
   return html`
     <${PlanDialog} title="${VERB_BY_AVAILABILITY[availability]} ${node.name}" onClose=${onClose}
-      change=${{ kind: "availability", id: node.id, availability, isRolling: isDrain && isRolling }}>
+      change=${{ kind: "availability", id: node.id, availability, isRolling: isDrain && isRolling, stopsStateful }}>
       ${isDrain && choice(true, "Move the tasks one by one. Each stops when its replacement runs.")}
       ${isDrain && choice(false, "Stop all tasks immediately.")}
+      ${isDrain && isRolling && html`<label class="choice"><input type="checkbox" checked=${stopsStateful} onChange=${() => setStopsStateful(!stopsStateful)} /> Stop tasks with data until the node is back (--stop-stateful).</label>`}
     <//>
   `;
 }

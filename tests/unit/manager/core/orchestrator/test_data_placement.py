@@ -1,39 +1,55 @@
-"""Tasks stay with their data: a volume on a node's disk decides where its task runs."""
+"""Tasks stay with their data: the managers' records decide where a task with a volume runs."""
 
-from collections.abc import Iterable
+import hashlib
 
 import pytest
 
 from swarm import api
+from swarm.manager.core.validate import InvalidRequest, volume_choices, volume_writers, volumes
+from swarm.manager.core.validate import node as nodes
+from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES
 
 ANONYMOUS = "3f" * 32
-ACTIVE, PAUSE = api.NODE_AVAILABILITY_ACTIVE, api.NODE_AVAILABILITY_PAUSE
+ACTIVE, DRAIN = api.NODE_AVAILABILITY_ACTIVE, api.NODE_AVAILABILITY_DRAIN
+ABANDON, UNDO, CHOOSE = api.VolumeAction.values()
 
 
 def with_volume(cluster, source: str = "data", replicas: int | None = 1, **task) -> api.ServiceSpec:
     spec = cluster.spec(replicas, **task)
-    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source=source, target="/data")
+    kind = api.MOUNT_TYPE_BIND if source.startswith("/") else api.MOUNT_TYPE_VOLUME
+    spec.task.container.mounts.add(type=kind, source=source, target="/data")
     return spec
 
 
-def report(cluster, node: str, volumes: Iterable[api.NodeVolume]) -> None:
-    """Set the volumes that a node reports."""
-
-    def change(row: api.Node) -> None:
-        row.description.ClearField("volumes")
-        row.description.volumes.extend(volumes)
-
-    cluster.change_node(node, change)
+def labelled(spec: api.ServiceSpec, label: str, value: str = "true") -> api.ServiceSpec:
+    spec.annotations.labels[label] = value
+    return spec
 
 
-def have(cluster, nodes: str, name: str = "data") -> None:
-    for node in nodes:
-        report(cluster, node, [api.NodeVolume(name=name)])
+def on(node: str) -> api.Placement:
+    return api.Placement(constraints=[f"node.hostname=={node}"])
 
 
-def abandon(cluster, node: str, name: str) -> None:
-    cluster.change_node(node, lambda row: row.abandoned_volumes.append(name))
+def have(cluster, names: str, volume: str = "data") -> None:
+    """Let nodes report a volume."""
+    for name in names:
+        cluster.change_node(name, lambda row: row.description.volumes.add(name=volume))
+
+
+def choose(cluster, action, *names: str, volume: str = "data", force: bool = True) -> None:
+    request = api.ChooseVolumesRequest(names=[volume], nodes=names, action=action, force=force)
+    cluster.request(volume_choices.choose(cluster.store, request, "user"))
+
+
+def remove(cluster, service: str) -> None:
+    cluster.remove_service(service)
     cluster.obey()
+
+
+def stop_and_start(cluster, service: str) -> None:
+    for replicas in (0, 1):
+        cluster.scale(service, replicas)
+        cluster.obey()
 
 
 def node_of(cluster, service: str) -> str:
@@ -65,219 +81,294 @@ def lose(cluster, node: str) -> None:
     cluster.pass_time(10)
 
 
-def test_crashed_task_returns_to_its_volume(cluster) -> None:
-    home = start(cluster, "db", with_volume(cluster))
-    have(cluster, home)
+def start_on_busy_node(cluster, spec: api.ServiceSpec) -> str:
+    home = start(cluster, "db", spec)
     others_on(cluster, home, 5)
-    crash(cluster, "db")
-    assert node_of(cluster, "db") == home
+    return home
 
 
-def test_task_that_crashes_before_its_volume_is_reported_returns(cluster) -> None:
-    home = start(cluster, "db", with_volume(cluster))
-    others_on(cluster, home, 5)
-    crash(cluster, "db")
-    assert node_of(cluster, "db") == home
-
-
-def test_recreated_service_finds_its_volume(cluster) -> None:
-    home = start(cluster, "db", with_volume(cluster))
-    have(cluster, home)
-    cluster.remove_service("db")
-    cluster.obey()
-    others_on(cluster, home, 5)
-    assert start(cluster, "db2", with_volume(cluster)) == home
-
-
-def test_task_waits_for_the_node_with_its_volume(cluster) -> None:
-    home = start(cluster, "db", with_volume(cluster))
-    have(cluster, home)
-    lose(cluster, home)
-    assert cluster.running("db") == []
-    assert f"volume data is on {home}, which is down." in cluster.pending("db")
-    assert "swarmctl volume abandon data" in cluster.pending("db")
-    cluster.revive(home)
-    cluster.pass_time(5)
-    assert node_of(cluster, "db") == home
-    assert cluster.pending("db") == ""
-
-
-def test_returning_node_stops_old_task_before_new_starts(cluster) -> None:
-    home = start(cluster, "db", with_volume(cluster))
-    have(cluster, home)
-    (old,) = cluster.running("db")
-    lose(cluster, home)
-    cluster.revive(home)
-    (new,) = cluster.live("db")
-    assert new.node_id == ""
-    assert "still stopping" in cluster.pending("db")
-    assert "abandon" not in cluster.pending("db"), "it starts in a moment, with its data"
-    cluster.report(old, api.TASK_STATE_SHUTDOWN)
-    cluster.obey()
-    assert node_of(cluster, "db") == home
-
-
-def test_abandoned_volume_lets_its_task_start_elsewhere(cluster) -> None:
-    home = start(cluster, "db", with_volume(cluster))
-    have(cluster, home)
-    lose(cluster, home)
-    abandon(cluster, home, "data")
-    assert node_of(cluster, "db") != home
-
-
-def test_removed_node_frees_its_tasks(cluster) -> None:
-    home = start(cluster, "db", with_volume(cluster))
-    have(cluster, home)
-    lose(cluster, home)
-    cluster.remove_node(home)
-    cluster.obey()
-    assert node_of(cluster, "db") != home
-
-
-def test_drained_node_keeps_its_data_and_says_so(cluster) -> None:
-    home = start(cluster, "db", with_volume(cluster))
-    have(cluster, home)
-    cluster.set_availability(home, api.NODE_AVAILABILITY_DRAIN)
-    cluster.obey()
-    assert cluster.running("db") == []
-    assert f"volume data is on {home}, which is drained." in cluster.pending("db")
-    cluster.set_availability(home, api.NODE_AVAILABILITY_ACTIVE)
-    cluster.obey()
-    assert node_of(cluster, "db") == home
-
-
-def test_replicas_created_together_are_spread(cluster) -> None:
-    cluster.create_service("web", with_volume(cluster, replicas=3))
-    cluster.obey()
-    assert cluster.spread("web") == {"a": 1, "b": 1, "c": 1}
+@pytest.mark.parametrize("source", ["data", "d-{{.Task.Slot}}", "d-{{.Node.ID}}", "/srv/db", ""])
+@pytest.mark.parametrize("event", [crash, stop_and_start])
+def test_replica_returns_to_its_data(cluster, source: str, event) -> None:
+    cluster.unnamed_data["db"] = {"/srv/db": ["/srv/db"], "": [ANONYMOUS]}.get(source, [])
+    home = start_on_busy_node(cluster, with_volume(cluster, source))
     have(cluster, "abc")
-    before = {task.slot: task.node_id for task in cluster.running("web")}
-    crash(cluster, "web")
-    assert {task.slot: task.node_id for task in cluster.running("web")} == before
-
-
-def test_waiting_replica_finds_its_volume_without_history(cluster) -> None:
-    cluster.keep_tasks(1)
-    home = start(cluster, "db", with_volume(cluster))
-    have(cluster, "abc")
-    cluster.change_node(home, lambda row: setattr(row.spec, "availability", PAUSE))
-    crash(cluster, "db")
-    cluster.pass_time(10)
-    assert not cluster.running("db")
-    cluster.change_node(home, lambda row: setattr(row.spec, "availability", ACTIVE))
-    cluster.obey()
+    cluster.fail_over()
+    event(cluster, "db")
     assert node_of(cluster, "db") == home
 
 
-def test_added_replica_joins_the_volume(cluster) -> None:
-    home = start(cluster, "web", with_volume(cluster))
-    have(cluster, home)
-    cluster.scale("web", 3)
+@pytest.mark.parametrize("name", ["db", "renamed"])
+@pytest.mark.parametrize("is_read_only", [True, False])
+def test_global_service_doesnt_hide_the_data(cluster, name: str, is_read_only: bool) -> None:
+    home = start_on_busy_node(cluster, with_volume(cluster))
+    backup = with_volume(cluster, replicas=None)
+    backup.task.container.mounts[0].read_only = is_read_only
+    cluster.create_service("backup", backup)
+    remove(cluster, "db")
+    have(cluster, "abc")
+    assert cluster.spread("backup") == {"a": 1, "b": 1, "c": 1}
+    assert start(cluster, name, with_volume(cluster)) == home
+
+
+def test_new_database_starts_next_to_a_global_service(cluster) -> None:
+    cluster.create_service("backup", with_volume(cluster, replicas=None))
     cluster.obey()
-    assert cluster.spread("web") == {home: 3}
+    have(cluster, "abc")
+    assert start(cluster, "db", with_volume(cluster))
 
 
-def test_added_replica_gets_own_volume_if_one_per_node(cluster) -> None:
-    one_each = api.Placement(max_replicas_per_node=1)
-    home = start(cluster, "web", with_volume(cluster, placement=one_each))
-    have(cluster, home)
-    cluster.scale("web", 3)
+def test_renamed_service_follows_its_folder(cluster) -> None:
+    cluster.unnamed_data["db"] = ["/srv/db"]
+    home = start_on_busy_node(cluster, with_volume(cluster, "/srv/db/"))
+    remove(cluster, "db")
+    assert start(cluster, "renamed", with_volume(cluster, "/srv/db")) == home
+    assert start(cluster, "other", with_volume(cluster, "/srv/db", placement=on("c"))) == "c"
+
+
+@pytest.mark.parametrize("why", ["label", "file server", "several replicas", "not mounted"])
+def test_folder_ties_no_task(cluster, why: str) -> None:
+    cluster.unnamed_data["db"] = [] if why == "file server" else ["/srv/db"]
+    folder = "/srv/other" if why == "not mounted" else "/srv/db"
+    spec = with_volume(cluster, folder, replicas=2 if why == "several replicas" else 1)
+    cluster.create_service("db", labelled(spec, SHARED_VOLUMES.label, folder * (why == "label")))
     cluster.obey()
-    assert cluster.spread("web") == {"a": 1, "b": 1, "c": 1}
-
-
-def test_services_that_share_a_volume_share_a_node(cluster) -> None:
-    cluster.create_service("web", with_volume(cluster))
-    cluster.create_service("backup", with_volume(cluster))
-    cluster.obey()
-    assert node_of(cluster, "backup") == node_of(cluster, "web")
-
-
-def test_volumes_on_different_nodes_are_named(cluster) -> None:
-    have(cluster, "a", "one")
-    have(cluster, "b", "two")
-    spec = with_volume(cluster, "one")
-    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="two", target="/two")
-    cluster.create_service("db", spec)
-    cluster.obey()
-    assert cluster.running("db") == []
-    assert "volume one is on a, and volume two is on b" in cluster.pending("db")
-    abandon(cluster, "b", "two")
-    assert node_of(cluster, "db") == "a"
-
-
-def test_global_service_has_a_volume_on_each_node(cluster) -> None:
-    have(cluster, "a")
-    cluster.create_service("agent", with_volume(cluster, replicas=None))
-    cluster.obey()
-    assert cluster.spread("agent") == {"a": 1, "b": 1, "c": 1}
-
-
-@pytest.mark.parametrize(
-    ("source", "name"),
-    [
-        ("data-{{.Task.Slot}}", "data-1"),
-        ("{{.Service.Name}}-data", "db-data"),
-        ("data-{{.Node.Hostname}}", "data-b"),
-    ],
-)
-def test_placeholders_in_a_volume_name_are_filled_in(cluster, source: str, name: str) -> None:
-    have(cluster, "b", name)
-    others_on(cluster, "b", 5)
-    assert start(cluster, "db", with_volume(cluster, source)) == "b"
+    assert not cluster.store.rows(api.VolumeRecord)
 
 
 @pytest.mark.parametrize("file_system", ["nfs", "nfs4", "fuse.sshfs", "lustre"])
-def test_volume_on_a_file_server_binds_no_task(cluster, file_system: str) -> None:
-    have(cluster, "b")
-    others_on(cluster, "b", 5)
+def test_volume_on_a_file_server_ties_no_task(cluster, file_system: str) -> None:
     spec = with_volume(cluster)
     spec.task.container.mounts[0].volume_options["type"] = file_system
-    assert start(cluster, "db", spec) != "b"
+    home = start(cluster, "db", spec)
+    lose(cluster, home)
+    assert node_of(cluster, "db") != home
 
 
-def test_anonymous_volume_stays_with_its_slot(cluster) -> None:
+def test_task_that_never_started_isnt_tied_to_its_node(cluster) -> None:
+    cluster.create_service("db", with_volume(cluster))
+    (task,) = cluster.live("db")
+    cluster.set_availability(task.node_id, api.NODE_AVAILABILITY_PAUSE)
+    have(cluster, task.node_id)
+    cluster.report(task, api.TASK_STATE_REJECTED)
+    cluster.pass_time(10)
+    assert node_of(cluster, "db") != task.node_id
+
+
+def test_task_waits_even_if_its_start_was_never_reported(cluster) -> None:
+    cluster.create_service("db", with_volume(cluster))
+    (task,) = cluster.live("db")
+    lose(cluster, task.node_id)
+    assert f"volume data is on {task.node_id}, which is down." in cluster.pending("db")
+    assert "swarmctl volume abandon data" in cluster.pending("db")
+    cluster.revive(task.node_id)
+    cluster.pass_time(5)
+    assert (node_of(cluster, "db"), cluster.pending("db")) == (task.node_id, "")
+
+
+def test_reported_volume_attracts_no_task_until_it_is_chosen(cluster) -> None:
+    have(cluster, "b")
+    others_on(cluster, "b", 5)
+    cluster.create_service("db", with_volume(cluster))
+    cluster.obey()
+    assert "exists on b, but this cluster didn't put it there" in cluster.pending("db")
+    choose(cluster, CHOOSE, "b", force=False)
+    assert node_of(cluster, "db") == "b"
+
+
+def test_reported_volume_can_be_abandoned(cluster) -> None:
+    have(cluster, "a")
+    cluster.create_service("db", with_volume(cluster))
+    choose(cluster, ABANDON)
+    assert node_of(cluster, "db") != "a"
+
+
+@pytest.mark.parametrize("node", ["a", "b"])
+def test_constraint_on_one_node_is_a_choice(cluster, node: str) -> None:
+    have(cluster, "b")
+    assert start(cluster, "db", with_volume(cluster, placement=on(node))) == node
+
+
+def test_two_candidates_are_a_question(cluster) -> None:
+    first = start(cluster, "db", with_volume(cluster))
+    with pytest.raises(InvalidRequest, match=f"volume data on {first}, written by db"):
+        choose(cluster, ABANDON, force=False)
+    choose(cluster, ABANDON)
+    second = node_of(cluster, "db")
+    assert second != first
+    choose(cluster, UNDO)
+    stop_and_start(cluster, "db")
+    assert f"volume data exists on {first}, {second}. Say which" in cluster.pending("db")
+    choose(cluster, CHOOSE, second)
+    assert node_of(cluster, "db") == second
+    choose(cluster, CHOOSE, first)
+    assert node_of(cluster, "db") == first
+
+
+def test_node_with_data_is_removed_only_with_consent(cluster) -> None:
+    home = start(cluster, "db", with_volume(cluster))
+    lose(cluster, home)
+    with pytest.raises(InvalidRequest, match=f"volume data on {home}, written by db"):
+        nodes.remove(cluster.store, home, True, "user")
+    cluster.request(nodes.remove(cluster.store, home, True, "user", abandon_volumes=True))
+    assert node_of(cluster, "db") != home
+
+
+def test_record_outlives_its_node(cluster) -> None:
+    home = start(cluster, "db", with_volume(cluster))
+    cluster.remove_node(home)
+    cluster.obey()
+    assert f"volume data is on {home}, which was removed" in cluster.pending("db")
+
+
+@pytest.mark.parametrize("case", ["same machine", "wrong key", "clone"])
+def test_only_the_same_machine_inherits_volumes(cluster, case: str) -> None:
+    key = api.VolumeKey(digest=hashlib.sha256(b"key").digest())
+    cluster.change_node("a", lambda row: row.description.volume_key.CopyFrom(key))
+    assert start(cluster, "db", with_volume(cluster)) == "a"
+    if case != "clone":
+        lose(cluster, "a")
+    cluster.add_node("d")
+    cluster.pass_time(1)
+    if case == "clone":
+        lose(cluster, "a")
+    former = key.digest if case == "wrong key" else b"key"
+    cluster.change_node("d", lambda row: setattr(row.description.volume_key, "former", former))
+    cluster.pass_time(1)
+    places = [record.node_id for record in cluster.store.rows(api.VolumeRecord)]
+    assert places == ["d" if case == "same machine" else "a"]
+    assert ("d" in cluster.spread("db")) == (case == "same machine")
+
+
+@pytest.mark.parametrize("replicas", [1, None])
+def test_no_task_is_assigned_while_a_writer_stops(cluster, replicas: int | None) -> None:
+    spec = with_volume(cluster, replicas=replicas, placement=on("a"))
+    start(cluster, "db", spec)
+    cluster.remove_service("db")
+    cluster.create_service("renamed", spec)
+    assert [task.status.state for task in cluster.live("renamed")] == [api.TASK_STATE_PENDING]
+    assert "still stopping" in cluster.pending("renamed")
+    assert "abandon" not in cluster.pending("renamed")
+    cluster.obey()
+    assert node_of(cluster, "renamed") == "a"
+
+
+def test_update_that_cant_reach_the_volume_stops_nothing(cluster) -> None:
+    assert start(cluster, "db", with_volume(cluster)) == "a"
+    running = cluster.running("db")
+    cluster.update_service("db", with_volume(cluster, placement=on("b")))
+    cluster.pass_time(60)
+    assert [task.id for task in cluster.running("db")] == [task.id for task in running]
+    assert "volume data is on a" in cluster.pending("db")
+
+
+@pytest.mark.parametrize("stop_stateful", [True, False])
+def test_rolling_drain_stops_a_database_only_if_asked(cluster, stop_stateful: bool) -> None:
+    home = start(cluster, "db", with_volume(cluster))
+    drain = api.DrainInTurn(max_unavailable=1, stop_stateful=stop_stateful)
+    spec = api.NodeSpec(availability=DRAIN, drain=drain)
+    cluster.apply([nodes.update(cluster.store, home, 0, spec, (), "user")])
+    (warning,) = nodes.drain_warnings(cluster.store, cluster.store.node(home))
+    assert ("--stop-stateful" in warning) != stop_stateful
+    cluster.fail_over()
+    cluster.pass_time(5)
+    assert bool(cluster.running("db")) != stop_stateful
+    assert "which is drained. The task starts when you make" in cluster.pending("db")
+    cluster.set_availability(home, ACTIVE)
+    cluster.obey()
+    assert node_of(cluster, "db") == home
+
+
+def test_replicas_spread_and_keep_their_own_volumes(cluster) -> None:
+    cluster.create_service("web", with_volume(cluster, replicas=3))
+    cluster.obey()
+    before = {task.slot: task.node_id for task in cluster.running("web")}
+    assert sorted(before.values()) == ["a", "b", "c"]
+    crash(cluster, "web")
+    assert {task.slot: task.node_id for task in cluster.running("web")} == before
+    cluster.report(cluster.running("web")[0], api.TASK_STATE_FAILED)
+    cluster.scale("web", 1)
+    cluster.pass_time(10)
+    assert node_of(cluster, "web") == before[1]
+
+
+@pytest.mark.parametrize(("per_node", "spread"), [(0, {"a": 3}), (1, {"a": 1, "b": 1, "c": 1})])
+def test_multi_writer_replicas_share_a_volume_if_they_fit(cluster, per_node, spread) -> None:
+    spec = with_volume(cluster, placement=api.Placement(max_replicas_per_node=per_node))
+    start(cluster, "web", labelled(spec, MULTI_WRITER.label))
+    cluster.scale("web", 3)
+    cluster.obey()
+    assert cluster.spread("web") == spread
+
+
+def test_writer_joins_a_reader_that_came_first(cluster) -> None:
+    reader = with_volume(cluster)
+    reader.task.container.mounts[0].read_only = True
+    home = start_on_busy_node(cluster, reader)
+    assert start(cluster, "writer", with_volume(cluster)) == home
+
+
+def test_volumes_on_different_nodes_are_named(cluster) -> None:
+    start(cluster, "first", with_volume(cluster, "one", placement=on("a")))
+    start(cluster, "second", with_volume(cluster, "two", placement=on("b")))
+    spec = with_volume(cluster, "one")
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="two", target="/two")
+    cluster.create_service("db", spec)
+    assert "volume one is on a, and volume two is on b" in cluster.pending("db")
+
+
+def test_anonymous_volume_is_abandoned_by_prefix_and_removed(cluster) -> None:
+    cluster.unnamed_data["db"] = [ANONYMOUS]
     home = start(cluster, "db", cluster.spec(1))
-    report(cluster, home, [api.NodeVolume(name=ANONYMOUS, service_id="db", slot=1)])
-    others_on(cluster, home, 5)
-    crash(cluster, "db")
-    assert node_of(cluster, "db") == home
-    cluster.scale("db", 0)
-    cluster.obey()
-    cluster.scale("db", 1)
-    cluster.obey()
-    assert node_of(cluster, "db") == home
     lose(cluster, home)
     assert f"volume {ANONYMOUS[:12]} is on {home}" in cluster.pending("db")
+    choose(cluster, ABANDON, volume=ANONYMOUS[:12])
+    assert node_of(cluster, "db") != home
+    remove(cluster, "db")
+    assert not cluster.store.rows(api.VolumeRecord)
 
 
-def test_waiting_task_follows_a_volume_reported_later(cluster) -> None:
-    placement = api.Placement(constraints=["node.labels.disk==ssd"])
-    cluster.create_service("db", cluster.spec(1, placement=placement))
-    cluster.obey()
-    report(cluster, "a", [api.NodeVolume(name=ANONYMOUS, service_id="db", slot=1)])
-    cluster.change_node("b", lambda row: row.spec.annotations.labels.update(disk="ssd"))
-    cluster.obey()
-    assert not cluster.running("db")
-    cluster.change_node("a", lambda row: row.spec.annotations.labels.update(disk="ssd"))
-    cluster.obey()
-    assert node_of(cluster, "db") == "a"
+def test_volume_must_exist_until_a_user_removes_it(cluster) -> None:
+    def must_exist() -> bool:
+        return cluster.running("db")[0].volumes[0].must_exist
 
-
-def test_update_keeps_a_task_with_its_volume(cluster) -> None:
     home = start(cluster, "db", with_volume(cluster))
-    have(cluster, home)
-    others_on(cluster, home, 5)
-    cluster.update_service("db", with_volume(cluster, image="newer"))
-    cluster.pass_time(10)
-    assert node_of(cluster, "db") == home
+    assert not must_exist()
+    stop_and_start(cluster, "db")
+    assert must_exist()
+    remove(cluster, "db")
+    cluster.request(
+        volumes.forget(cluster.store, [api.VolumeRemoval(name="data", node_id=home)], "")
+    )
+    start(cluster, "db", with_volume(cluster))
+    assert not must_exist()
 
 
-def test_new_leader_knows_volume_locations(cluster) -> None:
-    home = start(cluster, "db", with_volume(cluster))
-    have(cluster, home)
-    others_on(cluster, home, 5)
-    cluster.fail_over()
-    crash(cluster, "db")
-    assert node_of(cluster, "db") == home
-    assert cluster.running("db")[0].status.state == api.TASK_STATE_RUNNING
+def named(spec: api.ServiceSpec, name: str = "db") -> api.ServiceSpec:
+    spec.annotations.name = name
+    return spec
+
+
+@pytest.mark.parametrize("before", [0, 1])
+def test_scaling_to_several_writers_needs_the_label(cluster, before: int) -> None:
+    start(cluster, "db", with_volume(cluster))
+    old, new = (named(with_volume(cluster, replicas=count)) for count in (before, 2))
+    with pytest.raises(InvalidRequest, match=f"{MULTI_WRITER.label}=true"):
+        volume_writers.check_scaling(cluster.store, old, new)
+    volume_writers.check_scaling(cluster.store, old, labelled(new, MULTI_WRITER.label))
+    old, new = (named(with_volume(cluster, "d-{{.Task.Slot}}", count)) for count in (before, 2))
+    volume_writers.check_scaling(cluster.store, old, new)
+
+
+def test_other_ways_to_several_writers_get_a_warning(cluster) -> None:
+    def warn(spec: api.ServiceSpec) -> str:
+        return " ".join(volume_writers.warn_of_writers(cluster.store, spec))
+
+    start(cluster, "db", named(with_volume(cluster)))
+    assert warn(named(with_volume(cluster))) == ""
+    assert "2 replicas write to volume data" in warn(named(with_volume(cluster, replicas=2)))
+    assert "Service db runs the same program" in warn(named(with_volume(cluster), "renamed"))
+    spec = named(with_volume(cluster))
+    spec.update.order = api.UPDATE_ORDER_START_FIRST
+    assert "start-first" in warn(spec)
+    assert warn(labelled(spec, MULTI_WRITER.label)) == ""

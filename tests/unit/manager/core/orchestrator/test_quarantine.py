@@ -195,8 +195,8 @@ def test_node_in_quarantine_gets_no_tasks_and_is_watched(cluster, plant):
 
 
 def test_volume_on_node_in_quarantine_keeps_its_tasks_waiting(cluster, plant):
-    volume = api.NodeVolume(name="data")
-    cluster.change_node("c", lambda row: row.description.volumes.append(volume))
+    record = api.VolumeRecord(id="data@c", name="data", node_id="c", adopted=True)
+    cluster.propose(lambda draft: draft.create(record))
     plant(AttributeIndex, "put_node", lambda _, __, node: node.id == "c")
     cluster.change_node("c", lambda row: row.spec.annotations.labels.update(disk="ssd"))
     assert cluster.store.node("c").HasField("quarantine")

@@ -165,27 +165,3 @@ def test_a_node_that_comes_back_meanwhile_is_not_removed() -> None:
     returned.status.state = api.NODE_STATE_READY
     back.replace(returned)
     assert commit(store, *back.transactions(), removal) == [api.RESULT_OK, api.RESULT_VERSION]
-
-
-def test_drain_names_services_whose_data_is_on_the_node() -> None:
-    store = swarm(managers=1)
-    draft = Draft(store)
-    spec = api.ServiceSpec(replicated=api.ReplicatedService(replicas=1))
-    spec.task.container.mounts.add(
-        type=api.MOUNT_TYPE_VOLUME, source="data-{{.Task.Slot}}", target="/data"
-    )
-    for name, service_spec in (("db", spec), ("web", api.ServiceSpec())):
-        draft.create(api.Service(id=name, name=name, revision=1, task_revision=1))
-        draft.create(
-            api.ServiceRevision(id=f"{name}.1", service_id=name, revision=1, spec=service_spec)
-        )
-        draft.create(
-            api.Task(id=name, service_id=name, service_name=name, slot=1, node_id="n1", revision=1)
-        )
-    commit(store, *draft.transactions())
-    assert node.drain_warnings(store, store.node("n1")) == []
-    drained = api.NodeSpec(role=api.NODE_ROLE_MANAGER, availability=api.NODE_AVAILABILITY_DRAIN)
-    commit(store, update(store, "n1", drained, {1}))
-    (warning,) = node.drain_warnings(store, store.node("n1"))
-    assert "Service db waits for node host1, where its volume data-1 is." in warning
-    assert "swarmctl volume abandon data-1`" in warning

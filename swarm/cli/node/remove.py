@@ -1,0 +1,45 @@
+"""`swarmctl node rm`: removes nodes, and asks before their data is abandoned."""
+
+from __future__ import annotations
+
+import click
+
+from swarm import api
+from swarm.cli.framework.command import docker_command
+from swarm.cli.framework.errors import act_on_each
+from swarm.cli.framework.flags import docker_bool_option
+from swarm.cli.framework.session import Session
+from swarm.cli.service.change_flags import plan_flag
+from swarm.cli.service.plan import ask_to_abandon, print_plan
+
+
+@docker_command(
+    "rm",
+    usage="[OPTIONS] NODE [NODE...]",
+    aliases=("remove",),
+    help="Remove one or more nodes from the swarm",
+)
+@docker_bool_option("--force", "-f", help="Force remove a node from the swarm")
+@docker_bool_option("--abandon-volumes", help="Let services start without the data on the node")
+@plan_flag
+@click.argument("nodes", nargs=-1, required=True)
+@click.pass_obj
+def rm(
+    session: Session, nodes: tuple[str, ...], force: bool, abandon_volumes: bool, plan: bool
+) -> int | None:
+    client = session.client
+
+    def removal_of(reference: str) -> api.PlannedChange:
+        key = client.nodes.get(reference).node.id if reference == "self" else reference
+        return api.PlannedChange(remove_node=api.RemoveNodeRequest(reference=key, force=force))
+
+    def remove(reference: str) -> None:
+        change = removal_of(reference)
+        abandons = abandon_volumes or ask_to_abandon(client, change, "--abandon-volumes")
+        client.nodes.remove(change.remove_node.reference, force=force, abandon_volumes=abandons)
+
+    if plan:
+        answer = client.cluster.plan([removal_of(reference) for reference in nodes])
+        return print_plan(answer, None, can_check_index=False)
+    act_on_each(nodes, remove)
+    return None

@@ -1,0 +1,129 @@
+"""Transactions with which a user says which nodes' volumes count: `abandon` and `choose`."""
+
+from collections.abc import Collection, Iterator, Sequence
+
+from swarm import api
+from swarm.manager.core.store import View
+from swarm.manager.core.store.objects import replacement_of, wrap
+from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
+from swarm.manager.core.volumes import records
+from swarm.model.messages import copy_with
+from swarm.model.volumes import describe_volume, is_anonymous_name
+
+# A prefix of an anonymous volume's name must have at least this many characters.
+_PREFIX_MIN = 6
+_NAMES_MAX = 100
+# A message lists at most this many volumes, and this many writers of each.
+_SHOWN_MAX = 5
+
+
+def choose(view: View, request: api.ChooseVolumesRequest, who: str) -> api.Transaction:
+    """Build a transaction that abandons volumes, or lets tasks use them.
+
+    Raise InvalidRequest if a volume or node isn't found, if nothing would change, or if data would
+    be abandoned without `force`.
+    """
+    if len(request.names) > _NAMES_MAX or len(request.nodes) > _NAMES_MAX:
+        raise InvalidRequest(f"Name at most {_NAMES_MAX} volumes and {_NAMES_MAX} nodes.")
+    if request.action == api.VOLUME_ACTION_CHOOSE and not request.nodes:
+        raise InvalidRequest("Say which node has the right data, with --node.")
+    names = dict.fromkeys(_full_name(view, reference) for reference in request.names)
+    rows = [row for name in names for row in _changed_records(view, name, request)]
+    if not rows:
+        state = "abandoned" if request.action == api.VOLUME_ACTION_ABANDON else "in use"
+        raise FailedPrecondition(f"Nothing changes, because the data is already {state}.")
+    if not request.force and (lost := [row for row in rows if row.abandoned]):
+        raise FailedPrecondition(
+            f"Tasks would run without this data: {describe_all(view, lost)}. To give it up, add "
+            "--force."
+        )
+    changes = [
+        replacement_of(row) if row.meta.version else api.Change(create=wrap(row)) for row in rows
+    ]
+    return api.Transaction(who=who, changes=changes)
+
+
+def _changed_records(
+    view: View, name: str, request: api.ChooseVolumesRequest
+) -> Iterator[api.VolumeRecord]:
+    stored = list(records.records_named(view, name))
+    unrecorded = [
+        copy_with(records.new_record(name, node), adopted=True)
+        for node in records.find_unrecorded(view, name)
+    ]
+    rows = [*stored, *unrecorded]
+    if not rows:
+        raise _not_found(name, "any node")
+    named = {_find_on_node(view, rows, reference).id for reference in request.nodes}
+    for row in rows:
+        is_named = row.id in named or not named
+        if request.action == api.VOLUME_ACTION_UNDO:
+            if is_named and row.abandoned:
+                yield copy_with(row, abandoned=False)
+        elif request.action == api.VOLUME_ACTION_ABANDON:
+            if is_named and not row.abandoned and (row.writers or row.adopted):
+                yield copy_with(row, abandoned=True)
+        elif is_named:
+            # The user accepts whatever the node has now, even if the volume is missing there.
+            yield copy_with(row, abandoned=False, adopted=True, created=False)
+        elif row.meta.version and not row.abandoned and records.holds_data(row):
+            yield copy_with(row, abandoned=True)
+
+
+def _full_name(view: View, reference: str) -> str:
+    """Complete the name of an anonymous volume. Return any other name without a trailing slash."""
+    name = reference.rstrip("/") or reference
+    if len(name) < _PREFIX_MIN or records.records_named(view, name):
+        return name
+    keys = view.ids_with_prefix(api.TABLE_VOLUME_RECORD, name, _NAMES_MAX)
+    found = {full for key in keys if is_anonymous_name(full := key.partition("@")[0])}
+    if len(found) > 1:
+        raise InvalidRequest(f"{len(found)} volumes begin with {name}. Type more of the name.")
+    return found.pop() if found else name
+
+
+def _find_on_node(view: View, rows: Sequence[api.VolumeRecord], reference: str) -> api.VolumeRecord:
+    exact = [row for row in rows if reference in (row.node_id, _hostname_of(view, row))]
+    found = exact or [row for row in rows if reference and row.node_id.startswith(reference)]
+    if not found:
+        raise _not_found(rows[0].name, reference)
+    if len(found) > 1:
+        ids = ", ".join(row.node_id for row in found[:_SHOWN_MAX])
+        raise InvalidRequest(f"Several nodes match {reference}. Use one of their ids: {ids}.")
+    return found[0]
+
+
+def _hostname_of(view: View, row: api.VolumeRecord) -> str:
+    node = view.node(row.node_id)
+    return node.description.hostname if node is not None else row.hostname
+
+
+def _not_found(name: str, where: str) -> InvalidRequest:
+    return InvalidRequest(
+        f"There is no {describe_volume(name)} on {where}. List volumes with `swarmctl volume ls`.",
+        ErrorCode.NOT_FOUND,
+    )
+
+
+def describe_choices(view: View, transaction: api.Transaction) -> list[api.VolumeChoice]:
+    """Describe the volume records that a user's transaction writes."""
+    written = (c.create if c.HasField("create") else c.replace for c in transaction.changes)
+    rows = [row.volume_record for row in written if row.HasField("volume_record")]
+    return [
+        api.VolumeChoice(description=_describe(view, row), abandoned=row.abandoned) for row in rows
+    ]
+
+
+def describe_all(view: View, rows: Collection[api.VolumeRecord]) -> str:
+    return _shorten([_describe(view, row) for row in rows], "; ")
+
+
+def _describe(view: View, row: api.VolumeRecord) -> str:
+    text = f"{describe_volume(row.name)} on {_hostname_of(view, row)}"
+    writers = list(dict.fromkeys(writer.service_name for writer in reversed(row.writers)))
+    return f"{text}, written by {_shorten(writers, ', ')}" if writers else text
+
+
+def _shorten(texts: Sequence[str], separator: str) -> str:
+    more = f" and {len(texts) - _SHOWN_MAX} more" if len(texts) > _SHOWN_MAX else ""
+    return separator.join(texts[:_SHOWN_MAX]) + more

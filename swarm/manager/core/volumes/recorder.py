@@ -1,0 +1,178 @@
+"""Keep the volume records up to date as tasks start, machines return and services are removed.
+
+Only an agent knows which volumes an image declares, and whether a path is a folder on a local disk.
+The leader believes that only for tasks that it has assigned to the agent.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from itertools import islice
+
+from swarm import api
+from swarm.manager.core.quarantine import Quarantine
+from swarm.manager.core.store import Draft, StoreChange, View, is_down
+from swarm.manager.core.store.kinds import by_key_digest, by_owner
+from swarm.manager.core.volumes import records
+from swarm.model.limits import IMAGE_VOLUMES_MAX
+from swarm.model.messages import copy_with
+from swarm.model.tasks import data_of, is_desired_running, is_terminal, slot_key
+from swarm.model.volumes import is_anonymous_name, writable_sources
+
+
+class Recorder:
+    """Collects the changes that affect records, and writes the records before tasks are placed."""
+
+    def __init__(self, quarantine: Quarantine) -> None:
+        self._quarantine = quarantine
+        # Whole tasks are kept, because a task may be deleted before the next pass.
+        self._task_by_id: dict[str, api.Task] = {}
+        self._joined_node_ids: dict[str, None] = {}
+        self._removed_service_ids: dict[str, None] = {}
+
+    @property
+    def has_work(self) -> bool:
+        return bool(self._task_by_id or self._joined_node_ids or self._removed_service_ids)
+
+    def start(self, view: View) -> None:
+        """Queue the work that the previous leader may have left. Tasks follow with `load_task`."""
+        self._joined_node_ids = {node.id: None for node in view.nodes() if _has_former_key(node)}
+        for record in view.rows(api.VolumeRecord):
+            self._queue_if_ownerless(record, view)
+
+    def load_task(self, task: api.Task) -> None:
+        """Queue a stored task, unless it is history. Its volumes may have been removed since."""
+        if data_of(task) and (is_desired_running(task) or not is_terminal(task)):
+            self._task_by_id[task.id] = task
+
+    def ingest_change(self, change: StoreChange) -> None:
+        old, new = change.old, change.new
+        if isinstance(new, api.Task):
+            if data_of(new) and isinstance(old, api.Task) and old.status != new.status:
+                self._task_by_id[new.id] = new
+        elif isinstance(new, api.Node) and _has_former_key(new):
+            self._joined_node_ids[new.id] = None
+        elif isinstance(old, api.Service) and new is None:
+            self._removed_service_ids[old.id] = None
+
+    def retry_record(self, record: api.VolumeRecord, view: View) -> None:
+        """Queue everything that may have caused a rejected change of the record."""
+        self._queue_if_ownerless(record, view)
+        self._joined_node_ids[record.node_id] = None
+        for task in view.tasks_of_node(record.node_id):
+            self.load_task(task)
+
+    def _queue_if_ownerless(self, record: api.VolumeRecord, view: View) -> None:
+        if record.service_id and view.service(record.service_id) is None:
+            self._removed_service_ids[record.service_id] = None
+
+    def write_records(self, draft: Draft, deletions_max: int) -> None:
+        """Write the queued changes. Deletions beyond `deletions_max` wait for the next pass."""
+        for node in filter(None, map(draft.node, self._joined_node_ids)):
+            with self._quarantine.guard(api.TABLE_NODE, node.id):
+                _move_to_successor(draft, node)
+        for task in self._task_by_id.values():
+            with self._quarantine.guard(api.TABLE_SERVICE, task.service_id):
+                _record_status(draft, task)
+        self._joined_node_ids.clear()
+        self._task_by_id.clear()
+        for service_id in list(self._removed_service_ids):
+            ownerless = draft.find(api.VolumeRecord, by_owner, service_id)
+            for record in islice(ownerless, deletions_max):
+                draft.delete(api.TABLE_VOLUME_RECORD, record.id)
+            deletions_max -= len(ownerless)
+            if deletions_max < 0:
+                return
+            del self._removed_service_ids[service_id]
+
+
+def _has_former_key(node: api.Node) -> bool:
+    return bool(node.description.volume_key.former)
+
+
+def _move_to_successor(draft: Draft, node: api.Node) -> None:
+    """Give a machine that has joined again the records of its former node."""
+    digest = hashlib.sha256(node.description.volume_key.former).digest()
+    for old in draft.find(api.VolumeRecord, by_key_digest, digest):
+        if old.node_id == node.id or not _was_gone_before(draft.node(old.node_id), node):
+            continue
+        place = records.new_record(old.name, node)
+        moved = copy_with(old)
+        moved.MergeFrom(place)
+        with draft.group(("successor", node.id)):
+            present = draft.get(api.VolumeRecord, place.id)
+            if present is None:
+                draft.create(moved)
+            elif records.holds_data(present):
+                continue
+            else:
+                moved.meta.CopyFrom(present.meta)
+                draft.replace(moved)
+            draft.delete(api.TABLE_VOLUME_RECORD, old.id)
+
+
+def _was_gone_before(former: api.Node | None, node: api.Node) -> bool:
+    """Return True if the former node was down when `node` joined.
+
+    Otherwise `node` is a clone of a running machine, and its copy of the data is stale.
+    """
+    return former is None or (
+        is_down(former) and former.status.changed_at_ns <= node.meta.created_at_ns
+    )
+
+
+def _record_status(draft: Draft, task: api.Task) -> None:
+    node = draft.node(task.node_id)
+    if node is None or task.status.state < api.TASK_STATE_STARTING:
+        return
+    if task.status.never_started:
+        _retract_writer(draft, task)
+        return
+    assigned = {volume.name for volume in task.volumes}
+    for name in dict.fromkeys(task.status.data):
+        old = records.get_record(draft, name, node.id)
+        if name not in assigned:
+            _record_unnamed(draft, task, name, node)
+        elif old is not None and not old.created:
+            draft.replace(copy_with(old, created=True))
+
+
+def _retract_writer(draft: Draft, task: api.Task) -> None:
+    """Untie a replica from the volumes on which its only task never started."""
+    for record in filter(
+        None, (records.get_record(draft, v.name, task.node_id) for v in task.volumes)
+    ):
+        for position, writer in enumerate(record.writers):
+            if writer.only_task_id == task.id:
+                changed = copy_with(record)
+                del changed.writers[position]
+                draft.replace(changed)
+
+
+def _record_unnamed(draft: Draft, task: api.Task, name: str, node: api.Node) -> None:
+    """Record a replica's anonymous volume, or the bind-mounted folder of a single replica."""
+    old = records.get_record(draft, name, node.id)
+    if not task.slot or (old is not None and records.is_written_by(old, task)):
+        return
+    spec = draft.spec(task.service_id, task.revision) or api.ServiceSpec()
+    record = records.reopen_record(old, name, node)
+    if is_anonymous_name(name):
+        is_full = len(records.anonymous_records(draft, task)) >= IMAGE_VOLUMES_MAX
+        if old is not None or is_full or draft.service(task.service_id) is None:
+            return
+        record.service_id, record.slot, record.created = task.service_id, task.slot, True
+    elif (
+        name not in writable_sources(spec.task.container.mounts, api.MOUNT_TYPE_BIND)
+        or name in records.shared_sources(draft, task.service_id)
+        or records.current_spec(draft, task.service_id).replicated.replicas != 1
+    ):
+        return
+    records.add_writer(record, task, is_certain=True)
+    record.abandoned = _is_superseded(draft, task)
+    (draft.create if old is None else draft.replace)(record)
+
+
+def _is_superseded(view: View, task: api.Task) -> bool:
+    """Return True if the replica's next task went to another node before this data was known."""
+    tasks = [other for other in view.tasks_of_slot(*slot_key(task)) if other.node_id]
+    return any(is_desired_running(last) and last.node_id != task.node_id for last in tasks[-1:])

@@ -1,0 +1,228 @@
+"""Read the managers' records of where the data is, and add to them when a task is assigned.
+
+There is one `VolumeRecord` for each volume or bind-mounted folder on each node.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+
+from swarm import api
+from swarm.manager.core.store import Draft, View
+from swarm.manager.core.store.kinds import (
+    by_node,
+    by_owner,
+    by_reported_volume,
+    by_volume_name,
+    by_writer,
+)
+from swarm.manager.core.store.objects import hostname_of
+from swarm.model.gotemplate import UNTRUSTED_LIMITS, Template, TemplateError
+from swarm.model.limits import VOLUME_WRITERS_MAX
+from swarm.model.messages import copy_with
+from swarm.model.settings import SHARED_VOLUMES
+from swarm.model.tasks import data_of, is_desired_running, is_terminal
+from swarm.model.volumes import is_local_volume, writable_sources
+
+
+def record_id(name: str, node_id: str) -> str:
+    return f"{name}@{node_id}"
+
+
+def get_record(view: View, name: str, node_id: str) -> api.VolumeRecord | None:
+    return view.get(api.VolumeRecord, record_id(name, node_id))
+
+
+def new_record(name: str, node: api.Node) -> api.VolumeRecord:
+    return api.VolumeRecord(
+        id=record_id(name, node.id),
+        name=name,
+        node_id=node.id,
+        hostname=hostname_of(node),
+        key_digest=node.description.volume_key.digest,
+    )
+
+
+def records_named(view: View, name: str) -> Collection[api.VolumeRecord]:
+    return view.find(api.VolumeRecord, by_volume_name, name)
+
+
+def records_written_by(view: View, service_name: str, slot: int) -> Collection[api.VolumeRecord]:
+    return view.find(api.VolumeRecord, by_writer, (service_name, slot))
+
+
+def anonymous_records(view: View, task: api.Task) -> Collection[api.VolumeRecord]:
+    """Return the records of the anonymous volumes that belong to the task's replica."""
+    return view.find(api.VolumeRecord, by_owner, (task.service_id, task.slot))
+
+
+def active_on_node(view: View, node_id: str) -> list[api.VolumeRecord]:
+    """Return the node's records, except those that are abandoned."""
+    return [row for row in view.find(api.VolumeRecord, by_node, node_id) if not row.abandoned]
+
+
+def holds_data(record: api.VolumeRecord) -> bool:
+    """Return True if a replica has written to the volume, or a user has adopted it.
+
+    Global services don't count, because they create a volume on every node.
+    """
+    return record.adopted or any(writer.slot for writer in record.writers)
+
+
+def is_written_by(record: api.VolumeRecord, task: api.Task) -> bool:
+    """Return True if the task's replica is one of the volume's writers."""
+    return (task.service_name, task.slot) in by_writer(record)
+
+
+def is_reported(node: api.Node, name: str) -> bool:
+    return name in by_reported_volume(node)
+
+
+def find_unrecorded(view: View, name: str) -> list[api.Node]:
+    """Return the nodes that report a volume which the managers didn't place there."""
+    reporters = view.find(api.Node, by_reported_volume, name)
+    return [node for node in reporters if get_record(view, name, node.id) is None]
+
+
+def users_of(view: View, record: api.VolumeRecord) -> list[api.Task]:
+    """Return the tasks that use the volume, and haven't been told to stop."""
+    return [
+        task
+        for task in view.tasks_of_node(record.node_id)
+        if record.name in data_of(task) and is_desired_running(task) and not is_terminal(task)
+    ]
+
+
+def records_of_task(view: View, task: api.Task) -> list[api.VolumeRecord]:
+    """Return the records of the data that ties a task to its node."""
+    names = data_of(task) if task.slot else ()
+    shared = shared_sources(view, task.service_id) if names else ()
+    rows = (get_record(view, name, task.node_id) for name in names if name not in shared)
+    return [row for row in rows if row is not None and _ties_task(row, task)]
+
+
+def _ties_task(record: api.VolumeRecord, task: api.Task) -> bool:
+    is_named = any(volume.name == record.name for volume in task.volumes)
+    return holds_data(record) if is_named else is_written_by(record, task)
+
+
+def find_abandoned(view: View, task: api.Task) -> str:
+    """Return the name of an abandoned volume that the task uses, or an empty string."""
+    return next((row.name for row in records_of_task(view, task) if row.abandoned), "")
+
+
+def has_unnamed_data(view: View, service_id: str, folders: Iterable[str]) -> bool:
+    """Return True if the service has anonymous volumes, or one of the folders is recorded."""
+    has_anonymous = bool(view.find(api.VolumeRecord, by_owner, service_id))
+    return has_anonymous or any(records_named(view, folder) for folder in folders)
+
+
+def has_data(view: View, service: api.Service, spec: api.ServiceSpec) -> bool:
+    """Return True if the service's replicas keep data on their nodes."""
+    mounts = spec.task.container.mounts
+    folders = writable_sources(mounts, api.MOUNT_TYPE_BIND)
+    return any(map(is_local_volume, mounts)) or has_unnamed_data(view, service.id, folders)
+
+
+def current_spec(view: View, service_id: str) -> api.ServiceSpec:
+    """Return the spec with the service's current labels and replicas. It is empty if removed."""
+    service = view.service(service_id)
+    return (view.spec(service_id, service.revision) if service else None) or api.ServiceSpec()
+
+
+def shared_sources(view: View, service_id: str) -> Collection[str]:
+    """Return the volumes and folders that the service declares to be the same on every node."""
+    return SHARED_VOLUMES.value_in(current_spec(view, service_id))
+
+
+def unique_name(view: View, node: api.Node) -> str:
+    """Return the node's hostname, or its id if another node has the same hostname."""
+    is_unique = len(view.nodes_by_hostname(node.description.hostname)) == 1
+    return hostname_of(node) if is_unique else node.id
+
+
+def node_name(view: View, name: str, node_id: str) -> str:
+    """Return a name for a volume's node, even if the node was removed."""
+    if (node := view.node(node_id)) is not None:
+        return unique_name(view, node)
+    record = get_record(view, name, node_id)
+    return record.hostname if record is not None else node_id
+
+
+def volume_name(view: View, task: api.Task, source: str, node: api.Node) -> str | None:
+    """Expand the template in a volume name for a node. Return None if that fails."""
+    if "{{" not in source:
+        return source
+    spec = view.spec(task.service_id, task.revision)
+    labels = dict(spec.annotations.labels) if spec is not None else {}
+    platform = node.description.platform
+    values = {
+        "Service": {"ID": task.service_id, "Name": task.service_name, "Labels": labels},
+        "Node": {
+            "ID": node.id,
+            "Hostname": node.description.hostname,
+            "Platform": {"Architecture": platform.architecture, "OS": platform.os},
+        },
+        "Task": {"Slot": str(task.slot or "")},
+    }
+    try:
+        return Template.parse(source).render(values, strict=True, limits=UNTRUSTED_LIMITS)
+    except TemplateError:
+        return None  # A name that depends on the task id can't refer to an existing volume.
+
+
+def record_assignment(draft: Draft, task: api.Task, sources: Sequence[str], node: api.Node) -> None:
+    """Fill in `task.volumes`, and record that the task may write to them on the node.
+
+    The records are written with the assignment, because the node can die before it reports that the
+    task has started. `sources` are the local volumes that the task's spec names.
+    """
+    spec = draft.spec(task.service_id, task.revision) or api.ServiceSpec()
+    writable = writable_sources(spec.task.container.mounts, api.MOUNT_TYPE_VOLUME)
+    shared = shared_sources(draft, task.service_id)
+    for source in sources:
+        name = volume_name(draft, task, source, node) if source not in shared else None
+        if name:
+            _record_mount(draft, task, name, node, is_writable=source in writable)
+    for record in anonymous_records(draft, task):
+        if record.node_id == node.id:
+            task.volumes.add(name=record.name, writable=True, must_exist=record.created)
+
+
+def _record_mount(
+    draft: Draft, task: api.Task, name: str, node: api.Node, *, is_writable: bool
+) -> None:
+    old = get_record(draft, name, node.id)
+    must_exist = old is not None and old.created and holds_data(old) and not old.abandoned
+    task.volumes.add(name=name, writable=is_writable, must_exist=must_exist)
+    is_unrecorded = old is None and is_reported(node, name)
+    if not task.slot and (is_unrecorded or (old is not None and old.abandoned)):
+        return  # A global task uses whatever its node has. Only a user decides if that is data.
+    record = reopen_record(old, name, node)
+    record.adopted |= is_unrecorded
+    if is_writable:
+        add_writer(record, task, is_certain=False)
+    # Write even an unchanged record, so that a concurrent `abandon` or `rm` conflicts with it.
+    (draft.create if old is None else draft.replace)(record)
+
+
+def reopen_record(old: api.VolumeRecord | None, name: str, node: api.Node) -> api.VolumeRecord:
+    """Return a copy of the record to change. An abandoned record starts again without writers."""
+    if old is not None and not old.abandoned:
+        return copy_with(old)
+    record = new_record(name, node)
+    if old is not None:
+        record.meta.CopyFrom(old.meta)
+    return record
+
+
+def add_writer(record: api.VolumeRecord, task: api.Task, *, is_certain: bool) -> None:
+    """Make the task's replica the newest writer. `is_certain` is True if the task has started."""
+    replica = (task.service_name, task.slot)
+    others = [copy_with(w) for w in record.writers if (w.service_name, w.slot) != replica]
+    is_only = len(others) == len(record.writers) and not is_certain
+    del record.writers[:]
+    record.writers.extend(others[1 - VOLUME_WRITERS_MAX :])
+    record.writers.add(
+        service_name=task.service_name, slot=task.slot, only_task_id=task.id if is_only else ""
+    )
