@@ -56,9 +56,9 @@ def test_volumes_of_all_nodes(cluster: Cluster) -> None:
 
     cluster.do("service", "rm", "web")
     until(lambda: volumes(cluster, "--filter", "dangling=true") == both)
-    assert cluster.do("volume", "rm", "--node", "worker-1", "data") == "data\n"
+    assert cluster.do("volume", "rm", "-f", "--node", "worker-1", "data") == "data\n"
     assert volumes(cluster) == {("data", "manager-1")}
-    assert cluster.do("volume", "rm", "data") == "data\n"
+    assert cluster.do("volume", "rm", "-f", "data") == "data\n"
     assert volumes(cluster) == set()
 
 

@@ -5,6 +5,9 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+import pytest
+
+from tests.e2e.test_shop_data import check_orders_survive
 from tests.integration.test_volumes import (
     create,
     keeps_its_rows,
@@ -12,6 +15,7 @@ from tests.integration.test_volumes import (
     volumes,
 )
 from tests.support.cluster import Clusters
+from tests.support.networks.lab import start_lab
 from tests.support.waiting import until
 
 
@@ -25,12 +29,12 @@ def test_unrelated_engine_volumes_are_not_touched(clusters: Clusters, dockerd: P
     cluster = clusters.up(1, 0, "docker")
     create(cluster, "web", "--mount", "src=data,dst=/v")
     create(cluster, "other", "--mount", "src=theirs,dst=/v")
-    assert volumes(cluster) == {("data", "manager-1")}
+    assert volumes(cluster) == {("data", "manager-1"), ("theirs", "manager-1")}
     assert "volume is in use - [" in cluster.run("volume", "rm", "data").stderr
-    assert "no such volume: theirs" in cluster.run("volume", "rm", "theirs").stderr
     cluster.do("service", "rm", "web", "other")
     until(lambda: volumes(cluster, "--filter", "dangling=true"))
     assert "data on manager-1" in cluster.do("volume", "prune", "-af")
+    until(lambda: "docker volume rm theirs" in cluster.run("volume", "rm", "-f", "theirs").stderr)
     assert docker("ls", "-q") == before
     docker("rm", "theirs")
 
@@ -42,3 +46,9 @@ def test_a_database_keeps_its_rows_on_an_engine(clusters: Clusters, tmp_path: Pa
     cluster.do("local", "start", "--all")
     assert cluster.rows_of("db") == 5
     loses_its_volume_when_it_is_removed(cluster)
+
+
+@pytest.mark.timeout(600)
+def test_shop_loses_no_order_on_separate_engines() -> None:
+    with start_lab("docker", managers=1, workers=2) as lab:
+        check_orders_survive(lab)

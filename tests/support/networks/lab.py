@@ -61,6 +61,10 @@ class Node(Caller):
         """Run a shell command on this machine, where it sees only this machine's processes."""
         return self.machine.run("sh", "-c", command)
 
+    def swarmctl(self, arguments: str) -> str:
+        """Run swarmctl against this machine's own swarmd."""
+        return self.shell(f"{_SWARMCTL} -H unix://{_SOCKET} {arguments}")
+
     def spawn(self, name: str, command: str) -> int:
         """Start a program in the background and return its pid. `name` is the name of its log."""
         return int(self.shell(f"setsid {command} </dev/null >>{STATE}/{name}.log 2>&1 & echo $!"))

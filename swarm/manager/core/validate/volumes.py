@@ -105,7 +105,7 @@ def with_records(view: View, listed: Mapping[str, Sequence[api.Volume]]) -> Iter
         elif node.id not in listed:
             status = "node is down" if is_down(node) else "node doesn't answer"
         elif records.is_reported(node, record.name):
-            status = "made by hand"
+            status = ""  # It is a Docker volume that this cluster didn't create.
         elif record.created:
             status = "missing"
         else:
@@ -116,7 +116,7 @@ def with_records(view: View, listed: Mapping[str, Sequence[api.Volume]]) -> Iter
             hostname=record.hostname,
             driver=_LOCAL_DRIVER,
             in_use=True,  # Nothing can prune it.
-            status=f"abandoned, {status}" if record.abandoned else status,
+            status=", ".join(filter(None, ["abandoned" if record.abandoned else "", status])),
         )
 
 

@@ -1,0 +1,152 @@
+"""Commands and faults that must lose no order of examples/shop, while a customer orders."""
+
+from __future__ import annotations
+
+import re
+import threading
+from collections.abc import Generator
+from contextlib import contextmanager
+
+import pytest
+
+from swarm import api
+from tests.support.debian_images import write_debian_image, write_postgres_image
+from tests.support.needs import needs
+from tests.support.networks.lab import IMAGE, IMAGE_MOUNT, STATE, SWARMD, Lab, Node, start_lab
+from tests.support.shop import PORT, copy_shop
+from tests.support.waiting import until
+
+pytestmark = [needs("buildah", "postgresql", "python3-psycopg2"), pytest.mark.timeout(600)]
+
+# Only the database runs on the two workers.
+PLACEMENT = """\
+services:
+  db: {deploy: {placement: {constraints: [node.role == worker]}}}
+  migrate: {deploy: {placement: {constraints: [node.role == manager]}}}
+  web: {deploy: {replicas: 1, placement: {constraints: [node.role == manager]}}}
+"""
+
+
+class Shop:
+    def __init__(self, lab: Lab) -> None:
+        self.lab = lab
+        self.acknowledged = 0
+        self._url = f"http://{lab.nodes[0].address}:{PORT}"
+        self._folder = copy_shop(lab.outside.path("/run/shop"))
+        (self._folder / "placement.yaml").write_text(PLACEMENT)
+        archive = lab.outside.path(f"{STATE}/image.tar")
+        for write, name in (
+            (write_postgres_image, "postgres:17"),
+            (write_debian_image, "debian:13-slim"),
+        ):
+            write(archive, name)
+            lab.swarmctl(f"image load <{archive}")
+
+    def deploy(self) -> None:
+        files = f"-c {self._folder}/compose.yaml -c {self._folder}/placement.yaml"
+        self.lab.swarmctl(f"stack deploy -q --detach=false {files} shop")
+
+    def refusal_of(self, arguments: str) -> str:
+        """Run swarmctl, and return its output followed by its exit code."""
+        return self.lab.swarmctl(f"{arguments} 2>&1; echo exit $?")
+
+    def find_database(self) -> tuple[Node, str]:
+        (task,) = self.lab.wait_for_tasks("shop_db", 1)
+        return task.node, task.id
+
+    def _request(self, arguments: str) -> str:
+        return self.lab.outside.run(f"curl -sf --max-time 5 {arguments} && echo OK || true")
+
+    @contextmanager
+    def ordering(self) -> Generator[None]:
+        """Place orders until the block ends, and count those that the shop accepts."""
+        over = threading.Event()
+
+        def order() -> None:
+            while not over.wait(0.1):
+                self.acknowledged += "OK" in self._request(f"-X POST {self._url}/order/1")
+
+        thread = threading.Thread(target=order)
+        thread.start()
+        try:
+            yield
+        finally:
+            over.set()
+            thread.join()
+
+    def check_orders(self) -> None:
+        """Wait for one more order, and check that the shop knows all that it has accepted."""
+        before = self.acknowledged
+        until(lambda: self.acknowledged > before, saying="the shop accepts an order")
+        expected = self.acknowledged
+        counts = until(lambda: re.findall(r"(\d+) sold", self._request(self._url)))
+        assert sum(map(int, counts)) >= expected
+
+
+def create_stray_volume(lab: Lab, node: Node) -> None:
+    """Give the node an empty volume with the database's name, and wait until it reports that."""
+    folder = f"{STATE}/node/worker/runtime/oci/volumes/shop_data"
+    node.shell(
+        "docker volume create shop_data" if lab.runtime == "docker" else f"mkdir -p {folder}"
+    )
+    until(lambda: lab.client.nodes.get(node.name).node.description.volumes)
+
+
+def is_down(lab: Lab, node: Node) -> bool:
+    return lab.client.nodes.get(node.name).node.status.state == api.NODE_STATE_DOWN
+
+
+def check_orders_survive(lab: Lab) -> None:
+    shop = Shop(lab)
+    shop.deploy()
+    home, _ = shop.find_database()
+    (other,) = (node for node in lab.nodes[1:] if node != home)
+    idle = f"--detach {IMAGE_MOUNT} --env TASK_ID=idle --stop-grace-period 0s"
+    on_home = f"--constraint node.hostname=={home.name}"
+    lab.swarmctl(f"service create --name busy --replicas 2 {on_home} {idle} {IMAGE}")
+    create_stray_volume(lab, other)
+
+    with shop.ordering():
+        shop.check_orders()
+        lab.swarmctl("service scale -d shop_db=0")
+        lab.wait_for_tasks("shop_db", 0)
+        lab.swarmctl("service scale -d shop_db=1")
+        shop.check_orders()
+
+        refusal = shop.refusal_of("service scale shop_db=2")
+        assert re.search(r"swarm.volumes.multi-writer=true.*exit 1", refusal, re.DOTALL)
+
+        mount = "--mount src=shop_data,dst=/backup"
+        lab.swarmctl(f"service create --name backup --mode global {mount} {idle} {IMAGE}")
+        lab.wait_for_tasks("backup", 3)
+        lab.swarmctl("stack rm shop")
+        shop.deploy()
+        shop.check_orders()
+
+        data = f"volume shop_data on {home.name}, written by"
+        refusal = shop.refusal_of(f"node rm --force {home.name}")
+        assert re.search(f"{data}.*--abandon-volumes.*exit 1", refusal, re.DOTALL)
+        plan = shop.refusal_of(f"node rm --force --plan {home.name}")
+        assert re.search(f"abandon {data}.*starts on {other.name}.*exit 2", plan, re.DOTALL)
+
+        database = shop.find_database()
+        home.signal_processes(SWARMD)
+        until(lambda: is_down(lab, home), saying="the database's node is down")
+        home.start_swarmd(lab.runtime)
+        lab.wait_for_nodes()
+        shop.check_orders()
+        assert shop.find_database() == database
+
+        former_id = lab.client.nodes.get(home.name).node.id
+        token = lab.swarmctl("join-token -q worker").strip()
+        home.swarmctl("leave")
+        until(lambda: is_down(lab, home), saying="the node has left")
+        home.swarmctl(f"join --token {token} {lab.nodes[0].address}")
+        shop.check_orders()
+        lab.swarmctl(f"node rm {former_id}")
+        shop.check_orders()
+
+
+def test_shop_loses_no_order() -> None:
+    with start_lab("oci", managers=1, workers=2) as lab:
+        check_orders_survive(lab)
