@@ -60,6 +60,8 @@ def node(session: Session, reference: str) -> None:
     lines = [f"node {answer.name}: {state}, {availability}, {run}"]
     if answer.quarantine:
         lines.append(f"  {answer.quarantine}")
+    if answer.note:
+        lines.append(f"  {answer.note}")
     if answer.node.refusal:
         lines.append(f"  gets no new tasks, because it {answer.node.refusal}")
     lines += [f"  {_format_usage(use)}" for use in answer.node.resources]
@@ -97,6 +99,8 @@ def _show_tasks(client: Client, answer: api.ExplainResponse, head: str) -> None:
     for placed in answer.placed:
         state = TASK_STATE.name_of(placed.task.status.state)
         verb = "runs" if state == "running" else f"is {state}"
+        if placed.node_down:
+            verb = f"was last seen {state}"
         lines.append(f"{_task_name(placed)} {verb} on {placed.hostname}. {placed.reason}")
         lines += [f"    {refused.hostname}: {refused.reason}" for refused in placed.refusals]
     click.echo("\n".join(lines))

@@ -182,6 +182,9 @@ DESCRIPTIONS_PER_NODE = Rate(per_s=0.5, burst=10)
 # Deregistrations are rate-limited because each one reschedules the node's tasks. Dropping one is
 # safe, since the node is marked as down anyway once its heartbeats stop.
 DEREGISTRATIONS_PER_NODE = Rate(per_s=0.1, burst=5)
+# Announced restarts are rate-limited because each one delays the replacement of the node's tasks.
+# A node over the limit gets the usual heartbeat timeout.
+RESTARTS_PER_NODE = Rate(per_s=1 / 120, burst=5)
 # The rate limit for status updates that change only a task's endpoints or message. State changes
 # are exempt, because a task goes through only about a dozen states.
 STATUS_DETAILS_PER_NODE = Rate(per_s=10, burst=200)

@@ -17,6 +17,8 @@ log = logging.getLogger(__name__)
 _BACKOFF_FIRST_S = 0.2
 _BACKOFF_MAX_S = 5.0
 _STOP_TIMEOUT_S = 10.0
+# An announcement takes about 0.2 s. This also allows for the election of a new leader.
+_ANNOUNCE_TIMEOUT_S = 2.0
 # When the agent stops its tasks, it gets this much time on top of their grace periods.
 _STOP_TASKS_MARGIN_S = 60.0
 
@@ -36,6 +38,8 @@ class AgentProcess:
         # Maps the id of each stopping task to the event loop time at which its grace period ends.
         self._tasks_end_at: dict[str, float] = {}
         self._failure = ""
+        self._has_session = False
+        self._restart_announced = asyncio.Event()
 
     def start(self) -> None:
         self._supervisor = asyncio.create_task(self._supervise(), name="agent")
@@ -53,6 +57,17 @@ class AgentProcess:
         """Send the node's renewed certificate and key to the agent."""
         self._config["bundle"] = bundle
         self._send_command({"cmd": "renewed", "bundle": bundle})
+
+    async def announce_restart(self) -> None:
+        """Ask the managers for a grace period, and wait briefly until they have stored it."""
+        if not self._has_session:
+            return
+        self._send_command({"cmd": "announce_restart"})
+        try:
+            async with asyncio.timeout(_ANNOUNCE_TIMEOUT_S):
+                await self._restart_announced.wait()
+        except TimeoutError:
+            log.warning("The managers haven't confirmed the restart. They may replace the tasks.")
 
     async def stop(self, *, stop_tasks: bool = False) -> None:
         """Stop the agent. Its tasks keep running unless `stop_tasks` is set."""
@@ -140,6 +155,7 @@ class AgentProcess:
                 log.warning("the agent sent something that is not JSON")
             else:
                 self._handle_event(event)
+        self._has_session = False
         return await self._process.wait()
 
     def _handle_event(self, event: dict[str, Any]) -> None:
@@ -153,6 +169,10 @@ class AgentProcess:
             self._tasks_end_at.pop(task_id, None)
             if within_s:
                 self._tasks_end_at[task_id] = asyncio.get_running_loop().time() + within_s
+        if event.get("event") in ("session", "no_session"):
+            self._has_session = event["event"] == "session"
+        if event.get("event") == "restart_announced":
+            self._restart_announced.set()
         if event.get("event") in ("stopped", "failed"):
             self._has_tasks_to_stop = False
         self._on_event(event)

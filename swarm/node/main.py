@@ -22,7 +22,7 @@ from swarm.model.runtimes import RUNTIME_HELP
 from swarm.node import config as settings
 from swarm.node.config import ConfigError, NodeConfig, reload_config
 from swarm.node.errors import EXPECTED_ERRORS, StateError
-from swarm.node.systemd import Supervisor
+from swarm.node.systemd import Supervisor, is_machine_stopping
 from swarm.version import VERSION
 
 if TYPE_CHECKING:
@@ -179,8 +179,10 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
     gc.freeze()
     gc.enable()
     stop = asyncio.Event()
+    received: set[signal.Signals] = set()
 
     def on_stop_signal(number: signal.Signals) -> None:
+        received.add(number)
         log.info("%s: swarmd ends", number.name)
         supervisor.notify_stopping()
         stop.set()
@@ -225,7 +227,10 @@ async def _run_node(config: NodeConfig, given: Mapping[str, Any], supervisor: Su
         # Stop the node before its sockets, so that leadership is transferred before clients are
         # disconnected.
         if node is not None:
-            await node.stop()
+            # SIGINT says that swarmd won't be back soon. Our container image is stopped with it.
+            may_return = received == {signal.SIGTERM}
+            is_restart = may_return and not await asyncio.to_thread(is_machine_stopping)
+            await node.stop(is_restart=is_restart)
         await docker_sockets.close()
         if front is not None:
             await front.stop()

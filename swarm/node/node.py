@@ -365,14 +365,20 @@ class Node:
         if self._agent is not None:
             self._agent.change_settings(_settings_of_agent(config))
 
-    async def stop(self) -> None:
-        """Stop the agent and the manager. Tasks keep running."""
+    async def stop(self, *, is_restart: bool = False) -> None:
+        """Stop the agent and the manager. Tasks keep running.
+
+        With `is_restart`, first ask the managers not to replace the tasks for a while.
+        """
         self._is_stopping = True
         await cancel_and_wait(*self._requests)
         await self._background.cancel()
         async with self._changing:
             await self._background.cancel()
             self._sync_autolock()
+            # The manager must still run, because it may be the leader that stores the announcement.
+            if is_restart and self._agent is not None:
+                await self._agent.announce_restart()
             await asyncio.gather(self._stop_agent(), self._lifecycle.stop())
 
     async def _start_member(self, state: StoredState, bundle: NodeBundle) -> None:

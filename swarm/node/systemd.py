@@ -1,9 +1,10 @@
-"""Reports swarmd's status to systemd with the sd_notify(3) protocol."""
+"""Reports swarmd's status to systemd with the sd_notify(3) protocol, and asks for the machine's."""
 
 import asyncio
 import logging
 import os
 import socket
+import subprocess
 import time
 from collections.abc import Generator, MutableMapping
 from contextlib import contextmanager
@@ -14,6 +15,20 @@ log = logging.getLogger(__name__)
 _PINGS_PER_PERIOD = 3
 # swarmd must not hang if systemd's notification queue is full.
 _SEND_TIMEOUT_S = 1.0
+# systemctl usually answers within 10 ms, and must not hold up swarmd's exit.
+_SYSTEMCTL_TIMEOUT_S = 2.0
+
+
+def is_machine_stopping() -> bool:
+    """Return True if systemd is shutting the machine down or rebooting it."""
+    command = ("systemctl", "is-system-running")
+    try:
+        done = subprocess.run(
+            command, capture_output=True, timeout=_SYSTEMCTL_TIMEOUT_S, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired):
+        return False
+    return done.stdout.strip() == b"stopping"
 
 
 class Supervisor:

@@ -1,9 +1,11 @@
-"""Faults of the agents: a full database, a failing container runtime, and outages."""
+"""Faults of the agents: a full database, a failing container runtime, restarts and outages."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from swarm.manager.core.dispatcher.liveness import RESTART_GRACE_S
+from swarm.manager.core.events import Resign
 from swarm.manager.core.orchestrator.node_rules import ORPHAN_AFTER_NS
 from swarm.simulation import control
 from swarm.worker.core import events
@@ -22,7 +24,9 @@ class AgentFaults:
             "agent_disk_full": (2.0, self._fill_disk),
             "runtime_errors": (2.0, self._fail_runtime_calls),
             "all_agents_pause": (9.0, self._pause_all_agents),
+            "short_outage": (2.0, self._stay_down_briefly),
             "long_outage": (5.0, self._stay_down_for_a_day),
+            "announced_restart": (3.0, self._restart_swarmd),
         }
 
     def _pick_machine(self) -> Machine:
@@ -61,13 +65,38 @@ class AgentFaults:
         for agent in agents:
             agent.resume()
 
-    def _stay_down_for_a_day(self) -> control.Steps:
-        """Shut an agent down, and advance all wall clocks until its tasks are orphaned."""
-        machine = self._pick_machine()
+    def _restart_swarmd(self) -> control.Steps:
+        """Announce a restart and stop a node's agent and manager. Some return too late."""
+        leader = self._cluster.leader()
+        is_leader = leader is not None and self._rng.random() < 0.6
+        machine = leader.machine if leader is not None and is_leader else self._pick_machine()
+        machine.agent.submit(events.AnnounceRestart())
+        yield self._rng.uniform(0.0, 0.6)
+        machine.agent.crash()
+        if (manager := machine.manager) is not None and manager.responsive:
+            manager.submit(Resign())
+            yield 0.3
+            manager.crash()
+        yield self._rng.choices((1.0, 8.0, RESTART_GRACE_S + 5.0), (4, 5, 1))[0]
+        machine.start_manager()
+        machine.start_agent()
+
+    def _go_down(self, machine: Machine) -> control.Steps:
+        """Have a node marked down immediately, while its containers keep running."""
         machine.agent.submit(events.Deregister())
         yield 0.1
         machine.agent.crash()
         yield self._rng.uniform(0.5, 3.0)
+
+    def _stay_down_briefly(self) -> control.Steps:
+        machine = self._pick_machine()
+        yield from self._go_down(machine)
+        machine.start_agent()
+
+    def _stay_down_for_a_day(self) -> control.Steps:
+        """Shut an agent down, and advance all wall clocks until its tasks are orphaned."""
+        machine = self._pick_machine()
+        yield from self._go_down(machine)
         self._cluster.note("fault", "a day passes")
         for other in self._cluster.machines.values():
             other.clock.skew_s += ORPHAN_AFTER_NS / 1e9

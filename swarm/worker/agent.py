@@ -60,6 +60,7 @@ NodeNotice = (
     | effects.SessionDown
     | effects.RoleChanged
     | effects.RootChanged
+    | effects.RestartAnnounced
     | effects.AllStopped
     | effects.Warn
     | Stopping
@@ -201,6 +202,7 @@ class Agent:
                 | effects.SessionDown()
                 | effects.RoleChanged()
                 | effects.RootChanged()
+                | effects.RestartAnnounced()
                 | effects.AllStopped()
                 | effects.Warn()
             ):

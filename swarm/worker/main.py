@@ -145,6 +145,8 @@ class EventWriter:
                 self.write_event(event="warning", message=message)
             case Stopping(task_id, within_s):
                 self.write_event(event="stopping", task_id=task_id, within_s=within_s)
+            case effects.RestartAnnounced():
+                self.write_event(event="restart_announced")
             case effects.AllStopped():
                 self.write_event(event="stopped")
 
@@ -353,6 +355,8 @@ class Process:
                 self._apply_settings(command["settings"])
             case "managers":
                 self._agent.deliver(events.ManagersGiven(list(command["addresses"])))
+            case "announce_restart":
+                self._agent.deliver(events.AnnounceRestart())
             case "stop_all":
                 self._agent.deliver(events.StopAll())
             case "stop":

@@ -106,6 +106,9 @@ BUGS = {
     "failures-forgotten": Bug("restarts back off up to their limit"),
     "fsync-retried": Bug("the log is readable after a crash", *LOST, needs="failed_sync"),
     "generic-ignored": Bug("no node is overcommitted", CONVERGES, needs="reservations"),
+    "grace-ends-with-leader": Bug(
+        "a restarting node gets its grace period", needs="announced_restart"
+    ),
     "grace-from-start": Bug("a task has its whole grace period"),
     "half-decided": Bug("changes made before an exception are undone", needs="poisoned_services"),
     "health-reported-once": Bug(CONVERGES, needs="flapping_health"),
@@ -172,6 +175,7 @@ BUGS = {
     "restart-delay-from-start": Bug("a restart delay starts when the old task ends"),
     "restart-delay-in-seconds": Bug("a task starts when its restart delay is over"),
     "restore-merges": Bug("equal tables at an equal index", "core does not fail"),
+    "returned-task-replaced": Bug("a node that returns keeps its tasks", needs="short_outage"),
     "revoked-access-stays": Bug(CONVERGES, needs="host_access"),
     "rollback-of-a-rollback": Bug("a rollback is never rolled back", needs="rollbacks"),
     "run-goes-by-creation": Bug("a finished service does not expire early", needs="runs"),
@@ -193,6 +197,9 @@ BUGS = {
     "stop-awaited-a-minute": Bug(OVERLAP, needs="long_stops"),
     "stop-not-awaited": Bug(OVERLAP),
     "stop-only-signals": Bug(CONVERGES, needs="containers"),
+    "stranded-task-stopped": Bug(
+        "a task on a down node stays until its replacement has a node", needs="short_outage"
+    ),
     "subnet-hidden-from-all": Bug(CONVERGES, needs="networks"),
     "subnet-hides-route": Bug("subnets avoid the nodes' routes", needs="networks"),
     "subnet-inside-another": Bug("subnets don't overlap", needs="networks"),

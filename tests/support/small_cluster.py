@@ -309,11 +309,16 @@ class SmallCluster:
 
     def live(self, service: str) -> list[api.Task]:
         """Return the tasks that should run, except those that wait only for their successor."""
-        return [t for t in self.tasks(service) if is_desired_running(t) and not t.outgoing]
+        return [task for task in self._desired(service) if not task.outgoing]
 
     def running(self, service: str) -> list[api.Task]:
-        desired = filter(is_desired_running, self.tasks(service))
-        return [task for task in desired if task.status.state == api.TASK_STATE_RUNNING]
+        return [t for t in self._desired(service) if t.status.state == api.TASK_STATE_RUNNING]
+
+    def _desired(self, service: str) -> list[api.Task]:
+        """Return the tasks that should run, except those that are stranded on a down node."""
+        tasks = self.tasks(service)
+        stranded = {task.stranded_id for task in tasks}
+        return [task for task in tasks if is_desired_running(task) and task.id not in stranded]
 
     def spread(self, service: str) -> dict[str, int]:
         return dict(sorted(Counter(task.node_id for task in self.live(service)).items()))

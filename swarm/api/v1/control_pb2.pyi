@@ -1474,8 +1474,11 @@ class PlacedTask(_message.Message):
     HOSTNAME_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     REFUSALS_FIELD_NUMBER: _builtins.int
+    NODE_DOWN_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     reason: _builtins.str
+    node_down: _builtins.bool
+    """True if the node is down, so that the task's state may be out of date."""
     @_builtins.property
     def task(self) -> _task_pb2.Task: ...
     @_builtins.property
@@ -1489,10 +1492,11 @@ class PlacedTask(_message.Message):
         hostname: _builtins.str = ...,
         reason: _builtins.str = ...,
         refusals: _abc.Iterable[Global___NodeRefusal] | None = ...,
+        node_down: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["task", b"task"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostname", b"hostname", "reason", b"reason", "refusals", b"refusals", "task", b"task"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostname", b"hostname", "node_down", b"node_down", "reason", b"reason", "refusals", b"refusals", "task", b"task"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1649,7 +1653,9 @@ class ExplainResponse(_message.Message):
     running: _builtins.int
     wanted: _builtins.int
     note: _builtins.str
-    """Says that the service's update is paused or was rolled back, or that a job's run was skipped."""
+    """Says that the service's update is paused or was rolled back, or that a job's run was skipped.
+    For a node that is restarting or down, it says what happens to the tasks.
+    """
     quarantine: _builtins.str
     """Why a service, a task's service or a node is in quarantine."""
     @_builtins.property

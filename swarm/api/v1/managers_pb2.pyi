@@ -133,11 +133,13 @@ class NodeHeartbeat(_message.Message):
     DESCRIPTION_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
     GOODBYE_FIELD_NUMBER: _builtins.int
+    RESTARTING_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     age_ns: _builtins.int
     """The age of the heartbeat when this message was sent."""
     address: _builtins.str
     goodbye: _builtins.bool
+    restarting: _builtins.bool
     @_builtins.property
     def description(self) -> _node_pb2.NodeDescription:
         """Set when the agent has just connected or its description has changed."""
@@ -150,10 +152,11 @@ class NodeHeartbeat(_message.Message):
         description: _node_pb2.NodeDescription | None = ...,
         address: _builtins.str = ...,
         goodbye: _builtins.bool = ...,
+        restarting: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "age_ns", b"age_ns", "description", b"description", "goodbye", b"goodbye", "node_id", b"node_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "age_ns", b"age_ns", "description", b"description", "goodbye", b"goodbye", "node_id", b"node_id", "restarting", b"restarting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -68,8 +68,8 @@ class _NodeStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_NodeState.V
     """The current leader has not received a heartbeat from the node yet."""
     NODE_STATE_DOWN: _NodeState.ValueType  # 1
     NODE_STATE_READY: _NodeState.ValueType  # 2
-    NODE_STATE_DISCONNECTED: _NodeState.ValueType  # 3
-    """The node has deregistered itself."""
+    NODE_STATE_RESTARTING: _NodeState.ValueType  # 3
+    """swarmd has announced a restart. The node keeps its tasks for a grace period, and gets no others."""
 
 class NodeState(_NodeState, metaclass=_NodeStateEnumTypeWrapper): ...
 
@@ -77,8 +77,8 @@ NODE_STATE_UNKNOWN: NodeState.ValueType  # 0
 """The current leader has not received a heartbeat from the node yet."""
 NODE_STATE_DOWN: NodeState.ValueType  # 1
 NODE_STATE_READY: NodeState.ValueType  # 2
-NODE_STATE_DISCONNECTED: NodeState.ValueType  # 3
-"""The node has deregistered itself."""
+NODE_STATE_RESTARTING: NodeState.ValueType  # 3
+"""swarmd has announced a restart. The node keeps its tasks for a grace period, and gets no others."""
 Global___NodeState: _TypeAlias = NodeState  # noqa: Y015
 
 @_typing.final

@@ -72,7 +72,7 @@ class AttachMethods(ControlRequests):
             except InvalidRequest:
                 raise no_service from None
         tasks = sorted(store.tasks_of_service(service.id), key=lambda t: t.meta.created_at_ns)
-        if sum(is_desired_running(task) for task in tasks) > 1:
+        if sum(is_desired_running(task) and not task.stranded_id for task in tasks) > 1:
             raise FailedPrecondition(
                 f"Service {service.name} has several tasks. Choose one from `swarmctl "
                 f"service ps {service.name}`."

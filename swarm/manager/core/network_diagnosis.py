@@ -64,6 +64,8 @@ def list_conflicts(
 
 def _explain_silence(node: api.Node) -> api.NetworkFault:
     path = node.description.data_path
+    if node.status.state == api.NODE_STATE_RESTARTING:
+        return api.NetworkFault(problem="The node is restarting. Try again in a moment.")
     if node.status.state != api.NODE_STATE_READY:
         return api.NetworkFault(problem="The node is down.", command="systemctl start swarmd")
     if path.fallback == api.NETWORK_FALLBACK_ENGINE_NETWORKS:

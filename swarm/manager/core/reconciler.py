@@ -181,6 +181,8 @@ class Reconciler:
                 self._node_rows.record_heartbeat(heartbeat)
             if heartbeat.goodbye and self._deregistrations.allows(heartbeat.node_id, now):
                 self.liveness.deregister_node(heartbeat.node_id, at)
+            elif heartbeat.restarting:
+                self.liveness.record_restart(heartbeat.node_id, at)
             else:
                 self.liveness.record_heartbeat(heartbeat.node_id, at)
 

@@ -273,23 +273,23 @@ class ManagerCore:
                         event.session_id, "this cluster was replaced by a newer one", out
                     )
                     return
-                self._forwarder.add_heartbeat(node_id, now)
+                self._forwarder.add_heartbeat(node_id, now, restarting=message.restarting)
                 row = self.store.node(node_id)
                 self._forwarder.add_description(node_id, hello.description, hello.address, row)
                 older = self.sessions.open_session(event.session_id, node_id, hello, now)
                 if older is not None:
                     self._close_session(older, "the agent has connected again", out)
             case "heartbeat":
-                self._forwarder.add_heartbeat(node_id, now)
+                self._forwarder.add_heartbeat(node_id, now, restarting=message.restarting)
                 out.append(fx.SessionSend(event.session_id, _HEARTBEAT_ACK))
             case "description":
-                self._forwarder.add_heartbeat(node_id, now)
+                self._forwarder.add_heartbeat(node_id, now, restarting=message.restarting)
                 row = self.store.node(node_id)
                 self._forwarder.add_description(node_id, message.description, "", row)
             case "goodbye":
                 self._forwarder.add_heartbeat(node_id, now, goodbye=True)
             case "statuses":
-                self._forwarder.add_heartbeat(node_id, now)
+                self._forwarder.add_heartbeat(node_id, now, restarting=message.restarting)
                 updates = message.statuses.updates
                 unstored = self.sessions.ingest_statuses(event.session_id, updates, self.store, now)
                 self._forwarder.add_statuses(unstored)

@@ -18,6 +18,8 @@ def node_to_json(view: api.NodeView, tls_info: Json | None = None) -> Json:
     if tls_info:
         shown["Description"]["TLSInfo"] = tls_info
     shown["Status"] = to_json(node.status)
+    if node.status.state == api.NODE_STATE_RESTARTING:
+        shown["Status"]["State"] = "disconnected"  # This is the nearest of Docker's four states.
     if node.HasField("quarantine"):
         shown["Status"]["Message"] = node.quarantine.reason
     if view.HasField("manager"):

@@ -19,6 +19,7 @@ from swarm.simulation.invariants.jobs import ExpiryInvariants, JobInvariants
 from swarm.simulation.invariants.log import CommittedLog, TookEffect, check_entries
 from swarm.simulation.invariants.mirror import Mirror
 from swarm.simulation.invariants.networks import NetworkInvariants
+from swarm.simulation.invariants.outages import OutageInvariants
 from swarm.simulation.invariants.overlap import OverlapInvariants
 from swarm.simulation.invariants.placement import KeepInPlaceInvariants, PlacementInvariants
 from swarm.simulation.invariants.raft import RaftInvariants
@@ -53,6 +54,7 @@ class Invariants:
         self.releases = ReleaseInvariants(mirror)
         self.jobs = JobInvariants(mirror)
         self.drains = DrainInvariants(mirror)
+        self.outages = OutageInvariants(mirror, lambda: cluster.loop.now)
         self.expiry = ExpiryInvariants(mirror)
         self.overlap = OverlapInvariants(
             mirror,
@@ -119,6 +121,7 @@ class Invariants:
         self.expiry.check_entry(changes, {revision for _, revision in effects})
         for check in (self.files, self.updates, self.jobs, self.overlap, self.history, self.delays):
             check.check_entry(changes)
+        self.outages.check_entry(changes)
         self.releases.check_entry(changes)
         self.networks.check_entry(changes)
         self.ports.check_entry()

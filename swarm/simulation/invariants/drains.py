@@ -124,7 +124,7 @@ class DrainInvariants:
 
 def _is_moving(tasks: dict[str, api.Task]) -> bool:
     newest = next(reversed(tasks.values()), None)
-    if newest is None or newest.replaces not in tasks:
+    if newest is None or newest.stranded_id or newest.replaces not in tasks:
         return False
     return (
         newest.status.state < api.TASK_STATE_RUNNING

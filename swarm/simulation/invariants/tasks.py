@@ -33,7 +33,7 @@ class TaskInvariants:
                 self._wanted[slot_key(old), old.revision].pop(old.id, None)
             if isinstance(new := change.new, api.Task) and _is_active(new):
                 key = (slot_key(new), new.revision)
-                self._wanted.setdefault(key, {})[new.id] = new.replaces
+                self._wanted.setdefault(key, {})[new.id] = new.stranded_id or new.replaces
                 touched[key] = None
         for slot, revision in touched:
             self._check_slot(slot, revision)

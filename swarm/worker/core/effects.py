@@ -325,6 +325,11 @@ class RootChanged:
 
 
 @dataclass(frozen=True, slots=True)
+class RestartAnnounced:
+    """The managers have stored that this node is restarting."""
+
+
+@dataclass(frozen=True, slots=True)
 class AllStopped:
     """The agent has removed all its tasks and deregistered, so the node can leave the cluster."""
 
@@ -367,6 +372,7 @@ Effect = (
     | SessionDown
     | RoleChanged
     | RootChanged
+    | RestartAnnounced
     | AllStopped
     | Warn
     | TaskEffect

@@ -161,6 +161,11 @@ class StopAll:
 
 
 @dataclass(frozen=True, slots=True)
+class AnnounceRestart:
+    """swarmd is about to exit, and its tasks will keep running."""
+
+
+@dataclass(frozen=True, slots=True)
 class Deregister:
     """The agent should notify the managers that it is gone. Only the simulator sends this."""
 
@@ -375,6 +380,7 @@ Event = (
     | RoutesChanged
     | PortFaultsChanged
     | StopAll
+    | AnnounceRestart
     | Deregister
     | LogsEnded
     | TaskEvent

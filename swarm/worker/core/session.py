@@ -81,6 +81,7 @@ SessionEvent = (
     | events.ManagersGiven
     | events.CertificateRenewed
     | events.Described
+    | events.AnnounceRestart
 )
 
 
@@ -120,6 +121,7 @@ class Session:
         self._report_at = 0.0
         self._expected_wakeup: float | None = None
         self._ended = False
+        self._is_restarting = False
         self._out: list[effects.Effect | SessionRequest] = []
 
     @property
@@ -160,6 +162,9 @@ class Session:
                 self._certificate_renewed(role, root, now)
             case events.Described(description=description):
                 self._on_described(description)
+            case events.AnnounceRestart():
+                self._is_restarting = True
+                self._heartbeat_at = now
         return self._out
 
     def run_timers(self, now: float) -> list[effects.Effect | SessionRequest]:
@@ -236,7 +241,7 @@ class Session:
             store_version=store_version,
         )
         self._out.append(effects.Connect(self._session, address))
-        self._out.append(effects.Send(self._session, api.AgentMessage(hello=hello)))
+        self._out += self._send_message(api.AgentMessage(hello=hello))
 
     def _pick_manager(self) -> str | None:
         candidates = self._all_managers()
@@ -308,6 +313,8 @@ class Session:
             self._out.append(effects.SessionUp(self._manager))
             self._send_description()
         self._out.append(info)
+        if self._is_restarting and info.node.status.state == api.NODE_STATE_RESTARTING:
+            self._out.append(effects.RestartAnnounced())
         self._compare_role(info, now)
         if info.root_certificate_pem and info.root_certificate_pem != self._root:
             self._root = info.root_certificate_pem
@@ -372,6 +379,7 @@ class Session:
             self._out += self.flush_statuses()
 
     def _send_message(self, message: api.AgentMessage) -> list[effects.Effect]:
+        message.restarting = self._is_restarting
         return [effects.Send(self._session, message)] if self._session is not None else []
 
     def _silent_from(self) -> float:

@@ -181,6 +181,7 @@ class AgentCore:
                 | events.SessionClosed()
                 | events.ManagersGiven()
                 | events.CertificateRenewed()
+                | events.AnnounceRestart()
             ):
                 self._serve_session(self._session.handle(event, now), now, now_ns)
             case events.Described(description=description):

@@ -171,6 +171,8 @@ function describeProgress(
 export function healthOfNode(node) {
   if (node.state === "down") return { level: "bad", text: `This node went down ${ago(node.changedAt)}.` };
   if (node.quarantine) return { level: "bad", text: sentence(`This node is ${node.quarantine}`) };
+  if (node.state === "restarting")
+    return { level: "busy", text: "swarmd is restarting on this node. Its tasks keep running." };
   if (node.state !== "ready")
     return { level: "busy", text: "The managers are waiting for this node to report." };
   const left = tasksOfNode(node.id).length;

@@ -1,4 +1,4 @@
-"""The leader's failure detector, which marks nodes READY or DOWN based on heartbeats.
+"""The leader's failure detector, which marks nodes READY, RESTARTING or DOWN based on heartbeats.
 
 Heartbeats are never stored. Only a change of a node's state is written to the store.
 """
@@ -13,6 +13,8 @@ from dataclasses import dataclass, field
 from swarm import api
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import StoreChange, View
+from swarm.model.limits import RESTARTS_PER_NODE
+from swarm.model.rate_limit import TokenBucket
 from swarm.model.units import NS_PER_SECOND
 
 DEFAULT_PERIOD_NS = NS_PER_SECOND
@@ -22,9 +24,14 @@ PERIODS = 4.5
 # If most nodes go silent together, the leader's own network is probably at fault. Wait this many
 # extra heartbeat periods before marking them down.
 MASS_DOWN_PERIODS = 2
+# The timeout of a node that has announced a restart. An upgraded swarmd needs a few seconds to
+# start on an idle machine, and several times as long on a busy one.
+RESTART_GRACE_S = 30.0
 
 SILENT = "heartbeat failure"
 DEREGISTERED = "the node has logged off"
+RESTARTING = "swarmd is restarting"
+NOT_RESTARTED = "swarmd was stopped and hasn't returned"
 
 
 @dataclass(slots=True)
@@ -51,13 +58,24 @@ class _Watched:
     # The leader's total stall time when this node's last heartbeat arrived. Any later stall of the
     # leader's event loop extends the node's timeout.
     shift: float
-    alive: bool = False
-    down: bool = False
+    # The state that the node should have in the store. UNKNOWN means that there is no news yet.
+    observed: api.NodeState.ValueType = api.NODE_STATE_UNKNOWN
+    message: str = ""
+    # The time at which the node deregistered or announced a restart.
     gone_at: float | None = None
     # Extra seconds before this node times out, granted when most nodes stop responding at once.
     held: float = 0.0
     # True if the node is in the heap of heartbeat deadlines.
     queued: bool = False
+    restarts: TokenBucket = field(default_factory=lambda: TokenBucket(RESTARTS_PER_NODE))
+
+    @property
+    def down(self) -> bool:
+        return self.observed == api.NODE_STATE_DOWN
+
+    @property
+    def restarting(self) -> bool:
+        return self.observed == api.NODE_STATE_RESTARTING
 
 
 class Liveness:
@@ -98,24 +116,29 @@ class Liveness:
         node = self._nodes.get(node_id)
         if node is None or (node.gone_at is not None and at < node.gone_at):
             return
-        if at > node.last_seen or not node.alive:
+        if at > node.last_seen or node.observed != api.NODE_STATE_READY:
             node.last_seen = max(at, node.last_seen)
             node.shift = self._shift
-        node.alive, node.gone_at, node.held = True, None, 0.0
-        if node.down:
-            node.down = False
-            self._queue_deadline(node_id, node)
-        if node.stored == api.NODE_STATE_READY:
-            self._dirty.pop(node_id, None)
-        else:
-            self._dirty[node_id] = None
+        node.gone_at, node.held = None, 0.0
+        self._set_state(node_id, node, api.NODE_STATE_READY, "")
+        self._queue_deadline(node_id, node, at)
+
+    def record_restart(self, node_id: str, at: float) -> None:
+        """Start a node's grace period. Repeating the announcement doesn't extend the period."""
+        node = self._nodes.get(node_id)
+        if node is None or node.down or node.restarting:
+            return
+        self.record_heartbeat(node_id, at)
+        if node.restarts.try_acquire(node.last_seen):
+            node.gone_at = at
+            self._set_state(node_id, node, api.NODE_STATE_RESTARTING, RESTARTING)
 
     def deregister_node(self, node_id: str, at: float) -> None:
         """Mark a node down because its agent shut down. Earlier heartbeats are then ignored."""
         node = self._nodes.get(node_id)
         if node is not None and at >= node.last_seen:
             node.gone_at = at
-            self._mark_down(node_id, node)
+            self._set_state(node_id, node, api.NODE_STATE_DOWN, DEREGISTERED)
 
     def forget_node(self, node_id: str) -> None:
         """Stop monitoring a node's heartbeats until the node is next updated in the store."""
@@ -163,20 +186,24 @@ class Liveness:
             node.queued = False
             if not node.down:
                 node.last_seen, node.shift = now, self._shift
-                self._queue_deadline(node_id, node)
+                self._queue_deadline(node_id, node, now)
 
     def _watch_node(self, node: api.Node, now: float) -> None:
         watched = _Watched(node.status.state, now, self._shift)
         self._nodes[node.id] = watched
-        if node.status.state == api.NODE_STATE_DOWN:
-            watched.down = True
-        else:
-            self._queue_deadline(node.id, watched)
+        if node.status.state != api.NODE_STATE_READY:
+            watched.observed, watched.message = node.status.state, node.status.message
+        if not watched.down:
+            self._queue_deadline(node.id, watched, now)
 
-    def _queue_deadline(self, node_id: str, node: _Watched) -> None:
-        if not node.queued:
-            node.queued = True
-            heapq.heappush(self._heap, (self._deadline_of(node), node_id))
+    def _queue_deadline(self, node_id: str, node: _Watched, now: float) -> None:
+        if node.queued:
+            return
+        node.queued, at = True, self._deadline_of(node)
+        if node.restarting:
+            # Check early, because the usual timeout applies again as soon as the node returns.
+            at = min(at, now + self.timeout)
+        heapq.heappush(self._heap, (at, node_id))
 
     def _node_changed(self, node_id: str, new: object, now: float) -> None:
         if not isinstance(new, api.Node):
@@ -187,28 +214,27 @@ class Liveness:
             self._watch_node(new, now)
             return
         watched.stored = new.status.state
-        if (watched.down and watched.stored == api.NODE_STATE_DOWN) or (
-            watched.alive and watched.stored == api.NODE_STATE_READY
-        ):
-            self._dirty.pop(node_id, None)
-        elif watched.down or watched.alive:
-            self._dirty[node_id] = None
+        self._set_state(node_id, watched, watched.observed, watched.message)
 
     def _deadline_of(self, node: _Watched) -> float:
-        return node.last_seen + self.timeout + node.held + (self._shift - node.shift)
+        timeout = max(self.timeout, RESTART_GRACE_S) if node.restarting else self.timeout
+        return node.last_seen + timeout + node.held + (self._shift - node.shift)
 
-    def _mark_down(self, node_id: str, node: _Watched) -> None:
-        node.down, node.alive = True, False
-        if node.stored == api.NODE_STATE_DOWN:
+    def _set_state(
+        self, node_id: str, node: _Watched, state: api.NodeState.ValueType, message: str
+    ) -> None:
+        node.observed, node.message = state, message
+        if state in (node.stored, api.NODE_STATE_UNKNOWN):
             self._dirty.pop(node_id, None)
         else:
             self._dirty[node_id] = None
 
+    def _mark_down(self, node_id: str, node: _Watched) -> None:
+        message = NOT_RESTARTED if node.restarting else SILENT
+        self._set_state(node_id, node, api.NODE_STATE_DOWN, message)
+
     def _transition_of(self, node_id: str, node: _Watched) -> Transition:
-        if node.down:
-            message = SILENT if node.gone_at is None else DEREGISTERED
-            return Transition(node_id, api.NODE_STATE_DOWN, message)
-        return Transition(node_id, api.NODE_STATE_READY, "")
+        return Transition(node_id, node.observed, node.message)
 
     def _expire_nodes(self, now: float, report: LivenessReport) -> None:
         overdue = self._pop_overdue(now)
@@ -222,7 +248,7 @@ class Liveness:
                 node = self._nodes[node_id]
                 # Start the grace period now, as the heartbeat deadline may have passed long ago.
                 node.held = now - self._deadline_of(node) + MASS_DOWN_PERIODS * self._period
-                self._queue_deadline(node_id, node)
+                self._queue_deadline(node_id, node, now)
             fresh = []
         for node_id in held + fresh:
             with self._isolate_failure(node_id):
@@ -243,7 +269,7 @@ class Liveness:
                 overdue.append(node_id)
                 continue
             with self._isolate_failure(node_id):
-                self._queue_deadline(node_id, node)
+                self._queue_deadline(node_id, node, now)
         return overdue
 
     @contextmanager

@@ -288,7 +288,9 @@ class Sessions:
             self._schedule_flush(session, now)
             return
         self._index_slot_volumes(new)
-        if old.role != new.role or old.spec != new.spec:
+        # An agent that announces a restart waits until it sees the node's new state.
+        is_confirmed = old.status.state != new.status.state == api.NODE_STATE_RESTARTING
+        if old.role != new.role or old.spec != new.spec or is_confirmed:
             session.owes_info = True
             self._schedule_flush(session, now)
         if old.description.images.digests != new.description.images.digests:

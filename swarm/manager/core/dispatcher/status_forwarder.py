@@ -21,7 +21,8 @@ REPEAT_S = 1.0
 @dataclass(slots=True)
 class _Heartbeat:
     at: float
-    goodbye: bool = False
+    goodbye: bool
+    restarting: bool
 
 
 @dataclass(slots=True)
@@ -49,8 +50,10 @@ class StatusForwarder:
         self._sent: dict[str, tuple[api.TaskStatusUpdate, float]] = {}
         self._descriptions = RateLimit(DESCRIPTIONS_PER_NODE)
 
-    def add_heartbeat(self, node_id: str, now: float, *, goodbye: bool = False) -> None:
-        self._heartbeats[node_id] = _Heartbeat(now, goodbye)
+    def add_heartbeat(
+        self, node_id: str, now: float, *, goodbye: bool = False, restarting: bool = False
+    ) -> None:
+        self._heartbeats[node_id] = _Heartbeat(now, goodbye, restarting)
 
     def add_description(
         self, node_id: str, description: api.NodeDescription, address: str, stored: api.Node | None
@@ -123,7 +126,10 @@ class StatusForwarder:
         Descriptions are rate-limited, so one may be deferred to a later heartbeat.
         """
         node = api.NodeHeartbeat(
-            node_id=node_id, age_ns=int((now - heartbeat.at) * 1e9), goodbye=heartbeat.goodbye
+            node_id=node_id,
+            age_ns=int((now - heartbeat.at) * 1e9),
+            goodbye=heartbeat.goodbye,
+            restarting=heartbeat.restarting,
         )
         described = self._described.get(node_id)
         if (

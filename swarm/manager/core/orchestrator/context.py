@@ -143,6 +143,14 @@ class PassContext:
         self._replace_task(changed)
         return changed
 
+    def set_stranded_id(self, task: api.Task, stranded_id: str) -> None:
+        """Set which task on a down node an unassigned task replaces, and have it scheduled."""
+        if task.stranded_id != stranded_id:
+            self._replace_task(copy_with(task, stranded_id=stranded_id))
+        elif stranded_id:
+            # The scheduler has dropped the task if the node was up for a moment.
+            self.scheduler.task_changed(task, self.draft)
+
     def delete_task(self, task: api.Task) -> None:
         self.changes += 1
         self.draft.delete(api.TABLE_TASK, task.id)

@@ -87,9 +87,9 @@ def choose_nodes(image: api.Image, nodes: Mapping[str, api.Node]) -> list[str]:
 
 
 def serves_images(row: object) -> bool:
-    """Return True if the object is a ready node that can serve images to other nodes."""
+    """Return True if the object is a node that serves images, or will after its restart."""
     return (
         isinstance(row, api.Node)
-        and row.status.state == api.NODE_STATE_READY
+        and row.status.state in (api.NODE_STATE_READY, api.NODE_STATE_RESTARTING)
         and bool(row.description.images.address)
     )

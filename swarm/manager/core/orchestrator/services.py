@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from swarm import api
 from swarm.manager.core.orchestrator import (
     containers,
@@ -10,6 +12,7 @@ from swarm.manager.core.orchestrator import (
     expiry,
     global_,
     jobs,
+    outage,
     replicated,
     update_status,
 )
@@ -85,18 +88,13 @@ def reconcile_slot(
         if service.transition and containers.finish_transition(ctx, service, spec):
             ctx.work_queue.add_slot(key)  # Check the replica again with the changed service.
             return
-        if service.run_skipped:
-            slots.clean_up_stopped(ctx, tasks)
-            slots.stop_tasks(ctx, tasks)
-        elif spec.WhichOneof("mode") == "replicated":
-            replicated.reconcile_slot(ctx, service, spec, key, intent, tasks)
-        elif spec.WhichOneof("mode") == "global_service":
-            global_.reconcile_slot(ctx, service, spec, key, intent, tasks)
-        else:
-            jobs.reconcile_slot(ctx, service, key, intent, spec)
-        if ctx.changes != before:
-            slots.reinstate_outgoing(ctx, key)
-            tasks = slots.tasks_of(ctx, key)
+        if outage.resolve_stranded(ctx, key, intent, tasks):
+            tasks = slots.tasks_of(ctx, key) if ctx.changes != before else tasks
+            _reconcile_by_mode(ctx, service, spec, key, intent, tasks)
+            if ctx.changes != before:
+                slots.reinstate_outgoing(ctx, key)
+                tasks = slots.tasks_of(ctx, key)
+            outage.link_replacement(ctx, tasks)
         # Never delete a job's completed task, because it is the only record of the completion.
         history = [t for t in tasks if not (is_job(spec) and jobs.is_complete(service, [t]))]
         # Don't delete old tasks that restarts, updates and the scheduler still need.
@@ -125,6 +123,25 @@ def reconcile_slot(
         )
         if now is not None and spec.HasField("remove_after_ns"):
             expiry.remove_if_expired(ctx, now, spec)
+
+
+def _reconcile_by_mode(
+    ctx: PassContext,
+    service: api.Service,
+    spec: api.ServiceSpec,
+    key: SlotKey,
+    intent: Intent,
+    tasks: Sequence[api.Task],
+) -> None:
+    if service.run_skipped:
+        slots.clean_up_stopped(ctx, tasks)
+        slots.stop_tasks(ctx, tasks)
+    elif spec.WhichOneof("mode") == "replicated":
+        replicated.reconcile_slot(ctx, service, spec, key, intent, tasks)
+    elif spec.WhichOneof("mode") == "global_service":
+        global_.reconcile_slot(ctx, service, spec, key, intent, tasks)
+    else:
+        jobs.reconcile_slot(ctx, service, key, intent, spec)
 
 
 def clear_slot(ctx: PassContext, key: SlotKey) -> None:

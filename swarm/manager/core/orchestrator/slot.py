@@ -17,6 +17,7 @@ orchestrators choose an action for each task from its state:
     older    its replacement isn't running yet  keep (start-first or drain)  stop_older
     older    its successor isn't prepared yet   keep (stop-first)            stop_older
     older    a rollback restored its revision   keep                         stop_older
+    older    stranded on a node that is down    keep (see outage.py)         stop_older
     older    anything else                      stop                         stop_older
     stopped  never assigned                     delete                       clean_up_stopped
     stopped  unconfirmed, its node is lost      mark ORPHANED                clean_up_stopped
@@ -37,6 +38,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.depends_on import is_migration
 from swarm.manager.core.orchestrator.update_status import count_failure
 from swarm.manager.core.scheduler.demand import Demand
+from swarm.manager.core.scheduler.nodes import is_active
 from swarm.manager.core.store import is_down
 from swarm.manager.core.volumes import records
 from swarm.model import restart
@@ -175,8 +177,8 @@ def stop_older(
 ) -> None:
     """Stop the replica's older tasks.
 
-    One may keep running if an update, rollback or drain still needs it. Keeping more could tie up
-    resources that the newest task is waiting for.
+    One may keep running if it is stranded, or if an update, rollback or drain still needs it.
+    Keeping more could tie up resources that the newest task is waiting for.
     """
     older = [task for task in tasks if is_desired_running(task) and task.id != current.id]
     covering = [
@@ -188,10 +190,31 @@ def stop_older(
         or covers_drain(ctx, task, current)
     ]
     running = [task for task in covering if task.status.state == api.TASK_STATE_RUNNING]
-    kept = (running or covering)[-1:]
+    kept = (running or covering)[-1] if covering else stranded_task(ctx, tasks)
     for task in older:
-        if not kept or task.id != kept[0].id:
+        if kept is None or task.id != kept.id:
             stop_task(ctx, task)
+
+
+def stranded_task(ctx: PassContext, tasks: Sequence[api.Task]) -> api.Task | None:
+    """Return the task on a down node that the replica keeps, in case the node returns.
+
+    Return None if the replica has a task on a node that is up, or if the task would be evicted.
+    """
+    placed = [task for task in tasks if is_active(task)]
+    if not all(is_down(ctx.node_of(task)) for task in placed):
+        return None
+    return next((task for task in placed if _may_await_node(ctx, task)), None)
+
+
+def _may_await_node(ctx: PassContext, task: api.Task) -> bool:
+    """Return True if the task may have started, and could stay on its node if that were up."""
+    node, demand = ctx.node_of(task), ctx.demand(task.service_id, task.revision)
+    return (
+        task.desired_state == api.TASK_STATE_RUNNING
+        and not node_rules.is_lost(node, ctx.now_ns)
+        and (node_rules.keeps_tasks(node, demand) or may_await_drain(ctx, task))
+    )
 
 
 def replace_task(
@@ -215,7 +238,8 @@ def replace_task(
         if is_filled(ctx, key, others):
             stop_task(ctx, old)
             return
-        if is_desired_running(old) and not start_first and not old.outgoing:
+        is_kept = start_first or old.outgoing or old == stranded_task(ctx, tasks_of(ctx, key))
+        if is_desired_running(old) and not is_kept:
             stop_task(ctx, old)
         if old.revision == ctx.target_revision(key):
             restarts, streak = list(old.restarts_at_ns), restart.streak_of(old, ctx.now_ns)

@@ -54,6 +54,8 @@ class DryRun:
                 self._reconciler.record_heartbeat(
                     api.NodeHeartbeat(node_id=node.id, age_ns=-_YEARS_NS), self._now
                 )
+        # A plan assumes that no node goes down, so a restarting node's grace period must not end.
+        self._reconciler.extend_deadlines(_YEARS_NS / NS_PER_SECOND)
         self._changes: list[StoreChange] = []
         self._changed_tasks: dict[str, None] = dict.fromkeys(task.id for task in store.tasks())
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 
 from swarm import api
+from swarm.manager.core.dispatcher.liveness import RESTART_GRACE_S
 from swarm.manager.core.orchestrator.depends_on import waited_for
 from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of
 from swarm.manager.core.scheduler.explain import (
@@ -21,7 +22,7 @@ from swarm.manager.core.scheduler.explain import (
 from swarm.manager.core.scheduler.filters import rejections_by_node
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_active
 from swarm.manager.core.scheduler.ranking import Ranking
-from swarm.manager.core.scheduler.scheduler import needs_node, outgoing_before
+from swarm.manager.core.scheduler.scheduler import is_withheld, needs_node, outgoing_before
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
 from swarm.manager.core.store import Store, View, is_down
 from swarm.manager.core.store.objects import hostname_of
@@ -48,6 +49,10 @@ _ATTEMPTS_MAX = 5
 _SLOTS_MAX = 20
 # A restarted replica is still reported as failing for this long after its last failure.
 _STEADY_NS = 5 * 60 * NS_PER_SECOND
+_RESTARTING = (
+    f"swarmd is restarting there. The node keeps its tasks if it is back within "
+    f"{RESTART_GRACE_S:g} s."
+)
 
 
 def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.ExplainResponse:
@@ -173,6 +178,7 @@ def _explain_node(view: View, node: api.Node) -> api.ExplainResponse:
         name=hostname_of(node),
         running=0 if is_down(node) else sum(t.status.state == api.TASK_STATE_RUNNING for t in live),
         wanted=len(live),
+        note=_describe_outage(view, node),
         waiting=_filter_by_node(waiting, node.id),
         placed=[
             api.PlacedTask(
@@ -188,6 +194,25 @@ def _explain_node(view: View, node: api.Node) -> api.ExplainResponse:
     )
 
 
+def _describe_outage(view: View, node: api.Node) -> str:
+    """Say what happens to the tasks of a node that is restarting or down, or return ""."""
+    if node.status.state == api.NODE_STATE_RESTARTING:
+        return _RESTARTING
+    count = sum(_may_linger(view, task) for task in view.tasks_of_node(node.id))
+    if not count:
+        return ""
+    return (
+        f"{count} of its tasks should stop, but may still be running. If the node is only cut "
+        "off, a replica that has started elsewhere runs twice."
+    )
+
+
+def _may_linger(view: View, task: api.Task) -> bool:
+    """Return True if the task should stop, but its node is down and can't be told."""
+    is_over = is_terminal(task) or not task.node_id
+    return not is_over and not is_desired_running(task) and is_down(view.node(task.node_id))
+
+
 def _filter_by_node(groups: Iterable[api.WaitingTasks], node_id: str) -> list[api.WaitingTasks]:
     here: list[api.WaitingTasks] = []
     for group in groups:
@@ -201,7 +226,19 @@ def _filter_by_node(groups: Iterable[api.WaitingTasks], node_id: str) -> list[ap
 
 def _placed_task(view: View, nodes: NodeSet, task: api.Task, now_ns: int) -> api.PlacedTask:
     reason = _placement_reason(view, nodes, task, now_ns)
-    return api.PlacedTask(task=task, hostname=node_name(view, task.node_id), reason=reason)
+    of_slot = view.tasks_of_slot(*slot_key(task)) if task.slot else ()
+    if (twin := next((t for t in of_slot if _may_linger(view, t)), None)) is not None:
+        name = node_name(view, twin.node_id)
+        reason += (
+            f" It may run twice, because {name} is down and its old task may still be running "
+            f"there. That task stops when {name} returns or is switched off."
+        )
+    return api.PlacedTask(
+        task=task,
+        hostname=node_name(view, task.node_id),
+        reason=reason,
+        node_down=is_down(view.node(task.node_id)),
+    )
 
 
 def _placement_reason(view: View, nodes: NodeSet, task: api.Task, now_ns: int) -> str:
@@ -209,7 +246,13 @@ def _placement_reason(view: View, nodes: NodeSet, task: api.Task, now_ns: int) -
     if own is None:
         return "Its node was removed."
     if is_down(own.node):
-        return "The node is down. The task may still be running there."
+        unless = ", unless another node takes the replica first" if task.slot else ""
+        return (
+            "The node is down. The task may still be running there. "
+            f"It is kept when the node returns{unless}."
+        )
+    if own.node.status.state == api.NODE_STATE_RESTARTING:
+        return _RESTARTING
     if (before := _still_stopping(view, task)) is not None:
         where = view.node(before.node_id)
         return (
@@ -395,6 +438,7 @@ def waiting_groups(
     view: View, tasks: Sequence[api.Task], nodes: NodeSet | None = None
 ) -> list[api.WaitingTasks]:
     """Group pending tasks by service revision and required nodes, and explain each group."""
+    tasks = [task for task in tasks if not is_withheld(view, task)]
     if not tasks:
         return []
     counted = nodes or count_nodes(view)

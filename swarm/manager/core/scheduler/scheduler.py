@@ -28,7 +28,7 @@ from swarm.manager.core.scheduler.filters import (
 )
 from swarm.manager.core.scheduler.nodes import NodeSet
 from swarm.manager.core.scheduler.ranking import Rankings
-from swarm.manager.core.store import Draft, StoreChange, View
+from swarm.manager.core.store import Draft, StoreChange, View, is_down
 from swarm.manager.core.store.address_index import addresses_held_by
 from swarm.manager.core.volumes import records
 from swarm.model.containers import has_started, is_container, was_cancelled
@@ -65,6 +65,18 @@ def outgoing_before(view: View, task: api.Task) -> api.Task | None:
     if task.desired_state != api.TASK_STATE_READY:
         return None
     return next((other for other in view.tasks_of_slot(*slot_key(task)) if other.outgoing), None)
+
+
+def stranded_before(view: View, task: api.Task) -> api.Task | None:
+    """Return the task that is kept until this task is assigned, because its node went down."""
+    old = view.task(task.stranded_id) if task.stranded_id else None
+    return old if old is not None and is_desired_running(old) else None
+
+
+def is_withheld(view: View, task: api.Task) -> bool:
+    """Return True if the task gets no node, because the task that it replaces has returned."""
+    old = stranded_before(view, task)
+    return old is not None and not is_down(view.node(old.node_id))
 
 
 class Scheduler:
@@ -291,7 +303,7 @@ class Scheduler:
         while ids and len(tasks) < most:
             task_id, _ = ids.popitem(last=False)
             task = draft.task(task_id)
-            if task is None or not needs_node(task):
+            if task is None or not needs_node(task) or is_withheld(draft, task):
                 self._group_of.pop(task_id, None)
             elif is_mixed and volume_affinity.affinity_of(draft, self.nodes, task) is not None:
                 # The task leaves its group, whose tasks can run anywhere.
@@ -339,7 +351,7 @@ class Scheduler:
         return placed
 
     def _assign(self, draft: Draft, task: api.Task, node_id: str, now_ns: int) -> api.Task:
-        assigned = copy_with(task, node_id=node_id)
+        assigned = copy_with(task, node_id=node_id, stranded_id="")
         assigned.status.state = api.TASK_STATE_ASSIGNED
         assigned.status.timestamp_ns = now_ns
         assigned.status.message = ASSIGNED_MESSAGE
@@ -360,6 +372,11 @@ class Scheduler:
         for slot in slots:
             with draft.group(slot):
                 draft.replace(assigned)
+        if (stranded := stranded_before(draft, task)) is not None:
+            stopped = copy_with(stranded, desired_state=api.TASK_STATE_SHUTDOWN, outgoing=False)
+            with draft.group(slot_key(task)):
+                draft.replace(stopped)
+            self.nodes.put_task(stopped, draft)
         self._group_of.pop(task.id, None)
         self.nodes.put_task(assigned, draft)
         return assigned

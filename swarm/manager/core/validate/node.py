@@ -116,7 +116,7 @@ def remove(
 ) -> api.Transaction:
     """Build a transaction that removes a node, and abandons its data if the user allows that.
 
-    Raise InvalidRequest if the node is a Raft member, if it is ready and `force` is not set, or if
+    Raise InvalidRequest if the node is a Raft member, if it is up and `force` is not set, or if
     it has data and `abandon_volumes` is not set.
     """
     node = objects.require(view, api.Node, node_id)
@@ -126,7 +126,7 @@ def remove(
             "It must be demoted to worker before removal. Run `swarmctl node demote "
             f"{hostname_of(node)}`."
         )
-    if node.status.state == api.NODE_STATE_READY and not force:
+    if node.status.state in (api.NODE_STATE_READY, api.NODE_STATE_RESTARTING) and not force:
         raise errors.FailedPrecondition(
             f"node {hostname_of(node)} is not down and can't be removed. Run `swarmctl swarm "
             "leave` on it first, or use --force."

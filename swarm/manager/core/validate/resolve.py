@@ -77,5 +77,5 @@ def tasks_named(view: View, name: str) -> Collection[api.Task]:
         tasks = view.tasks_of_slot(found.id, int(last))
     else:
         tasks = view.tasks_of_slot(found.id, 0, last)
-    live = [task for task in tasks if is_desired_running(task)]
+    live = [task for task in tasks if is_desired_running(task) and not task.stranded_id]
     return live or tasks

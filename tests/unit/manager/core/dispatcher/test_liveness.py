@@ -3,8 +3,9 @@
 import pytest
 
 from swarm import api
-from swarm.manager.core.dispatcher.liveness import DEREGISTERED, SILENT, Liveness
+from swarm.manager.core.dispatcher.liveness import DEREGISTERED, NOT_RESTARTED, SILENT, Liveness
 from swarm.manager.core.store import Draft, Store
+from swarm.model.limits import RESTARTS_PER_NODE
 
 NAMES = "abcde"
 
@@ -204,3 +205,44 @@ def test_the_next_deadline_is_never_late(leader):
     assert leader.liveness.next_deadline() <= 104.5
     leader.due(104.5)
     assert 104.5 < leader.liveness.next_deadline() <= 107.5
+
+
+def restart_e(leader, at):
+    """Announce a restart of node e, and store its new state if it changes."""
+    leader.liveness.record_restart("e", at)
+    if (transition := leader.due(at).get("e")) is not None:
+        leader.set_state("e", transition[0], at)
+    return leader.store.node("e").status.state
+
+
+def test_repeated_announcement_does_not_extend_the_grace():
+    leader = Leader(names="e")
+    for second in range(101, 131):
+        assert restart_e(leader, second) == api.NODE_STATE_RESTARTING
+    assert leader.due(131.0) == {"e": (api.NODE_STATE_DOWN, NOT_RESTARTED)}
+    assert restart_e(leader, 132.0) == api.NODE_STATE_DOWN
+
+
+def test_usual_timeout_applies_again_after_a_restart():
+    leader = Leader(names="e")
+    restart_e(leader, 101.0)
+    assert leader.due(106.0) == {}
+    leader.hear("e", 107.0)
+    leader.set_state("e", api.NODE_STATE_READY, 107.0)
+    assert leader.due(111.5) == {"e": (api.NODE_STATE_DOWN, SILENT)}
+
+
+def test_late_heartbeat_does_not_cancel_the_grace():
+    leader = Leader(names="e")
+    restart_e(leader, 101.0)
+    leader.hear("e", 100.9)
+    assert leader.due(120.0) == {}
+
+
+def test_node_that_restarts_too_often_gets_no_grace():
+    leader = Leader(names="e")
+    for second in range(101, 101 + int(RESTARTS_PER_NODE.burst)):
+        assert restart_e(leader, second) == api.NODE_STATE_RESTARTING
+        leader.hear("e", second + 0.5)
+    assert restart_e(leader, 108.0) == api.NODE_STATE_READY
+    assert leader.due(112.5) == {"e": (api.NODE_STATE_DOWN, SILENT)}

@@ -1,0 +1,211 @@
+"""Tests for the tasks of a node that goes down or restarts, and then returns."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.dispatcher.liveness import RESTART_GRACE_S
+from swarm.manager.core.planning.explanation import explain
+from swarm.manager.core.validate import InvalidRequest, node
+from swarm.model.tasks import is_desired_running
+from tests.support.small_cluster import SmallCluster
+
+
+def pinned(image: str = "one", replicas: int = 1) -> api.ServiceSpec:
+    placement = api.Placement(constraints=["node.hostname==a"])
+    return SmallCluster.spec(replicas, image, placement=placement)
+
+
+def strand(cluster, spec: api.ServiceSpec | None = None) -> api.Task:
+    """Start the service db on node a, let the node go down, and return the task."""
+    cluster.create_service("db", spec or pinned())
+    cluster.obey()
+    (task,) = cluster.running("db")
+    cluster.say_goodbye("a")
+    return task
+
+
+def desired(cluster) -> list[str]:
+    return [task.id for task in cluster.tasks("db") if is_desired_running(task)]
+
+
+def come_back(cluster) -> None:
+    cluster.revive("a")
+    cluster.pass_time(10)
+
+
+def announce_restart(cluster, name: str) -> None:
+    cluster.silent.add(name)
+    heartbeat = api.NodeHeartbeat(node_id=name, restarting=True)
+    cluster.reconciler.record_heartbeat(heartbeat, cluster.now)
+    cluster.run()
+
+
+def explained(cluster, **reference: str) -> api.ExplainResponse:
+    return explain(cluster.store, api.ExplainRequest(**reference), cluster.now_ns)
+
+
+@pytest.mark.parametrize("new_leader", ["never", "during the outage", "after the return"])
+def test_returning_node_keeps_task_that_could_not_move(cluster, new_leader):
+    old = strand(cluster)
+    if new_leader == "during the outage":
+        cluster.fail_over()
+    cluster.pass_time(60)
+    assert cluster.store.task_count("db").running == 0
+    cluster.revive("a")
+    assert cluster.store.task_count("db").running == 1
+    assert not explained(cluster, service="db").waiting
+    if new_leader == "after the return":
+        cluster.fail_over()
+    cluster.pass_time(10)
+    assert cluster.tasks("db") == [old]
+    assert cluster.pending("db") == ""
+
+
+def test_all_tasks_are_kept_if_a_pass_checks_only_one(new_cluster):
+    cluster = new_cluster(slots=1, changes=1)
+    cluster.add_node("a")
+    cluster.create_service("db", pinned(replicas=5))
+    cluster.obey()
+    before = cluster.tasks("db")
+    cluster.say_goodbye("a")
+    come_back(cluster)
+    assert cluster.tasks("db") == before
+
+
+@pytest.mark.parametrize("flaps", [False, True])
+def test_task_is_stopped_once_its_replacement_has_a_node(cluster, flaps):
+    for name in "bc":
+        cluster.set_availability(name, api.NODE_AVAILABILITY_PAUSE)
+    old = strand(cluster, cluster.spec())
+    if flaps:
+        cluster.revive("a")
+        cluster.say_goodbye("a")
+    assert old.id in desired(cluster)
+    cluster.set_availability("b", api.NODE_AVAILABILITY_ACTIVE)
+    assert old.id not in desired(cluster)
+    cluster.obey()
+    assert [task.node_id for task in cluster.running("db")] == ["b"]
+
+
+def test_task_ended_by_reboot_is_replaced_despite_policy(cluster):
+    spec = pinned()
+    spec.task.restart.condition = api.RESTART_CONDITION_ON_FAILURE
+    old = strand(cluster, spec)
+    cluster.revive("a")
+    cluster.pass_time(1)
+    cluster.report(old, api.TASK_STATE_COMPLETE)
+    cluster.obey()
+    (new,) = cluster.running("db")
+    assert desired(cluster) == [new.id]
+
+
+@pytest.mark.parametrize("order", [api.UPDATE_ORDER_STOP_FIRST, api.UPDATE_ORDER_START_FIRST])
+def test_update_during_outage_reaches_the_returning_node(cluster, order):
+    strand(cluster)
+    spec = pinned("two")
+    spec.update.order = order
+    cluster.update_service("db", spec)
+    cluster.pass_time(10)
+    come_back(cluster)
+    assert [task.revision for task in cluster.running("db")] == [2]
+    assert len(desired(cluster)) == 1
+    assert cluster.store.service("db").update.state == api.UPDATE_STATE_COMPLETED
+
+
+def test_update_rolled_back_during_outage_restarts_nothing(cluster):
+    old = strand(cluster)
+    cluster.update_service("db", pinned("two"))
+    cluster.pass_time(10)
+    cluster.roll_back("db")
+    cluster.pass_time(10)
+    come_back(cluster)
+    assert desired(cluster) == [old.id]
+
+
+def test_outage_during_a_blocked_update_keeps_the_old_task(cluster):
+    cluster.create_service("db", pinned())
+    cluster.obey()
+    (old,) = cluster.running("db")
+    too_large = pinned("two")
+    too_large.task.resources.reservations.memory_bytes = 1 << 50
+    cluster.update_service("db", too_large)
+    cluster.say_goodbye("a")
+    come_back(cluster)
+    assert [task.id for task in cluster.running("db")] == [old.id]
+
+
+def test_outage_during_a_blocked_drain_keeps_the_old_task(cluster):
+    def drain(row: api.Node) -> None:
+        row.spec.availability = api.NODE_AVAILABILITY_DRAIN
+        row.spec.drain.max_unavailable = 1
+
+    cluster.create_service("db", pinned())
+    cluster.obey()
+    before = cluster.running("db")
+    cluster.change_node("a", drain)
+    cluster.say_goodbye("a")
+    come_back(cluster)
+    assert cluster.running("db") == before
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        lambda cluster: cluster.scale("db", 0),
+        lambda cluster: cluster.remove_service("db"),
+        lambda cluster: cluster.remove_node("a"),
+        lambda cluster: cluster.set_availability("a", api.NODE_AVAILABILITY_DRAIN),
+    ],
+    ids=["scale", "service rm", "node rm", "drain"],
+)
+def test_user_can_end_a_stranded_task(cluster, end):
+    old = strand(cluster)
+    end(cluster)
+    assert old.id not in desired(cluster)
+
+
+def test_job_that_completed_during_outage_is_not_repeated(cluster):
+    spec = pinned()
+    spec.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=1, total_completions=1))
+    old = strand(cluster, spec)
+    come_back(cluster)
+    assert desired(cluster) == [old.id]
+    cluster.say_goodbye("a")
+    cluster.revive("a")
+    cluster.report(old, api.TASK_STATE_COMPLETE)
+    cluster.pass_time(10)
+    assert [task.id for task in cluster.tasks("db")] == [old.id]
+
+
+def test_explain_says_that_a_stranded_task_is_kept(cluster):
+    strand(cluster)
+    answer = explained(cluster, service="db")
+    assert (answer.running, answer.wanted, answer.waiting[0].tasks) == (0, 1, 1)
+    assert answer.placed[0].node_down
+    assert "kept when the node returns" in answer.placed[0].reason
+
+
+def test_explain_says_while_a_replica_may_run_twice(cluster):
+    strand(cluster, cluster.spec())
+    cluster.obey()
+    assert "may run twice, because a is down" in explained(cluster, service="db").placed[0].reason
+    assert "runs twice" in explained(cluster, node="a").note
+    come_back(cluster)
+    assert "twice" not in explained(cluster, service="db").placed[0].reason
+
+
+def test_restarting_node_keeps_its_tasks_and_gets_no_others(cluster):
+    cluster.create_service("db", cluster.spec(3))
+    cluster.obey()
+    before = cluster.tasks("db")
+    announce_restart(cluster, "a")
+    cluster.fail_over()
+    cluster.create_service("web", cluster.spec(6))
+    cluster.pass_time(RESTART_GRACE_S - 1)
+    assert (cluster.tasks("db"), cluster.store.task_count("db").running) == (before, 3)
+    assert cluster.spread("web") == {"b": 3, "c": 3}
+    assert explained(cluster, node="a").node.refusal == "is restarting"
+    with pytest.raises(InvalidRequest, match="is not down"):
+        node.remove(cluster.store, "a", force=False, who="user")
+    cluster.pass_time(2)
+    assert "a" not in cluster.spread("db")
