@@ -18,6 +18,7 @@ _ENDLESS = re.compile(r"^# .*End it with Ctrl-C\n.*\n", re.MULTILINE)
 # This script stands in for `systemctl restart swarmd` on machines without systemd.
 _SYSTEMCTL = """\
 #!/bin/sh
+[ "$1" = restart ] || exit 1
 if pid=$(swarmctl info --format '{{.Pid}}' 2>/dev/null); then
     kill "$pid"
     while kill -0 "$pid" 2>/dev/null; do sleep 0.1; done

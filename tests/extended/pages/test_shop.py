@@ -22,7 +22,7 @@ def test_compose_up_releases_like_stack_deploy(clusters: Clusters, tmp_path: Pat
 
 
 def test_database_survives_an_outage_of_its_swarmd(clusters: Clusters, tmp_path: Path) -> None:
-    cluster = clusters.up(1, 1, "oci")
+    cluster = clusters.up(1, 1, "oci", detects_failures=True)
     manager = cluster.leader()
     (worker,) = set(cluster.nodes()) - {manager}
     load_shop_images(cluster, tmp_path)
@@ -33,7 +33,7 @@ def test_database_survives_an_outage_of_its_swarmd(clusters: Clusters, tmp_path:
     database = cluster.running("shop_db")
     with send_customers([address]) as visits:
         cluster.do("local", "pause", worker)
-        until(lambda: cluster.nodes()[worker]["Status"] == "Down")
+        until(lambda: "Down" in cluster.do("node", "ls"))
         cluster.do("node", "update", "--availability", "active", manager)
         assert "0 of 1 tasks run" in cluster.do("explain", "service", "shop_db")
         cluster.do("local", "unpause", worker)
