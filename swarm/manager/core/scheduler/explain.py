@@ -319,6 +319,8 @@ def why_no_node(nodes: Sequence[api.Node], demand: Demand) -> str:
 
     Return "" if at least one node is suitable.
     """
+    if any(node.status.state == api.NODE_STATE_RESTARTING for node in nodes):
+        return ""  # A command should wait for that node, instead of giving up.
     reasons: list[Reason] = []
     for node in nodes:
         reason = why_unfit(node, demand)

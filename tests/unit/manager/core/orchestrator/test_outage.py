@@ -5,6 +5,8 @@ import pytest
 from swarm import api
 from swarm.manager.core.dispatcher.liveness import RESTART_GRACE_S
 from swarm.manager.core.planning.explanation import explain
+from swarm.manager.core.scheduler.demand import demand_of
+from swarm.manager.core.scheduler.explain import why_no_node
 from swarm.manager.core.validate import InvalidRequest, node
 from swarm.model.tasks import is_desired_running
 from tests.support.small_cluster import SmallCluster
@@ -209,3 +211,8 @@ def test_restarting_node_keeps_its_tasks_and_gets_no_others(cluster):
         node.remove(cluster.store, "a", force=False, who="user")
     cluster.pass_time(2)
     assert "a" not in cluster.spread("db")
+
+
+def test_commands_wait_for_a_restarting_node(cluster):
+    announce_restart(cluster, "a")
+    assert why_no_node(list(cluster.store.nodes()), demand_of(pinned())) == ""
