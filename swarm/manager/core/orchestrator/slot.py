@@ -214,6 +214,7 @@ def _may_await_node(ctx: PassContext, task: api.Task) -> bool:
         task.desired_state == api.TASK_STATE_RUNNING
         and not node_rules.is_lost(node, ctx.now_ns)
         and (node_rules.keeps_tasks(node, demand) or may_await_drain(ctx, task))
+        and not records.find_abandoned(ctx.draft, task)
     )
 
 

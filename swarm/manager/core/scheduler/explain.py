@@ -129,6 +129,8 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
         return where
     names = " ".join(map(short_volume_name, affinity.node_ids_by_volume))
     holders = [view.node(i) for ids in affinity.node_ids_by_volume.values() for i in ids]
+    if any(node is not None and node.status.state == api.NODE_STATE_RESTARTING for node in holders):
+        return where
     if successor := _find_successor(view, holders, next(iter(affinity.node_ids_by_volume))):
         return (
             f"{where}. If node {successor} is the same machine and has the same data, run "

@@ -166,6 +166,16 @@ def test_task_waits_even_if_its_start_was_never_reported(cluster) -> None:
     assert (node_of(cluster, "db"), cluster.pending("db")) == (task.node_id, "")
 
 
+@pytest.mark.parametrize("is_abandoned", [False, True])
+def test_down_node_keeps_its_writer_unless_abandoned(cluster, is_abandoned: bool) -> None:
+    lose(cluster, start(cluster, "db", with_volume(cluster, placement=on("a"))))
+    if is_abandoned:
+        choose(cluster, ABANDON)
+    cluster.revive("a")
+    cluster.pass_time(5)
+    assert (cluster.tasks("db")[0] in cluster.running("db")) != is_abandoned
+
+
 def test_reported_volume_attracts_no_task_until_it_is_chosen(cluster) -> None:
     have(cluster, "b")
     others_on(cluster, "b", 5)
