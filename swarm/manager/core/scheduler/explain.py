@@ -129,6 +129,8 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
         return where
     names = " ".join(map(short_volume_name, affinity.node_ids_by_volume))
     holders = [view.node(i) for ids in affinity.node_ids_by_volume.values() for i in ids]
+    if any(node is not None and node.status.state == api.NODE_STATE_RESTARTING for node in holders):
+        return where
     if successor := _find_successor(view, holders, next(iter(affinity.node_ids_by_volume))):
         return (
             f"{where}. If node {successor} is the same machine and has the same data, run "
@@ -319,6 +321,8 @@ def why_no_node(nodes: Sequence[api.Node], demand: Demand) -> str:
 
     Return "" if at least one node is suitable.
     """
+    if any(node.status.state == api.NODE_STATE_RESTARTING for node in nodes):
+        return ""  # A command should wait for that node, instead of giving up.
     reasons: list[Reason] = []
     for node in nodes:
         reason = why_unfit(node, demand)
