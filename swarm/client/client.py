@@ -167,6 +167,11 @@ class Nodes(Collection[api.NodeView]):
     def remove(self, reference: str, *, force: bool = False, abandon_volumes: bool = False) -> None:
         self._call("RemoveNode", reference=reference, force=force, abandon_volumes=abandon_volumes)
 
+    def measure_disks(self) -> Iterator[api.NodeDiskUsage]:
+        """Yield what uses the disk of each node. A node that wasn't measured has an `error`."""
+        request = api.DiskUsageRequest()
+        return self._connection.follow(lambda s: s.control.DiskUsage, request, resume=False)
+
 
 class Networks(Collection[api.Network]):
     def create(self, spec: api.NetworkSpec) -> api.Network:

@@ -23,15 +23,31 @@ def remove_tree(folder: Path) -> None:
             subprocess.run([_RM, "-rf", "--", folder], stdin=quiet, stderr=quiet, check=False)
 
 
-def tree_bytes(folder: Path) -> int:
-    """Return the disk usage of a directory tree, ignoring files that can't be reached."""
+def tree_bytes(folder: Path, *, count_links: bool = False) -> int:
+    """Return the disk usage of a directory tree, without the file systems mounted in it.
+
+    A file with several hard links counts once, unless `count_links` is set. Files that can't be
+    reached are ignored.
+    """
+    try:
+        device = folder.stat().st_dev
+    except OSError:
+        return 0
     taken = 0
+    linked_inodes: set[int] = set()
     waiting = [str(folder)]
     while waiting:
         with suppress(OSError), os.scandir(waiting.pop()) as entries:
             for entry in entries:
                 with suppress(OSError):
-                    taken += entry.stat(follow_symlinks=False).st_blocks * BLOCK_BYTES
+                    found = entry.stat(follow_symlinks=False)
                     if entry.is_dir(follow_symlinks=False):
+                        if found.st_dev != device:
+                            continue
                         waiting.append(entry.path)
+                    elif found.st_nlink > 1 and not count_links:
+                        if found.st_ino in linked_inodes:
+                            continue
+                        linked_inodes.add(found.st_ino)
+                    taken += found.st_blocks * BLOCK_BYTES
     return taken

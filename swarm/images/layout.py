@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import hashlib
 import json
 import math
@@ -108,10 +109,10 @@ class Layout:
 
     def partial_bytes(self, digest: str) -> int:
         """Return the disk space that a partly downloaded blob uses."""
-        try:
-            return _disk_bytes(self.partial_path(digest))
-        except FileNotFoundError:
-            return 0
+        return _disk_bytes(self.partial_path(digest))
+
+    def blob_bytes(self, digest: str) -> int:
+        return _disk_bytes(self.blob_path(digest))
 
     def _pieces_path(self, digest: str) -> Path:
         return self.directory / "pieces" / self.blob_path(digest).name
@@ -237,10 +238,27 @@ class Layout:
         named = {key: value for key, value in descriptor.items() if key != "annotations"}
         self.write_index([*self.read_index(), {**named, "annotations": {PINNED: "true"}}])
 
-    def unpin_images(self, digests: set[str]) -> None:
-        self.write_index(
-            [d for d in self.read_index() if not (is_pinned(d) and d["digest"] in digests)]
-        )
+    def keep_only(self, kept: list[Descriptor]) -> int:
+        """Delete all other images, even if the disk is full, and return the bytes freed."""
+        removed = [descriptor for descriptor in self.read_index() if descriptor not in kept]
+        if not removed:
+            return 0
+        freed = 0
+        try:
+            self.write_index(kept)
+        except OSError as error:
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                raise
+            # Deleting layers makes room for the index. After a crash here, a task that needs such
+            # an image finds it damaged, and the node downloads it again.
+            layers = set[str]()
+            for descriptor in removed:
+                with suppress(ImageDamaged, *MALFORMED):
+                    layers.update(self.read_image(descriptor).layers)
+            layers -= self.reachable_blobs(kept)
+            freed = sum(self._remove_blob(self.blob_path(layer)) for layer in layers)
+            self.write_index(kept)
+        return freed + self.remove_unreachable()
 
     def pinned_digests(self) -> list[str]:
         """Return the digests of the cluster-wide images stored on this node."""
@@ -383,7 +401,10 @@ def _check_settings(settings: Any) -> None:
 
 
 def _disk_bytes(path: Path) -> int:
-    return path.stat().st_blocks * BLOCK_BYTES
+    try:
+        return path.stat().st_blocks * BLOCK_BYTES
+    except FileNotFoundError:
+        return 0
 
 
 def _list_files(folder: Path) -> list[Path]:

@@ -63,6 +63,8 @@ def start(node: LocalNode, cluster: LocalCluster) -> None:
                 *("--hostname", node.name),
                 *("--runtime", cluster.runtime),
                 *("--allow", cluster.allow),
+                # The disk is the user's own, so its other files say nothing about this cluster.
+                *("--clean-disk-above", "100"),
                 *("--localhost-lock", str(cluster.folder / LOCALHOST_LOCK)),
             ],
             stdin=subprocess.DEVNULL,

@@ -12,6 +12,7 @@ from typing import TypeVar
 import grpc.aio
 
 from swarm import api
+from swarm.api.v1.disk_pb2_grpc import DiskNodeStub
 from swarm.api.v1.network_pb2_grpc import NetworkNodeStub
 from swarm.api.v1.usage_pb2_grpc import TaskNodeStub
 from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
@@ -41,6 +42,8 @@ _VOLUME_TIMEOUT_S = 4.0
 # This timeout is longer than the 10 s that an agent needs to diagnose a broken network, and shorter
 # than the client's 30 s timeout.
 _EXAMINE_TIMEOUT_S = 20.0
+# A node that needs longer to measure its files keeps the result for the next request.
+_DISK_TIMEOUT_S = 20.0
 
 
 class Agents:
@@ -185,6 +188,17 @@ class NodeVolumes:
         addresses = {key: at for key, at in self._agents.addresses().items() if key in names}
         answers = await self._agents.ask(addresses, ask, _VOLUME_TIMEOUT_S)
         return [removal for removals in answers.values() for removal in removals]
+
+
+async def measure_disks(agents: Agents) -> dict[str, api.NodeDiskUsage]:
+    """Return the disk usage of each node that answers, keyed by node id."""
+
+    async def ask(channel: grpc.aio.Channel, _node_id: str) -> api.NodeDiskUsage:
+        usage = await DiskNodeStub(channel).Measure(api.DiskUsageRequest(), timeout=_DISK_TIMEOUT_S)
+        clamp_message(usage, FROM_NODE)
+        return usage
+
+    return await agents.ask(agents.addresses(), ask, _DISK_TIMEOUT_S)
 
 
 async def examine_networks(

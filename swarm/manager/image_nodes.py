@@ -12,11 +12,14 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 import grpc.aio
 
 from swarm import api
+from swarm.api.v1.disk_pb2_grpc import DiskNodeStub
 from swarm.api.v1.image_pb2_grpc import ImageNodeStub
 from swarm.manager.agents import Agents
 from swarm.manager.core.dispatcher.image_peers import ImagePeers
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
+from swarm.model.limits import FROM_NODE
+from swarm.model.message_limits import clamp_message
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tickets import issue_ticket
 
@@ -35,7 +38,7 @@ class Answering(Protocol):
 
 # Calls to agents time out quickly because a user is waiting. Slow nodes finish in the background.
 _AGENT_START_S = 10.0
-_PRUNE_S = 4.0
+_PRUNE_S = 15.0
 # The agent has its own, shorter timeout for registries. This one applies only if the agent hangs.
 _RESOLVE_S = 30.0
 
@@ -119,14 +122,12 @@ class ImageNodes:
             failed = api.ResolvedImage(failure=api.RESOLVE_FAILURE_UNREACHABLE, error=said)
             return [failed] * len(queries)
 
-    async def prune_images(self, *, every: bool) -> int:
-        """Remove unused images on all ready nodes.
-
-        Return the number of bytes freed by the nodes that answered in time.
-        """
+    async def prune_images(self, request: api.PruneNodeRequest) -> dict[str, int]:
+        """Prune all ready nodes. Return the bytes freed by each node that answered in time."""
 
         async def prune(channel: grpc.aio.Channel, _: str) -> int:
-            request = api.PruneNodeRequest(all=every)
-            return (await ImageNodeStub(channel).Prune(request, timeout=_PRUNE_S)).reclaimed_bytes
+            answer = await DiskNodeStub(channel).Prune(request, timeout=_PRUNE_S)
+            clamp_message(answer, FROM_NODE)
+            return answer.reclaimed_bytes
 
-        return sum((await self._agents.ask(self._agents.addresses(), prune, _PRUNE_S)).values())
+        return await self._agents.ask(self._agents.addresses(), prune, _PRUNE_S)

@@ -196,6 +196,10 @@ JOIN_REQUESTS = Rate(per_s=20, burst=40)
 # Calls to the join port wait for their turn at this rate. None is refused, and the limit on
 # connections keeps the wait under two seconds.
 JOIN_PORT_CALLS = Rate(per_s=200, burst=200)
+# A node with a full disk asks for its unneeded images a few times per minute.
+IMAGE_RELEASES_PER_NODE = Rate(per_s=0.2, burst=5)
+# The leader looks up each of these images without a pause. A node with more sends a sample.
+IMAGE_RELEASE_KEYS_MAX = 500
 # The minimum interval between warnings that a node's messages were truncated.
 NOTICE_PERIOD_S = 600.0
 
@@ -317,6 +321,7 @@ FROM_NODE = FieldLimits(
         "NodeDescription": NODE_DESCRIPTION_BYTES_MAX,
         "TaskStatus": TASK_STATUS_BYTES_MAX,
         "ExamineNetworkResponse": 128 << 10,
+        "NodeDiskUsage": 1 << 20,
     },
 )
 

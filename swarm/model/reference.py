@@ -113,6 +113,14 @@ def short_name(text: str) -> str:
     return parse(text).with_default_tag().familiar.partition("@")[0]
 
 
+def image_key(text: str) -> str:
+    """Return a reference's digest, or its short name if it has none. Invalid text is unchanged."""
+    try:
+        return text.partition("@")[2] or short_name(text)
+    except InvalidReference:
+        return text
+
+
 def is_demo(reference: str) -> bool:
     """Return True if `reference` refers to the demo image, with any tag or digest."""
     name = reference.partition("@")[0].removeprefix("docker.io/")

@@ -26,9 +26,18 @@ from swarm.security.redaction import redact_tokens
 _HOSTNAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 # These settings take several values, which are separated by commas in environment variables.
 _LISTS = ("label", "allow", "node_generic_resource")
-# SIGHUP can change only the log level and what the node reports about itself. Other settings need a
-# restart.
-_CHANGEABLE = ("label", "allow", "log_level", "cpus", "memory_bytes", "node_generic_resource")
+# SIGHUP can change only these settings. The others need a restart.
+_CHANGEABLE = (
+    "label",
+    "allow",
+    "log_level",
+    "cpus",
+    "memory_bytes",
+    "node_generic_resource",
+    "clean_disk_above",
+)
+# Cleaning starts early enough that most disks never get full.
+_CLEAN_DISK_ABOVE = 80
 
 
 class ConfigError(Exception):
@@ -71,6 +80,8 @@ class NodeConfig:
     node_generic_resource: tuple[str, ...] = ()
     # The kinds of host access that tasks may have, such as "devices".
     allow: tuple[str, ...] = ()
+    # If more than this percentage of the disk is used, the node removes what nothing needs.
+    clean_disk_above: int = _CLEAN_DISK_ABOVE
     # The nodes of a `swarmctl local` cluster share this file. The node that locks it serves the
     # published ports on localhost.
     localhost_lock: str = ""
@@ -144,6 +155,9 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
     heartbeat = _read_int(values, "heartbeat_ticks", 1)
     if not 1 <= heartbeat < election:
         raise ConfigError("heartbeat-ticks must be at least 1 and below election-ticks")
+    clean_above = _read_int(values, "clean_disk_above", _CLEAN_DISK_ABOVE)
+    if not 0 <= clean_above <= 100:
+        raise ConfigError("clean-disk-above must be a percentage from 0 to 100")
     hostname = str(values.get("hostname") or "")
     if hostname and not _HOSTNAME.fullmatch(hostname):
         raise ConfigError(
@@ -183,6 +197,7 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
         memory_bytes=int(_not_negative(values, "memory_bytes", int)),
         node_generic_resource=generic,
         allow=_read_allowed(values),
+        clean_disk_above=clean_above,
         localhost_lock=str(values.get("localhost_lock") or ""),
     )
 

@@ -104,6 +104,12 @@ _EXAMPLE = "\b\nExample:\n  # Check if this machine can run swarm\n  swarmd chec
     help="Offer a resource: KIND=COUNT, or KIND=NAME for each one",
 )
 @click.option("--allow", multiple=True, metavar="KINDS", help=ALLOW_HELP)
+@click.option(
+    "--clean-disk-above",
+    type=int,
+    metavar="PERCENT",
+    help="Remove unneeded files if the disk is fuller than this (default 80)",
+)
 @click.option("--localhost-lock", metavar="FILE", hidden=True)
 @click.version_option(VERSION, prog_name="swarmd")
 @click.pass_context

@@ -645,6 +645,7 @@ def _settings_of_agent(config: NodeConfig) -> dict[str, Any]:
         "memory_bytes": config.memory_bytes,
         "generic_resources": list(config.node_generic_resource),
         "allowed": list(config.allow),
+        "clean_disk_above": config.clean_disk_above,
     }
 
 

@@ -20,6 +20,7 @@ class AgentFaults:
         # Maps each fault's name to its mean interval in seconds and the function that injects it.
         self.faults = {
             "agent_disk_full": (2.0, self._fill_disk),
+            "disk_cleanup": (1.0, self._clean_disk),
             "runtime_errors": (2.0, self._fail_runtime_calls),
             "all_agents_pause": (9.0, self._pause_all_agents),
             "long_outage": (5.0, self._stay_down_for_a_day),
@@ -37,6 +38,15 @@ class AgentFaults:
         machine.agent.is_disk_full = True
         yield self._rng.uniform(0.2, 3.0)
         machine.agent.is_disk_full = False
+        self._maybe_restart_agent(machine)
+
+    def _clean_disk(self) -> control.Steps:
+        """Ask an agent to discard all of its tasks. It must pick the disposable ones."""
+        machine = self._pick_machine()
+        task_ids = machine.agent.task_ids
+        yield self._rng.uniform(0.0, 0.5)
+        machine.agent.submit(events.DiscardTasks(task_ids))
+        yield self._rng.uniform(0.0, 0.1)
         self._maybe_restart_agent(machine)
 
     def _fail_runtime_calls(self) -> control.Steps:

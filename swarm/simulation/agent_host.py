@@ -6,7 +6,9 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from swarm import api
+from swarm.model.containers import is_container
 from swarm.model.networks import ip_of
+from swarm.model.tasks import is_terminal
 from swarm.simulation.containers import Containers
 from swarm.simulation.files import check_row
 from swarm.simulation.invariants.files import check_given, check_held
@@ -319,6 +321,7 @@ class AgentHost(Restartable):
                 delay = containers.stop_takes_s(grace_s)
                 self.cluster.loop.after(delay, self._finish_stop, self.epoch, task_id)
             case effects.Remove(task_id):
+                self._check_removal(task_id)
                 containers.remove(task_id)
                 self._submit_after(self._rng.uniform(0.001, 0.1), events.Removed(task_id))
             case effects.ListVolumes(remove):
@@ -416,6 +419,17 @@ class AgentHost(Restartable):
             raise Violation(
                 "a task has its whole grace period",
                 f"{self.name} would kill task {task_id} after {whole_s:.2f} s",
+            )
+
+    def _check_removal(self, task_id: str) -> None:
+        assert self.core is not None, "it asks for this"
+        task = self.core.tasks[task_id]
+        if task.withdrawn or task.spec is None:
+            return
+        if is_container(task.spec) or not is_terminal(task.task):
+            raise Violation(
+                "a cleanup removes only tasks that can't run again",
+                f"{self.name} removes the container of task {task_id}",
             )
 
     def _save_rows(self, save: effects.Save) -> None:

@@ -71,6 +71,7 @@ FAULTS = {
     "damaged_log": 1,
     "lost_disk": 1,
     "agent_disk_full": 1,
+    "disk_cleanup": 1,
     "runtime_errors": 2,
     "pause": 1,
     "clock_skew": 1,

@@ -20,6 +20,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field, fields, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -46,6 +47,7 @@ from swarm.worker.agent import Agent, AgentDependencies, NodeNotice, Stopping
 from swarm.worker.core import effects, events
 from swarm.worker.core.state_machine import TASK, AgentConfig, AgentCore
 from swarm.worker.database import Database, DatabaseError
+from swarm.worker.disk_space import DiskNode, DiskSpace
 from swarm.worker.docker_socket import TaskDockerSocket
 from swarm.worker.images.node import NodeImages
 from swarm.worker.local_control import LocalControl
@@ -100,6 +102,7 @@ class Config:
     allowed: list[str] = field(default_factory=list[str])
     # A serialized VolumeKey, in hexadecimal.
     volume_key: str = field(default="", repr=False)
+    clean_disk_above: int = 100
     localhost_lock: str = ""
     serves_metrics: bool = False
     log_level: str = "info"
@@ -247,6 +250,10 @@ class Process:
             builds.connect_build if builds else None,
         )
         images.managers = lambda: core.managers
+        disk = DiskSpace(
+            Path(config.state_dir), choice.runtime, images, core.tasks, self._deliver_event
+        )
+        images.server.serve_disk(partial(DiskNode, disk))
         image_port = await images.start(config.listen_host, config.advertise_host)
         dependencies = AgentDependencies(
             node_id=config.node_id,
@@ -281,6 +288,7 @@ class Process:
             choice.runtime,
             lambda: api.Node(id=config.node_id, description=self._describe_node()),
         )
+        background.spawn(disk.watch(lambda: self._config.clean_disk_above))
         background.spawn(control.serve(Path(config.state_dir)))
         if config.serves_metrics:
             from swarm.worker.metrics import AgentMetrics

@@ -265,3 +265,16 @@ async def test_old_partial_downloads_are_pruned(store: ImageStore) -> None:
     await store.prune(50)
     assert not store.layout.partial_path(old).exists()
     assert store.layout.partial_path(fresh).exists()
+
+
+async def test_image_is_removed_from_a_disk_without_a_free_byte(
+    store: ImageStore, tmp_path: Path
+) -> None:
+    for name in ("old", "new"):
+        write_archive(tmp_path / "a.tar", f"{name}:1", [Entry(name, bytes(MIB))], {})
+        await store.load(tmp_path / "a.tar")
+    old, new = await store.list_images()
+    with pytest.raises(OSError, match="No space left"):
+        (store.layout.directory / "filler").write_bytes(bytes(40 * MIB))
+    assert await store.remove_local([old]) > MIB
+    assert await store.list_images() == [new]

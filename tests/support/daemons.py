@@ -54,7 +54,8 @@ class Daemon:
         command = [sys.executable, "-m", "swarm.node.main"]
         command += ["--state-dir", str(self.state_dir), "--socket", str(self.socket)]
         command += ["--listen-addr", self.address, "--hostname", self.name]
-        command += ["--runtime", self.runtime, *flags]
+        # No test may depend on how full this machine's disk is.
+        command += ["--runtime", self.runtime, "--clean-disk-above", "100", *flags]
         count_daemons()
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(

@@ -28,6 +28,7 @@ from swarm.worker.runtime.port import (
     Started,
     Stats,
     TaskRun,
+    TaskSpace,
 )
 
 
@@ -181,6 +182,9 @@ class FakeRuntime(Runtime):
 
     async def stats(self, task_ids: Sequence[str]) -> dict[str, Stats]:
         return dict.fromkeys(self.tasks.keys() & task_ids, Stats(1_000_000, 1024, pids=1))
+
+    async def measure_tasks(self, task_ids: Sequence[str]) -> dict[str, TaskSpace]:
+        return dict.fromkeys(self.tasks.keys() & task_ids, TaskSpace())
 
     async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:
         raise RuntimeFailed(f"task {task_id}: the fake runtime cannot run {options.command}")

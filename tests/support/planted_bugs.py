@@ -75,6 +75,9 @@ BUGS = {
     "assigned-anew": Bug(*STARTED),
     "build-link-removed": Bug("a running task keeps its links", needs="builds"),
     "carried-anywhere": Bug("a task kept in place matches the new spec", needs="placement"),
+    "cleanup-takes-containers": Bug(
+        "a cleanup removes only tasks that can't run again", needs="containers disk_cleanup"
+    ),
     "commit-old-term": Bug("a leader commits by entries of its own term", "core does not fail"),
     "commit-one-short": Bug(*LOST),
     "completion-counted-twice": Bug("a job's completions are counted once", needs="jobs"),

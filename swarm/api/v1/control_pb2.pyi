@@ -3031,11 +3031,14 @@ class PruneImagesRequest(_message.Message):
     ALL_FIELD_NUMBER: _builtins.int
     IMAGE_IDS_FIELD_NUMBER: _builtins.int
     ONLY_CACHES_FIELD_NUMBER: _builtins.int
+    DETACH_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     all: _builtins.bool
     """Remove all images that no service uses, even if they have a name."""
     only_caches: _builtins.bool
     """Prune only the nodes' caches, such as that of builds, and keep all images."""
+    detach: _builtins.bool
+    """Don't wait for the nodes to delete the images. No space is then reported."""
     @_builtins.property
     def image_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """If not empty, only these images are considered, and the nodes' caches are not pruned."""
@@ -3047,10 +3050,11 @@ class PruneImagesRequest(_message.Message):
         all: _builtins.bool = ...,
         image_ids: _abc.Iterable[_builtins.str] | None = ...,
         only_caches: _builtins.bool = ...,
+        detach: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["all", b"all", "image_ids", b"image_ids", "only_caches", b"only_caches", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["all", b"all", "detach", b"detach", "image_ids", b"image_ids", "only_caches", b"only_caches", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3063,21 +3067,28 @@ class PruneImagesResponse(_message.Message):
     UNTAGGED_FIELD_NUMBER: _builtins.int
     DELETED_FIELD_NUMBER: _builtins.int
     RECLAIMED_BYTES_FIELD_NUMBER: _builtins.int
+    MISSING_NODES_FIELD_NUMBER: _builtins.int
     reclaimed_bytes: _builtins.int
+    """The space that the nodes have freed on their disks, added up."""
     @_builtins.property
     def untagged(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def deleted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def missing_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The hostnames of the nodes that didn't answer."""
+
     def __init__(
         self,
         *,
         untagged: _abc.Iterable[_builtins.str] | None = ...,
         deleted: _abc.Iterable[_builtins.str] | None = ...,
         reclaimed_bytes: _builtins.int = ...,
+        missing_nodes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "reclaimed_bytes", b"reclaimed_bytes", "untagged", b"untagged"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted", b"deleted", "missing_nodes", b"missing_nodes", "reclaimed_bytes", b"reclaimed_bytes", "untagged", b"untagged"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

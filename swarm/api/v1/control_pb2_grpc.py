@@ -7,6 +7,7 @@ from swarm.api.v1 import attach_pb2 as swarm_dot_api_dot_v1_dot_attach__pb2
 from swarm.api.v1 import calls_pb2 as swarm_dot_api_dot_v1_dot_calls__pb2
 from swarm.api.v1 import container_pb2 as swarm_dot_api_dot_v1_dot_container__pb2
 from swarm.api.v1 import control_pb2 as swarm_dot_api_dot_v1_dot_control__pb2
+from swarm.api.v1 import disk_pb2 as swarm_dot_api_dot_v1_dot_disk__pb2
 from swarm.api.v1 import image_pb2 as swarm_dot_api_dot_v1_dot_image__pb2
 from swarm.api.v1 import registry_pb2 as swarm_dot_api_dot_v1_dot_registry__pb2
 
@@ -343,6 +344,11 @@ class ControlStub:
                 '/swarm.api.v1.Control/Stats',
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.StatsRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.StatsResponse.FromString,
+                _registered_method=True)
+        self.DiskUsage = channel.unary_stream(
+                '/swarm.api.v1.Control/DiskUsage',
+                request_serializer=swarm_dot_api_dot_v1_dot_disk__pb2.DiskUsageRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_disk__pb2.NodeDiskUsage.FromString,
                 _registered_method=True)
         self.Attach = channel.stream_stream(
                 '/swarm.api.v1.Control/Attach',
@@ -786,6 +792,13 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def DiskUsage(self, request, context):
+        """Measures what uses the disks, and sends one response for each node.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Attach(self, request_iterator, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -1174,6 +1187,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.Stats,
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.StatsRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.StatsResponse.SerializeToString,
+            ),
+            'DiskUsage': grpc.unary_stream_rpc_method_handler(
+                    servicer.DiskUsage,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_disk__pb2.DiskUsageRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_disk__pb2.NodeDiskUsage.SerializeToString,
             ),
             'Attach': grpc.stream_stream_rpc_method_handler(
                     servicer.Attach,
@@ -2888,6 +2906,33 @@ class Control:
             '/swarm.api.v1.Control/Stats',
             swarm_dot_api_dot_v1_dot_control__pb2.StatsRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_control__pb2.StatsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DiskUsage(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/swarm.api.v1.Control/DiskUsage',
+            swarm_dot_api_dot_v1_dot_disk__pb2.DiskUsageRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_disk__pb2.NodeDiskUsage.FromString,
             options,
             channel_credentials,
             insecure,

@@ -11,6 +11,7 @@ from swarm.api.v1 import attach_pb2 as _attach_pb2
 from swarm.api.v1 import calls_pb2 as _calls_pb2
 from swarm.api.v1 import container_pb2 as _container_pb2
 from swarm.api.v1 import control_pb2 as _control_pb2
+from swarm.api.v1 import disk_pb2 as _disk_pb2
 from swarm.api.v1 import image_pb2 as _image_pb2
 from swarm.api.v1 import registry_pb2 as _registry_pb2
 import abc as _abc_1
@@ -106,6 +107,8 @@ class ControlStub:
     ServiceLogs: _grpc.UnaryStreamMultiCallable[_control_pb2.ServiceLogsRequest, _control_pb2.ServiceLogsResponse]
     Stats: _grpc.UnaryStreamMultiCallable[_control_pb2.StatsRequest, _control_pb2.StatsResponse]
     """Streams resource usage once a second."""
+    DiskUsage: _grpc.UnaryStreamMultiCallable[_disk_pb2.DiskUsageRequest, _disk_pb2.NodeDiskUsage]
+    """Measures what uses the disks, and sends one response for each node."""
     Attach: _grpc.StreamStreamMultiCallable[_attach_pb2.AttachInput, _attach_pb2.AttachOutput]
     ReadFiles: _grpc.UnaryStreamMultiCallable[_container_pb2.ReadFilesRequest, _container_pb2.ReadFilesResponse]
     """The manager that receives one of these five requests calls the task's node directly."""
@@ -194,6 +197,8 @@ class ControlAsyncStub(ControlStub):
     ServiceLogs: _aio.UnaryStreamMultiCallable[_control_pb2.ServiceLogsRequest, _control_pb2.ServiceLogsResponse]  # type: ignore[assignment]
     Stats: _aio.UnaryStreamMultiCallable[_control_pb2.StatsRequest, _control_pb2.StatsResponse]  # type: ignore[assignment]
     """Streams resource usage once a second."""
+    DiskUsage: _aio.UnaryStreamMultiCallable[_disk_pb2.DiskUsageRequest, _disk_pb2.NodeDiskUsage]  # type: ignore[assignment]
+    """Measures what uses the disks, and sends one response for each node."""
     Attach: _aio.StreamStreamMultiCallable[_attach_pb2.AttachInput, _attach_pb2.AttachOutput]  # type: ignore[assignment]
     ReadFiles: _aio.UnaryStreamMultiCallable[_container_pb2.ReadFilesRequest, _container_pb2.ReadFilesResponse]  # type: ignore[assignment]
     """The manager that receives one of these five requests calls the task's node directly."""
@@ -645,6 +650,14 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_control_pb2.StatsResponse], _abc.AsyncIterator[_control_pb2.StatsResponse]]:
         """Streams resource usage once a second."""
+
+    @_abc_1.abstractmethod
+    def DiskUsage(
+        self,
+        request: _disk_pb2.DiskUsageRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_disk_pb2.NodeDiskUsage], _abc.AsyncIterator[_disk_pb2.NodeDiskUsage]]:
+        """Measures what uses the disks, and sends one response for each node."""
 
     @_abc_1.abstractmethod
     def Attach(

@@ -46,6 +46,11 @@ class DispatcherStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_image__pb2.FindImageRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.FindImageResponse.FromString,
                 _registered_method=True)
+        self.ReleaseImages = channel.unary_unary(
+                '/swarm.api.v1.Dispatcher/ReleaseImages',
+                request_serializer=swarm_dot_api_dot_v1_dot_image__pb2.ReleaseImagesRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.ReleaseImagesResponse.FromString,
+                _registered_method=True)
         self.Attach = channel.stream_stream(
                 '/swarm.api.v1.Dispatcher/Attach',
                 request_serializer=swarm_dot_api_dot_v1_dot_attach__pb2.AttachOutput.SerializeToString,
@@ -70,6 +75,13 @@ class DispatcherServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReleaseImages(self, request, context):
+        """A node that is short of disk space asks which images it may delete. Only the leader answers.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Attach(self, request_iterator, context):
         """An agent calls this after an AttachRequest to stream the task's I/O. The manager ends the call.
         """
@@ -89,6 +101,11 @@ def add_DispatcherServicer_to_server(servicer, server):
                     servicer.FindImage,
                     request_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.FindImageRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_image__pb2.FindImageResponse.SerializeToString,
+            ),
+            'ReleaseImages': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReleaseImages,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.ReleaseImagesRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_image__pb2.ReleaseImagesResponse.SerializeToString,
             ),
             'Attach': grpc.stream_stream_rpc_method_handler(
                     servicer.Attach,
@@ -150,6 +167,33 @@ class Dispatcher:
             '/swarm.api.v1.Dispatcher/FindImage',
             swarm_dot_api_dot_v1_dot_image__pb2.FindImageRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_image__pb2.FindImageResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReleaseImages(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Dispatcher/ReleaseImages',
+            swarm_dot_api_dot_v1_dot_image__pb2.ReleaseImagesRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_image__pb2.ReleaseImagesResponse.FromString,
             options,
             channel_credentials,
             insecure,

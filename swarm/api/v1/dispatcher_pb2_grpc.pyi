@@ -37,6 +37,8 @@ class DispatcherStub:
     """Opens a session for the node that the caller's certificate names."""
     FindImage: _grpc.UnaryUnaryMultiCallable[_image_pb2.FindImageRequest, _image_pb2.FindImageResponse]
     """Returns a cluster image's blobs and the nodes to fetch them from."""
+    ReleaseImages: _grpc.UnaryUnaryMultiCallable[_image_pb2.ReleaseImagesRequest, _image_pb2.ReleaseImagesResponse]
+    """A node that is short of disk space asks which images it may delete. Only the leader answers."""
     Attach: _grpc.StreamStreamMultiCallable[_attach_pb2.AttachOutput, _attach_pb2.AttachInput]
     """An agent calls this after an AttachRequest to stream the task's I/O. The manager ends the call."""
 
@@ -47,6 +49,8 @@ class DispatcherAsyncStub(DispatcherStub):
     """Opens a session for the node that the caller's certificate names."""
     FindImage: _aio.UnaryUnaryMultiCallable[_image_pb2.FindImageRequest, _image_pb2.FindImageResponse]  # type: ignore[assignment]
     """Returns a cluster image's blobs and the nodes to fetch them from."""
+    ReleaseImages: _aio.UnaryUnaryMultiCallable[_image_pb2.ReleaseImagesRequest, _image_pb2.ReleaseImagesResponse]  # type: ignore[assignment]
+    """A node that is short of disk space asks which images it may delete. Only the leader answers."""
     Attach: _aio.StreamStreamMultiCallable[_attach_pb2.AttachOutput, _attach_pb2.AttachInput]  # type: ignore[assignment]
     """An agent calls this after an AttachRequest to stream the task's I/O. The manager ends the call."""
 
@@ -66,6 +70,14 @@ class DispatcherServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_image_pb2.FindImageResponse, _abc.Awaitable[_image_pb2.FindImageResponse]]:
         """Returns a cluster image's blobs and the nodes to fetch them from."""
+
+    @_abc_1.abstractmethod
+    def ReleaseImages(
+        self,
+        request: _image_pb2.ReleaseImagesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_image_pb2.ReleaseImagesResponse, _abc.Awaitable[_image_pb2.ReleaseImagesResponse]]:
+        """A node that is short of disk space asks which images it may delete. Only the leader answers."""
 
     @_abc_1.abstractmethod
     def Attach(

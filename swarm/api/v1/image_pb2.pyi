@@ -260,6 +260,56 @@ class ImageDuties(_message.Message):
 Global___ImageDuties: _TypeAlias = ImageDuties  # noqa: Y015
 
 @_typing.final
+class ReleaseImagesRequest(_message.Message):
+    """Each key is a digest, or the name of an image that a service could refer to without a digest."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEYS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        keys: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys", b"keys"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReleaseImagesRequest: _TypeAlias = ReleaseImagesRequest  # noqa: Y015
+
+@_typing.final
+class ReleaseImagesResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    UNNEEDED_FIELD_NUMBER: _builtins.int
+    SPARE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def unneeded(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The keys that no service or rollback needs."""
+
+    @_builtins.property
+    def spare(self) -> _containers.RepeatedCompositeFieldContainer[Global___Image]:
+        """The ids and names of the unneeded cluster images whose copy the node may delete."""
+
+    def __init__(
+        self,
+        *,
+        unneeded: _abc.Iterable[_builtins.str] | None = ...,
+        spare: _abc.Iterable[Global___Image] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["spare", b"spare", "unneeded", b"unneeded"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReleaseImagesResponse: _TypeAlias = ReleaseImagesResponse  # noqa: Y015
+
+@_typing.final
 class FindImageRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -876,47 +926,6 @@ class ImageConfigResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ImageConfigResponse: _TypeAlias = ImageConfigResponse  # noqa: Y015
-
-@_typing.final
-class PruneNodeRequest(_message.Message):
-    """Asks a node to delete partial downloads, unused unpacked layers and the builder's storage."""
-
-    DESCRIPTOR: _descriptor.Descriptor
-
-    ALL_FIELD_NUMBER: _builtins.int
-    all: _builtins.bool
-    """Also delete pulled images that no task runs, and the base images of builds."""
-    def __init__(
-        self,
-        *,
-        all: _builtins.bool = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["all", b"all"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___PruneNodeRequest: _TypeAlias = PruneNodeRequest  # noqa: Y015
-
-@_typing.final
-class PruneNodeResponse(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    RECLAIMED_BYTES_FIELD_NUMBER: _builtins.int
-    reclaimed_bytes: _builtins.int
-    def __init__(
-        self,
-        *,
-        reclaimed_bytes: _builtins.int = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["reclaimed_bytes", b"reclaimed_bytes"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___PruneNodeResponse: _TypeAlias = PruneNodeResponse  # noqa: Y015
 
 @_typing.final
 class WatchPiecesRequest(_message.Message):

@@ -35,11 +35,6 @@ class ImageNodeStub:
         Args:
             channel: A grpc.Channel.
         """
-        self.Prune = channel.unary_unary(
-                '/swarm.api.v1.ImageNode/Prune',
-                request_serializer=swarm_dot_api_dot_v1_dot_image__pb2.PruneNodeRequest.SerializeToString,
-                response_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.PruneNodeResponse.FromString,
-                _registered_method=True)
         self.Load = channel.stream_unary(
                 '/swarm.api.v1.ImageNode/Load',
                 request_serializer=swarm_dot_api_dot_v1_dot_image__pb2.LoadImageRequest.SerializeToString,
@@ -80,12 +75,6 @@ class ImageNodeStub:
 class ImageNodeServicer:
     """Image operations that managers run on a node on behalf of users.
     """
-
-    def Prune(self, request, context):
-        """Missing associated documentation comment in .proto file."""
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
 
     def Load(self, request_iterator, context):
         """Missing associated documentation comment in .proto file."""
@@ -132,11 +121,6 @@ class ImageNodeServicer:
 
 def add_ImageNodeServicer_to_server(servicer, server):
     rpc_method_handlers = {
-            'Prune': grpc.unary_unary_rpc_method_handler(
-                    servicer.Prune,
-                    request_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.PruneNodeRequest.FromString,
-                    response_serializer=swarm_dot_api_dot_v1_dot_image__pb2.PruneNodeResponse.SerializeToString,
-            ),
             'Load': grpc.stream_unary_rpc_method_handler(
                     servicer.Load,
                     request_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.LoadImageRequest.FromString,
@@ -183,33 +167,6 @@ def add_ImageNodeServicer_to_server(servicer, server):
 class ImageNode:
     """Image operations that managers run on a node on behalf of users.
     """
-
-    @staticmethod
-    def Prune(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/swarm.api.v1.ImageNode/Prune',
-            swarm_dot_api_dot_v1_dot_image__pb2.PruneNodeRequest.SerializeToString,
-            swarm_dot_api_dot_v1_dot_image__pb2.PruneNodeResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
 
     @staticmethod
     def Load(request_iterator,

@@ -35,7 +35,6 @@ class ImageNodeStub:
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> ImageNodeAsyncStub: ...
-    Prune: _grpc.UnaryUnaryMultiCallable[_image_pb2.PruneNodeRequest, _image_pb2.PruneNodeResponse]
     Load: _grpc.StreamUnaryMultiCallable[_image_pb2.LoadImageRequest, _image_pb2.LoadImageResponse]
     Save: _grpc.UnaryStreamMultiCallable[_image_pb2.SaveImageRequest, _image_pb2.SaveImageResponse]
     Pull: _grpc.UnaryStreamMultiCallable[_image_pb2.PullImageRequest, _image_pb2.ImageProgress]
@@ -49,7 +48,6 @@ class ImageNodeAsyncStub(ImageNodeStub):
     """Image operations that managers run on a node on behalf of users."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
-    Prune: _aio.UnaryUnaryMultiCallable[_image_pb2.PruneNodeRequest, _image_pb2.PruneNodeResponse]  # type: ignore[assignment]
     Load: _aio.StreamUnaryMultiCallable[_image_pb2.LoadImageRequest, _image_pb2.LoadImageResponse]  # type: ignore[assignment]
     Save: _aio.UnaryStreamMultiCallable[_image_pb2.SaveImageRequest, _image_pb2.SaveImageResponse]  # type: ignore[assignment]
     Pull: _aio.UnaryStreamMultiCallable[_image_pb2.PullImageRequest, _image_pb2.ImageProgress]  # type: ignore[assignment]
@@ -60,13 +58,6 @@ class ImageNodeAsyncStub(ImageNodeStub):
 
 class ImageNodeServicer(metaclass=_abc_1.ABCMeta):
     """Image operations that managers run on a node on behalf of users."""
-
-    @_abc_1.abstractmethod
-    def Prune(
-        self,
-        request: _image_pb2.PruneNodeRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_image_pb2.PruneNodeResponse, _abc.Awaitable[_image_pb2.PruneNodeResponse]]: ...
 
     @_abc_1.abstractmethod
     def Load(

@@ -165,10 +165,11 @@ system = DockerGroup(
     help="Manage the cluster",
     commands=[info],
     lazy=(
+        lazy_verb("df", "cluster.df:df"),
         lazy_verb("events", "events:events"),
         lazy_verb("serve", "cluster.serve:serve"),
     ),
-    unsupported=("df", "dial-stdio"),
+    unsupported=("dial-stdio",),
 )
 
 

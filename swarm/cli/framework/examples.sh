@@ -201,6 +201,8 @@ swarmctl image load -i shop.tar
 swarmctl image rm shop:3
 # Remove images that have no name and that nothing uses, without asking
 swarmctl image prune --force
+# Show which images, containers and volumes use each disk
+swarmctl system df --verbose
 # Remove stopped containers and unused images without asking
 swarmctl system prune --force
 

@@ -14,7 +14,7 @@ import click
 from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.framework.command import DockerGroup, lazy_verb
-from swarm.cli.framework.errors import CliError, try_each
+from swarm.cli.framework.errors import CliError, print_warnings, try_each
 from swarm.cli.framework.pruning import confirm_prune, prune_filters, prune_flags
 from swarm.cli.framework.session import Session
 from swarm.cli.framework.verbs import inspect_command
@@ -183,6 +183,9 @@ def prune(session: Session, all: bool, filter: tuple[str, ...], force: bool) -> 
         _print_removed(answer)
         click.echo()
     click.echo(f"Total reclaimed space: {human_size(answer.reclaimed_bytes)}")
+    if answer.missing_nodes:
+        nodes = ", ".join(answer.missing_nodes)
+        print_warnings([f"These nodes didn't answer, so the total leaves them out: {nodes}."])
 
 
 def _print_removed(answer: api.RemoveImageResponse | api.PruneImagesResponse) -> None:

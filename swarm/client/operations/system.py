@@ -1,9 +1,10 @@
-"""Describe a node and its cluster, for `swarmctl info` and Docker's /info."""
+"""Describe a node and its cluster, for `swarmctl info`, `system df` and Docker's API."""
 
 from __future__ import annotations
 
 import os
 import platform
+from collections.abc import Iterable
 from typing import Any
 
 from swarm import api
@@ -31,6 +32,11 @@ def system_info(client: Client) -> dict[str, Any]:
         "Pid": own.pid,
         "Swarm": swarm,
     }
+
+
+def reclaimable_bytes(items: Iterable[api.DiskItem]) -> int:
+    """Return the space that removing all unused items would free at least."""
+    return sum(max(0, item.size_bytes - item.shared_bytes) for item in items if not item.in_use)
 
 
 def _this_machine() -> dict[str, Any]:

@@ -100,7 +100,7 @@ class Images:
             # The client first pushed each platform's manifest as an untagged image. The index now
             # refers to those manifests, so the separate images can be removed.
             ids = [one.digest for one in inner]
-            self._client.images.prune(api.PruneImagesRequest(image_ids=ids))
+            self._client.images.prune(api.PruneImagesRequest(image_ids=ids, detach=True))
         return manifest.digest
 
     def _check_children(self, manifest: Manifest) -> list[Manifest]:

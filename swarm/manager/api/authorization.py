@@ -35,6 +35,7 @@ ALLOWED: Final[Mapping[str, Collection[Role]]] = {
     "/swarm.api.v1.Managers/Attach": _MANAGERS,
     "/swarm.api.v1.Dispatcher/Session": _NODES,
     "/swarm.api.v1.Dispatcher/FindImage": _NODES,
+    "/swarm.api.v1.Dispatcher/ReleaseImages": _NODES,
     "/swarm.api.v1.Dispatcher/Attach": _NODES,
     "/swarm.api.v1.Certificates/RenewCertificate": _NODES,
     # Only local users may unlock a node or change its cluster membership.

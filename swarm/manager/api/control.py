@@ -6,6 +6,7 @@ from swarm.manager.api.attach import AttachMethods
 from swarm.manager.api.backup import BackupMethods
 from swarm.manager.api.cluster import ClusterMethods
 from swarm.manager.api.containers import ContainerMethods
+from swarm.manager.api.disks import DiskMethods
 from swarm.manager.api.events import EventMethods
 from swarm.manager.api.images import ImageMethods
 from swarm.manager.api.networks import NetworkMethods
@@ -26,6 +27,7 @@ class ControlApi(
     BackupMethods,
     ClusterMethods,
     ContainerMethods,
+    DiskMethods,
     EventMethods,
     ImageMethods,
     NetworkMethods,

@@ -12,6 +12,7 @@ from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import READ_TIMEOUT_S
 from swarm.manager.attach import AttachBroker
 from swarm.manager.core.validate import ErrorCode, InvalidRequest, images
+from swarm.manager.core.validate.unused_images import release
 from swarm.manager.errors import Unavailable
 from swarm.manager.image_nodes import ImageNodes
 from swarm.manager.logs import LogBroker
@@ -19,6 +20,8 @@ from swarm.manager.manager import AgentSession, Manager
 from swarm.model.limits import (
     AGENT_MESSAGE_UNIT_BYTES,
     AGENT_MESSAGES,
+    IMAGE_RELEASE_KEYS_MAX,
+    IMAGE_RELEASES_PER_NODE,
     OPEN_SESSIONS_PER_NODE_MAX,
     SESSIONS_PER_NODE,
 )
@@ -34,6 +37,7 @@ class DispatcherApi(DispatcherServicer):
         self._attached = attached
         self._image_nodes = image_nodes
         self._sessions = RateLimit(SESSIONS_PER_NODE)
+        self._releases = RateLimit(IMAGE_RELEASES_PER_NODE)
         self._open_sessions = CallLimit(OPEN_SESSIONS_PER_NODE_MAX)
 
     async def Session(  # type: ignore[override]
@@ -72,6 +76,23 @@ class DispatcherApi(DispatcherServicer):
         return api.FindImageResponse(
             image=image, peers=peers, ticket=self._image_nodes.ticket_for(node_id)
         )
+
+    async def ReleaseImages(
+        self, request: api.ReleaseImagesRequest, context: Context
+    ) -> api.ReleaseImagesResponse:
+        node_id = caller_of(context).node_id
+        if not self._manager.core.is_leader_ready:
+            raise Unavailable("This manager is not the leader.")
+        if not self._releases.allows(node_id, time.monotonic()):
+            raise Unavailable("This agent asks for unneeded images too often.")
+        await self._manager.read(READ_TIMEOUT_S)
+        keys = request.keys[:IMAGE_RELEASE_KEYS_MAX]
+        transaction, answer = release(self._manager.store, node_id, keys, time.time_ns())
+        if transaction.changes:
+            result = await self._manager.propose(transaction)
+            if result.code != api.RESULT_OK:
+                raise Unavailable("An image has changed meanwhile.")
+        return answer
 
     async def Attach(  # type: ignore[override]
         self, request_iterator: AsyncIterator[api.AttachOutput], context: Context

@@ -11,6 +11,7 @@ from swarm import api
 from swarm.manager.api.authorization import who_of
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests, on_leader
+from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.validate import images, registry
 from swarm.manager.core.validate.images import Removal
 from swarm.manager.errors import Unavailable
@@ -105,8 +106,17 @@ class ImageMethods(ControlRequests):
             answer = await self.forwarding.on_leader(
                 context, request, self._prune_images, "PruneImages"
             )
-        if not who_of(context)[1] and not request.image_ids:
-            answer.reclaimed_bytes += await self.image_nodes.prune_images(every=request.all)
+        if not (who_of(context)[1] or request.detach):
+            caches = not request.image_ids
+            freed_by_node = await self.image_nodes.prune_images(
+                api.PruneNodeRequest(
+                    image_ids=answer.deleted, caches=caches, all=caches and request.all
+                )
+            )
+            answer.reclaimed_bytes = sum(freed_by_node.values())
+            answer.missing_nodes.extend(
+                hostname_of(node) for node in self.store.nodes() if node.id not in freed_by_node
+            )
         return answer
 
     @on_leader
@@ -216,8 +226,4 @@ class ImageMethods(ControlRequests):
             return removal.transaction
 
         await self.commit(request.request_id, build)
-        return api.PruneImagesResponse(
-            untagged=removal.untagged,
-            deleted=removal.deleted,
-            reclaimed_bytes=removal.reclaimed_bytes,
-        )
+        return api.PruneImagesResponse(untagged=removal.untagged, deleted=removal.deleted)

@@ -1,4 +1,4 @@
-"""Planted bugs that leave a container's start, stop or kill half done."""
+"""Planted bugs that leave a container's start, stop or kill half done, or lose its files."""
 
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
@@ -8,8 +8,9 @@ from typing import Any
 from swarm import api
 from swarm.manager.core.orchestrator import containers as transitions
 from swarm.manager.core.validate import containers as requests
-from swarm.model.containers import Container
+from swarm.model.containers import Container, is_container
 from swarm.simulation.patching import Real, mutant, stub
+from swarm.worker.core import task as agent_task
 
 # With this planted bug, a stop only sends the signal, so the restart policy starts the container.
 stub("stop-only-signals", transitions.scale_to_zero, returns=None, only_in=requests)
@@ -29,3 +30,7 @@ def killed_container_restarts(real: Real, *args: Any) -> api.Transaction:
         if change.replace.service.transition:
             change.replace.service.ClearField("transition")
     return transaction
+
+
+# With this planted bug, a full disk costs a stopped container its files.
+stub("cleanup-takes-containers", is_container, returns=False, only_in=agent_task)

@@ -89,6 +89,13 @@ class VolumesRemoved:
 
 
 @dataclass(frozen=True, slots=True)
+class DiscardTasks:
+    """The disk is nearly full, so these tasks' containers are removed if they are disposable."""
+
+    task_ids: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
 class Received:
     session: int
     message: api.ManagerMessage
@@ -366,6 +373,7 @@ Event = (
     | VolumesListed
     | VolumesListFailed
     | VolumesRemoved
+    | DiscardTasks
     | Received
     | SessionClosed
     | ManagersGiven

@@ -171,6 +171,9 @@ class AgentCore:
             case events.LogsEnded(subscription_id=subscription_id, task_id=task_id, error=error):
                 self._subscriptions.finish_reading(subscription_id, task_id, error)
                 self._end_subscriptions()
+            case events.DiscardTasks(task_ids):
+                for task_id in task_ids:
+                    self._step_task(task_id, task_messages.Discard(), now, now_ns)
             case events.StopAll():
                 self._stop_all(now, now_ns)
             case events.Deregister():

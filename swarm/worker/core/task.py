@@ -121,6 +121,8 @@ class TaskStateMachine:
         self.spec = spec
         self.phase = Phase.UNKNOWN
         self.withdrawn = spec is None
+        # True if the task has ended and its container is gone, so it has no log and holds no image.
+        self.is_discarded = False
         # True once a manager has sent the task's secrets, which don't survive an agent restart.
         self.served = False
         self._dependencies = dependencies or Dependencies()
@@ -171,7 +173,21 @@ class TaskStateMachine:
     @property
     def has_output(self) -> bool:
         """True if the container has been started and so may have logs."""
-        return self._was_started and (self._runs_already or self.can_be_attached)
+        has_run = self._was_started and (self._runs_already or self.can_be_attached)
+        return has_run and not self.is_discarded
+
+    @property
+    def is_disposable(self) -> bool:
+        """True if the task has a container that can never run again.
+
+        A user can start a standalone container again, and then expects to find its files.
+        """
+        is_service = self.spec is not None and not is_container(self.spec)
+        return is_service and self.phase is Phase.ENDED and not self.is_discarded
+
+    @property
+    def is_being_removed(self) -> bool:
+        return self.phase in (Phase.REMOVE_QUEUED, Phase.REMOVING)
 
     @property
     def will_have_output(self) -> bool:
@@ -204,6 +220,9 @@ class TaskStateMachine:
                 self._on_assigned(task)
             case task_messages.Withdrawn():
                 self.withdrawn = True
+            case task_messages.Discard():
+                if self.is_disposable:
+                    self._queue_removal()
             case task_messages.Compared(found):
                 self._compared(found, now_ns)
             case task_messages.Connected(networks=networks):
@@ -286,6 +305,7 @@ class TaskStateMachine:
             found and found.state is ContainerState.RUNNING
         ):
             self.phase = Phase.ENDED
+            self.is_discarded = found is None
         elif found is None or (
             found.state is ContainerState.CREATED and state >= api.TASK_STATE_RUNNING
         ):
@@ -408,7 +428,8 @@ class TaskStateMachine:
 
     def _on_removed(self) -> None:
         if self.phase is Phase.REMOVING:
-            self._finish_step(Phase.GONE)
+            self.is_discarded = True
+            self._finish_step(Phase.GONE if self.withdrawn else Phase.ENDED)
 
     def _remove_failed(self, now: float) -> None:
         if self.phase is Phase.REMOVING:
@@ -602,10 +623,13 @@ class TaskStateMachine:
         if not self.withdrawn or self._retries.is_paused("remove"):
             return
         if self._touched:
-            self.phase = Phase.REMOVE_QUEUED
-            self._out.append(task_messages.AcquireLimit("remove"))
+            self._queue_removal()
         else:
             self.phase = Phase.GONE
+
+    def _queue_removal(self) -> None:
+        self.phase = Phase.REMOVE_QUEUED
+        self._out.append(task_messages.AcquireLimit("remove"))
 
     def _finish_step(self, phase: Phase) -> None:
         limit = _LIMIT_BY_PHASE.get(self.phase)

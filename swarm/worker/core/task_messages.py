@@ -25,6 +25,11 @@ class Withdrawn:
 
 
 @dataclass(frozen=True, slots=True)
+class Discard:
+    """The task stays in the history, but its container is removed to free disk space."""
+
+
+@dataclass(frozen=True, slots=True)
 class Compared:
     """The result of looking up the task's container. `found` is None if it doesn't exist."""
 
@@ -54,7 +59,9 @@ class Due:
     """The task's timer has fired."""
 
 
-TaskInput = Assigned | Withdrawn | Compared | Connected | Admitted | TaskSaved | Due | TaskEvent
+TaskInput = (
+    Assigned | Withdrawn | Discard | Compared | Connected | Admitted | TaskSaved | Due | TaskEvent
+)
 
 
 @dataclass(frozen=True, slots=True)

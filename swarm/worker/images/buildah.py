@@ -91,11 +91,15 @@ class BuildahBuilder:
             await self._sandbox.remove_leftovers()
             await asyncio.to_thread(remove_tree, self.folder / "builds")
 
-    async def prune(self, *, every: bool) -> int:
+    async def prune_cache(self, *, every: bool) -> int:
         before = await asyncio.to_thread(tree_bytes, self.folder)
-        # Containers left by killed builds keep images in use, so remove them first.
-        await self._run_buildah("rm", "--all")
-        await self._run_buildah("rmi", "--force", "--all" if every else "--prune")
+        if every:
+            # Unlike buildah's own commands, this works on a full disk.
+            await asyncio.to_thread(remove_tree, self.folder / "storage")
+        elif (self.folder / "storage").exists():
+            # Containers left by killed builds keep images in use, so remove them first.
+            await self._run_buildah("rm", "--all")
+            await self._run_buildah("rmi", "--force", "--prune")
         await asyncio.to_thread(remove_tree, self.folder / "cache")
         return max(0, before - await asyncio.to_thread(tree_bytes, self.folder))
 

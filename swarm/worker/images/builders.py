@@ -6,7 +6,7 @@ import asyncio
 import json
 import platform
 import re
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from pathlib import Path
 from typing import Protocol, cast
 
@@ -16,7 +16,7 @@ from swarm.images.downgrade import Downgraded, downgrade
 from swarm.images.platforms import automatic_arguments
 from swarm.model.limits import DOCKERFILE_BYTES_MAX
 from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
-from swarm.worker.runtime.port import Images, Runtime, RuntimeRefused
+from swarm.worker.runtime.port import Images, LocalImage, Runtime, RuntimeRefused
 
 # A shorter value is no secret, and hiding it would garble words and exit codes.
 _HIDDEN_LENGTH_MIN = 4
@@ -37,7 +37,7 @@ class Builder(Protocol):
         """
         ...
 
-    async def prune(self, *, every: bool) -> int:
+    async def prune_cache(self, *, every: bool) -> int:
         """Remove the build cache, and return the bytes freed.
 
         With `every`, also remove base images. This must not be called during a build.
@@ -51,6 +51,14 @@ class ImageEngine(Images, Builder, Protocol):
     async def pull(self, reference: str, registry_auth: str) -> None: ...
 
     async def save(self, reference: str, archive: Path) -> None: ...
+
+    async def list_added(self) -> list[LocalImage]:
+        """Return the images that this node has added to the engine, newest first."""
+        ...
+
+    async def remove_added(self, images: Sequence[LocalImage]) -> tuple[list[LocalImage], int]:
+        """Remove the images that nobody else uses. Return those, and the bytes freed."""
+        ...
 
 
 class ArgumentHider:

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+import random
+from collections import Counter
+from collections.abc import AsyncGenerator, Callable, Collection, Sequence
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 import grpc
@@ -13,18 +16,27 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
 from swarm.images.layout import ImageDamaged, Layout
+from swarm.model.limits import IMAGE_RELEASE_KEYS_MAX
 from swarm.model.networks import join_host_port
-from swarm.model.reference import is_demo, short_name
+from swarm.model.reference import image_key, is_demo, short_name
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel, node_channel
 from swarm.worker.actions import CONTAINER_ACTIONS
 from swarm.worker.images.buildah import BuildahBuilder, ConnectBuild
 from swarm.worker.images.fetcher import ImageFetcher, UnknownImage
+from swarm.worker.images.node_builder import NodeBuilder
 from swarm.worker.images.registry import can_pull, pull
 from swarm.worker.images.serving import ImageServer
 from swarm.worker.images.store import ImageStore
 from swarm.worker.network.doctor import Doctor
-from swarm.worker.runtime.port import Images, Runtime, RuntimeFailed, RuntimeRefused, TaskRun
+from swarm.worker.runtime.port import (
+    Images,
+    LocalImage,
+    Runtime,
+    RuntimeFailed,
+    RuntimeRefused,
+    TaskRun,
+)
 
 log = logging.getLogger(__name__)
 
@@ -74,7 +86,8 @@ class NodeImages:
         self._buildah = BuildahBuilder(
             layout.directory.parent / "builder", runtime.oci_program, connect_build
         )
-        self._server = ImageServer(
+        self.builder = NodeBuilder(runtime, self._buildah)
+        self.server = ImageServer(
             self.store,
             self._fetcher,
             runtime,
@@ -82,13 +95,17 @@ class NodeImages:
             bundle,
             volumes_removed,
             doctor,
-            self._buildah,
+            self.builder,
         )
         self._address = ""
         self._keeping: dict[str, asyncio.Task[None]] = {}
         self._keeping_turns = asyncio.Semaphore(_REPLICA_FETCHES_MAX)
         self._forgetting: asyncio.Task[None] | None = None
         self._ageing: asyncio.Task[None] | None = None
+        self._removing = asyncio.Lock()
+        self._removing_keys: Collection[str] = ()
+        # Maps the digests of images that were deleted together to the bytes that this has freed.
+        self._freed_by_removal = Counter[frozenset[str]]()
         self._into_engine = asyncio.Lock()
         self._pulling: dict[str, asyncio.Lock] = {}
 
@@ -97,7 +114,7 @@ class NodeImages:
         await asyncio.to_thread(self.store.clear_scratch)
         await self._buildah.remove_leftovers()
         self._ageing = asyncio.create_task(self._collect_garbage())
-        port = await self._server.start(listen_host)
+        port = await self.server.start(listen_host)
         self._address = join_host_port(advertise_host, port)
         return port
 
@@ -105,7 +122,7 @@ class NodeImages:
         for task in [*self._keeping.values(), self._forgetting, self._ageing]:
             if task is not None:
                 task.cancel()
-        await self._server.stop()
+        await self.server.stop()
 
     @property
     def reported(self) -> api.NodeImages:
@@ -139,18 +156,55 @@ class NodeImages:
             await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, _RETRY_MAX_S)
 
-    async def _remove_images(self, digests: set[str]) -> None:
-        try:
-            await self.store.remove_images(digests)
-            await self._runtime.images.prune(every=False)
-        except OSError as error:
-            log.warning(
-                "Images that were removed from the cluster can't be deleted here: %s",
-                error.strerror or error,
-            )
+    @asynccontextmanager
+    async def pause_tasks(self, keys: Collection[str]) -> AsyncGenerator[None]:
+        """Make new tasks with these images wait, so that they download what the block deletes."""
+        async with self._removing:
+            self._removing_keys = keys
+            try:
+                yield
+            finally:
+                self._removing_keys = ()
+
+    async def _remove_images(self, digests: Collection[str]) -> None:
+        """Delete the copies of images that were removed from the cluster."""
+        async with self.pause_tasks(digests):
+            stored = [digest for digest in self.store.pinned_digests() if digest in digests]
+            try:
+                freed = await self.store.remove_local(list(map(LocalImage, stored)))
+                freed += await self._runtime.images.prune(every=False)
+            except OSError as error:
+                log.warning(
+                    "Images that were removed from the cluster can't be deleted here: %s",
+                    error.strerror or error,
+                )
+            else:
+                self._freed_by_removal[frozenset(stored)] += freed
+
+    async def finish_removal(self, digests: Collection[str]) -> int:
+        """Delete images that were just removed from the cluster, and return the bytes freed.
+
+        The result includes images that a manager's `keep` has already made this node delete.
+        """
+        if digests:
+            await self._remove_images(digests)
+        removals = [key for key in self._freed_by_removal if not key.isdisjoint(digests)]
+        return sum(map(self._freed_by_removal.pop, removals))
+
+    async def release(self, keys: Sequence[str]) -> api.ReleaseImagesResponse:
+        """Ask the leader which of the images may be deleted. Raise ConnectionError on failure."""
+        sample = random.sample(keys, min(len(keys), IMAGE_RELEASE_KEYS_MAX))
+        request = api.ReleaseImagesRequest(keys=sample)
+        for address in self.managers():
+            async with manager_channel(address, self._bundle()) as channel:
+                with suppress(grpc.aio.AioRpcError):
+                    stub = DispatcherStub(channel)
+                    return await stub.ReleaseImages(request, timeout=FIND_TIMEOUT_S)
+        raise ConnectionError("no manager says which images are still needed")
 
     async def _collect_garbage(self) -> None:
         while True:
+            self._freed_by_removal.clear()
             try:
                 await self.store.prune(_PARTIAL_KEPT_S)
                 await self._runtime.images.prune(every=False)
@@ -166,6 +220,9 @@ class NodeImages:
         """
         if not self._runtime.capabilities.runs_containers or is_demo(run.container.image):
             return run
+        while image_key(run.container.image) in self._removing_keys:
+            async with self._removing:
+                pass
         name, _, digest = run.container.image.partition("@")
         if not digest:
             if await self._runtime.images.has(run.container.image):

@@ -18,6 +18,7 @@ import grpc.aio
 from swarm import api
 from swarm.api.v1 import image_pb2_grpc
 from swarm.api.v1.container_pb2_grpc import add_ContainerNodeServicer_to_server
+from swarm.api.v1.disk_pb2_grpc import DiskNodeServicer, add_DiskNodeServicer_to_server
 from swarm.api.v1.network_pb2_grpc import add_NetworkNodeServicer_to_server
 from swarm.api.v1.usage_pb2_grpc import add_TaskNodeServicer_to_server
 from swarm.api.v1.volume_pb2_grpc import add_VolumeNodeServicer_to_server
@@ -27,7 +28,6 @@ from swarm.images.pieces import DIGEST_BYTES, is_piece, read_piece
 from swarm.model.limits import IMAGE_BLOBS_MAX
 from swarm.model.networks import join_host_port
 from swarm.model.reference import full_name, is_demo, parse, short_name
-from swarm.model.runtimes import needs_containers_message
 from swarm.security.certificates import Role
 from swarm.security.errors import AccessDenied, SecurityError
 from swarm.security.node_keys import NodeBundle
@@ -36,14 +36,14 @@ from swarm.security.tickets import TicketCheck
 from swarm.security.tls import limit_strangers, node_server_credentials
 from swarm.worker.contents import ContainerNode
 from swarm.worker.images.archive import read_chunks
-from swarm.worker.images.buildah import BuildahBuilder
-from swarm.worker.images.builders import Builder, image_engine
+from swarm.worker.images.builders import Builder
 from swarm.worker.images.fetcher import TICKET, ImageFetcher, UnknownImage
+from swarm.worker.images.node_builder import NodeBuilder
 from swarm.worker.images.push import push
 from swarm.worker.images.registry import pull
 from swarm.worker.images.resolver import Resolver
 from swarm.worker.images.store import ImageStore
-from swarm.worker.measuring import TaskNode
+from swarm.worker.measuring import Guard, TaskNode
 from swarm.worker.network.doctor import Doctor, NetworkNode
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.port import PathNotFound, Runtime, RuntimeFailed, RuntimeRefused
@@ -68,10 +68,11 @@ _ALLOWED: Final = {
     **{f"/swarm.api.v1.ImagePeer/{n}": _NODES for n in ("WatchPieces", "PieceList", "ReadPiece")},
     **{
         f"/swarm.api.v1.ImageNode/{name}": frozenset({Role.MANAGER})
-        for name in ("Load", "Save", "Pull", "Push", "Resolve", "Build", "Config", "Prune")
+        for name in ("Load", "Save", "Pull", "Push", "Resolve", "Build", "Config")
     },
     **{f"/swarm.api.v1.ContainerNode/{n}": frozenset({Role.MANAGER}) for n in _CONTAINER_METHODS},
     "/swarm.api.v1.NetworkNode/Examine": frozenset({Role.MANAGER}),
+    **{f"/swarm.api.v1.DiskNode/{n}": frozenset({Role.MANAGER}) for n in ("Measure", "Prune")},
     "/swarm.api.v1.TaskNode/Measure": frozenset({Role.MANAGER}),
     **{f"/swarm.api.v1.VolumeNode/{n}": frozenset({Role.MANAGER}) for n in ("List", "Remove")},
 }
@@ -100,9 +101,9 @@ class ImageServer:
         bundle: Callable[[], NodeBundle],
         volumes_removed: Callable[[], None] = lambda: None,
         doctor: Doctor | None = None,
-        buildah: BuildahBuilder | None = None,
+        builder: NodeBuilder | None = None,
     ) -> None:
-        guard = _Guard(cluster_id, bundle)
+        guard = self._guard = _Guard(cluster_id, bundle)
         self._server = grpc.aio.server(options=(*_OPTIONS, *limit_strangers()))
         image_pb2_grpc.add_ImagePeerServicer_to_server(_Peer(store, guard), self._server)
         add_TaskNodeServicer_to_server(TaskNode(runtime, guard), self._server)
@@ -112,9 +113,13 @@ class ImageServer:
         if doctor is not None:
             add_NetworkNodeServicer_to_server(NetworkNode(doctor, guard), self._server)
         image_pb2_grpc.add_ImageNodeServicer_to_server(
-            _Node(store, fetcher, runtime, guard, buildah), self._server
+            _Node(store, fetcher, runtime, guard, builder or NodeBuilder(runtime)), self._server
         )
         self._credentials = node_server_credentials(bundle)
+
+    def serve_disk(self, new_servicer: Callable[[Guard], DiskNodeServicer]) -> None:
+        """Add the service that measures and prunes the disk. Call this before `start`."""
+        add_DiskNodeServicer_to_server(new_servicer(self._guard), self._server)
 
     async def start(self, host: str) -> int:
         """Listen on a free port and return it, or raise RuntimeFailed if `host` isn't local."""
@@ -262,44 +267,14 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
         fetcher: ImageFetcher,
         runtime: Runtime,
         guard: _Guard,
-        buildah: BuildahBuilder | None,
+        builder: NodeBuilder,
     ) -> None:
-        self._buildah = buildah
+        self._builder = builder
         self._store = store
         self._fetcher = fetcher
         self._runtime = runtime
         self._guard = guard
         self._resolver = Resolver()
-        self._builds = 0
-        # This lock keeps builds from starting while the build cache is being pruned.
-        self._builder_free = asyncio.Lock()
-
-    async def Prune(self, request: api.PruneNodeRequest, context: Context) -> api.PruneNodeResponse:
-        async with self._guard(context, "ImageNode", "Prune"):
-            freed = await self._store.prune()
-            freed += await self._runtime.images.prune(every=request.all)
-            freed += await self._prune_builder(every=request.all)
-            return api.PruneNodeResponse(reclaimed_bytes=freed)
-
-    async def _prune_builder(self, *, every: bool) -> int:
-        async with self._builder_free:
-            if self._builds or self._buildah is None or not self._buildah.folder.exists():
-                return 0
-            return await builder_of(self._runtime, self._buildah).prune(every=every)
-
-    @asynccontextmanager
-    async def _use_builder(self) -> AsyncGenerator[Builder]:
-        """Yield the image builder, preventing its cache from being pruned while in use.
-
-        Raise RuntimeFailed if this node has no builder.
-        """
-        async with self._builder_free:
-            builder = builder_of(self._runtime, self._buildah)
-            self._builds += 1
-        try:
-            yield builder
-        finally:
-            self._builds -= 1
 
     async def Load(
         self, request_iterator: AsyncIterator[api.LoadImageRequest], context: Context
@@ -371,7 +346,7 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
     async def Build(
         self, request_iterator: AsyncIterator[api.BuildImageRequest], context: Context
     ) -> AsyncIterator[api.ImageProgress]:
-        async with self._guard(context, "ImageNode", "Build"), self._use_builder() as builder:
+        async with self._guard(context, "ImageNode", "Build"), self._builder.use() as builder:
             first = await anext(aiter(request_iterator), api.BuildImageRequest())
             settings = first.settings
             async with self._store.scratch_dir() as folder:
@@ -397,21 +372,6 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
             config = await asyncio.to_thread(self._store.read_config, request.digest)
             sizes = await asyncio.to_thread(self._store.layer_sizes, request.digest)
             return api.ImageConfigResponse(config=config, layer_bytes=sizes)
-
-
-def builder_of(runtime: Runtime, buildah: BuildahBuilder | None) -> Builder:
-    """Return this node's image builder, or raise RuntimeFailed if it has none."""
-    if engine := image_engine(runtime):
-        return engine
-    if runtime.capabilities.runs_only_demo:
-        raise RuntimeFailed(needs_containers_message("build images"))
-    if buildah is not None and buildah.is_usable():
-        buildah.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        return buildah
-    raise RuntimeFailed(
-        "This node can't build images. Install buildah, runc and util-linux on it and run swarmd "
-        "as root, or use another manager with -H."
-    )
 
 
 async def load_bases(

@@ -7,21 +7,21 @@ import math
 import tempfile
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 from swarm import api
 from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import uninterrupted
-from swarm.images.layout import MALFORMED, NAME, Descriptor, ImageDamaged, Layout
+from swarm.images.layout import MALFORMED, NAME, Descriptor, ImageDamaged, Layout, is_pinned
 from swarm.images.pieces import PartialBlob, list_digest
 from swarm.images.room import check_more, check_room
 from swarm.model.docker.image import created_ns
 from swarm.model.manifests import media_type_of, platforms_of
 from swarm.model.reference import parse
 from swarm.worker.images.archive import Loaded, load_archive, save_archives
-from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.port import LocalImage, RuntimeFailed, RuntimeRefused
 
 
 class ImageStore:
@@ -241,17 +241,45 @@ class ImageStore:
         size = self.layout.blob_path(digest).stat().st_size
         return {"mediaType": media_type_of(self.layout.read_json(digest)), "size": size}
 
-    async def remove_images(self, digests: set[str]) -> None:
-        """Delete the local copies of images that were removed from the cluster."""
-        if not digests & set(self.layout.pinned_digests()):
-            return
+    async def list_images(self) -> list[LocalImage]:
+        return await asyncio.to_thread(lambda: list(map(self._to_local, self.layout.read_index())))
 
-        def forget() -> None:
-            self.layout.unpin_images(digests)
-            self.layout.remove_unreachable()
+    def _to_local(self, descriptor: Descriptor) -> LocalImage:
+        config_digest = ""
+        with suppress(ImageDamaged, *MALFORMED):
+            config_digest = self.layout.read_image(descriptor).config_digest
+        name: str = descriptor.get("annotations", {}).get(NAME, "")
+        names = (name,) if name else ()
+        return LocalImage(descriptor["digest"], names, config_digest, not is_pinned(descriptor))
 
-        await self.layout.run_locked(forget)
+    async def measure_blobs(self) -> dict[str, dict[str, int]]:
+        """Return the sizes of each image's blobs, keyed by image digest and blob digest."""
+        layout = self.layout
+
+        def measure(descriptor: Descriptor) -> dict[str, int]:
+            return {blob: layout.blob_bytes(blob) for blob in layout.reachable_blobs([descriptor])}
+
+        return await asyncio.to_thread(
+            lambda: {
+                descriptor["digest"]: measure(descriptor) for descriptor in layout.read_index()
+            }
+        )
+
+    async def remove_local(self, images: Sequence[LocalImage]) -> int:
+        """Delete this node's copies of the images, and return the bytes freed."""
+        entries = {(image.id, image.is_cluster_copy) for image in images}
+
+        def remove() -> int:
+            index = self.layout.read_index()
+            return self.layout.keep_only(
+                [one for one in index if (one["digest"], is_pinned(one)) not in entries]
+            )
+
+        if not entries:
+            return 0
+        freed = await self.layout.run_locked(remove)
         self.changed()
+        return freed
 
     async def evict_damaged(self, blobs: Iterable[str]) -> bool:
         """Verify the blobs, and return True if any is damaged.

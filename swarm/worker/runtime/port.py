@@ -408,6 +408,42 @@ class Contents(Protocol):
         ...
 
 
+@dataclass(frozen=True, slots=True)
+class LocalImage:
+    """An image in the node's store, or one that the node has added to its engine."""
+
+    id: str
+    references: tuple[str, ...] = ()
+    config_digest: str = ""
+    # True if the node has pulled the image from a registry for its own tasks.
+    is_pulled: bool = False
+    in_engine: bool = False
+
+    @property
+    def is_cluster_copy(self) -> bool:
+        """True if other nodes may depend on this copy."""
+        return not (self.is_pulled or self.in_engine)
+
+
+@dataclass(frozen=True, slots=True)
+class TaskSpace:
+    """The disk space of a container's own files and its log."""
+
+    size_bytes: int = 0
+    # True if removing the container would also remove a volume, such as a job's anonymous one.
+    owns_volume: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Storage:
+    """The disk space that a driver uses for everything except containers."""
+
+    # Maps each image's ID to the sizes of its parts, such as layers. Images can share a part.
+    parts_by_image: Mapping[str, Mapping[str, int]] = field(default_factory=dict[str, Any])
+    bytes_by_volume: Mapping[str, int] = field(default_factory=dict[str, int])
+    build_cache_bytes: int = 0
+
+
 class Images(Protocol):
     """A runtime driver's local image store."""
 
@@ -483,6 +519,15 @@ class Runtime(Protocol):
     def oci_program(self) -> str:
         """The OCI runtime in which buildah and its steps run."""
         return "runc"
+
+    @property
+    def data_folders(self) -> Sequence[Path]:
+        """The folders outside the node's state in which images and containers are stored."""
+        return ()
+
+    async def ping(self) -> None:
+        """Raise RuntimeFailed if the runtime has stopped working. This is called often."""
+        return
 
     async def probe(self) -> str:
         """Run and remove a test container, and return the runtime's version.
@@ -562,6 +607,13 @@ class Runtime(Protocol):
     async def stats(self, task_ids: Sequence[str]) -> dict[str, Stats]:
         """Return the usage of these tasks by task ID. Leave out the tasks that aren't running."""
         ...
+
+    async def measure_tasks(self, task_ids: Sequence[str]) -> dict[str, TaskSpace]:
+        """Return the disk space of these tasks by task ID. Leave out those without a container."""
+        ...
+
+    async def measure_storage(self) -> Storage:
+        return Storage()
 
     async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:
         """Run a command in the task.

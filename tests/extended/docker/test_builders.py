@@ -77,8 +77,8 @@ async def _both_build(dockerd: Path, tmp_path: Path) -> None:
         assert again.config_digest == image.config_digest
         _, _, said = await built(buildah, tmp_path / "other2", DOCKERFILE, base)
         assert "Using cache" in said
-        assert await buildah.prune(every=False) > 1000
-        assert await buildah.prune(every=False) < 1000
+        assert await buildah.prune_cache(every=False) > 1000
+        assert await buildah.prune_cache(every=False) < 1000
 
         failing = "FROM base:1\nRUN echo told && exit 3\n"
         outside = "FROM base:1\nCOPY ../../etc/passwd /p\n"

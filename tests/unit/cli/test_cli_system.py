@@ -1,4 +1,4 @@
-"""Tests for `swarmctl system info`, `events` and `prune`."""
+"""Tests for `swarmctl system info`, `events`, `df` and `prune`."""
 
 from swarm import api
 
@@ -52,3 +52,35 @@ def test_info_and_events_are_also_system_subcommands(manager, swarmctl) -> None:
     form = ("--format", "{{.Name}}")
     assert swarmctl("system", "info", *form) == swarmctl("info", *form)
     assert "Get real time events" in swarmctl("system", "events", "--help").out
+
+
+def test_df_shows_stacks_and_names_a_silent_node(
+    manager_class, monkeypatch, request, swarmctl
+) -> None:
+    items = [
+        api.DiskItem(
+            kind=api.DISK_ITEM_KIND_VOLUME,
+            name="data",
+            size_bytes=500,
+            stacks=["shop"],
+            in_use=True,
+        ),
+        api.DiskItem(name="web:1", size_bytes=200, shared_bytes=50, stacks=["blog", "shop"]),
+    ]
+    disks = [api.Disk(used_bytes=900, free_bytes=100, used_percent=90)]
+    usages = [
+        api.NodeDiskUsage(hostname="n1", disks=disks, items=items),
+        api.NodeDiskUsage(hostname="n2", error="it is down"),
+    ]
+    monkeypatch.setattr(manager_class, "DiskUsage", lambda *_: iter(usages), raising=False)
+    request.getfixturevalue("manager")
+    done = swarmctl("system", "df", "-v")
+    assert [" ".join(line.split()) for line in done.out.splitlines() if line.startswith("n1")] == [
+        "n1 900B (90%) 100B 200B 0B 500B 0B 200B 150B",
+        "n1 shop 100B 0B 500B 600B",
+        "n1 blog 100B 0B 0B 100B",
+        "n1 volume data shop 500B true",
+        "n1 image web:1 blog,shop 200B false",
+    ]
+    assert done.code == 1
+    assert "n2 (it is down)" in done.err

@@ -40,7 +40,7 @@ async def test_prune_reaches_all_nodes_after_user_stops_waiting(
         pruned += 1
         return api.PruneNodeResponse(reclaimed_bytes=1)
 
-    monkeypatch.setattr(image_nodes, "ImageNodeStub", lambda _: SimpleNamespace(Prune=prune))
+    monkeypatch.setattr(image_nodes, "DiskNodeStub", lambda _: SimpleNamespace(Prune=prune))
     nodes = [api.Node(id=f"n{number}") for number in range(200)]
     for node in nodes:
         node.status.state = api.NODE_STATE_READY
@@ -48,7 +48,7 @@ async def test_prune_reaches_all_nodes_after_user_stops_waiting(
     manager = cast("Any", SimpleNamespace(store=SimpleNamespace(nodes=lambda: nodes)))
     agents = Agents(manager, lambda *_: grpc.aio.insecure_channel("127.0.0.1:1"))
     images = ImageNodes(manager, agents, cast("Any", None))
-    reclaimed = await images.prune_images(every=False)
+    reclaimed = sum((await images.prune_images(api.PruneNodeRequest())).values())
     assert reclaimed == pruned < len(nodes)
     async with asyncio.timeout(5):
         while pruned < len(nodes):  # noqa: ASYNC110 - the nodes say nothing of it

@@ -12,6 +12,7 @@ from operator import attrgetter
 from typing import Any, Generic, TypeVar
 
 from swarm import api
+from swarm.model.reference import image_key
 from swarm.model.rejections import IMAGE_CONFLICT
 from swarm.model.updates import awaited_to_complete
 
@@ -106,6 +107,10 @@ def by_used_object(revision: api.ServiceRevision) -> list[RowKey]:
     return objects_used_by(revision.spec)
 
 
+def by_image(revision: api.ServiceRevision) -> tuple[str]:
+    return (image_key(revision.spec.task.container.image),)
+
+
 def by_awaited_service(revision: api.ServiceRevision) -> list[str]:
     return sorted(awaited_to_complete([revision.spec]))
 
@@ -155,7 +160,7 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.ServiceRevision,
         api.TABLE_SERVICE_REVISION,
-        indexes=[by_used_object, by_awaited_service],
+        indexes=[by_used_object, by_image, by_awaited_service],
     ),
     Kind(api.Task, api.TABLE_TASK),  # tasks have specialized indexes in task_index.py
     Kind(api.Member, api.TABLE_MEMBER),

@@ -1,15 +1,15 @@
 """Look up, register, tag and remove images."""
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.manager.core.store import View
-from swarm.manager.core.store.kinds import KIND_BY_TYPE
+from swarm.manager.core.store.kinds import KIND_BY_TYPE, by_image
 from swarm.manager.core.store.objects import deletion_of, replacement_of, wrap
+from swarm.manager.core.store.tables import revisions_in_use
 from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.validate.registry import is_own, without_address
-from swarm.model.docker.image import size_of
 from swarm.model.limits import BUILD_DIGESTS_MAX
 from swarm.model.manifests import INDEX_TYPES, MANIFEST_TYPE
 from swarm.model.messages import copy_with
@@ -28,7 +28,6 @@ class Removal:
     transaction: api.Transaction = field(default_factory=api.Transaction)
     untagged: list[str] = field(default_factory=list[str])
     deleted: list[str] = field(default_factory=list[str])
-    reclaimed_bytes: int = 0
 
 
 def normal_name(text: str) -> str:
@@ -259,11 +258,28 @@ def prune(view: View, every: bool, who: str, among: Collection[str] = ()) -> Rem
     for image in view.images():
         if (image.names and not every) or (among and image.id not in among):
             continue
-        key = api.TABLE_IMAGE, image.id
-        if not (view.services_using(*key) or view.is_needed_by_release(*key)):
+        if not is_needed(view, image.id):
             _delete_image(rows, image, removal)
     removal.transaction = rows.to_transaction(who)
     return removal
+
+
+def is_needed(view: View, key: str) -> bool:
+    return next(revisions_needing(view, key), None) is not None
+
+
+def revisions_needing(view: View, key: str) -> Iterator[api.ServiceRevision]:
+    """Yield the revisions with this `image_key` that a service runs or could roll back to.
+
+    A revision without a digest needs the cluster's image that has its name.
+    """
+    image = view.image(key)
+    for known_as in (key, *(image.names if image is not None else ())):
+        for row in view.find(api.ServiceRevision, by_image, known_as):
+            service = view.service(row.service_id)
+            in_use = revisions_in_use(api.TABLE_IMAGE, service) if service is not None else ()
+            if row.revision in in_use or view.releases_with(row.service_id, row.revision):
+                yield row
 
 
 def saved_name(view: View, text: str) -> str:
@@ -279,7 +295,6 @@ def _delete_image(rows: "_Rows", image: api.Image, removal: Removal) -> None:
     rows.stage_delete(image)
     removal.untagged += image.names
     removal.deleted.append(image.id)
-    removal.reclaimed_bytes += size_of(image)
 
 
 def _name_in(view: View, image: api.Image, text: str) -> str:

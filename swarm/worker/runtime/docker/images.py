@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
 from pathlib import Path
 from typing import Any, cast
@@ -19,19 +19,21 @@ from swarm.worker.images.registry import decode_login
 from swarm.worker.runtime.docker import errors
 from swarm.worker.runtime.docker.added_images import AddedImages
 from swarm.worker.runtime.docker.build import DockerBuild
-from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
+from swarm.worker.runtime.docker.space import BuildCache, image_parts, read_usage
+from swarm.worker.runtime.port import LocalImage, RuntimeFailed, RuntimeRefused, Storage
 
 
 class DockerImages(ImageEngine):
     """A client for Docker's image store and builder.
 
-    We never prune Docker's images, because other programs may need them. If `added` is given, it
-    records the images that are loaded or built.
+    Other programs may use the same Docker, so the node records what it adds in the folder
+    `records`, and removes only that.
     """
 
-    def __init__(self, docker: Docker, added: AddedImages | None = None) -> None:
+    def __init__(self, docker: Docker, records: Path) -> None:
         self._docker = docker
-        self._added = added
+        self._added = AddedImages(docker, records / "added")
+        self._cache = BuildCache(docker, records / "builds")
 
     async def has(self, reference: str) -> bool:
         async with errors.engine_errors(f'look for image "{reference}"'):
@@ -49,17 +51,47 @@ class DockerImages(ImageEngine):
         return references
 
     @asynccontextmanager
-    async def _record_added(self) -> AsyncGenerator[list[str]]:
+    async def _record_added(self, *, pulled: bool = False) -> AsyncGenerator[list[str]]:
         """Yield a list, and record the images that the block has put into it."""
         references: list[str] = []
-        if self._added is None:
-            yield references
-            return
         async with errors.engine_errors("list images"):
             existing_ids = await self._added.list_existing()
         yield references
         async with errors.engine_errors("inspect an image"):
-            await self._added.record(references, existing_ids)
+            await self._added.record(references, existing_ids, pulled=pulled)
+
+    async def list_added(self) -> list[LocalImage]:
+        async with errors.engine_errors("list images"):
+            return await self._added.list_added()
+
+    async def remove_added(self, images: Sequence[LocalImage]) -> tuple[list[LocalImage], int]:
+        async with errors.engine_errors("remove images"):
+            # Measuring can take minutes, so it is skipped if no image is likely to go.
+            is_worth_it = any([await self._added.is_unused(image) for image in images])
+            before = await read_usage(self._docker, "image") if is_worth_it else None
+            removed = [image for image in images if await self._added.remove(image)]
+            if before is None or not removed:
+                return removed, 0
+            after = await read_usage(self._docker, "image")
+        # Other programs may have removed their images at the same time.
+        removed_ids = {image.id for image in removed}
+        bytes_max = sum(row["Size"] for row in before["Images"] or () if row["Id"] in removed_ids)
+        return removed, max(0, min(bytes_max, before["LayersSize"] - after["LayersSize"]))
+
+    async def prune_cache(self, *, every: bool) -> int:
+        del every  # Base images are ordinary images in Docker.
+        async with errors.engine_errors("prune the build cache"):
+            return await self._cache.prune()
+
+    async def measure_storage(self, volume_names: Collection[str]) -> Storage:
+        async with errors.engine_errors("measure Docker's files"):
+            usage = await read_usage(self._docker)
+            volumes = [row for row in usage["Volumes"] or () if row["Name"] in volume_names]
+            return Storage(
+                image_parts(usage, {image.id for image in await self._added.list_added()}),
+                {row["Name"]: max(0, row["UsageData"]["Size"]) for row in volumes},
+                sum((await self._cache.own_bytes(usage)).values()),
+            )
 
     async def _load_archive(self, archive: Path) -> list[str]:
         references: list[str] = []
@@ -114,11 +146,13 @@ class DockerImages(ImageEngine):
         if auth and "/" not in reference:
             # aiodocker requires a slash in the image name when credentials are given.
             name = f"docker.io/library/{reference}"
-        try:
-            async for _ in self._docker.images.pull(name, auth=auth, stream=True):
-                pass
-        except (DockerError, aiohttp.ClientError, OSError) as error:
-            raise errors.pull_error(reference, error) from None
+        async with self._record_added(pulled=True) as references:
+            try:
+                async for _ in self._docker.images.pull(name, auth=auth, stream=True):
+                    pass
+            except (DockerError, aiohttp.ClientError, OSError) as error:
+                raise errors.pull_error(reference, error) from None
+            references.append(reference)
 
     async def load_base(self, name: str, archive: Path) -> None:
         del name
@@ -128,7 +162,11 @@ class DockerImages(ImageEngine):
         self, settings: api.BuildSettings, context: Path, result: Path
     ) -> AsyncGenerator[str]:
         build = DockerBuild(self._docker, self, settings, context)
-        async with self._record_added() as references, aclosing(build.run()) as output:
+        async with (
+            self._cache.record_build(),
+            self._record_added() as references,
+            aclosing(build.run()) as output,
+        ):
             async for text in output:
                 yield text
             references.append(build.image_id)

@@ -10,7 +10,7 @@ import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, Self, cast
 from weakref import WeakValueDictionary
 
 import aiohttp
@@ -27,7 +27,6 @@ from swarm.worker.runtime import port
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, ensure_probe_image, run_probe
 from swarm.worker.runtime.docker import state
-from swarm.worker.runtime.docker.added_images import AddedImages
 from swarm.worker.runtime.docker.container_config import container_config
 from swarm.worker.runtime.docker.contents import DockerContents, request_engine
 from swarm.worker.runtime.docker.engine_networks import EngineNetworks
@@ -41,6 +40,7 @@ from swarm.worker.runtime.docker.images import DockerImages
 from swarm.worker.runtime.docker.logs import EngineLog
 from swarm.worker.runtime.docker.networks import DockerNetworks
 from swarm.worker.runtime.docker.read_only import list_read_only_submounts
+from swarm.worker.runtime.docker.space import measure_files
 from swarm.worker.runtime.docker.stdio import DockerAttachment, DockerExec
 from swarm.worker.runtime.docker.volumes import DockerVolumes
 from swarm.worker.runtime.measured import find_group, measure_container
@@ -95,6 +95,7 @@ class DockerRuntime(port.Runtime):
         self._checked_images: set[str] = set()
         self._check_lock_by_image = WeakValueDictionary[str, asyncio.Lock]()
         self._demo = asyncio.Lock()
+        self._data_folders: Sequence[Path] = ()
         # Connections opened before a task starts, so that its first client misses no output.
         self._held: dict[str, DockerAttachment] = {}
 
@@ -123,15 +124,23 @@ class DockerRuntime(port.Runtime):
 
     @property
     def images(self) -> DockerImages:
-        return DockerImages(self._docker, self._added_images if self._is_local else None)
-
-    @property
-    def _added_images(self) -> AddedImages:
-        return AddedImages(self._docker, self._scratch / "added-images")
+        return DockerImages(self._docker, self._scratch / "images")
 
     @property
     def volumes(self) -> DockerVolumes:
         return DockerVolumes(self._docker, self._identity, self._scratch / "volumes")
+
+    @property
+    def data_folders(self) -> Sequence[Path]:
+        return self._data_folders
+
+    async def ping(self) -> None:
+        async with engine_errors("reach Docker"):
+            if self._data_folders:
+                await self._docker.version()
+            else:
+                info = cast("dict[str, str]", await self._docker.system.info())  # pyright: ignore
+                self._data_folders = [Path(info["DockerRootDir"])]
 
     async def probe(self) -> str:
         try:
@@ -479,6 +488,21 @@ class DockerRuntime(port.Runtime):
             await raise_for_status(response)
             return state.parse_stats(await response.json())
 
+    async def measure_tasks(self, task_ids: Sequence[str]) -> dict[str, port.TaskSpace]:
+        measured: dict[str, port.TaskSpace] = {}
+        async with engine_errors("measure the containers' files"):
+            for task_id in task_ids:
+                try:
+                    if container := await self._find_container(task_id):
+                        measured[task_id] = await measure_files(self._docker, container.id)
+                except DockerError as error:
+                    if error.status != 404:
+                        raise
+        return measured
+
+    async def measure_storage(self) -> port.Storage:
+        return await self.images.measure_storage({v.name for v in await self.volumes.on_disk()})
+
     async def exec(self, task_id: str, options: port.ExecOptions) -> port.ExecProcess:
         async with engine_errors(f"run a command in task {task_id}"):
             command = await self._create_exec(task_id, options)
@@ -513,9 +537,9 @@ class DockerRuntime(port.Runtime):
             # A container that the user has started in Docker may still use the volume.
             with suppress(port.RuntimeRefused):
                 await self.volumes.remove(volume.name)
-        async with engine_errors("remove the cluster's networks and images"):
+        async with engine_errors("remove the cluster's networks"):
             await self._engine_networks.remove_unused()
-            await self._added_images.remove_all()
+        await self.images.remove_added(await self.images.list_added())
 
     async def close(self) -> None:
         for task_id in list(self._held):

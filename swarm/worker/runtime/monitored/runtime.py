@@ -14,7 +14,7 @@ from typing import Any
 from google.protobuf.json_format import ParseDict
 
 from swarm import api
-from swarm.host.trees import remove_tree
+from swarm.host.trees import remove_tree, tree_bytes
 from swarm.worker.runtime.monitored import healthcheck
 from swarm.worker.runtime.monitored.attachment import MonitorAttachment
 from swarm.worker.runtime.monitored.log_file import read_log
@@ -35,6 +35,7 @@ from swarm.worker.runtime.port import (
     RuntimeFailed,
     RuntimeRefused,
     Stats,
+    TaskSpace,
 )
 from swarm.worker.runtime.processes import is_alive, send_signal, wait_gone
 
@@ -189,6 +190,17 @@ class MonitoredRuntime(Runtime):
             return self._measure_tasks(pid_by_task)
 
         return await asyncio.to_thread(measure)
+
+    async def measure_tasks(self, task_ids: Sequence[str]) -> dict[str, TaskSpace]:
+        def measure() -> dict[str, TaskSpace]:
+            tasks = filter(TaskDir.exists, map(self.task_dir, task_ids))
+            return {task.task_id: self._measure_files(task) for task in tasks}
+
+        return await asyncio.to_thread(measure)
+
+    def _measure_files(self, task: TaskDir) -> TaskSpace:
+        """Return the disk space of a task. This call blocks."""
+        return TaskSpace(tree_bytes(task.path))
 
     async def signal(self, task_id: str, signal: str = "") -> None:
         task = self.task_dir(task_id)

@@ -84,8 +84,7 @@ class OciImages:
                 for one in self._layout.read_index()
                 if is_pinned(one) or self._in_use(one, used)
             ]
-            self._layout.write_index(kept)
-            freed += self._layout.remove_unreachable()
+            freed += self._layout.keep_only(kept)
         return freed + self._remove_layers()
 
     def _in_use(self, descriptor: Descriptor, layers: set[str]) -> bool:
@@ -106,8 +105,24 @@ class OciImages:
             if path.name.removesuffix(TEMP_SUFFIX) not in needed:
                 freed += tree_bytes(path)
                 remove_tree(path)
+                freed -= tree_bytes(path)
         self._sync_layers()
         return freed
+
+    def measure_layers(self) -> dict[str, dict[str, int]]:
+        """Return the sizes of each image's unpacked layers. This call blocks.
+
+        The layers whose image was removed are listed under the digest "".
+        """
+        sizes = {path.name: tree_bytes(path) for path in self._layers.glob("*")}
+        layers_by_image: dict[str, dict[str, int]] = {}
+        for descriptor in self._layout.read_index():
+            with contextlib.suppress(ImageDamaged):
+                names = map(layer_name, self._layout.read_image(descriptor).diff_ids)
+                layers_by_image[descriptor["digest"]] = {name: sizes.get(name, 0) for name in names}
+        owned = {name for layers in layers_by_image.values() for name in layers}
+        orphans = {name: size for name, size in sizes.items() if name not in owned}
+        return layers_by_image | ({"": orphans} if orphans else {})
 
     async def get_image(self, reference: str) -> StoredImage:
         """Return a local image, or raise RuntimeRefused if it is missing or damaged."""

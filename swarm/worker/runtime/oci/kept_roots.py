@@ -10,7 +10,7 @@ import hashlib
 import threading
 from pathlib import Path
 
-from swarm.host.trees import remove_tree
+from swarm.host.trees import remove_tree, tree_bytes
 from swarm.worker.runtime.oci.root import bind_folder, mount_overlay, unmount
 
 
@@ -40,6 +40,16 @@ class KeptRoots:
             if not (folder / "rootfs").is_mount():
                 mount_overlay(folder / "rootfs", layers, folder / "upper", folder / "work")
             bind_folder(folder / "rootfs", target)
+
+    def measure(self, task_id: str) -> int:
+        """Return the size of the task's root, or 0 if a newer task uses that root too."""
+        with self._lock:
+            roots = [
+                user.parent.parent
+                for user in self._directory.glob(f"*/users/{task_id}")
+                if user == max(user.parent.iterdir(), key=lambda path: path.stat().st_mtime_ns)
+            ]
+        return sum(tree_bytes(root / "upper") for root in roots)
 
     def release(self, task_id: str) -> None:
         """Drop the task's reference to its root file system, and delete the root if unused."""

@@ -165,7 +165,7 @@ def copy_up(source: Path, volume: Path) -> None:
 
 def _copy_tree(source: Path, volume: Path) -> None:
     # Each hard link becomes a file of its own, so the copy can be much larger than the image.
-    check_room(volume, tree_bytes(source), "the volume")
+    check_room(volume, tree_bytes(source, count_links=True), "the volume")
     shutil.copytree(source, volume, symlinks=True, dirs_exist_ok=True, copy_function=_copy_file)
     for there in itertools.chain([source], source.rglob("*")):
         found = there.lstat()

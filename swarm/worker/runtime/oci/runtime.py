@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from swarm import api
+from swarm.host.trees import tree_bytes
 from swarm.host.uninterrupted import uninterrupted
 from swarm.images.layout import Layout, StoredImage
 from swarm.model.docker.codec import from_json
@@ -52,8 +53,10 @@ from swarm.worker.runtime.port import (
     RuntimeRefused,
     Started,
     Stats,
+    Storage,
     TaskLinks,
     TaskRun,
+    TaskSpace,
 )
 from swarm.worker.runtime.task_files import TaskFiles
 
@@ -312,6 +315,17 @@ class OciRuntime(MonitoredRuntime):
             if (stats := measure_container(pid, self._cgroup_path(task_id)))
         }
 
+    def _measure_files(self, task: TaskDir) -> TaskSpace:
+        size_bytes = tree_bytes(task.path) + self._kept_roots.measure(task.task_id)
+        return TaskSpace(size_bytes, (task.read_run() or {}).get("owns_volume", False))
+
+    async def measure_storage(self) -> Storage:
+        folder, volumes = self._volumes.directory, await self._volumes.on_disk()
+        sizes = await asyncio.to_thread(
+            lambda: {v.name: tree_bytes(folder / v.name) for v in volumes}
+        )
+        return Storage(await asyncio.to_thread(self._images.measure_layers), sizes)
+
     async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:
         return await execution.start_exec(self._exec_target(task_id), options)
 
@@ -355,6 +369,10 @@ def _run_record(run: TaskRun, image: dict[str, Any]) -> dict[str, Any]:
         "command": main_command(run, image),
         "host_pid": run.container.host_pid,
         "volumes": volume_names(run.container.mounts),
+        "owns_volume": any(
+            mount.type == api.MOUNT_TYPE_VOLUME and not mount.source
+            for mount in run.container.mounts
+        ),
     }
 
 

@@ -37,6 +37,7 @@ class Engine:
                 web.post("/{v}/containers/{id}/start", self._start),
                 web.post("/{v}/containers/{id}/wait", self._wait),
                 web.get("/{v}/images/{name:.+}/json", self._image),
+                web.get("/{v}/images/json", self._list_images),
                 web.post("/{v}/images/load", self._load),
                 web.get("/{v}/volumes", self._list_volumes),
             ]
@@ -78,6 +79,9 @@ class Engine:
 
     async def _list_volumes(self, _: web.Request) -> web.Response:
         return web.json_response({"Volumes": self.volumes})
+
+    async def _list_images(self, _: web.Request) -> web.Response:
+        return web.json_response([])
 
     async def _load(self, request: web.Request) -> web.Response:
         await request.read()
@@ -153,7 +157,7 @@ async def test_engine_failure_is_not_blamed_on_the_image(
     with pytest.raises(RuntimeFailed, match=r"cannot load .* no space"):
         await runtime.images.load(archive)
     gone = DockerRuntime(Identity("cluster", "node"), str(tmp_path / "nowhere"), tmp_path)
-    with pytest.raises(RuntimeFailed, match="cannot load"):
+    with pytest.raises(RuntimeFailed, match="cannot list images"):
         await gone.images.load(archive)
     await gone.close()
 

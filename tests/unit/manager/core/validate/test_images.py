@@ -187,7 +187,7 @@ def use(store: Store, container: api.ContainerSpec) -> None:
 def test_prune_removes_dangling_or_unused_images(store: Store) -> None:
     commit(store, images.register(store, [image(A), image(B, "web:1")], "me"))
     dangling = images.prune(store, False, "me")
-    assert (dangling.deleted, dangling.reclaimed_bytes) == ([A], 15)
+    assert dangling.deleted == [A]
     assert images.prune(store, False, "me", among={B}).deleted == []
     assert images.prune(store, True, "me", among={B}).deleted == [B]
     commit(store, dangling.transaction)

@@ -1,0 +1,78 @@
+"""Decide what a node removes when its disk fills up (decision 48).
+
+An image is identified by its keys, which are digests and names (see `image_key`). The managers say
+which keys no service or rollback needs. No function here ever chooses a volume.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+
+from swarm.model.reference import image_key
+from swarm.worker.core.task import TaskStateMachine
+from swarm.worker.runtime.port import LocalImage, TaskSpace
+
+# A smaller task frees almost nothing, and its log may be the only record of why it failed.
+TASK_BYTES_MIN = 1 << 20
+
+
+def choose_tasks(
+    machines: Iterable[TaskStateMachine],
+    space_by_task: Mapping[str, TaskSpace],
+    unneeded: Collection[str],
+) -> list[str]:
+    """Return the IDs of the stopped tasks that are large, or that hold on to an unneeded image."""
+    return [
+        machine.id
+        for machine in machines
+        for space in [space_by_task.get(machine.id, TaskSpace())]
+        if machine.is_disposable
+        and not space.owns_volume
+        and (space.size_bytes >= TASK_BYTES_MIN or task_image_key(machine) in unneeded)
+    ]
+
+
+def choose_images(
+    images: Sequence[LocalImage], unneeded: Collection[str], spare: Collection[str]
+) -> list[LocalImage]:
+    """Return the images that nothing needs. A cluster's image must also have a `spare` digest."""
+    return [
+        image
+        for image in images
+        if all(key in unneeded for key in keys_of(image, images))
+        and (image.id in spare or not image.is_cluster_copy)
+    ]
+
+
+def choose_engine_leftovers(images: Sequence[LocalImage], *, pulled: bool) -> list[LocalImage]:
+    """Return the engine's images that are no copy of a stored one, as `image prune` removes them.
+
+    Images from a registry are left out unless `pulled` is set.
+    """
+    return [
+        image
+        for image in images
+        if image.in_engine and (pulled or not image.is_pulled) and not originals_of(image, images)
+    ]
+
+
+def keys_of(image: LocalImage, images: Sequence[LocalImage]) -> set[str]:
+    """Return every key under which a service could need the image."""
+    originals = (original.id for original in originals_of(image, images))
+    return {image.id, *map(image_key, image.references), *originals}
+
+
+def originals_of(image: LocalImage, images: Sequence[LocalImage]) -> list[LocalImage]:
+    """Return the images of the node's store from which this image was loaded into the engine."""
+    if not image.in_engine:
+        return []
+    return [one for one in images if not one.in_engine and image.id in (one.id, one.config_digest)]
+
+
+def held_keys(machines: Iterable[TaskStateMachine]) -> set[str]:
+    """Return the keys of the images that the tasks have a container of, or are about to use."""
+    return {task_image_key(machine) for machine in machines if not machine.is_discarded} - {""}
+
+
+def task_image_key(machine: TaskStateMachine) -> str:
+    return image_key(machine.spec.task.container.image) if machine.spec is not None else ""

@@ -1,0 +1,223 @@
+"""Measure what uses this node's disk, and free space on request or when the disk fills up."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from swarm import api
+from swarm.api.v1.disk_pb2_grpc import DiskNodeServicer
+from swarm.host.disk_usage import read_disks
+from swarm.host.uninterrupted import uninterrupted
+from swarm.model.containers import container_name_of
+from swarm.model.limits import FROM_NODE
+from swarm.model.reference import is_demo
+from swarm.model.units import human_size, truncate_id
+from swarm.worker.core import cleanup, disk_items, events
+from swarm.worker.core.task import TaskStateMachine
+from swarm.worker.images.builders import image_engine
+from swarm.worker.images.node import NodeImages
+from swarm.worker.measuring import Context, Guard
+from swarm.worker.runtime.builtin_images.probe import PROBE_REFERENCE
+from swarm.worker.runtime.port import LocalImage, Runtime, RuntimeFailed, RuntimeRefused
+
+log = logging.getLogger(__name__)
+
+_CHECK_INTERVAL_S = 5.0
+# A disk can stay full for days, and each cleanup asks the leader and measures the stopped tasks.
+_CLEANUP_INTERVAL_S = 20.0
+# A task that takes longer to remove keeps its image until the next cleanup.
+_TASK_REMOVAL_S = 60.0
+_TASK_REMOVAL_POLL_S = 0.1
+# If a measurement ends after its caller has given up, it waits this long for the next caller.
+_UNREAD_USAGE_S = 120.0
+
+
+class DiskSpace:
+    """Measures and cleans the disks that hold `state_dir` and the runtime's files."""
+
+    def __init__(
+        self,
+        state_dir: Path,
+        runtime: Runtime,
+        images: NodeImages,
+        tasks: Mapping[str, TaskStateMachine],
+        deliver: Callable[[events.Event], None],
+    ) -> None:
+        self._state_dir = state_dir
+        self._runtime = runtime
+        self._engine = image_engine(runtime)
+        self._images = images
+        self._machine_by_id = tasks
+        self._deliver = deliver
+        self._measuring: asyncio.Task[api.NodeDiskUsage] | None = None
+
+    async def measure(self) -> api.NodeDiskUsage:
+        """Return what uses the disk. Callers share one measurement, because it reads every file."""
+        if self._measuring is None:
+            self._measuring = asyncio.create_task(self._measure_items())
+            self._measuring.add_done_callback(
+                lambda done: done.get_loop().call_later(_UNREAD_USAGE_S, self._forget_usage, done)
+            )
+        measuring = self._measuring
+        await asyncio.wait([measuring])
+        self._forget_usage(measuring)
+        return measuring.result()
+
+    def _forget_usage(self, measuring: asyncio.Task[api.NodeDiskUsage]) -> None:
+        if self._measuring is measuring:
+            self._measuring = None
+
+    async def _measure_items(self) -> api.NodeDiskUsage:
+        runtime, machines = self._runtime, list(self._machine_by_id.values())
+        try:
+            storage = await runtime.measure_storage()
+            spaces = await runtime.measure_tasks([machine.id for machine in machines])
+            parts = [await self._images.store.measure_blobs(), storage.parts_by_image]
+            cache_bytes = storage.build_cache_bytes + await self._images.builder.measure_folder()
+            images, volumes = await self._list_images(), await runtime.volumes.list()
+            disks = await self._read_disks()
+        except (RuntimeFailed, RuntimeRefused, OSError) as error:
+            return api.NodeDiskUsage(error=str(error))
+        items = [
+            *disk_items.image_items(images, parts, machines),
+            *disk_items.container_items(machines, spaces),
+            *disk_items.volume_items(volumes, storage.bytes_by_volume, machines),
+        ]
+        if cache_bytes:
+            items.append(api.DiskItem(kind=api.DISK_ITEM_KIND_BUILD_CACHE, size_bytes=cache_bytes))
+        items.sort(key=lambda item: -item.size_bytes)
+        return api.NodeDiskUsage(disks=disks, items=items[: FROM_NODE.items])
+
+    async def _read_disks(self) -> list[api.Disk]:
+        return await asyncio.to_thread(read_disks, [self._state_dir, *self._runtime.data_folders])
+
+    async def _list_images(self) -> list[LocalImage]:
+        stored = await self._images.store.list_images()
+        return [*stored, *(await self._engine.list_added() if self._engine else ())]
+
+    async def prune(self, request: api.PruneNodeRequest) -> int:
+        """Do this node's part of `image prune`, and return the bytes freed."""
+        freed = await self._images.finish_removal(request.image_ids)
+        if request.caches:
+            freed += await self._images.store.prune()
+            freed += await self._runtime.images.prune(every=request.all)
+            freed += await self._images.builder.prune(every=request.all)
+        if self._engine:
+            images = await self._list_images()
+            leftovers = cleanup.choose_engine_leftovers(images, pulled=request.all)
+            freed += (await self._remove_images(leftovers, images))[1]
+        return freed
+
+    async def watch(self, threshold_percent: Callable[[], int]) -> None:
+        """Clean up whenever a disk is fuller than the threshold, until cancelled."""
+        with suppress(RuntimeFailed):
+            await self._runtime.ping()  # This finds the runtime's folders.
+        while True:
+            await asyncio.sleep(_CHECK_INTERVAL_S)
+            used_percent = max((disk.used_percent for disk in await self._read_disks()), default=0)
+            if used_percent > threshold_percent():
+                await self._clean_up(f"The disk is {used_percent}% full")
+                await asyncio.sleep(_CLEANUP_INTERVAL_S - _CHECK_INTERVAL_S)
+
+    async def _clean_up(self, reason: str) -> None:
+        """Remove what nothing needs. Images come last, because tasks and builds hold on to them."""
+
+        def report(what: Sequence[str], freed_bytes: int) -> None:
+            if what:
+                log.info("%s. Removed %s (%s).", reason, ", ".join(what), human_size(freed_bytes))
+
+        images: list[LocalImage] = []
+        answer = api.ReleaseImagesResponse()
+        with _log_failure("the build cache"):
+            freed = await self._images.builder.prune(every=True)
+            report(["the build cache"] if freed else [], freed)
+        with _log_failure("images"):
+            images = await self._list_images()
+            keys = {key for image in images for key in cleanup.keys_of(image, images)}
+            keys |= cleanup.held_keys(self._machine_by_id.values())
+            answer = await self._images.release(sorted(keys))
+        with _log_failure("the files of stopped tasks"):
+            report(*await self._discard_tasks(set(answer.unneeded)))
+        with _log_failure("images"):
+            name_by_id = {image.id: next(iter(image.names), "") for image in answer.spare}
+            chosen = cleanup.choose_images(images, set(answer.unneeded), name_by_id)
+            removed, freed = await self._remove_images(chosen, images)
+            freed += await self._images.finish_removal(name_by_id.keys() & {i.id for i in removed})
+            freed += await self._runtime.images.prune(every=False)
+            report([_describe_image(image, name_by_id) for image in removed], freed)
+
+    async def _discard_tasks(self, unneeded: set[str]) -> tuple[list[str], int]:
+        """Remove the containers of stopped tasks. Return their descriptions and their size."""
+        stopped = {key: one for key, one in self._machine_by_id.items() if one.is_disposable}
+        spaces = await self._runtime.measure_tasks(list(stopped))
+        unneeded = {key for key in unneeded if not _is_builtin(key)}
+        chosen = [stopped[key] for key in cleanup.choose_tasks(stopped.values(), spaces, unneeded)]
+        self._deliver(events.DiscardTasks([machine.id for machine in chosen]))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_TASK_REMOVAL_S):
+                while any(machine.is_being_removed for machine in chosen):  # noqa: ASYNC110
+                    await asyncio.sleep(_TASK_REMOVAL_POLL_S)
+        gone = [machine for machine in chosen if machine.is_discarded]
+        names = [f"the files of task {container_name_of(machine.task)}" for machine in gone]
+        return names, sum(spaces[one.id].size_bytes for one in gone if one.id in spaces)
+
+    async def _remove_images(
+        self, chosen: Sequence[LocalImage], images: Sequence[LocalImage]
+    ) -> tuple[list[LocalImage], int]:
+        """Remove the chosen images unless a task uses them. Return those removed, and the bytes."""
+        keys = {key for image in chosen for key in cleanup.keys_of(image, images)}
+        async with self._images.pause_tasks(keys), self._images.builder.pause_builds() as is_idle:
+            held = cleanup.held_keys(self._machine_by_id.values())
+            free = [
+                image
+                for image in chosen
+                if held.isdisjoint(cleanup.keys_of(image, images))
+                and not any(map(_is_builtin, image.references))
+            ]
+            removed = [image for image in free if not image.in_engine]
+            freed = await self._images.store.remove_local(removed)
+            # A running build may be about to use a base image that it has loaded into the engine.
+            if self._engine and is_idle:
+                in_engine = [image for image in free if image.in_engine]
+                gone, engine_freed = await self._engine.remove_added(in_engine)
+                return [*removed, *gone], freed + engine_freed
+        return removed, freed
+
+
+class DiskNode(DiskNodeServicer):
+    def __init__(self, space: DiskSpace, guard: Guard) -> None:
+        self._space = space
+        self._guard = guard
+
+    async def Measure(self, request: api.DiskUsageRequest, context: Context) -> api.NodeDiskUsage:  # type: ignore[override]
+        async with self._guard(context, "DiskNode", "Measure"):
+            return await self._space.measure()
+
+    async def Prune(self, request: api.PruneNodeRequest, context: Context) -> api.PruneNodeResponse:  # type: ignore[override]
+        async with self._guard(context, "DiskNode", "Prune"):
+            freed = await uninterrupted(self._space.prune(request))
+            return api.PruneNodeResponse(reclaimed_bytes=freed)
+
+
+def _is_builtin(reference: str) -> bool:
+    """Return True for the small images that a node makes itself, and would only make again."""
+    return is_demo(reference) or reference == PROBE_REFERENCE
+
+
+def _describe_image(image: LocalImage, name_by_id: Mapping[str, str]) -> str:
+    name = name_by_id.get(image.id) or next(iter(image.references), "").partition("@")[0]
+    place = "Docker's image" if image.in_engine else "image"
+    return " ".join(filter(None, [place, name, truncate_id(image.id)]))
+
+
+@contextmanager
+def _log_failure(what: str) -> Generator[None]:
+    """Log an error in one step of a cleanup, so that the other steps still free their space."""
+    try:
+        yield
+    except (RuntimeFailed, RuntimeRefused, OSError) as error:
+        log.warning("The disk is nearly full, but %s can't be removed: %s", what, error)

@@ -1,0 +1,59 @@
+"""A node with a full disk removes old images once they are a minute old, and its build cache."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from swarm import api
+from tests.support.needs import needs
+from tests.support.small_node import MIB, small_node
+from tests.support.waiting import until
+
+CLEANUP_S = 150.0
+DOCKERFILE = "FROM {base}\nRUN head -c 3000000 /dev/urandom >/built\n"
+
+
+def docker(*words: str) -> str:
+    command = ["docker", *words]
+    return subprocess.run(command, check=True, capture_output=True, text=True).stdout
+
+
+@needs("buildah")
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("runtime", ["oci", "docker"])
+def test_full_disk_keeps_only_images_for_a_rollback(
+    request: pytest.FixtureRequest, runtime: str, tmp_path: Path
+) -> None:
+    with small_node(request, runtime) as node:
+        if runtime == "docker":
+            docker("load", "-i", str(node.write_image("foreign:1", 9)))
+        service = ("--stop-grace-period=0s", "--update-monitor=1ms", "--quiet")
+        node.load_image("app:1", 1)
+        node.do("service", "create", *service, "--name=web", "app:1", "sleep", "1000")
+        oldest = node.do("images", "-q", "app:1").strip()
+        for version in (2, 3):
+            node.load_image("app:1", version)
+            node.do("service", "update", *service, "--image=app:1", "web")
+        context = tmp_path / "context"
+        context.mkdir()
+        (context / "Dockerfile").write_text(DOCKERFILE.format(base="app:1"))
+        node.do("build", "-t", "built:1", str(context))
+        assert node.measure(api.DISK_ITEM_KIND_BUILD_CACHE)
+        node.fill_disk()
+
+        def large_images() -> list[api.DiskItem]:
+            return [i for i in node.measure(api.DISK_ITEM_KIND_IMAGE) if i.size_bytes > 3 * MIB]
+
+        until(lambda: "Removed image" in node.daemon.log(), CLEANUP_S)
+        assert len(large_images()) == 3
+        assert oldest not in node.do("images", "-q")
+        assert "built" in node.do("images")
+        assert not node.measure(api.DISK_ITEM_KIND_BUILD_CACHE)
+        if runtime == "docker":
+            assert oldest not in docker("images", "-q")
+            assert "foreign" in docker("images")
+            assert "Build Cache 0B" in docker("system", "df", "--format={{.Type}} {{.Size}}")
+        node.do("service", "rollback", "--quiet", "web")

@@ -1,0 +1,91 @@
+"""Tests for what a node removes from a full disk, and for how it attributes the used space."""
+
+from swarm import api
+from swarm.model.containers import new_container_spec
+from swarm.model.stacks import STACK_LABEL
+from swarm.worker.core import cleanup, disk_items, effects, events
+from swarm.worker.runtime.port import LocalImage, TaskSpace
+
+OLD, NEW = "sha256:" + "a" * 64, "sha256:" + "b" * 64
+LARGE, SMALL = TaskSpace(cleanup.TASK_BYTES_MIN), TaskSpace(4096)
+STORED = LocalImage(OLD, config_digest="sha256:config")
+IN_ENGINE = LocalImage("sha256:config", ("web:1",), in_engine=True)
+PULLED = LocalImage("sha256:local", (f"redis:7@{NEW}",), is_pulled=True, in_engine=True)
+
+
+def run_task(world, task_id: str, digest: str = NEW, spec=None, *, ends: bool = True) -> None:
+    spec = spec or api.ServiceSpec(annotations=api.Annotations(labels={STACK_LABEL: "shop"}))
+    spec.task.container.image = f"web:1@{digest}"
+    world.assign(task_id, spec)
+    world.settle()
+    if ends:
+        world.exit(task_id, 1)
+        world.settle()
+
+
+def test_only_stopped_tasks_that_free_space_are_chosen(world) -> None:
+    for task_id in ("large", "small", "job"):
+        run_task(world, task_id)
+    run_task(world, "outdated", OLD)
+    run_task(world, "running", ends=False)
+    run_task(world, "standalone", spec=new_container_spec())
+    spaces = dict.fromkeys(world.containers, LARGE) | {"small": SMALL, "outdated": SMALL}
+    spaces["job"] = TaskSpace(LARGE.size_bytes, owns_volume=True)
+    assert cleanup.choose_tasks(world.core.tasks.values(), spaces, {OLD}) == ["large", "outdated"]
+
+
+def test_discarded_task_keeps_its_status_but_no_image(world) -> None:
+    run_task(world, "stopped", OLD)
+    run_task(world, "running", ends=False)
+    world.give(events.DiscardTasks(["stopped", "running", "unknown"]))
+    world.settle()
+    for _ in ("before a restart", "after it"):
+        assert list(world.containers) == ["running"]
+        assert world.core.tasks["stopped"].status.container.exit_code == 1
+        assert not world.core.tasks["stopped"].has_output
+        assert cleanup.held_keys(world.core.tasks.values()) == {NEW}
+        world.crash()
+        world.start()
+        world.settle()
+    world.withdraw("stopped")
+    world.settle()
+    assert list(world.core.tasks) == ["running"]
+
+
+def test_task_that_is_withdrawn_while_discarded_is_forgotten(world) -> None:
+    run_task(world, "stopped")
+    world.held = {effects.Remove}
+    world.give(events.DiscardTasks(["stopped"]))
+    world.withdraw("stopped")
+    world.release(effects.Remove)
+    assert not world.core.tasks
+
+
+def test_cluster_image_goes_only_if_the_copy_is_spare() -> None:
+    assert cleanup.choose_images([STORED], {OLD}, ()) == []
+    assert cleanup.choose_images([STORED], {OLD}, {OLD}) == [STORED]
+
+
+def test_image_stays_while_any_of_its_keys_is_needed() -> None:
+    images = [STORED, IN_ENGINE, PULLED]
+    keys = {key for image in images for key in cleanup.keys_of(image, images)}
+    assert cleanup.choose_images(images, keys, ()) == [IN_ENGINE, PULLED]
+    assert cleanup.choose_images(images, keys - {OLD}, ()) == [PULLED]
+    assert cleanup.choose_images(images, keys - {"web:1", NEW}, ()) == []
+
+
+def test_prune_takes_engine_images_without_an_original() -> None:
+    assert cleanup.choose_engine_leftovers([STORED, IN_ENGINE, PULLED], pulled=True) == [PULLED]
+    assert cleanup.choose_engine_leftovers([IN_ENGINE, PULLED], pulled=False) == [IN_ENGINE]
+
+
+def test_sizes_of_images_add_up_although_they_share_layers(world) -> None:
+    run_task(world, "web", OLD)
+    blobs = {OLD: {"base": 100, "old": 10}, NEW: {"base": 100, "new": 20}}
+    engine = {IN_ENGINE.id: {"unpacked": 300}}
+    images = [STORED, IN_ENGINE, LocalImage(NEW)]
+    items = disk_items.image_items(images, [blobs, engine], world.core.tasks.values())
+    assert [(i.id, i.size_bytes, i.shared_bytes, i.in_use, list(i.stacks)) for i in items] == [
+        (OLD, 360, 50, True, ["shop"]),
+        (NEW, 70, 50, False, []),
+    ]
