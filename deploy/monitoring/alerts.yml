@@ -47,6 +47,24 @@ groups:
           summary: The node {{ $labels.node }} is down.
           runbook_url: docs/how-to/monitor.md#swarmnodedown
 
+      - alert: SwarmNodeBlocked
+        expr: max by (node, node_id, condition) (swarm_node_condition{effect="block"})
+        for: 1m
+        keep_firing_for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: No task can start on {{ $labels.node }} because of its {{ $labels.condition }}.
+          runbook_url: docs/how-to/monitor.md#swarmnodeblocked
+
+      - alert: SwarmNodeUnwell
+        expr: max by (node, node_id, condition) (swarm_node_condition{effect!="block"})
+        for: 5m
+        keep_firing_for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: The node {{ $labels.node }} has a problem with its {{ $labels.condition }}.
+          runbook_url: docs/how-to/monitor.md#swarmnodeunwell
+
       - alert: SwarmCertificateExpiring
         expr: max by (instance) (swarm_certificate_expiry_seconds) < 14 * 24 * 3600
         labels: {severity: warning}

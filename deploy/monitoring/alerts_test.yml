@@ -138,6 +138,32 @@ tests:
               runbook_url: docs/how-to/monitor.md#swarmnodedown
       - {alertname: SwarmNodeDown, eval_time: 5m35s, exp_alerts: []}
 
+  - name: A node has a full disk for two minutes, and a wrong clock for longer
+    interval: 5s
+    input_series:
+      - series: swarm_node_condition{node="n4", node_id="x", condition="disk", effect="block"}
+        values: 1x23 stale
+      - series: swarm_node_condition{node="n4", node_id="x", condition="clock", effect="none"}
+        values: 1x70
+    alert_rule_test:
+      - {alertname: SwarmNodeBlocked, eval_time: 55s, exp_alerts: []}
+      - alertname: SwarmNodeBlocked
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: critical, node: n4, node_id: x, condition: disk}
+            exp_annotations:
+              summary: No task can start on n4 because of its disk.
+              runbook_url: docs/how-to/monitor.md#swarmnodeblocked
+      - {alertname: SwarmNodeBlocked, eval_time: 3m, exp_alerts: []}
+      - {alertname: SwarmNodeUnwell, eval_time: 4m55s, exp_alerts: []}
+      - alertname: SwarmNodeUnwell
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n4, node_id: x, condition: clock}
+            exp_annotations:
+              summary: The node n4 has a problem with its clock.
+              runbook_url: docs/how-to/monitor.md#swarmnodeunwell
+
   - name: A certificate has less than 14 days left until it is renewed
     interval: 5s
     input_series:

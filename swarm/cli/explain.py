@@ -13,6 +13,7 @@ from swarm.cli.output.tables import failed_times, time_ago, time_left
 from swarm.cli.service.plan import replica_name, waiting_lines
 from swarm.client import Client, SwarmError
 from swarm.model import units
+from swarm.model.conditions import conditions_of, describe_condition
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_STATE, TASK_STATE
 
 _LOG_LINES = 5
@@ -62,7 +63,9 @@ def node(session: Session, reference: str) -> None:
         lines.append(f"  {answer.quarantine}")
     if answer.note:
         lines.append(f"  {answer.note}")
-    if answer.node.refusal:
+    conditions = conditions_of(found)
+    lines += [f"  {describe_condition(condition)}" for condition in conditions]
+    if answer.node.refusal not in ("", *(condition.message for condition in conditions)):
         lines.append(f"  gets no new tasks, because it {answer.node.refusal}")
     lines += [f"  {_format_usage(use)}" for use in answer.node.resources]
     if answer.placed:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import re
 import shutil
 from pathlib import Path
 
@@ -12,6 +13,10 @@ from swarm.model.units import human_size
 RESERVE_BYTES_MAX = 512 << 20
 RESERVE_PART = 10
 DISK_FULL_HINT = "Free some space there, for example with `swarmctl image prune`."
+# The kernel, Docker, our helper processes and this module each have their own words.
+_DISK_FULL_WORDS = re.compile(
+    "no space left|disk is full|disk has (no )?room|fit on .* disk", re.IGNORECASE
+)
 
 
 class NoRoom(OSError):  # noqa: N818 - says what is the case
@@ -19,6 +24,11 @@ class NoRoom(OSError):  # noqa: N818 - says what is the case
 
     def __init__(self, text: str) -> None:
         super().__init__(errno.ENOSPC, text)
+
+
+def is_disk_full_error(message: str) -> bool:
+    """Return True if an error message says that a disk lacks space."""
+    return _DISK_FULL_WORDS.search(message) is not None
 
 
 def reserve_bytes(folder: Path) -> int:

@@ -12,6 +12,7 @@ from swarm.client.endpoints import parse_endpoints
 from swarm.local import processes
 from swarm.local.errors import LocalError
 from swarm.local.record import MANAGER, LocalCluster, LocalNode
+from swarm.model.networks import FAULTY_FALLBACKS
 
 _POLL_S = 0.05
 _INFO_TIMEOUT_S = 2.0
@@ -111,10 +112,9 @@ def wait_ready(cluster: LocalCluster, names: Collection[str], timeout_s: float) 
 
 def find_network_fault(cluster: LocalCluster) -> str:
     """Return why the nodes lack a router that they could have had, or "" if they don't."""
-    faulty = (api.NETWORK_FALLBACK_NONE, api.NETWORK_FALLBACK_DEFAULT_BRIDGE)
     with connect(cluster) as client:
         paths = [view.node.description.data_path for view in client.nodes.list()]
-    return next((path.lacks for path in paths if path.fallback in faulty), "")
+    return next((path.lacks for path in paths if path.fallback in FAULTY_FALLBACKS), "")
 
 
 def find_leader(cluster: LocalCluster, client: Client) -> LocalNode | None:

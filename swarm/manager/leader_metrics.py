@@ -16,8 +16,9 @@ from swarm.manager.core.raft import Status
 from swarm.manager.core.scheduler.nodes import is_available
 from swarm.manager.core.store import Store, is_down
 from swarm.manager.manager import Manager
+from swarm.model.conditions import conditions_of, is_blocked
 from swarm.model.containers import is_container
-from swarm.model.docker.enum_names import UPDATE_STATE
+from swarm.model.docker.enum_names import CONDITION_EFFECT, CONDITION_KIND, UPDATE_STATE
 from swarm.model.modes import desired_tasks, is_job
 from swarm.model.stacks import stack_of
 from swarm.model.units import NANO_CPUS
@@ -68,8 +69,15 @@ _NODE_UP = LEADER_ONLY.define(
 _SCHEDULABLE = LEADER_ONLY.define(
     "swarm_node_schedulable",
     "gauge",
-    "1 if the node is ready and neither paused nor drained, otherwise 0.",
+    "1 if the node is ready and neither paused, drained nor blocked by a condition, otherwise 0.",
     _NODE_LABELS,
+)
+_CONDITION = LEADER_ONLY.define(
+    "swarm_node_condition",
+    "gauge",
+    "Always 1, for each problem that a node reports. The condition is disk, memory, runtime, "
+    "network or clock. Its effect on the scheduler is none, avoid or block.",
+    (*_NODE_LABELS, "condition", "effect"),
 )
 _CPU_CAPACITY = LEADER_ONLY.define(
     "swarm_node_cpu_capacity", "gauge", "CPUs that tasks can reserve on the node.", _NODE_LABELS
@@ -161,7 +169,11 @@ class LeaderMetrics:
     def _measure_node(self, node: api.Node) -> Iterator[_Series]:
         labels, capacity = (node.description.hostname, node.id), node.description.resources
         yield _NODE_UP, labels, not is_down(node)
-        yield _SCHEDULABLE, labels, is_available(node)
+        yield _SCHEDULABLE, labels, is_available(node) and not is_blocked(node)
+        # A node may repeat a kind, but a series must not appear twice.
+        for kind, effect in {each.kind: each.effect for each in conditions_of(node)}.items():
+            names = CONDITION_KIND.name_of(kind), CONDITION_EFFECT.name_of(effect)
+            yield _CONDITION, (*labels, *names), 1
         yield _CPU_CAPACITY, labels, capacity.nano_cpus / NANO_CPUS
         yield _MEMORY_CAPACITY, labels, capacity.memory_bytes
         if (reserved := self._manager.core.reserved_resources(node.id)) is not None:

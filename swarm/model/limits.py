@@ -132,6 +132,10 @@ ALIASES_MAX = 100
 ADDRESSES_PER_PORT_MAX = 16
 # A node reports at most this many ports that it failed to bind, to keep its description small.
 PORT_FAULTS_MAX = 20
+# A node reports at most one condition of each kind.
+CONDITIONS_MAX = 5
+# A condition's message can quote an error, and is shown in lists.
+CONDITION_MESSAGE_MAX = 300
 # A node reports at most this many routes. That many /16 subnets can't fill the default pool.
 ROUTES_MAX = 100
 
@@ -316,10 +320,15 @@ FROM_NODE = FieldLimits(
         "PortEndpoint.host": 255,
         # A SHA-256 digest with its prefix has 71 characters.
         "NodeImages.digests": 128,
+        "NodeCondition.message": CONDITION_MESSAGE_MAX,
         "NodeDescription.routes": len("255.255.255.255/32"),
         "TaskStatus.data": 255,
     },
-    list_items={"NodeDescription.routes": ROUTES_MAX, "TaskStatus.data": 2 * IMAGE_VOLUMES_MAX},
+    list_items={
+        "NodeDescription.routes": ROUTES_MAX,
+        "NodeDescription.conditions": CONDITIONS_MAX,
+        "TaskStatus.data": 2 * IMAGE_VOLUMES_MAX,
+    },
     message_bytes={
         "NodeDescription": NODE_DESCRIPTION_BYTES_MAX,
         "TaskStatus": TASK_STATUS_BYTES_MAX,

@@ -42,6 +42,8 @@ PREFIX_LENGTH_MAX = 30
 # Driver options with this prefix have an effect in Docker. Managers refuse them on a service,
 # because ignoring them would mislead users.
 DOCKER_OPTION_PREFIX = "com.docker.network."
+# A node has one of these fallbacks if it should have a router, but couldn't create one.
+FAULTY_FALLBACKS = (api.NETWORK_FALLBACK_NONE, api.NETWORK_FALLBACK_DEFAULT_BRIDGE)
 
 
 def fill_settings(settings: api.NetworkSettings) -> api.NetworkSettings:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from swarm import api
 from swarm.model import defaults
 from swarm.model.modes import is_job
-from swarm.model.tasks import SlotKey, has_failed, is_terminal, slot_key
+from swarm.model.tasks import SlotKey, has_failed, is_excused, is_terminal, slot_key
 from swarm.model.units import NS_PER_SECOND
 
 _START_NS = NS_PER_SECOND  # Scheduling and starting a task takes about this long.
@@ -33,7 +33,7 @@ def should_restart(task: api.Task, policy: api.RestartPolicy) -> bool:
     The policy applies only to tasks that completed, failed or were rejected. The restart window is
     measured back from when the task ended, so the result doesn't depend on the current time.
     """
-    if task.status.state not in (
+    if is_excused(task) or task.status.state not in (
         api.TASK_STATE_COMPLETE,
         api.TASK_STATE_FAILED,
         api.TASK_STATE_REJECTED,
@@ -126,6 +126,8 @@ def restarts_after(task: api.Task, policy: api.RestartPolicy, now_ns: int) -> li
     """Return the recent restart timestamps to store on the task's replacement."""
     if not policy.max_attempts:
         return []
+    if is_excused(task):
+        return list(task.restarts_at_ns)
     return [*task.restarts_at_ns, now_ns][-policy.max_attempts :]
 
 

@@ -4,6 +4,10 @@ from typing import NamedTuple
 
 from swarm import api
 
+# If a replica fails more often in a row, its service is the likelier cause. Its image may be too
+# large for every node.
+_EXCUSED_FAILURES_MAX = 3
+
 
 class SlotKey(NamedTuple):
     """Identifies a service replica by its number or, for a global service, by its node."""
@@ -34,6 +38,19 @@ def is_terminal(task: api.Task) -> bool:
 def has_failed(task: api.Task) -> bool:
     """Return True if the task has failed or was rejected."""
     return task.status.state in (api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
+
+
+def is_excused(task: api.Task) -> bool:
+    """Return True if the task couldn't start because of its node.
+
+    Such a task is replaced whatever its restart policy says, and no update counts it as a failure.
+    """
+    return task.status.node_at_fault and has_failed(task) and task.failures < _EXCUSED_FAILURES_MAX
+
+
+def is_yet_to_start(task: api.Task) -> bool:
+    """Return True if the task isn't running yet, or a replacement will start in its place."""
+    return task.status.state < api.TASK_STATE_RUNNING or is_excused(task)
 
 
 def has_process(task: api.Task) -> bool:

@@ -1,4 +1,4 @@
-"""Faults of the agents: a full database, a failing container runtime, restarts and outages."""
+"""Faults of the agents: a full disk, a failing container runtime, restarts and outages."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from swarm.manager.core.dispatcher.liveness import RESTART_GRACE_S
 from swarm.manager.core.events import Resign
 from swarm.manager.core.orchestrator.node_rules import ORPHAN_AFTER_NS
 from swarm.simulation import control
+from swarm.simulation.specs import GIB
 from swarm.worker.core import events
 
 if TYPE_CHECKING:
@@ -23,6 +24,7 @@ class AgentFaults:
         self.faults = {
             "agent_disk_full": (2.0, self._fill_disk),
             "disk_cleanup": (1.0, self._clean_disk),
+            "full_worker": (2.0, self._fill_worker),
             "runtime_errors": (2.0, self._fail_runtime_calls),
             "all_agents_pause": (9.0, self._pause_all_agents),
             "short_outage": (2.0, self._stay_down_briefly),
@@ -52,6 +54,18 @@ class AgentFaults:
         machine.agent.submit(events.DiscardTasks(task_ids))
         yield self._rng.uniform(0.0, 0.1)
         self._maybe_restart_agent(machine)
+
+    def _fill_worker(self) -> control.Steps:
+        """Leave a node too little space to create containers. Its database lives on its reserve.
+
+        With the larger amounts, the disk only seems almost full, or even healthy.
+        """
+        machine = self._pick_machine()
+        machine.agent.free_bytes = self._rng.choice((0, 0, GIB, 3 * GIB))
+        self._cluster.note(machine.name, "has free bytes:", machine.agent.free_bytes)
+        self._maybe_restart_agent(machine)
+        yield self._rng.uniform(0.5, 8.0)
+        machine.agent.free_bytes = None
 
     def _fail_runtime_calls(self) -> control.Steps:
         """Make runtime calls fail, sometimes while a new agent takes over the containers."""

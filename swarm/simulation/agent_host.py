@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 # The probability that another process takes a task's port while the agent restarts.
 PORT_TAKEN = 0.3
+_MEASURE_PERIOD_S = 1.0
+_PLENTY = events.Supply(free=50 << 30, total=100 << 30)
 
 
 class AgentStream:
@@ -132,6 +134,8 @@ class AgentHost(Restartable):
         self.ingress: dict[str, api.IngressService] = {}
         self.listening: dict[str, list[api.PortEndpoint]] = {}
         self.is_disk_full = False
+        # The space on the disk while it is too full to create a container, and otherwise None.
+        self.free_bytes: int | None = None
         # The probability that a call to the container runtime fails and has no effect.
         self.runtime_error_rate = 0.0
         self._streams: dict[int, AgentStream] = {}
@@ -166,6 +170,13 @@ class AgentHost(Restartable):
         )
         if self.machine.router.machine_ports:
             self.call_later(0.01, self.machine.router.report_ports)
+        self._measure_machine()
+
+    def _measure_machine(self) -> None:
+        space = _PLENTY if self.free_bytes is None else _PLENTY._replace(free=self.free_bytes)
+        if not self._paused:
+            self.submit(events.MachineMeasured([events.DiskUse("/", space, _PLENTY)], _PLENTY))
+        self.call_later(_MEASURE_PERIOD_S, self._measure_machine)
 
     def crash(self) -> None:
         """Kill the agent process, leaving its containers running."""
@@ -304,6 +315,9 @@ class AgentHost(Restartable):
                     self._rng.uniform(0.001, 0.1),
                     lambda: self.submit(events.RuntimeListed(containers.list_containers())),
                 )
+            case effects.Prepare(run) if self.free_bytes is not None:
+                failed = events.PrepareFailed(run.task_id, "no space left", node_at_fault=True)
+                self._submit_after(self._rng.uniform(0.01, 0.3), failed)
             case effects.Prepare(run):
                 check_allowed(self.name, run, self._allowed)
                 self._submit_after(*containers.prepare(run))

@@ -18,6 +18,7 @@ from swarm.model.updates import in_progress, is_paused
 from swarm.simulation.containers import JOB_IMAGE
 from swarm.simulation.health import health_problem
 from swarm.simulation.invariants import files, ingress
+from swarm.simulation.invariants.conditions import without_clock
 from swarm.simulation.invariants.routers import find_routing_problems
 from swarm.simulation.invariants.tasks import status_problem
 from swarm.simulation.releases import MIGRATION
@@ -62,9 +63,11 @@ def _managers_problem(cluster: Cluster, leader: ManagerHost) -> str | None:
     for node in store.nodes():
         if node.status.state != api.NODE_STATE_READY:
             return f"node {node.id} is not ready"
+        if cluster.machine_of(node.id).agent.free_bytes is not None:
+            return f"the disk of {node.id} is still full"
         if node.role != node.spec.role:
             return f"node {node.id} does not have the role it should have"
-        if node.description != cluster.machine_of(node.id).full_description():
+        if without_clock(node.description) != cluster.machine_of(node.id).full_description():
             return f"node {node.id} is not described as it is"
         member, machine = members.get(node.id), cluster.machine_of(node.id)
         if (member is not None) != (node.role == api.NODE_ROLE_MANAGER):

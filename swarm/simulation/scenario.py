@@ -74,6 +74,7 @@ FAULTS = {
     "lost_disk": 1,
     "agent_disk_full": 1,
     "disk_cleanup": 1,
+    "full_worker": 2,
     "runtime_errors": 2,
     "pause": 1,
     "clock_skew": 1,

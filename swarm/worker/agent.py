@@ -36,6 +36,7 @@ from swarm.worker.network.router import Router
 from swarm.worker.runtime.mounts import check_required, local_folders, writable_volumes
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused, TaskRun
 from swarm.worker.session import ManagerStreams, OpenChannel
+from swarm.worker.vitals import Vitals
 
 log = logging.getLogger(__name__)
 
@@ -115,6 +116,7 @@ class Agent:
             lambda ports, unrouted: self.deliver(events.PortsReserved(ports, unrouted)),
         )
         self._network = NodeNetwork(ports, dependencies.router, self.deliver, self._database.path)
+        self._vitals = Vitals(self._database.path.parent, self._runtime, self.deliver)
         self._inbox: deque[events.Event] = deque()
         self._delivering = False
         self._timer: asyncio.TimerHandle | None = None
@@ -142,6 +144,11 @@ class Agent:
         finally:
             self._delivering = False
         self._set_timer()
+
+    def watch_conditions(self) -> None:
+        """Start to measure the node's condition. Call this after delivering `Loaded`."""
+        self._spawn("vitals", "machine", self._vitals.watch_machine())
+        self._spawn("vitals", "runtime", self._vitals.watch_runtime())
 
     async def close(self) -> None:
         """Flush pending messages and writes, then shut down. Tasks keep running."""
@@ -297,7 +304,9 @@ class Agent:
             data += await asyncio.to_thread(local_folders, folders) if folders else ()
         except Exception as error:
             refused = isinstance(error, RuntimeRefused) and not await self._repair_image(run, error)
-            self.deliver(events.PrepareFailed(run.task_id, error_text(error), refused))
+            text = error_text(error)
+            is_node = await self._vitals.is_node_at_fault(text)
+            self.deliver(events.PrepareFailed(run.task_id, text, refused, is_node))
         else:
             self.deliver(events.Prepared(run.task_id, volumes, data))
 
@@ -325,7 +334,9 @@ class Agent:
         except Exception as error:
             refused = isinstance(error, RuntimeRefused)
             exit_code = error.exit_code if isinstance(error, RuntimeFailed) else None
-            self.deliver(events.StartFailed(task_id, error_text(error), refused, exit_code))
+            text = error_text(error)
+            is_node = await self._vitals.is_node_at_fault(text)
+            self.deliver(events.StartFailed(task_id, text, refused, exit_code, is_node))
         else:
             self.deliver(events.TaskStarted(task_id, started))
 

@@ -2,19 +2,27 @@
 
 It has one table of `swarm.worker.core.events.Row`. All methods block and should be called from a
 single worker thread. The file contains specs but no secrets, and only its owner can read it.
+
+The database keeps working on a full disk, because it owns more space than it uses. SQLite reuses
+its free pages and its write-ahead log, and no other process can take them away.
 """
 
 from __future__ import annotations
 
 import os
+import shutil
 import sqlite3
 from collections.abc import Sequence
+from contextlib import closing, suppress
 from pathlib import Path
 
 from swarm.host.disk import is_no_space
 from swarm.worker.core.events import Row
 
 FORMAT = 1
+# The reserve holds the rows of some thousand tasks.
+RESERVE_BYTES = 2 << 20
+_PAGE_BYTES = 4096
 
 _DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
@@ -43,6 +51,10 @@ class Database:
                 "value BLOB NOT NULL, PRIMARY KEY (kind, key)) WITHOUT ROWID"
             )
             self._connection.execute(f"PRAGMA user_version = {FORMAT}")
+            # Start the log again long before it has used up its share of the reserve.
+            pages = RESERVE_BYTES // _PAGE_BYTES // 4
+            self._connection.execute(f"PRAGMA wal_autocheckpoint = {pages}")
+            self._refill_reserve()
         except sqlite3.Error as error:
             self._connection.close()
             raise self._wrap_error(error) from None
@@ -68,9 +80,30 @@ class Database:
             if connection.in_transaction:
                 connection.execute("ROLLBACK")
             raise self._wrap_error(error) from None
+        self._refill_reserve()
 
     def close(self) -> None:
+        """Close the database, but keep the space of its log for the next agent."""
+        # The last connection deletes the log, unless it is read-only.
+        with suppress(sqlite3.Error), closing(self._connect_read_only()) as reader:
+            reader.execute("PRAGMA user_version")
+            self._connection.execute("PRAGMA wal_checkpoint")
+            self._connection.close()
         self._connection.close()
+
+    def _connect_read_only(self) -> sqlite3.Connection:
+        return sqlite3.connect(f"{self.path.absolute().as_uri()}?mode=ro", uri=True)
+
+    def _refill_reserve(self) -> None:
+        """Grow the database and its log if half of the reserve is used, and the disk has room."""
+        with suppress(sqlite3.Error, OSError):
+            (free_pages,) = self._connection.execute("PRAGMA freelist_count").fetchone()
+            is_used = free_pages * _PAGE_BYTES < RESERVE_BYTES // 2
+            if is_used and shutil.disk_usage(self.path).free > 4 * RESERVE_BYTES:
+                self._connection.executescript(
+                    f"CREATE TABLE IF NOT EXISTS reserve AS SELECT zeroblob({RESERVE_BYTES});"
+                    "DROP TABLE reserve; PRAGMA wal_checkpoint"
+                )
 
     def _check_format(self) -> None:
         (version,) = self._connection.execute("PRAGMA user_version").fetchone()

@@ -18,7 +18,7 @@ import random
 import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 from dataclasses import dataclass, field, fields, replace
 from functools import partial
 from pathlib import Path
@@ -189,8 +189,11 @@ class Process:
         loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._end.set)
+        with closing(Database(Path(self._config.state_dir) / "agent.db")) as database:
+            await self._run_with(database, stdin)
+
+    async def _run_with(self, database: Database, stdin: asyncio.StreamReader) -> None:
         state = Path(self._config.state_dir)
-        database = Database(state / "agent.db")
         layout = Layout(state / "images")
         chosen = state / "runtime" / "chosen"
         choice = await choose_runtime(
@@ -309,6 +312,7 @@ class Process:
                     grpc_ports=(config.node_port, image_port),
                 )
             )
+            agent.watch_conditions()
             gc.freeze()
             await self._end.wait()
         finally:

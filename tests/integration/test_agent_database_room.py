@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -25,6 +26,17 @@ def fill(path: Path) -> None:
                 handle.write(b"\0" * 256)
         except OSError:
             pass
+
+
+def test_reserve_lasts_through_a_restart_on_a_full_disk(tmp_path: Path) -> None:
+    with mount_tmpfs(tmp_path / "small", "16m") as disk:
+        for run in range(2):
+            with closing(Database(disk / "agent.db")) as database:
+                fill(disk / f"while-open-{run}")
+                for number in range(2_000):
+                    database.save([Row("task", f"{run}.{number % 200}", bytes(500 + number))], [])
+                assert len(database.load()) == 200 * (run + 1)
+            fill(disk / f"while-closed-{run}")
 
 
 def test_full_disk_is_not_reported_as_damage(tiny_disk: Path) -> None:

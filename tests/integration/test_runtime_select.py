@@ -9,7 +9,7 @@ import pytest
 from swarm.model.reference import is_demo
 from swarm.worker.runtime.builtin_images import demo
 from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed, RuntimeRefused
-from swarm.worker.runtime.select import choose_runtime
+from swarm.worker.runtime.select import choose_runtime, driver_class
 
 
 def config(tmp_path: Path, **fields: str) -> RuntimeConfig:
@@ -42,6 +42,18 @@ async def test_auto_stays_with_the_runtime_that_has_tasks(tmp_path: Path):
         await choose_runtime("auto", engineless, with_tasks="docker")
     with pytest.raises(RuntimeFailed, match="Start it with `--runtime process`"):
         await choose_runtime("auto", engineless, with_tasks="process")
+
+
+async def test_full_disk_keeps_the_runtime_that_has_tasks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+):
+    async def probe(_: object) -> str:
+        raise RuntimeFailed("cannot create the container: No space left on device")
+
+    monkeypatch.setattr(driver_class("oci"), "probe", probe)
+    choice = await choose_runtime("auto", config(tmp_path), with_tasks="oci")
+    assert choice.runtime.name == "oci"
+    await choice.runtime.close()
 
 
 async def test_chosen_runtime_that_does_not_work_is_an_error(tmp_path: Path):

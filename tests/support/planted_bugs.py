@@ -85,6 +85,7 @@ BUGS = {
     "constraints-ignored": Bug(
         "constraints hold, and no task goes to a drained node", needs="placement"
     ),
+    "condition-never-ends": Bug(CONVERGES, needs="full_worker"),
     "counts-itself-early": Bug(*LOST),
     "damage-cut-off": Bug("a lost or damaged log is refused", *LOST, needs="damaged_log"),
     "deleted-facts-ignored": Bug(CONVERGES, needs="deleted_facts"),
@@ -115,6 +116,8 @@ BUGS = {
     "grace-from-start": Bug("a task has its whole grace period"),
     "half-decided": Bug("changes made before an exception are undone", needs="poisoned_services"),
     "health-reported-once": Bug(CONVERGES, needs="flapping_health"),
+    "full-node-fails-update": Bug("a full disk fails no update", needs="full_worker updates"),
+    "full-node-gets-tasks": Bug("a blocked node gets no tasks", needs="full_worker"),
     "host-access-ignored": Bug(
         "a task goes only to a node that allows its host access", needs="host_access"
     ),

@@ -522,10 +522,13 @@ class ManagerMessage(_message.Message):
     IMAGE_DUTIES_FIELD_NUMBER: _builtins.int
     ATTACH_FIELD_NUMBER: _builtins.int
     DETACH_FIELD_NUMBER: _builtins.int
+    SENT_AT_NS_FIELD_NUMBER: _builtins.int
     log_unsubscribe: _builtins.str
     """Cancels the log subscription with this id."""
     detach: _builtins.str
     """Cancels the AttachRequest with this id."""
+    sent_at_ns: _builtins.int
+    """The manager's time, which is set in the answer to a heartbeat."""
     @_builtins.property
     def info(self) -> Global___SessionInfo: ...
     @_builtins.property
@@ -552,10 +555,11 @@ class ManagerMessage(_message.Message):
         image_duties: _image_pb2.ImageDuties | None = ...,
         attach: _attach_pb2.AttachRequest | None = ...,
         detach: _builtins.str = ...,
+        sent_at_ns: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "assignments", b"assignments", "attach", b"attach", "dependencies", b"dependencies", "detach", b"detach", "image_duties", b"image_duties", "info", b"info", "kind", b"kind", "log_subscription", b"log_subscription", "log_unsubscribe", b"log_unsubscribe"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "assignments", b"assignments", "attach", b"attach", "dependencies", b"dependencies", "detach", b"detach", "image_duties", b"image_duties", "info", b"info", "kind", b"kind", "log_subscription", b"log_subscription", "log_unsubscribe", b"log_unsubscribe"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "assignments", b"assignments", "attach", b"attach", "dependencies", b"dependencies", "detach", b"detach", "image_duties", b"image_duties", "info", b"info", "kind", b"kind", "log_subscription", b"log_subscription", "log_unsubscribe", b"log_unsubscribe", "sent_at_ns", b"sent_at_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["info", "assignments", "acknowledged", "log_subscription", "log_unsubscribe", "dependencies", "image_duties", "attach", "detach"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015

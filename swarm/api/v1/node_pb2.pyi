@@ -58,6 +58,49 @@ NODE_AVAILABILITY_DRAIN: NodeAvailability.ValueType  # 2
 """The node gets no new tasks, and its current tasks are moved away."""
 Global___NodeAvailability: _TypeAlias = NodeAvailability  # noqa: Y015
 
+class _ConditionKind:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _ConditionKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ConditionKind.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    CONDITION_KIND_DISK: _ConditionKind.ValueType  # 0
+    CONDITION_KIND_MEMORY: _ConditionKind.ValueType  # 1
+    CONDITION_KIND_RUNTIME: _ConditionKind.ValueType  # 2
+    CONDITION_KIND_NETWORK: _ConditionKind.ValueType  # 3
+    CONDITION_KIND_CLOCK: _ConditionKind.ValueType  # 4
+
+class ConditionKind(_ConditionKind, metaclass=_ConditionKindEnumTypeWrapper): ...
+
+CONDITION_KIND_DISK: ConditionKind.ValueType  # 0
+CONDITION_KIND_MEMORY: ConditionKind.ValueType  # 1
+CONDITION_KIND_RUNTIME: ConditionKind.ValueType  # 2
+CONDITION_KIND_NETWORK: ConditionKind.ValueType  # 3
+CONDITION_KIND_CLOCK: ConditionKind.ValueType  # 4
+Global___ConditionKind: _TypeAlias = ConditionKind  # noqa: Y015
+
+class _ConditionEffect:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _ConditionEffectEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ConditionEffect.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    CONDITION_EFFECT_NONE: _ConditionEffect.ValueType  # 0
+    CONDITION_EFFECT_AVOID: _ConditionEffect.ValueType  # 1
+    """The node gets a task only if no other node can take it."""
+    CONDITION_EFFECT_BLOCK: _ConditionEffect.ValueType  # 2
+    """The node gets no new tasks, and its tasks that haven't started are replaced."""
+
+class ConditionEffect(_ConditionEffect, metaclass=_ConditionEffectEnumTypeWrapper):
+    """What a condition means for the scheduler. Running tasks are never affected."""
+
+CONDITION_EFFECT_NONE: ConditionEffect.ValueType  # 0
+CONDITION_EFFECT_AVOID: ConditionEffect.ValueType  # 1
+"""The node gets a task only if no other node can take it."""
+CONDITION_EFFECT_BLOCK: ConditionEffect.ValueType  # 2
+"""The node gets no new tasks, and its tasks that haven't started are replaced."""
+Global___ConditionEffect: _TypeAlias = ConditionEffect  # noqa: Y015
+
 class _NodeState:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -284,6 +327,34 @@ class PortFault(_message.Message):
 Global___PortFault: _TypeAlias = PortFault  # noqa: Y015
 
 @_typing.final
+class NodeCondition(_message.Message):
+    """Something that is wrong with a node."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KIND_FIELD_NUMBER: _builtins.int
+    EFFECT_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    kind: Global___ConditionKind.ValueType
+    effect: Global___ConditionEffect.ValueType
+    message: _builtins.str
+    """A phrase that follows the node's name, such as "has a read-only disk at /var/lib/swarm"."""
+    def __init__(
+        self,
+        *,
+        kind: Global___ConditionKind.ValueType = ...,
+        effect: Global___ConditionEffect.ValueType = ...,
+        message: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["effect", b"effect", "kind", b"kind", "message", b"message"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NodeCondition: _TypeAlias = NodeCondition  # noqa: Y015
+
+@_typing.final
 class NodeDescription(_message.Message):
     """The properties that a node reports about itself."""
 
@@ -299,6 +370,7 @@ class NodeDescription(_message.Message):
     DATA_PATH_FIELD_NUMBER: _builtins.int
     PORT_FAULTS_FIELD_NUMBER: _builtins.int
     ROUTES_FIELD_NUMBER: _builtins.int
+    CONDITIONS_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     @_builtins.property
     def platform(self) -> _types_pb2.Platform: ...
@@ -322,6 +394,10 @@ class NodeDescription(_message.Message):
     def routes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The IPv4 subnets, such as "10.0.0.0/16", to which the machine has routes. Networks avoid them."""
 
+    @_builtins.property
+    def conditions(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeCondition]:
+        """At most one condition of each kind. A healthy node has none."""
+
     def __init__(
         self,
         *,
@@ -335,10 +411,11 @@ class NodeDescription(_message.Message):
         data_path: _network_pb2.DataPath | None = ...,
         port_faults: _abc.Iterable[Global___PortFault] | None = ...,
         routes: _abc.Iterable[_builtins.str] | None = ...,
+        conditions: _abc.Iterable[Global___NodeCondition] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "engine", b"engine", "images", b"images", "platform", b"platform", "resources", b"resources", "volume_key", b"volume_key"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "platform", b"platform", "port_faults", b"port_faults", "resources", b"resources", "routes", b"routes", "volume_key", b"volume_key", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conditions", b"conditions", "data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "platform", b"platform", "port_faults", b"port_faults", "resources", b"resources", "routes", b"routes", "volume_key", b"volume_key", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -148,6 +148,7 @@ class TaskStatus(_message.Message):
     ENDPOINTS_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
     NEVER_STARTED_FIELD_NUMBER: _builtins.int
+    NODE_AT_FAULT_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     timestamp_ns: _builtins.int
     """When the state was reached."""
@@ -157,6 +158,8 @@ class TaskStatus(_message.Message):
     """The error if the task failed, such as "task: non-zero exit (1)"."""
     never_started: _builtins.bool
     """True if the task has ended before the agent tried to start it, so it has written nothing."""
+    node_at_fault: _builtins.bool
+    """True if the task couldn't start because of its node, for example because the disk is full."""
     @_builtins.property
     def container(self) -> Global___ContainerStatus: ...
     @_builtins.property
@@ -176,10 +179,11 @@ class TaskStatus(_message.Message):
         endpoints: _abc.Iterable[Global___PortEndpoint] | None = ...,
         data: _abc.Iterable[_builtins.str] | None = ...,
         never_started: _builtins.bool = ...,
+        node_at_fault: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["container", b"container"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["container", b"container", "data", b"data", "endpoints", b"endpoints", "err", b"err", "message", b"message", "never_started", b"never_started", "state", b"state", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["container", b"container", "data", b"data", "endpoints", b"endpoints", "err", b"err", "message", b"message", "never_started", b"never_started", "node_at_fault", b"node_at_fault", "state", b"state", "timestamp_ns", b"timestamp_ns"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

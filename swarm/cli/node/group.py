@@ -11,6 +11,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import natural_key
+from swarm.model.conditions import conditions_of, describe_condition, list_kinds
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_STATE, REACHABILITY
 
 _COLUMNS = (
@@ -55,11 +56,15 @@ def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: boo
     if not quiet and format in (None, "table"):
         for row in rows:
             row["ID"] = f"{row['ID']} {'*' if row['Self'] else ' '}"
-    print_list(rows, _COLUMNS, format=format, quiet=quiet)
+    # A healthy cluster's table is the same as Docker's.
+    condition = Column("Condition", "CONDITION", default=any(row["Condition"] for row in rows))
+    print_list(rows, (*_COLUMNS, condition), format=format, quiet=quiet)
     for view in chosen:
+        name = view.node.description.hostname
         if view.node.HasField("quarantine"):
-            name, reason = view.node.description.hostname, view.node.quarantine.reason
-            click.echo(f"WARNING: node {name} is {reason}", err=True)
+            click.echo(f"WARNING: node {name} is {view.node.quarantine.reason}", err=True)
+        for each in () if quiet or format else conditions_of(view.node):
+            click.echo(f"WARNING: node {name} {describe_condition(each)}", err=True)
 
 
 def _to_row(view: api.NodeView, own_id: str) -> dict[str, object]:
@@ -73,6 +78,7 @@ def _to_row(view: api.NodeView, own_id: str) -> dict[str, object]:
         "ManagerStatus": _manager_status(view),
         "EngineVersion": found.description.engine.engine_version,
         "TLSStatus": "Ready",
+        "Condition": ",".join(list_kinds(found)),
     }
 
 

@@ -264,6 +264,7 @@ def node_text(node: Json) -> str:
         "Status:",
         f" State:\t\t\t{status['State'].capitalize()}",
     ]
+    lines += [f" Condition:\t\t{each['Message']}" for each in status.get("Conditions", ())]
     if status.get("Message"):
         lines.append(f" Message:              \t{status['Message'].capitalize()}")
     lines.append(f" Availability:         \t{spec['Availability'].capitalize()}")

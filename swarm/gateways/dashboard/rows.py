@@ -10,6 +10,7 @@ from collections import defaultdict
 from typing import Any
 
 from swarm import api
+from swarm.model.conditions import conditions_of, describe_condition, is_blocked
 from swarm.model.containers import is_container
 from swarm.model.docker.enum_names import (
     AVAILABILITY,
@@ -102,6 +103,8 @@ def _node_row(node: api.Node) -> Json:
         "labels": dict(node.spec.annotations.labels),
         "changedAt": node.status.changed_at_ns // NS_PER_MS,
         "quarantine": node.quarantine.reason,
+        "conditions": list(map(describe_condition, conditions_of(node))),
+        "isBlocked": is_blocked(node),
     }
 
 

@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterator, Sequence
 from swarm import api
 from swarm.manager.core.container_events import container_events
 from swarm.manager.core.store import StoreChange, View, noun_of
+from swarm.model.conditions import is_blocked, list_kinds
 from swarm.model.containers import is_container
 
 # Only these task states produce an event. The others are too brief to interest users.
@@ -145,9 +146,15 @@ def _node_diff(old: api.Node | None, new: api.Node) -> Attributes:
     for name in before:
         _add_diff(found, name, before[name], after[name])
     _add_diff(found, "quarantine", old.quarantine.reason, new.quarantine.reason)
+    _add_diff(found, "condition", ",".join(list_kinds(old)), ",".join(list_kinds(new)))
+    _add_diff(found, "blocked", _blocked_word(old), _blocked_word(new))
     if not found and old.spec != new.spec:
         found[""] = ""
     return found
+
+
+def _blocked_word(node: api.Node) -> str:
+    return "true" if is_blocked(node) else ""
 
 
 def _node_attributes(node: api.Node) -> Attributes:

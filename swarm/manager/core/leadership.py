@@ -98,8 +98,7 @@ class Leadership:
         with self._catch_failure():
             for heartbeat in batch.nodes:
                 self._reconciler.record_heartbeat(heartbeat, now)
-                if self._changes_data_path(heartbeat):
-                    # Store the node's new network settings now, so peers can reach its tasks.
+                if self._is_urgent(heartbeat):
                     self._wake_at = now
         if batch.nodes and self._reconciler.liveness.has_news:
             self._wake_at = now
@@ -117,11 +116,15 @@ class Leadership:
         if transaction.changes:
             proposer.add(NOBODY, transaction)
 
-    def _changes_data_path(self, heartbeat: api.NodeHeartbeat) -> bool:
+    def _is_urgent(self, heartbeat: api.NodeHeartbeat) -> bool:
+        """Return True if the node's peers or the scheduler must learn its description now."""
         if not heartbeat.HasField("description"):
             return False
-        node = self.consensus.store.node(heartbeat.node_id)
-        return node is not None and node.description.data_path != heartbeat.description.data_path
+        node, new = self.consensus.store.node(heartbeat.node_id), heartbeat.description
+        return node is not None and (
+            node.description.data_path != new.data_path
+            or node.description.conditions != new.conditions
+        )
 
     def _should_store(self, update: api.TaskStatusUpdate, now: float) -> bool:
         """Return True if a task status is new and within its node's rate limit.

@@ -354,7 +354,7 @@ class Reconciler:
             return True
         demand = self._scheduler.nodes.demand(view, task.service_id, task.revision)
         node, info = view.node(task.node_id), self._scheduler.nodes.get(task.node_id)
-        has_room = info is not None and not info.is_overcommitted
+        has_room = info is not None and not (info.is_overcommitted or info.is_blocked)
         return not is_down(node) and node_rules.keeps_tasks(node, demand) and has_room
 
     def _mark_prunable(self, task: api.Task, view: View) -> None:
@@ -439,7 +439,7 @@ class Reconciler:
         self._unloaded = None
         for info in self._scheduler.nodes:
             with self._quarantine.guard(api.TABLE_NODE, info.node.id):
-                if info.is_overcommitted:
+                if info.is_overcommitted or info.is_blocked:
                     self._queue_node_slots(info.node.id, view)
         return False
 

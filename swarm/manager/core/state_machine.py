@@ -36,7 +36,7 @@ _USERS_FIRST_S = 0.005
 _DISK_FULL_TRANSFER_RETRY_S = 60.0
 # The maximum number of times to apply and propose log entries while handling one event.
 _ROUNDS_MAX = 4
-_HEARTBEAT_ACK = api.ManagerMessage(acknowledged=api.StatusAck())
+_NO_STATUSES = api.StatusAck()
 
 
 class ManagerCore:
@@ -192,7 +192,7 @@ class ManagerCore:
             case ev.Propose():
                 self._on_propose(event, out)
             case ev.SessionMessage():
-                self._on_agent_message(event, now, out)
+                self._on_agent_message(event, now, now_ns, out)
             case ev.Relayed():
                 self._on_relayed(event, now, out)
             case ev.SessionOpened():
@@ -231,7 +231,7 @@ class ManagerCore:
         self._transfer_if_disk_full(now)
 
     def _on_disk_space(self, event: ev.DiskSpace, now: float, out: list[fx.Effect]) -> None:
-        """Record whether the disk is full. If it is, a leader rejects writes and steps down."""
+        """Record whether the disk is full. If it is, a leader creates nothing and steps down."""
         self._has_disk_space = event.enough
         if not event.enough:
             out.append(fx.Notice("The disk is too full for the cluster's log. Free some space."))
@@ -252,14 +252,20 @@ class ManagerCore:
         refused = ""
         if not self.is_leader_ready:
             refused = "this manager is not the leader"
-        elif not self._has_disk_space:
-            refused = "The leader's disk is too full for the cluster's log. Free some space there."
+        elif not self._has_disk_space and _creates_objects(event.transaction):
+            # The rest of the log's last segment is the reserve for removals.
+            refused = (
+                "The leader's disk is too full for the cluster's log. Free some space there, "
+                "for example with `swarmctl service rm` or `swarmctl image prune`."
+            )
         elif not self._proposer.add(event.token, event.transaction):
             refused = "Too many changes are waiting. Try again in a moment."
         if refused:
             out.append(fx.Answer(event.token, None, refused))
 
-    def _on_agent_message(self, event: ev.SessionMessage, now: float, out: list[fx.Effect]) -> None:
+    def _on_agent_message(
+        self, event: ev.SessionMessage, now: float, now_ns: int, out: list[fx.Effect]
+    ) -> None:
         node_id = self._node_id_by_session.get(event.session_id)
         if node_id is None:
             return
@@ -281,7 +287,8 @@ class ManagerCore:
                     self._close_session(older, "the agent has connected again", out)
             case "heartbeat":
                 self._forwarder.add_heartbeat(node_id, now, restarting=message.restarting)
-                out.append(fx.SessionSend(event.session_id, _HEARTBEAT_ACK))
+                answer = api.ManagerMessage(acknowledged=_NO_STATUSES, sent_at_ns=now_ns)
+                out.append(fx.SessionSend(event.session_id, answer))
             case "description":
                 self._forwarder.add_heartbeat(node_id, now, restarting=message.restarting)
                 row = self.store.node(node_id)
@@ -470,3 +477,7 @@ class ManagerCore:
             if batch is not None:
                 out.append(fx.Relay(self.leader, batch))
                 self._flush_at = now + _FLUSH_S
+
+
+def _creates_objects(transaction: api.Transaction) -> bool:
+    return any(change.HasField("create") for change in transaction.changes)

@@ -67,7 +67,7 @@ class Wal:
     process must exit.
 
     `has_room` is False if the next segment couldn't be allocated. The manager should then transfer
-    leadership and refuse writes before the current segment fills up.
+    leadership, and keep the rest of the current segment for removals.
     """
 
     @staticmethod

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from swarm import api
+from swarm.model.conditions import conditions_of, describe_condition
 from swarm.model.docker.codec import to_json
+from swarm.model.docker.enum_names import CONDITION_EFFECT, CONDITION_KIND
 from swarm.model.docker.json_values import Json, meta_to_json, without_empty
 
 
@@ -20,11 +22,22 @@ def node_to_json(view: api.NodeView, tls_info: Json | None = None) -> Json:
     shown["Status"] = to_json(node.status)
     if node.status.state == api.NODE_STATE_RESTARTING:
         shown["Status"]["State"] = "disconnected"  # This is the nearest of Docker's four states.
+    if conditions := conditions_of(node):
+        # The "Conditions" key is an extension to Docker's API.
+        shown["Status"]["Conditions"] = list(map(_condition_to_json, conditions))
     if node.HasField("quarantine"):
         shown["Status"]["Message"] = node.quarantine.reason
     if view.HasField("manager"):
         shown["ManagerStatus"] = to_json(view.manager)
     return shown
+
+
+def _condition_to_json(condition: api.NodeCondition) -> Json:
+    return {
+        "Kind": CONDITION_KIND.name_of(condition.kind),
+        "Effect": CONDITION_EFFECT.name_of(condition.effect),
+        "Message": f"The node {describe_condition(condition)}",
+    }
 
 
 def node_spec_to_json(spec: api.NodeSpec) -> Json:

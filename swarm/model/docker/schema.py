@@ -174,7 +174,7 @@ HIDDEN_FIELDS: Mapping[type[Message], tuple[str, ...]] = {
         "links",
     ),
     api.NodeSpec: ("drain",),
-    api.NodeDescription: ("images", "volumes", "port_faults", "routes"),
+    api.NodeDescription: ("images", "volumes", "port_faults", "routes", "conditions"),
     api.EngineDescription: ("runtime", "runtime_reason"),
     api.NodeStatus: ("changed_at_ns",),
     api.DataPath: ("fallback",),

@@ -10,6 +10,7 @@ from swarm.manager.core import effects as fx
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store
+from swarm.simulation.invariants.conditions import check_conditions
 from swarm.simulation.invariants.delays import DelayInvariants
 from swarm.simulation.invariants.drains import DrainInvariants
 from swarm.simulation.invariants.files import FileInvariants
@@ -117,6 +118,7 @@ class Invariants:
             self.mirror.apply_change(change)
         for check in (self.tasks, self.poison, self.placement, self.carried, self.volumes):
             check.check_entry(changes)
+        check_conditions(self.mirror, changes)
         self.drains.check_entry()
         self.expiry.check_entry(changes, {revision for _, revision in effects})
         for check in (self.files, self.updates, self.jobs, self.overlap, self.history, self.delays):

@@ -17,6 +17,7 @@ from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store
 from swarm.manager.core.store.kinds import TABLES
 from swarm.model.limits import NODE_DESCRIPTION_BYTES_MAX
+from swarm.simulation.invariants.conditions import is_clock_report
 from swarm.simulation.violation import Violation
 
 if TYPE_CHECKING:
@@ -41,7 +42,7 @@ class CommittedLog:
         self._compared: dict[int, tuple[int, TrackerConfig]] = {}
         self._config_at: dict[int, TrackerConfig] = {}
         self._revision = 0
-        # The index of the last entry, ignoring the empty entries that new leaders append.
+        # The index of the last entry, ignoring new leaders' empty entries and reports on clocks.
         self.last_working_index = 1
         # The node updates in the latest log entry that the store rejected as stale.
         self.refused_nodes: list[api.Node] = []
@@ -116,7 +117,7 @@ class CommittedLog:
         self._entries.append(entry)
         self._terms.append(term)
         self.refused_nodes = []
-        if entry.data:
+        if entry.data and not (applied.changes and all(map(is_clock_report, applied.changes))):
             self.last_working_index = index
         if entry.type == api.ENTRY_CONF_CHANGE:
             self._revision = max([self._revision, *(c.store_version for c in applied.changes)])

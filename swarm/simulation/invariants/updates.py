@@ -10,7 +10,7 @@ from swarm.manager.core.orchestrator.update_status import (
     monitor_ns,
 )
 from swarm.manager.core.store import StoreChange
-from swarm.model.tasks import SlotKey, is_desired_running, slot_key
+from swarm.model.tasks import SlotKey, is_desired_running, is_excused, is_yet_to_start, slot_key
 from swarm.model.updates import awaited_to_complete, in_progress, is_paused
 from swarm.simulation.invariants.mirror import EXITED_STATES, Mirror, created_tasks, task_updates
 from swarm.simulation.trace import short_id
@@ -85,7 +85,7 @@ class UpdateInvariants:
             if task.by_update
             and task.revision == service.task_revision
             and (
-                task.status.state < api.TASK_STATE_RUNNING
+                is_yet_to_start(task)
                 or task.running_at_ns <= at_ns < task.running_at_ns + config.delay_ns
             )
         ]
@@ -130,6 +130,7 @@ class UpdateInvariants:
             and new.desired_state == api.TASK_STATE_SHUTDOWN
             and (not old.running_at_ns or ran_ns <= monitor_ns(config))
             and not self._is_migration(service)
+            and not is_excused(old)
         )
 
     def _is_migration(self, service: api.Service) -> bool:

@@ -162,6 +162,37 @@ class PortFaultsChanged:
     faults: Sequence[api.PortFault]
 
 
+class Supply(NamedTuple):
+    """The free and the total amount of something, such as bytes or inodes."""
+
+    free: int
+    total: int
+
+
+class DiskUse(NamedTuple):
+    """The state of the disk that holds `folder`."""
+
+    folder: str
+    space: Supply
+    inodes: Supply
+    is_read_only: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class MachineMeasured:
+    """A periodic measurement of the disks that tasks need, and of the memory in bytes."""
+
+    disks: Sequence[DiskUse]
+    memory: Supply
+
+
+@dataclass(frozen=True, slots=True)
+class RuntimeChecked:
+    """The result of a periodic check of the container runtime. `error` is empty if it works."""
+
+    error: str
+
+
 @dataclass(frozen=True, slots=True)
 class StopAll:
     """The node is leaving the cluster, so the agent must remove all tasks and deregister."""
@@ -198,6 +229,7 @@ class PrepareFailed:
     task_id: str
     error: str
     refused: bool = False
+    node_at_fault: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,6 +244,7 @@ class StartFailed:
     error: str
     refused: bool = False
     exit_code: int | None = None
+    node_at_fault: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -387,6 +420,8 @@ Event = (
     | DataPathChanged
     | RoutesChanged
     | PortFaultsChanged
+    | MachineMeasured
+    | RuntimeChecked
     | StopAll
     | AnnounceRestart
     | Deregister

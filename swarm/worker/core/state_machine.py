@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from swarm import api
 from swarm.worker.core import effects, events, task_messages, volumes
 from swarm.worker.core.concurrency_limit import ConcurrencyLimit
+from swarm.worker.core.conditions import Conditions
 from swarm.worker.core.journal import Journal
 from swarm.worker.core.network import stored
 from swarm.worker.core.network.state_machine import NetworkCore
@@ -68,6 +69,7 @@ class AgentCore:
         self._facts = NodeFacts(node_id)
         self._description = api.NodeDescription()
         self._port_faults: Sequence[api.PortFault] = ()
+        self._conditions = Conditions()
         self._session = Session(rng, self._config.session, Outbox())
         self._journal = Journal()
         self._volumes = Volumes(self._journal)
@@ -142,6 +144,7 @@ class AgentCore:
         self._out = []
         self._dispatch_event(event, now, now_ns)
         self._out += self._volumes.handle(event, now)
+        self._judge_conditions(event, now, now_ns)
         if self._volumes.changed:
             self._set_description(self._description, now, now_ns)
         self._wake_tasks(now, now_ns)
@@ -200,6 +203,8 @@ class AgentCore:
                 description = deepcopy(self._description)
                 description.data_path.CopyFrom(data_path)
                 self._set_description(description, now, now_ns)
+            case events.MachineMeasured() | events.RuntimeChecked():
+                pass  # _judge_conditions processes these events.
             case events.VolumesListed() | events.VolumesListFailed() | events.VolumesRemoved():
                 pass  # Volumes.handle processes these events.
             case _:
@@ -208,6 +213,23 @@ class AgentCore:
                 else:
                     self._warn_of(event)
                     self._step_task(event.task_id, event, now, now_ns)
+
+    def _judge_conditions(self, event: events.Event, now: float, now_ns: int) -> None:
+        conditions, network = self._conditions, self._network
+        match event:
+            case events.MachineMeasured(disks, memory):
+                conditions.ingest_disks(disks, now, can_save=not self._retries.is_failing("save"))
+                conditions.ingest_memory(memory, now)
+                conditions.ingest_network(network.fault, network.unreached_peers, now)
+            case events.RuntimeChecked(error):
+                conditions.ingest_runtime(error, now)
+            case events.Received(message=message) if message.sent_at_ns:
+                conditions.ingest_clock(now_ns - message.sent_at_ns, now)
+            case _:
+                return
+        if conditions.changed:
+            conditions.changed = False
+            self._set_description(self._description, now, now_ns)
 
     def _set_facts(self, description: api.NodeDescription) -> None:
         self._facts = NodeFacts(
@@ -223,7 +245,7 @@ class AgentCore:
             machine.node = self._facts
 
     def _set_description(self, description: api.NodeDescription, now: float, now_ns: int) -> None:
-        """Send the node's description, with its volumes, port faults and routes, to the manager."""
+        """Send the node's description, with all that the agent adds to it, to the manager."""
         self._description = api.NodeDescription()
         self._description.CopyFrom(description)
         del self._description.volumes[:]
@@ -231,6 +253,8 @@ class AgentCore:
         del self._description.port_faults[:]
         self._description.port_faults.extend(self._port_faults)
         self._description.routes[:] = self._network.routes
+        del self._description.conditions[:]
+        self._description.conditions.extend(self._conditions.reported)
         self._volumes.changed = False
         self._serve_session(
             self._session.handle(events.Described(self._description), now), now, now_ns

@@ -235,8 +235,8 @@ class TaskStateMachine:
                 self._retries.end_pauses(now)
             case events.Prepared(data=data):
                 self._on_prepared(data, now_ns)
-            case events.PrepareFailed(error=error, refused=refused):
-                self._prepare_failed(error, refused, now_ns)
+            case events.PrepareFailed():
+                self._prepare_failed(event, now_ns)
             case events.TaskStarted(started=started):
                 self._task_started(started)
             case events.StartFailed():
@@ -358,7 +358,7 @@ class TaskStateMachine:
                     self.task, self.spec, self.node, self._dependencies, self._networks or ()
                 )
             except RuntimeRefused as refusal:
-                self._prepare_failed(str(refusal), True, now_ns)
+                self._prepare_failed(events.PrepareFailed(self.id, str(refusal), True), now_ns)
                 return
             self.phase = Phase.PREPARING
             self._touched = True
@@ -375,11 +375,13 @@ class TaskStateMachine:
             self._finish_step(Phase.CREATED)
             self._set_state(api.TASK_STATE_READY, "prepared", now_ns)
 
-    def _prepare_failed(self, error: str, refused: bool, now_ns: int) -> None:
+    def _prepare_failed(self, failed: events.PrepareFailed, now_ns: int) -> None:
         if self.phase in (Phase.PREPARING, Phase.PREPARE_SAVING):
             self._finish_step(Phase.ENDED)
-            state = api.TASK_STATE_REJECTED if refused else api.TASK_STATE_FAILED
-            self._set_state(state, "preparing", now_ns, error)
+            state = api.TASK_STATE_REJECTED if failed.refused else api.TASK_STATE_FAILED
+            self._set_state(
+                state, "preparing", now_ns, failed.error, node_at_fault=failed.node_at_fault
+            )
 
     def _task_started(self, started: Started) -> None:
         if self.phase is Phase.STARTING:
@@ -398,7 +400,9 @@ class TaskStateMachine:
             return
         state = api.TASK_STATE_REJECTED if failed.refused else api.TASK_STATE_FAILED
         error = f"starting container failed: {failed.error}"
-        self._set_state(state, "starting", now_ns, error, failed.exit_code)
+        self._set_state(
+            state, "starting", now_ns, error, failed.exit_code, node_at_fault=failed.node_at_fault
+        )
 
     def _adoption_failed(self, error: str, now: float) -> None:
         """Retry taking over a running container, or fail the task if no attempts remain."""
@@ -644,6 +648,8 @@ class TaskStateMachine:
         at_ns: int,
         error: str = "",
         exit_code: int | None = None,
+        *,
+        node_at_fault: bool = False,
     ) -> None:
         """Advance the task's observed state, unless it is already further along or terminal."""
         if state <= self.status.state or self.status.state >= api.TASK_STATE_COMPLETE:
@@ -651,6 +657,7 @@ class TaskStateMachine:
         status = self._next_status(state, at_ns)
         status.message = message
         status.err = error
+        status.node_at_fault = node_at_fault
         if exit_code is not None:
             status.container.exit_code = exit_code
         self._put_status(status)

@@ -59,6 +59,10 @@ class Retries:
         self._failures.pop(operation, None)
         self._times.pop(operation, None)
 
+    def is_failing(self, operation: str) -> bool:
+        """Return True if the operation's last attempt has failed."""
+        return operation in self._failures
+
     def is_paused(self, operation: str) -> bool:
         return operation in self._times
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pkgutil
 from dataclasses import dataclass
 
+from swarm.images.room import is_disk_full_error
 from swarm.model.reference import DEMO_NAME
 from swarm.model.runtimes import AUTOMATIC_DRIVERS, DRIVERS, RUNTIMES
 from swarm.worker.runtime.port import Runtime, RuntimeConfig, RuntimeFailed
@@ -58,6 +59,9 @@ async def choose_runtime(name: str, config: RuntimeConfig, with_tasks: str = "")
         try:
             return Choice(runtime, reasons, await runtime.probe(), stays)
         except RuntimeFailed as error:
+            if candidate == with_tasks and is_disk_full_error(str(error)):
+                # Only a running agent can remove the task that has filled the disk.
+                return Choice(runtime, reasons, stays=stays)
             reasons.append(f"{candidate}: {error}")
         await runtime.close()
     if stays:

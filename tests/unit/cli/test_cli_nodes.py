@@ -12,6 +12,15 @@ _ZERO = (
 )
 
 
+def test_node_ls_shows_a_condition(manager, cluster, swarmctl) -> None:
+    conditions = cluster.nodes["w1"].node.description.conditions
+    conditions.add(effect=api.CONDITION_EFFECT_BLOCK, message="has a full disk")
+    listed = swarmctl("node", "ls")
+    assert [line.split()[-1] for line in listed.out.splitlines()] == ["CONDITION", "1.0", "disk"]
+    assert listed.err.startswith("WARNING: node beta has a full disk, so it gets no new tasks.")
+    assert "The node has a full disk" in swarmctl("node", "inspect", "--pretty", "beta").out
+
+
 def test_node_ls(manager, cluster, swarmctl) -> None:
     cluster.add_node("m10", "alpha10", leader=False)
     cluster.nodes["m10"].manager.learner = True

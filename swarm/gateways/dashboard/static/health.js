@@ -175,6 +175,10 @@ export function healthOfNode(node) {
     return { level: "busy", text: "swarmd is restarting on this node. Its tasks keep running." };
   if (node.state !== "ready")
     return { level: "busy", text: "The managers are waiting for this node to report." };
+  if (node.conditions.length) {
+    const text = node.conditions.map((condition) => `This node ${condition}`).join(" ");
+    return { level: node.isBlocked ? "bad" : "busy", text };
+  }
   const left = tasksOfNode(node.id).length;
   const tasks = count(left, "task");
   if (node.availability === "drain") {

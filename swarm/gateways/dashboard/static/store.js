@@ -5,7 +5,8 @@ import { connect, open } from "./socket.js";
 /**
  * @typedef {{id: string, name: string, role: string, state: string, availability: string,
  *   address: string, runtime: string, nanoCpus: number, memoryBytes: number,
- *   labels: Record<string, string>, changedAt: number, quarantine: string}} Node
+ *   labels: Record<string, string>, changedAt: number, quarantine: string, conditions: string[],
+ *   isBlocked: boolean}} Node
  * @typedef {{id: string, name: string, revision: number, taskRevision: number,
  *   previousRevision: number, ports: string[], pending: string, isHeld: boolean, quarantine: string,
  *   updateState: string, updateStartedAt: number, updateCompletedAt: number, hue: number}} Service

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from swarm import api
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft, StoreChange, View
+from swarm.model.conditions import is_blocked
 from swarm.model.messages import copy_with
 
 COPIES = 2
@@ -78,9 +79,10 @@ def choose_nodes(image: api.Image, nodes: Mapping[str, api.Node]) -> list[str]:
     if len(kept) == COPIES:
         return kept
 
-    def preference(node: api.Node) -> tuple[bool, bytes]:
+    def preference(node: api.Node) -> tuple[bool, bool, bytes]:
         has_it = image.id in node.description.images.digests
-        return not has_it, hashlib.sha256(f"{image.id} {node.id}".encode()).digest()
+        spread = hashlib.sha256(f"{image.id} {node.id}".encode()).digest()
+        return not has_it, is_blocked(node), spread
 
     others = sorted((node for node in nodes.values() if node.id not in kept), key=preference)
     return [*kept, *(node.id for node in others)][:COPIES]

@@ -42,10 +42,11 @@ from swarm.manager.core.scheduler.nodes import is_active
 from swarm.manager.core.store import is_down
 from swarm.manager.core.volumes import records
 from swarm.model import restart
+from swarm.model.conditions import conditions_of
 from swarm.model.containers import is_container
 from swarm.model.limits import time_after
 from swarm.model.networks import fixed_addresses_of
-from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
+from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, is_yet_to_start, slot_key
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import is_waiting
 from swarm.model.volumes import describe_volume
@@ -137,6 +138,8 @@ def _eviction_reason(ctx: PassContext, task: api.Task) -> str:
         return "assigned node no longer meets constraints"  # Docker uses the same message.
     if missing := demand.access_missing_on(node):
         return f"assigned node no longer allows {missing}"
+    if _must_start_elsewhere(ctx, task):
+        return f"assigned node {conditions_of(node)[0].message}"
     return "assigned node no longer has room for it" if ctx.is_in_excess(task) else ""
 
 
@@ -244,7 +247,7 @@ def replace_task(
             stop_task(ctx, old)
         if old.revision == ctx.target_revision(key):
             restarts, streak = list(old.restarts_at_ns), restart.streak_of(old, ctx.now_ns)
-            by_update = by_update or (old.by_update and old.status.state < api.TASK_STATE_RUNNING)
+            by_update = by_update or (old.by_update and is_yet_to_start(old))
     ready = start_first or may_start(ctx, tasks_of(ctx, key))
     state = api.TASK_STATE_RUNNING if ready else api.TASK_STATE_READY
     replaces = old.replaces if old is not None else ""
@@ -363,8 +366,9 @@ def restart_task(ctx: PassContext, service: api.Service, key: SlotKey, old: api.
     if is_filled(ctx, key, tasks_of(ctx, key)) or not restart.should_restart(old, policy):
         return
     restarts: list[int] = []
-    streak = restart.FailureStreak()
+    streak, by_update = restart.FailureStreak(), False
     if old.revision == ctx.target_revision(key):
+        by_update = old.by_update and is_yet_to_start(old)
         restarts = restart.restarts_after(old, policy, ctx.now_ns)
         streak = restart.streak_of(old, ctx.now_ns)
     delay = ctx.restart_delay_ns(service, old, streak.failures)
@@ -372,7 +376,7 @@ def restart_task(ctx: PassContext, service: api.Service, key: SlotKey, old: api.
     if delay or not may_start(ctx, tasks_of(ctx, key)):
         state, at_ns = api.TASK_STATE_READY, time_after(ctx.now_ns, delay)
         ctx.work_queue.wake_at(key, at_ns)
-    ctx.create_task(service, key, state, at_ns, restarts, replaces=old.replaces, streak=streak)
+    ctx.create_task(service, key, state, at_ns, restarts, by_update, old.replaces, streak)
 
 
 def start_if_due(ctx: PassContext, service: api.Service, key: SlotKey, current: api.Task) -> None:
@@ -478,7 +482,13 @@ def may_stay(ctx: PassContext, task: api.Task, demand: Demand | None = None) -> 
         and (node_rules.keeps_tasks(node, demand) or may_await_drain(ctx, task))
         and not ctx.is_in_excess(task)
         and not records.find_abandoned(ctx.draft, task)
+        and not _must_start_elsewhere(ctx, task)
     )
+
+
+def _must_start_elsewhere(ctx: PassContext, task: api.Task) -> bool:
+    # A container that was only created stays, because files may have been copied into it.
+    return node_rules.is_stranded(task, ctx.node_of(task)) and not ctx.is_unstarted(task.service_id)
 
 
 def can_keep_running(ctx: PassContext, task: api.Task) -> bool:

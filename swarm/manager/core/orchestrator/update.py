@@ -23,7 +23,7 @@ from swarm.manager.core.store import precondition
 from swarm.model.containers import is_stopped
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
-from swarm.model.tasks import SlotKey, is_desired_running
+from swarm.model.tasks import SlotKey, is_desired_running, is_yet_to_start
 from swarm.model.updates import in_progress, is_waiting
 
 # At most this many replicas are queued for update at once, even if parallelism is unlimited.
@@ -215,7 +215,7 @@ def progress_of(
 
 def updating_until_ns(new_task: api.Task, config: api.UpdateConfig) -> int | None:
     """Return when `--update-delay` ends for a new task, or None if the task hasn't started."""
-    if new_task.status.state < api.TASK_STATE_RUNNING:
+    if is_yet_to_start(new_task):
         return None
     return (new_task.running_at_ns or new_task.meta.updated_at_ns) + config.delay_ns
 

@@ -16,7 +16,7 @@ from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.depends_on import is_migration
 from swarm.model import defaults
 from swarm.model.messages import copy_with
-from swarm.model.tasks import has_failed, task_name
+from swarm.model.tasks import has_failed, is_excused, task_name
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import in_progress, is_paused, is_rolling_back, was_rolled_back
 
@@ -94,6 +94,7 @@ def count_failure(ctx: PassContext, task: api.Task) -> None:
         config.failure_action == api.UPDATE_FAILURE_ACTION_CONTINUE
         or not _is_monitored(service, task, config)
         or is_migration(ctx.draft, service)
+        or is_excused(task)
     ):
         return
     status = copy_with(service.update)

@@ -7,11 +7,12 @@ ranking on the current state.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import islice
 
 from swarm import api
 from swarm.manager.core.dispatcher.liveness import RESTART_GRACE_S
 from swarm.manager.core.orchestrator.depends_on import waited_for
-from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of
+from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of, demand_of
 from swarm.manager.core.scheduler.explain import (
     address_shortage,
     advice_for,
@@ -29,6 +30,7 @@ from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.validate import InvalidRequest, resolve
 from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model import restart
+from swarm.model.conditions import conditions_of, describe_condition
 from swarm.model.modes import desired_tasks, is_per_node
 from swarm.model.tasks import (
     SlotKey,
@@ -47,6 +49,7 @@ _PLACED_MAX = 100
 _FAILING_MAX = 20
 _ATTEMPTS_MAX = 5
 _SLOTS_MAX = 20
+_CONDITIONS_MAX = 5
 # A restarted replica is still reported as failing for this long after its last failure.
 _STEADY_NS = 5 * 60 * NS_PER_SECOND
 _RESTARTING = (
@@ -69,7 +72,11 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
                 answer.running, answer.wanted = count.running, desired_tasks(spec, count.wanted)
                 answer.waiting.extend(_skipped_nodes(view, service, spec, tasks))
             answer.waits_for.extend(waited_for(view, service))
-            answer.note = _describe_last_change(service)
+            notes = [
+                _describe_last_change(service),
+                *_describe_conditions(view, spec, answer.waiting),
+            ]
+            answer.note = "\n".join(filter(None, notes))
             return answer
         case "task":
             # A slot can have several tasks, as during a rolling drain. The answer covers them all.
@@ -98,6 +105,21 @@ def _describe_last_change(service: api.Service) -> str:
     if is_paused(service) or was_rolled_back(service):
         return f"Status of the last update: {service.update.message}."
     return ""
+
+
+def _describe_conditions(
+    view: View, spec: api.ServiceSpec | None, waiting: Sequence[api.WaitingTasks]
+) -> list[str]:
+    """Describe the conditions of the service's nodes, unless its waiting tasks already do."""
+    demand = demand_of(spec)
+    said = {group.advice for group in waiting}
+    sentences = (
+        f"{hostname_of(node)} {describe_condition(condition)}"
+        for node in view.nodes()
+        for condition in conditions_of(node)
+        if demand.meets_constraints(node)
+    )
+    return list(islice((f"Node {text}" for text in sentences if text not in said), _CONDITIONS_MAX))
 
 
 def _explain_quarantine(

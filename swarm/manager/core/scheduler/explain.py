@@ -19,6 +19,7 @@ from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_available
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.volumes import records
+from swarm.model.conditions import conditions_of, describe_condition
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.tasks import is_desired_running, slot_key
 from swarm.model.units import bytes_size, format_cpus
@@ -35,6 +36,7 @@ _SUMMARIES = {
     Reason.HOST_PORT: "host-mode port already in use on {}",
     Reason.MAX_REPLICAS: "max replicas per node limit exceed",
     Reason.STILL_STOPPING: "the previous task is still stopping on {}",
+    Reason.UNHEALTHY: "{} unhealthy",
 }
 _STOP_FIRST = (
     "The running task needs its place until the new one runs. Update with --update-order "
@@ -77,12 +79,28 @@ def _reason_kinds(message: str) -> tuple[list[str], str]:
 
 def advice_for(view: View, nodes: NodeSet, task: api.Task, reasons: Collection[Reason]) -> str:
     """Return a hint on how to get a pending task scheduled, or "" if there is none."""
+    if Reason.UNHEALTHY in reasons and (advice := _condition_advice(view, nodes, task)):
+        return advice
     if Reason.HOST_ACCESS in reasons:
         return _access_advice(nodes.demand(view, task.service_id, task.revision))
     affinity = volume_affinity.affinity_of(view, nodes, task)
     if affinity is not None:
         return _volume_advice(view, affinity)
     return _start_first_advice(view, nodes, task) or _name_lack(view, nodes, task, reasons)
+
+
+def _condition_advice(view: View, nodes: NodeSet, task: api.Task) -> str:
+    """Describe a node that would take the task if it were healthy."""
+    for info in nodes:
+        if not info.is_blocked or task.node_id not in ("", info.node.id):
+            continue
+        if explain_for_task(view, nodes, task, info) == conditions_of(info.node)[0].message:
+            return _describe_blocked(info.node)
+    return ""
+
+
+def _describe_blocked(node: api.Node) -> str:
+    return f"{node.description.hostname} {describe_condition(conditions_of(node)[0])}"
 
 
 def _name_lack(view: View, nodes: NodeSet, task: api.Task, reasons: Collection[Reason]) -> str:
@@ -245,6 +263,8 @@ def explain_rejection(info: NodeInfo, service_id: str, demand: Demand) -> str | 
             )
         case Reason.STILL_STOPPING:
             return _STILL_STOPPING
+        case Reason.UNHEALTHY:
+            return conditions_of(info.node)[0].message
 
 
 def format_reservations(demand: Demand) -> str:
@@ -351,4 +371,7 @@ def _what_is_missing(nodes: Sequence[api.Node], demand: Demand, counts: dict[Rea
     if Reason.PLATFORM in counts:
         platforms = ", ".join("/".join(filter(None, platform)) for platform in demand.platforms)
         parts.append(f"the image is for {platforms}")
+    if Reason.UNHEALTHY in counts:
+        node = next(node for node in nodes if why_unfit(node, demand) is Reason.UNHEALTHY)
+        parts.append(_describe_blocked(node))
     return "; ".join(parts)

@@ -27,6 +27,7 @@ class Reason(IntEnum):
     MAX_REPLICAS = 8
     # Another task must stop first, because it writes to the same volume on the node.
     STILL_STOPPING = 9
+    UNHEALTHY = 10
 
 
 # These reasons for rejecting a node may go away when one of its tasks ends.
@@ -55,6 +56,8 @@ def first_rejection(info: NodeInfo, service_id: str, demand: Demand) -> Reason |
         return Reason.HOST_PORT
     if _at_max_replicas(info, service_id, demand):
         return Reason.MAX_REPLICAS
+    if info.is_blocked:
+        return Reason.UNHEALTHY
     return None
 
 
@@ -67,9 +70,10 @@ def rejections_by_node(
 
 
 def is_eligible(info: NodeInfo, demand: Demand) -> bool:
-    """Return True if the node is available and matches the constraints, platform and networks."""
+    """Return True if the node takes tasks and matches the constraints, platform and networks."""
     return (
         info.available
+        and not info.is_blocked
         and demand.allows_node(info.node)
         and demand.runs_on_platform(info.node)
         and supports_task(info, demand)

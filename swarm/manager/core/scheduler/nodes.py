@@ -20,6 +20,7 @@ from swarm.manager.core.scheduler.demand import (
 from swarm.manager.core.store import View
 from swarm.manager.core.store.task_counts import add_count
 from swarm.model import defaults
+from swarm.model.conditions import find_condition, is_blocked
 from swarm.model.isolation import runs_only_demo
 from swarm.model.networks import addresses_overlap
 from swarm.model.tasks import has_failed
@@ -66,6 +67,9 @@ class NodeInfo:
     # Nodes are numbered as they are added, which gives a deterministic tie-breaker.
     number: int
     available: bool = False
+    # True if one of the node's conditions keeps new tasks away, or makes other nodes better.
+    is_blocked: bool = False
+    is_avoided: bool = False
     # True if the node has no router or no container runtime.
     is_limited: bool = False
     free_nano_cpus: int = 0
@@ -93,6 +97,8 @@ class NodeInfo:
             add_count(self.free_generic, kind, amount)
         self.node = node
         self.available = is_available(node)
+        self.is_blocked = is_blocked(node)
+        self.is_avoided = find_condition(node, api.CONDITION_EFFECT_AVOID) is not None
         self.is_limited = bool(node.description.data_path.lacks) or runs_only_demo(node)
 
     @property
@@ -360,7 +366,10 @@ class NodeSet:
             info = self._infos.get(task.node_id)
             if info is not None:
                 # Use the leader's timestamp, because the node's clock may be wrong.
-                info.record_failure((task.service_id, task.revision), task.meta.updated_at_ns)
+                key, at_ns = (task.service_id, task.revision), task.meta.updated_at_ns
+                # If the node has blamed itself, further attempts there would be wasted.
+                for _ in range(defaults.NODE_FAILURES_MAX if task.status.node_at_fault else 1):
+                    info.record_failure(key, at_ns)
                 self.mark_changed(info.number)
 
     def _claim_of(self, task: api.Task, view: View) -> Claim | None:

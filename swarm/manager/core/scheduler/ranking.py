@@ -1,8 +1,9 @@
 """Rank the nodes for a service revision and place its tasks on the best ones.
 
-As in SwarmKit's scheduler.go, nodes on which the revision keeps failing come last. The others are
-ordered by how many of the service's tasks they run, then by total task count, then by age. Spread
-preferences first balance the tasks across label values.
+As in SwarmKit's scheduler.go, nodes on which the revision keeps failing come last. Before them
+come nodes that a condition tells us to avoid. The others are ordered by how many of the service's
+tasks they run, then by total task count, then by age. Spread preferences first balance the tasks
+across label values.
 
 Rankings are cached as heaps, so placing one more task only revisits the nodes that have changed.
 """
@@ -21,8 +22,8 @@ from swarm.manager.core.scheduler.nodes import Claim, NodeInfo, NodeSet, Revisio
 # The cached rankings hold at most this many nodes in total, which takes about 80 MB.
 _KEPT_NODES = 500_000
 
-# The sort key of a node: (keeps failing, tasks of this service, total tasks, node number).
-_Rank = tuple[bool, int, int, int]
+# The sort key of a node: (penalty, tasks of this service, total tasks, node number).
+_Rank = tuple[int, int, int, int]
 _Path = tuple[str, ...]
 
 
@@ -106,13 +107,13 @@ class Ranking:
             leaf = self._root.best_leaf()
             if leaf is None:
                 break
-            failing, of_service, total, number = leaf.heap[0]
+            penalty, of_service, total, number = leaf.heap[0]
             info = nodes.by_number(number)
             assert info is not None, "a node that is gone has no rank"
             info.add_claim(task_id, claim)
             taken.append(info.node.id)
             if has_room(info, service_id, demand):
-                leaf.replace_first((failing, of_service + 1, total + 1, number))
+                leaf.replace_first((penalty, of_service + 1, total + 1, number))
             else:
                 leaf.drop_first()
             self._count_node(info, of_service + 1)
@@ -127,6 +128,7 @@ class Ranking:
             info
             for info in self._nodes.find_matching(demand)
             if info.available
+            and not info.is_blocked
             and not demand.access_missing_on(info.node)
             and demand.runs_on_platform(info.node)
             and supports_task(info, demand)
@@ -166,7 +168,8 @@ class Ranking:
     def _rank_of(self, info: NodeInfo) -> _Rank:
         failing = info.is_failing(self._key, self._now_ns)
         self.has_failing |= failing
-        return failing, info.tasks_of.get(self._key[0], 0), info.total, info.number
+        penalty = 2 * failing + info.is_avoided
+        return penalty, info.tasks_of.get(self._key[0], 0), info.total, info.number
 
     def _leaf_at(self, path: _Path) -> _Leaf:
         level = self._root

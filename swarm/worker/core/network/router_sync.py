@@ -40,7 +40,8 @@ class RouterSync:
         self._doubtful: set[Fact] = set()
         self._is_plan_trusted = False
         self._has_postponed_repair = False
-        self._last_error = ""
+        # The error of the last failed update, until a full resync has succeeded.
+        self.last_error = ""
 
     @property
     def next_round(self) -> int:
@@ -156,15 +157,15 @@ class RouterSync:
         self.ended_round = self._started_round
         if self._is_repair:
             self._is_in_sync = True
-            self._retry_s, self._last_error = RETRY_MIN_S, ""
+            self._retry_s, self.last_error = RETRY_MIN_S, ""
         return _forget_outdated_connections(changes) if changes else []
 
     def _schedule_retry(self, error: str, now: float) -> list[effects.Effect]:
         self._repair_at = min(self._repair_at, now + self._retry_s)
         self._retry_s = min(2 * self._retry_s, RETRY_MAX_S)
-        if error == self._last_error:
+        if error == self.last_error:
             return []
-        self._last_error = error
+        self.last_error = error
         return [effects.Warn(f"Can't update the node's router: {error.rstrip('.')}. Trying again.")]
 
 

@@ -14,7 +14,13 @@ from dataclasses import dataclass
 
 from swarm import api
 from swarm.model.containers import compose_container_name, resolves_to_itself
-from swarm.model.networks import describe_overlaps, has_networks, ip_of, predefined_network_of
+from swarm.model.networks import (
+    FAULTY_FALLBACKS,
+    describe_overlaps,
+    has_networks,
+    ip_of,
+    predefined_network_of,
+)
 from swarm.worker.core import effects, events
 from swarm.worker.core.journal import Journal
 from swarm.worker.core.network.facts import Element, link_device, overlay_mtu
@@ -60,12 +66,25 @@ class NetworkCore:
         self._leaving_addresses: set[str] = set()
         self._leaving_ends = Wakeups()
         self._watched_id_by_number: dict[int, str] = {}
+        self._silent_numbers = frozenset[int]()
         self._out: list[effects.Effect | Connected] = []
 
     @property
     def routes(self) -> Sequence[str]:
         """The subnets to which the machine has routes."""
         return self._stored.routes
+
+    @property
+    def fault(self) -> str:
+        """The reason why the node's router is missing or out of date, if it should have one."""
+        is_broken = self._data_path.fallback in FAULTY_FALLBACKS
+        return self._sync.last_error or (self._data_path.lacks if is_broken else "")
+
+    @property
+    def unreached_peers(self) -> list[str]:
+        """The IDs of the nodes to which this node sends connections, if none of them answers."""
+        watched = self._watched_id_by_number
+        return list(watched.values()) if watched.keys() <= self._silent_numbers else []
 
     def set_routes(self, routes: Sequence[str]) -> None:
         added = [route for route in routes if route not in self._stored.routes]
@@ -115,6 +134,7 @@ class NetworkCore:
                 self.plan.set_machine_ports(unrouted)
                 self._trust_stored_rows()
             case events.PeersSilent(numbers):
+                self._silent_numbers = frozenset(numbers)
                 watched = self._watched_id_by_number
                 self.plan.set_silent_nodes(watched[each] for each in numbers if each in watched)
                 if numbers:

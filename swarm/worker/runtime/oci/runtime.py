@@ -115,6 +115,10 @@ class OciRuntime(MonitoredRuntime):
     def oci_program(self) -> str:
         return self._program
 
+    async def ping(self) -> None:
+        if shutil.which(self._program) is None:
+            raise RuntimeFailed(f"{self._program} is not installed")
+
     async def probe(self) -> str:
         if os.geteuid() != 0:
             raise RuntimeFailed("swarmd is not running as root")

@@ -8,7 +8,7 @@ from swarm.manager.core import events as ev
 from swarm.manager.core.consensus import Timing, storage_from
 from swarm.manager.core.state_machine import TICK_S, ManagerCore
 from swarm.manager.core.store import RandomIds, Store
-from swarm.manager.core.store.objects import wrap
+from swarm.manager.core.store.objects import deletion_of, wrap
 
 ANSWERS = {
     api.MSG_PRE_VOTE: api.MSG_PRE_VOTE_RESP,
@@ -100,3 +100,16 @@ def test_lagging_peer_is_not_chosen_as_transferee() -> None:
     manager.run(2.0)
     manager.handle(ev.Resign())
     assert manager.heirs[-1] == (manager.now, 3)
+
+
+def test_leader_with_full_disk_accepts_only_removals() -> None:
+    manager = OneOfThree()
+    manager.run(3.0)
+
+    def refusals_of(change: api.Change) -> list[str]:
+        request = ev.Propose(1, api.Transaction(changes=[change]))
+        answers = manager.core.handle_all([ev.DiskSpace(enough=False), request], manager.now, 1)
+        return [a.refused for a in answers if isinstance(a, fx.Answer) and "disk" in a.refused]
+
+    assert refusals_of(api.Change(create=wrap(api.Service(id="s"))))
+    assert not refusals_of(deletion_of(api.TABLE_SERVICE, "s", 1))

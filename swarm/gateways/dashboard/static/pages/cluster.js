@@ -52,10 +52,10 @@ function Attention() {
   `;
 }
 
-/** Return the nodes that are down and the services that aren't running as they should, worst first. */
+/** Return the nodes that are down or unwell and the services that aren't running as they should, worst first. */
 function findProblems() {
   const nodes = [...cluster.nodes.values()]
-    .filter((node) => node.state === "down" || node.quarantine)
+    .filter((node) => node.state === "down" || node.quarantine || node.conditions.length)
     .map((node) => ({
       ...node,
       health: healthOfNode(node),

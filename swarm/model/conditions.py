@@ -1,0 +1,50 @@
+"""Read the conditions that a node reports, such as a full disk (decision 47)."""
+
+from swarm import api
+from swarm.model.docker.enum_names import CONDITION_KIND
+
+_ADVICE_BY_KIND = {
+    api.CONDITION_KIND_DISK: "See what uses the space with `swarmctl system df`.",
+    api.CONDITION_KIND_MEMORY: "See what uses the memory with `swarmctl stats`.",
+    api.CONDITION_KIND_RUNTIME: "Run `swarmd check` on the node.",
+    api.CONDITION_KIND_NETWORK: "Run `swarmctl network doctor`.",
+    api.CONDITION_KIND_CLOCK: "Switch on NTP on both machines.",
+}
+_CONSEQUENCE_BY_EFFECT = {
+    api.CONDITION_EFFECT_AVOID: ", so new tasks prefer other nodes",
+    api.CONDITION_EFFECT_BLOCK: ", so it gets no new tasks",
+}
+
+
+def conditions_of(node: api.Node) -> list[api.NodeCondition]:
+    """Return the node's conditions, worst first.
+
+    A node that isn't ready has none, because its last report may be outdated.
+    """
+    if node.status.state != api.NODE_STATE_READY:
+        return []
+    known = (each for each in node.description.conditions if each.kind in _ADVICE_BY_KIND)
+    return sorted(known, key=lambda condition: -condition.effect)
+
+
+def find_condition(
+    node: api.Node, effect: api.ConditionEffect.ValueType
+) -> api.NodeCondition | None:
+    """Return one of the node's conditions that has this effect, or None."""
+    return next((each for each in conditions_of(node) if each.effect == effect), None)
+
+
+def is_blocked(node: api.Node | None) -> bool:
+    """Return True if a condition keeps tasks from starting on the node."""
+    return node is not None and find_condition(node, api.CONDITION_EFFECT_BLOCK) is not None
+
+
+def list_kinds(node: api.Node) -> list[str]:
+    """Return the names of the node's conditions, such as "disk"."""
+    return [CONDITION_KIND.name_of(condition.kind) for condition in conditions_of(node)]
+
+
+def describe_condition(condition: api.NodeCondition) -> str:
+    """Return what is wrong, what follows from it and what to do. The text follows a node's name."""
+    consequence = _CONSEQUENCE_BY_EFFECT.get(condition.effect, "")
+    return f"{condition.message}{consequence}. {_ADVICE_BY_KIND[condition.kind]}"
