@@ -124,6 +124,7 @@ class Leadership:
         return node is not None and (
             node.description.data_path != new.data_path
             or node.description.conditions != new.conditions
+            or node.description.volumes != new.volumes
         )
 
     def _should_store(self, update: api.TaskStatusUpdate, now: float) -> bool:

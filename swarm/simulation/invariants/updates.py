@@ -134,7 +134,7 @@ class UpdateInvariants:
         )
 
     def _is_migration(self, service: api.Service) -> bool:
-        """Return True if the service runs once for another, so its update ignores failures."""
+        """Return True if another service waits for this one to complete."""
         condition = self._mirror.spec_of(service).task.restart.condition
         specs = map(self._mirror.spec_of, self._mirror.services.values())
         return condition != api.RESTART_CONDITION_ANY and service.name in awaited_to_complete(specs)

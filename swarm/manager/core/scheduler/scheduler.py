@@ -299,11 +299,13 @@ class Scheduler:
     ) -> list[api.Task]:
         demand = self.nodes.demand(draft, key.service_id, key.revision)
         is_mixed = not key.slot and records.has_unnamed_data(draft, key.service_id, demand.folders)
+        # A removed service's tasks are about to be deleted, and some records are gone already.
+        is_removed = draft.base.service(key.service_id) is None
         tasks: list[api.Task] = []
         while ids and len(tasks) < most:
             task_id, _ = ids.popitem(last=False)
             task = draft.task(task_id)
-            if task is None or not needs_node(task) or is_withheld(draft, task):
+            if task is None or is_removed or not needs_node(task) or is_withheld(draft, task):
                 self._group_of.pop(task_id, None)
             elif is_mixed and volume_affinity.affinity_of(draft, self.nodes, task) is not None:
                 # The task leaves its group, whose tasks can run anywhere.

@@ -204,9 +204,9 @@ def choose_node(
     rejected = rejections_on(view, nodes, task, affinity.node_ids)
     fitting = filter(None, (nodes.get(i) for i in affinity.node_ids if i not in rejected))
 
-    def rank(info: NodeInfo) -> tuple[bool, int, int, int]:
+    def rank(info: NodeInfo) -> tuple[bool, bool, int, int, int]:
         tasks = info.tasks_of.get(task.service_id, 0)
-        return info.is_failing(key, now_ns), tasks, info.total, info.number
+        return info.is_failing(key, now_ns), info.is_avoided, tasks, info.total, info.number
 
     best = min(fitting, key=rank, default=None)
     return best.node.id if best is not None else None
