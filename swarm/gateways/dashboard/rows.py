@@ -25,6 +25,7 @@ from swarm.model.docker.json_values import Json
 from swarm.model.restart import streak_of
 from swarm.model.stacks import stack_of
 from swarm.model.units import NS_PER_MS, ellipsis
+from swarm.model.updates import writes_data
 
 WATCHED_TABLES = (api.TABLE_NODE, api.TABLE_SERVICE, api.TABLE_SERVICE_REVISION, api.TABLE_TASK)
 # Thousands of tasks may fail with the same long error, so rows hold only its beginning.
@@ -134,6 +135,7 @@ def _revision_row(revision: api.ServiceRevision) -> Json:
         "image": spec.task.container.image.partition("@")[0],
         "mode": (spec.WhichOneof("mode") or "").removesuffix("_service").replace("_", " "),
         "isContainer": is_container(spec),
+        "writesData": writes_data(spec),
         "replicas": spec.replicated.replicas or spec.replicated_job.total_completions,
         "nanoCpus": spec.task.resources.reservations.nano_cpus,
         "memoryBytes": spec.task.resources.reservations.memory_bytes,

@@ -1,17 +1,15 @@
-"""More tests of examples/shop: its releases with `compose up -d`, and an outage."""
+"""More tests of examples/shop: its releases with `compose up -d`, and a full disk."""
 
 from pathlib import Path
 
 from tests.e2e.test_shop import (
     COMPOSE_UP,
-    STACK_DEPLOY,
-    Shop,
-    await_title,
     check_releases,
     pytestmark,
 )
+from tests.e2e.test_shop_data import Shop as ShopInLab
 from tests.support.cluster import Clusters
-from tests.support.shop import count_sold, load_shop_images, send_customers
+from tests.support.networks.lab import IMAGE, IMAGE_MOUNT, STATE, Node, start_lab
 from tests.support.waiting import until
 
 __all__ = ["pytestmark"]
@@ -21,23 +19,25 @@ def test_compose_up_releases_like_stack_deploy(clusters: Clusters, tmp_path: Pat
     check_releases(clusters.up(2, 0, "oci"), tmp_path, COMPOSE_UP)
 
 
-def test_database_survives_an_outage_of_its_swarmd(clusters: Clusters, tmp_path: Path) -> None:
-    cluster = clusters.up(1, 1, "oci", detects_failures=True)
-    manager = cluster.leader()
-    (worker,) = set(cluster.nodes()) - {manager}
-    load_shop_images(cluster, tmp_path)
-    cluster.do("node", "update", "--availability", "pause", manager)
-    Shop(cluster, tmp_path / "shop", STACK_DEPLOY).release(builds=True)
-    address = cluster.address(worker)
-    await_title([address], "The shop")
-    database = cluster.running("shop_db")
-    with send_customers([address]) as visits:
-        cluster.do("local", "pause", worker)
-        until(lambda: "Down" in cluster.do("node", "ls"))
-        cluster.do("node", "update", "--availability", "active", manager)
-        assert "0 of 1 tasks run" in cluster.do("explain", "service", "shop_db")
-        cluster.do("local", "unpause", worker)
-        until(lambda: len(cluster.rows("service", "ps", "shop_db")) == 1)
-    assert cluster.running("shop_db") == database
-    await_title([address], "The shop")
-    assert count_sold(address) >= len(visits.orders) > 0
+def test_release_of_the_shop_avoids_a_full_disk() -> None:
+    def start_node(node: Node, runtime: str) -> None:
+        if node.name == "n3":
+            node.shell(f"mkdir {STATE}/node && mount -t tmpfs -o size=100m tmpfs {STATE}/node")
+        node.start_swarmd(runtime)
+
+    with start_lab("oci", managers=1, workers=2, start_node=start_node) as lab:
+        fill = "--entrypoint sh --mount src=junk,dst=/v --constraint node.hostname==n3"
+        script = "'busybox cat /dev/zero >/v/zeros; busybox sleep 1d'"
+        lab.swarmctl(f"service create -d --name fill {fill} {IMAGE_MOUNT} {IMAGE} -c {script}")
+        until(lambda: "disk" in lab.swarmctl("node ls 2>&1").lower(), saying="n3's disk is full")
+        shop = ShopInLab(lab)
+        shop.deploy()
+        with shop.ordering():
+            shop.check_orders()
+            anywhere = "--constraint-rm 'node.role == manager' --replicas 3 --force"
+            lab.swarmctl(f"service update -q {anywhere} shop_web")
+            shop.check_orders()
+        assert {task.node.name for task in lab.wait_for_tasks("shop_web", 3)} == {"n1", "n2"}
+        assert "junk" in lab.swarmctl("system df -v")
+        lab.swarmctl("service rm fill")
+        until(lambda: "junk on n3" in lab.swarmctl("volume prune -af"))

@@ -10,7 +10,7 @@ import { connect, open } from "./socket.js";
  * @typedef {{id: string, name: string, revision: number, taskRevision: number,
  *   previousRevision: number, ports: string[], pending: string, isHeld: boolean, quarantine: string,
  *   updateState: string, updateStartedAt: number, updateCompletedAt: number, hue: number}} Service
- * @typedef {{stack: string, image: string, mode: string, isContainer: boolean, replicas: number,
+ * @typedef {{stack: string, image: string, mode: string, isContainer: boolean, writesData: boolean, replicas: number,
  *   nanoCpus: number, memoryBytes: number, monitorMs: number, createdAt: number}} Spec
  * @typedef {{id: string, serviceId: string, slot: number, nodeId: string, revision: number,
  *   state: string, desiredState: string, createdAt: number, runningAt: number, changedAt: number,
@@ -33,6 +33,7 @@ const NO_SPEC = {
   image: "",
   mode: "",
   isContainer: false,
+  writesData: false,
   replicas: 0,
   nanoCpus: 0,
   memoryBytes: 0,

@@ -28,6 +28,7 @@ from swarm.manager.core.scheduler.volume_affinity import affinity_of
 from swarm.manager.core.store import Store, View, is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.validate import InvalidRequest, resolve
+from swarm.manager.core.validate.volume_writers import warn_of_writers
 from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model import restart
 from swarm.model.conditions import conditions_of, describe_condition
@@ -75,6 +76,7 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
             notes = [
                 _describe_last_change(service),
                 *_describe_conditions(view, spec, answer.waiting),
+                *warn_of_writers(view, spec or api.ServiceSpec()),
             ]
             answer.note = "\n".join(filter(None, notes))
             return answer

@@ -67,7 +67,7 @@ function Buttons({ service, onChoose }) {
   `;
 }
 
-/** The details under the first sentence: a failed task's last log line, or why tasks wait. */
+/** The details under the first sentence: a failed task's last log line, why tasks wait, or warnings. */
 function Reasons({ service, failure }) {
   const logRequest = { references: [failure?.id], options: { tail: 1, stdout: true, stderr: true } };
   const lastLine = useAnswer("ServiceLogs", failure && cluster.visitor.isAdmin ? logRequest : null)?.lines.at(
@@ -75,11 +75,12 @@ function Reasons({ service, failure }) {
   )?.[2];
   const explanation = useAnswer(
     "Explain",
-    service.pending || service.isHeld ? { service: service.id } : null,
-    service.pending,
+    service.pending || service.isHeld || specOfService(service).writesData ? { service: service.id } : null,
+    `${service.revision} ${service.pending}`,
   );
   return html`
     ${lastLine && html`<p class="detail">The last line of its log is <code>${removeColours(lastLine).slice(0, 300)}</code></p>`}
+    ${explanation?.note && html`<p class="detail">${explanation.note}</p>`}
     ${explanation?.waitsFor.length > 0 && html`<p class="detail">It waits for ${explanation.waitsFor.join(" and ")}.</p>`}
     ${explanation?.waiting.slice(0, 3).map((group) => html`<div class="detail"><${Refusals} refusals=${group.refusals} />${group.advice}</div>`)}
   `;
