@@ -84,10 +84,13 @@ def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: boo
 
 @volume.command("inspect", help="Display detailed information on one or more volumes")
 @flags.inspect_format_option()
+@click.option("--node", type=flags.STRING, help="Show the volumes on this node, even if abandoned")
 @click.argument("names", metavar="VOLUME", nargs=-1, required=True)
 @click.pass_obj
-def inspect(session: Session, names: tuple[str, ...], format: str | None) -> None:
-    known = _list_volumes(session)
+def inspect(session: Session, names: tuple[str, ...], format: str | None, node: str | None) -> None:
+    known = [one for one in _list_volumes(session) if _is_on(one, node)]
+    active = {one.name for one in known if not one.status}
+    known = [one for one in known if not (one.status and one.name in active)]
     found = [volume_to_json(one) for name in names for one in known if one.name == name]
     there = {one.name for one in known}
     errors = [_no_such(name) for name in names if name not in there]
@@ -107,9 +110,7 @@ def rm(
 ) -> int | None:
     client = session.client
     known = [
-        found
-        for found in _list_volumes(session)
-        if found.name in names and (node is None or node in (found.hostname, found.node_id))
+        found for found in _list_volumes(session) if found.name in names and _is_on(found, node)
     ]
 
     def find(name: str) -> list[api.Volume]:
@@ -162,6 +163,10 @@ def prune(
     if errors:
         raise CliError("\n".join(errors))
     return None
+
+
+def _is_on(found: api.Volume, node: str | None) -> bool:
+    return node is None or node in (found.hostname, found.node_id)
 
 
 def _place_of(found: api.Volume) -> str:

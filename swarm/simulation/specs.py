@@ -8,7 +8,7 @@ from copy import deepcopy
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.model.host_access import needed_access
-from swarm.model.settings import RESTART_MAX_DELAY
+from swarm.model.settings import MULTI_WRITER, RESTART_MAX_DELAY
 from swarm.model.stacks import STACK_LABEL
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import is_paused
@@ -200,6 +200,7 @@ def draw_volume(rng: random.Random, spec: api.ServiceSpec) -> None:
 def fit_on_one_node(spec: api.ServiceSpec) -> None:
     """Relax a service's limits so that all of its tasks fit on the node that has its volume."""
     if spec.task.container.mounts:
+        spec.annotations.labels[MULTI_WRITER.label] = "true"
         spec.task.resources.Clear()
         clear_needs(spec.task.container)
         spec.task.placement.max_replicas_per_node = 0

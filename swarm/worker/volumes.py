@@ -12,17 +12,18 @@ from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
 
 
 class VolumeNode(VolumeNodeServicer):
-    """Serves volume requests, and calls `removed` after each removal request."""
+    """Serves volume requests, and calls `rescan` when the node's report may be out of date."""
 
-    def __init__(self, runtime: Runtime, guard: Guard, removed: Callable[[], None]) -> None:
+    def __init__(self, runtime: Runtime, guard: Guard, rescan: Callable[[], None]) -> None:
         self._runtime = runtime
-        self._removed = removed
+        self._rescan = rescan
         self._guard = guard
 
     async def List(  # type: ignore[override]
         self, request: api.NodeVolumesRequest, context: Context
     ) -> api.NodeVolumesResponse:
         async with self._guard(context, "VolumeNode", "List"):
+            self._rescan()  # The scheduler should know every volume that a user has seen.
             return api.NodeVolumesResponse(volumes=await self._runtime.volumes.list())
 
     async def Remove(  # type: ignore[override]
@@ -32,7 +33,7 @@ class VolumeNode(VolumeNodeServicer):
             try:
                 removals = await asyncio.gather(*map(self._remove_volume, request.names))
             finally:  # Notify the agent of removed volumes even if the gRPC call timed out.
-                self._removed()
+                self._rescan()
             return api.RemoveNodeVolumesResponse(removals=removals)
 
     async def _remove_volume(self, name: str) -> api.VolumeRemoval:

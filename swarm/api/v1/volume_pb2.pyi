@@ -187,13 +187,13 @@ class VolumeRecord(_message.Message):
     """The node's hostname and key digest are copied, because the node may be removed."""
     key_digest: _builtins.bytes
     adopted: _builtins.bool
-    """True if a user has named this volume in a command, so it counts as data even without writers."""
+    """True if a user has named this volume. It then counts as data even without writers."""
     abandoned: _builtins.bool
     """True if a user has given up the data. Replicas then neither wait for it nor start on it."""
     created: _builtins.bool
     """True once a task has found the volume on the node's disk. No agent creates it empty again."""
     service_id: _builtins.str
-    """The service and slot that own an anonymous volume. The record is deleted with the service."""
+    """The service and slot that own an anonymous volume. Unless it is adopted, it is deleted with them."""
     slot: _builtins.int
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...

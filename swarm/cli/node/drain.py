@@ -97,4 +97,4 @@ def _pending_reasons(client: Client, left: Iterable[api.Task]) -> Iterable[str]:
         except NotFoundError:
             continue
         if found.pending.message:
-            yield f"{found.name}: {found.pending.message}"
+            yield f"{found.name}: {found.pending.message.removesuffix('.')}"

@@ -54,6 +54,7 @@ def scale(
             continue
         done.append((name, answer.service))
         click.echo(f"{name} scaled to {replicas}")
+        print_warnings(answer.warnings)
         print_warnings(describe_halted_update(answer.service.service) if detach else ())
     for name, view in () if detach else done:
         try:

@@ -84,12 +84,17 @@ class StackMethods(ControlRequests):
         warnings = [
             f"service {spec.annotations.name}: {warning}"
             for spec in request.services
-            for warning in find_warnings(self.store, spec)
+            for warning in find_warnings(self.store, self._stored_spec(spec))
         ]
         warnings += warn_of_missing_names(self.store, request.services)
         return api.DeployStackResponse(
             changes=changes or self._current_services(request.name), warnings=warnings
         )
+
+    def _stored_spec(self, sent: api.ServiceSpec) -> api.ServiceSpec:
+        """Return the service's spec with its defaults and its image's full name."""
+        row = self.store.service_by_name(sent.annotations.name)
+        return (self.store.spec(row.id, row.revision) if row is not None else None) or sent
 
     def _current_services(self, name: str) -> list[api.StackChange]:
         """List the stack's services.

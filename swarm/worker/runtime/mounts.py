@@ -18,7 +18,7 @@ from swarm import api
 from swarm.model.limits import IMAGE_VOLUMES_MAX
 from swarm.model.stacks import ANONYMOUS_LABEL
 from swarm.model.volumes import binds_folder, is_disk_file_system, is_named_volume, writable_sources
-from swarm.worker.runtime.port import RuntimeRefused, TaskRun
+from swarm.worker.runtime.port import NODE_LABEL, RuntimeRefused, TaskRun
 from swarm.worker.runtime.volumes import SERVICE_LABEL, SLOT_LABEL
 
 
@@ -125,10 +125,11 @@ def local_folders(paths: Iterable[str]) -> list[str]:
 
 def check_required(run: TaskRun, found: Iterable[api.NodeVolume]) -> None:
     """Raise RuntimeRefused if a volume that should have data isn't among those `found`."""
+    node_id = run.container.labels.get(NODE_LABEL, "NODE")
     for name in sorted(set(run.required_volumes) - {volume.name for volume in found}):
         raise RuntimeRefused(
             f"Volume {name} had data on this node, but is missing. Restore it, or start with an "
-            f"empty one with `swarmctl volume choose --node NODE {name}`.",
+            f"empty one with `swarmctl volume choose --node {node_id} {name}`.",
             "mounts",
         )
 

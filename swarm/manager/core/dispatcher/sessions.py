@@ -22,6 +22,7 @@ from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.quarantine import Quarantine, subject_of
 from swarm.manager.core.reverse_index import ReverseIndex
 from swarm.manager.core.store import RowKey, StoreChange, View
+from swarm.manager.core.volumes.records import active_on_node
 from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.tasks import is_terminal
 
@@ -149,9 +150,9 @@ class Sessions:
         if isinstance(row, api.Task):
             self._task_changed(change.old, change.new, row, now)
             if change.new is None and view.service(row.service_id) is None:
-                self._remove_slot_volumes(row.service_id, now)
+                self._remove_slot_volumes(row.service_id, view, now)
         elif isinstance(row, api.Service) and change.new is None:
-            self._remove_slot_volumes(row.id, now)
+            self._remove_slot_volumes(row.id, view, now)
         elif isinstance(row, api.Node):
             self._node_changed(change.old, change.new, row.id, now)
         elif isinstance(row, api.Image):
@@ -301,13 +302,18 @@ class Sessions:
         volumes = node.description.volumes
         self._slot_volumes.set_values(node.id, (v.service_id for v in volumes if v.service_id))
 
-    def _remove_slot_volumes(self, service_id: str, now: float) -> None:
+    def _remove_slot_volumes(self, service_id: str, view: View, now: float) -> None:
         """Tell nodes to delete the anonymous volumes of a removed service.
 
         This is repeated whenever one of the service's tasks is deleted, in case the task created a
-        volume.
+        volume. A node keeps them all if a user has adopted one.
         """
         for node_id in self._slot_volumes.ids_with(service_id):
+            if any(
+                row.adopted and row.service_id == service_id
+                for row in active_on_node(view, node_id)
+            ):
+                continue
             session = self._session_by_node[node_id]
             session.removed_services[service_id] = None
             self._schedule_flush(session, now)

@@ -8,6 +8,7 @@ from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import View, precondition, revision_id
 from swarm.manager.core.store.retention import prunable_revisions
+from swarm.manager.core.volumes.records import find_abandoned
 from swarm.model.restart import first_failure
 from swarm.model.tasks import is_desired_running, is_terminal
 
@@ -24,17 +25,15 @@ def reap_slot(
     in SwarmKit's task_reaper.go, the limit is at least `max_attempts + 1`.
     """
     limit = history_limit(ctx.draft)
-    if limit < 0:
-        return
-    if max_attempts:
+    if max_attempts and limit >= 0:
         limit = max(limit, max_attempts + 1)
-    surplus = len(tasks) - limit
+    surplus = len(tasks) - limit if limit >= 0 else 0
     if surplus > 0 and limit > _TASKS_OF_LAST_RESTART:
         kept = [*kept, first_failure(tasks)]  # Its log often shows the cause.
     for task in tasks[:-1]:
-        if surplus <= 0:
-            return
-        if is_terminal(task) and not is_desired_running(task) and task not in kept:
+        # A stopped container would keep the user from removing its abandoned volume.
+        is_unwanted = surplus > 0 or find_abandoned(ctx.draft, task)
+        if is_unwanted and is_terminal(task) and not is_desired_running(task) and task not in kept:
             ctx.delete_task(task)
             surplus -= 1
 

@@ -89,6 +89,8 @@ def plan(
     )
     answer.started.extend(_planned_tasks(store, started))
     answer.stopped.extend(_planned_tasks(store, stopped))
+    for task in answer.stopped:
+        task.hostname = objects.names.get(task.node_id, task.hostname)  # The node may be removed.
     return answer
 
 

@@ -84,7 +84,7 @@ def advice_for(view: View, nodes: NodeSet, task: api.Task, reasons: Collection[R
     if Reason.HOST_ACCESS in reasons:
         return _access_advice(nodes.demand(view, task.service_id, task.revision))
     affinity = volume_affinity.affinity_of(view, nodes, task)
-    if affinity is not None:
+    if affinity is not None and affinity.restricts:
         return _volume_advice(view, affinity)
     return _start_first_advice(view, nodes, task) or _name_lack(view, nodes, task, reasons)
 
@@ -147,6 +147,8 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
         return where
     names = " ".join(map(short_volume_name, affinity.node_ids_by_volume))
     holders = [view.node(i) for ids in affinity.node_ids_by_volume.values() for i in ids]
+    if all(map(_takes_tasks, holders)):
+        return f"{where}. One node must have them all, so move a volume or split the service."
     if any(node is not None and node.status.state == api.NODE_STATE_RESTARTING for node in holders):
         return where
     if successor := _find_successor(view, holders, next(iter(affinity.node_ids_by_volume))):
@@ -155,9 +157,9 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
             f"`swarmctl volume choose --node {successor} {names}`."
         )
     if all(node is not None and _is_drained(node) for node in holders):
-        return f"{where}. The task starts when you make the node active again."
+        return f"{where}. It can run there when the node is active again."
     return (
-        f"{where}. To start without this data on another node, run "
+        f"{where}. Bring the node back. To start elsewhere without this data instead, run "
         f"`swarmctl volume abandon {names}`."
     )
 
@@ -179,7 +181,7 @@ def _volume_question(view: View, name: str, node_ids: Sequence[str]) -> str:
     if len(node_ids) > 1:
         return (
             f"{describe_volume(name)} exists on {', '.join(hostnames)}. Say which one to use with "
-            f"`swarmctl volume choose --node NODE {short}`."
+            f"`swarmctl volume choose --node NODE {short}`. For several replicas, repeat --node."
         )
     return (
         f"{describe_volume(name)} exists on {hostnames[0]}, but this cluster didn't put it there. "

@@ -6,10 +6,12 @@ For each volume that a task mounts, the first rule that finds a record decides:
    the removal of a service.
 2. Another service's replica has written to the volume, or a user has adopted it.
 3. A node reports the volume, but the managers didn't place it. The user must decide.
-4. Another service uses the volume now, or a global service has written to it.
+4. A global service has written to the volume.
+5. Another service reads the volume now.
 
 If a rule finds several nodes, the user must decide, unless running replicas keep these copies side
-by side on purpose. If no rule applies, the task gets a new volume on any node.
+by side on purpose. If no rule applies, the task gets a new volume. It prefers a node with other
+volumes of the same group, so that a service which mounts them all finds them together.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
 from swarm.manager.core.store import View
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.writers import find_stopping_writer
-from swarm.model.modes import desired_tasks
+from swarm.model.modes import desired_tasks, is_per_node
 from swarm.model.settings import MULTI_WRITER
 from swarm.model.volumes import describe_volume, is_folder
 
@@ -44,6 +46,14 @@ class VolumeAffinity:
     undecided: dict[str, list[str]] = field(default_factory=dict[str, list[str]])
     # Maps a node's id to the name of abandoned data that the task would find there.
     abandoned_by_node: dict[str, str] = field(default_factory=dict[str, str])
+    # On these nodes the task would share a volume with another replica, and it never did before.
+    taken_node_ids: set[str] = field(default_factory=set[str])
+    preferred_node_ids: set[str] = field(default_factory=set[str])
+
+    @property
+    def restricts(self) -> bool:
+        """True if the data keeps the task off some nodes, and isn't only a preference."""
+        return bool(self.node_ids_by_volume or self.undecided or self.abandoned_by_node)
 
     def obstacle_on(self, node_id: str) -> str:
         """Return why the task's data keeps it off the node, or an empty string."""
@@ -52,6 +62,8 @@ class VolumeAffinity:
             return f"{has} a {describe_volume(name)}, and you haven't chosen one"
         if node_id in self.abandoned_by_node:
             return f"has the abandoned {describe_volume(self.abandoned_by_node[node_id])}"
+        if node_id in self.taken_node_ids:
+            return f"has another replica's volume, and {MULTI_WRITER.label} isn't true"
         for name, node_ids in self.node_ids_by_volume.items():
             if node_id not in node_ids:
                 return f"doesn't have the task's {describe_volume(name)}"
@@ -73,7 +85,7 @@ def affinity_of(view: View, nodes: NodeSet, task: api.Task) -> VolumeAffinity | 
             search.locate_source(source)
     search.locate_own(list(records.anonymous_records(view, task)))
     affinity = search.affinity
-    if not (affinity.node_ids_by_volume or affinity.undecided or affinity.abandoned_by_node):
+    if not (affinity.restricts or affinity.preferred_node_ids):
         return None
     anywhere = (info.node.id for info in nodes.find_matching(demand))
     candidates = next(iter(affinity.node_ids_by_volume.values()), anywhere)
@@ -98,12 +110,27 @@ class _Search:
             self.locate_own(self._find_per_node(source))
             return
         name = records.volume_name(self.view, self.task, source, api.Node())
-        rows = list(records.records_named(self.view, name)) if name else []
-        if not is_folder(source):
+        if name is None:
+            return
+        written = records.records_written_by(self.view, self.task.service_name, self.task.slot)
+        own = [row for row in written if row.name == name]
+        if self.locate_own(own):
+            return
+        rows = list(records.records_named(self.view, name))
+        if not is_folder(name):
             self._exclude_abandoned(rows)
-        own = [row for row in rows if records.is_written_by(row, self.task)]
-        if not self.locate_own(own) and name:
-            self._locate_foreign(name, [row for row in rows if self._is_open(row)])
+        if self._wants_own_copy:
+            rows = self._without_siblings(rows, had_own=bool(own))
+        self._locate_foreign(name, [row for row in rows if not row.abandoned])
+        if name not in self.affinity.node_ids_by_volume and not self._wants_own_copy:
+            self._prefer_group(source)
+
+    def _prefer_group(self, source: str) -> None:
+        for name in records.find_group(self.view, source)[1:]:
+            rows = [row for row in records.records_named(self.view, name) if not row.abandoned]
+            self.affinity.preferred_node_ids.update(
+                row.node_id for row in filter(records.holds_data, rows)
+            )
 
     def locate_own(self, rows: _Records) -> bool:
         """Apply rule 1 to records that the replica has written. Return True if one is in force."""
@@ -132,7 +159,7 @@ class _Search:
                 self.affinity.abandoned_by_node[row.node_id] = row.name
 
     def _locate_foreign(self, name: str, rows: _Records) -> None:
-        """Apply rules 2 to 4 to a volume that the replica hasn't written to."""
+        """Apply rules 2 to 5 to a volume that the replica hasn't written to."""
         allowed = [row for row in rows if self.demand.meets_constraints(self._node_of(row))]
         with_data = list(filter(records.holds_data, allowed))
         if is_folder(name):
@@ -147,10 +174,10 @@ class _Search:
             return
         elif reporters := self._find_unrecorded(name):
             self.affinity.undecided[name] = reporters
+        elif written := [row for row in allowed if row.writers]:
+            self._require(name, written, are_equal=all(map(self._has_global_writer, written)))
         elif used := [row for row in allowed if self._is_used_by_others(row)]:
             self._require(name, used, are_equal=True)
-        elif written := [row for row in allowed if row.writers]:
-            self._require(name, written, are_equal=False)
 
     def _require(self, name: str, rows: _Records, *, are_equal: bool) -> None:
         is_clear = are_equal or len(rows) == 1
@@ -174,17 +201,29 @@ class _Search:
         shares = MULTI_WRITER.value_in(self.spec) or not self.spec.HasField("replicated")
         return self._replicas > 1 and (not shares or self.demand.max_replicas_per_node > 0)
 
-    def _is_open(self, row: api.VolumeRecord) -> bool:
-        """Return False if the volume is abandoned, or belongs to another replica of the service."""
-        if row.abandoned or not self._wants_own_copy:
-            return not row.abandoned
-        info, limit = self.nodes.get(row.node_id), self.demand.max_replicas_per_node
-        if limit and info is not None and info.tasks_of.get(self.task.service_id, 0) >= limit:
-            return False
-        names = {writer.service_name for writer in row.writers if writer.slot}
-        if self.task.service_name not in names:
-            return True
-        return not limit and (len(names) > 1 or row.adopted)
+    def _without_siblings(self, rows: _Records, *, had_own: bool) -> list[api.VolumeRecord]:
+        """Leave out the copies that belong to the service's other replicas.
+
+        If the only copy came from another service, all replicas share it.
+        """
+        name, limit = self.task.service_name, self.demand.max_replicas_per_node
+        free: list[api.VolumeRecord] = []
+        for row in rows:
+            writers = {writer.service_name for writer in row.writers if writer.slot}
+            if name in writers and (had_own or limit or len(writers) == 1 or len(rows) > 1):
+                if had_own and not row.abandoned:
+                    self.affinity.taken_node_ids.add(row.node_id)
+            elif not self._is_at_limit(row.node_id):
+                free.append(row)
+        return free
+
+    def _is_at_limit(self, node_id: str) -> bool:
+        info, limit = self.nodes.get(node_id), self.demand.max_replicas_per_node
+        return info is not None and 0 < limit <= info.tasks_of.get(self.task.service_id, 0)
+
+    def _has_global_writer(self, row: api.VolumeRecord) -> bool:
+        services = filter(None, (self.view.service_by_name(w.service_name) for w in row.writers))
+        return any(is_per_node(records.current_spec(self.view, one.id)) for one in services)
 
     def _are_used(self, rows: _Records) -> bool:
         return len(rows) > 1 and all(
@@ -204,9 +243,10 @@ def choose_node(
     rejected = rejections_on(view, nodes, task, affinity.node_ids)
     fitting = filter(None, (nodes.get(i) for i in affinity.node_ids if i not in rejected))
 
-    def rank(info: NodeInfo) -> tuple[bool, bool, int, int, int]:
-        tasks = info.tasks_of.get(task.service_id, 0)
-        return info.is_failing(key, now_ns), info.is_avoided, tasks, info.total, info.number
+    def rank(info: NodeInfo) -> tuple[bool | int, ...]:
+        is_elsewhere = info.node.id not in affinity.preferred_node_ids
+        load = (info.tasks_of.get(task.service_id, 0), info.total, info.number)
+        return info.is_failing(key, now_ns), is_elsewhere, info.is_avoided, *load
 
     best = min(fitting, key=rank, default=None)
     return best.node.id if best is not None else None

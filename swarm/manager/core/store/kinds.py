@@ -15,6 +15,7 @@ from swarm import api
 from swarm.model.reference import image_key
 from swarm.model.rejections import IMAGE_CONFLICT
 from swarm.model.updates import awaited_to_complete
+from swarm.model.volumes import is_local_volume
 
 StoreObject = (
     api.Cluster
@@ -115,6 +116,10 @@ def by_awaited_service(revision: api.ServiceRevision) -> list[str]:
     return sorted(awaited_to_complete([revision.spec]))
 
 
+def by_mounted_volume(revision: api.ServiceRevision) -> list[str]:
+    return [mount.source for mount in revision.spec.task.container.mounts if is_local_volume(mount)]
+
+
 def by_stack(release: api.Release) -> tuple[str]:
     return (release.stack,)
 
@@ -160,7 +165,7 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.ServiceRevision,
         api.TABLE_SERVICE_REVISION,
-        indexes=[by_used_object, by_image, by_awaited_service],
+        indexes=[by_used_object, by_image, by_awaited_service, by_mounted_volume],
     ),
     Kind(api.Task, api.TABLE_TASK),  # tasks have specialized indexes in task_index.py
     Kind(api.Member, api.TABLE_MEMBER),

@@ -1,6 +1,7 @@
 """Transactions that add, update and remove nodes."""
 
 from collections.abc import Collection
+from itertools import islice
 
 from swarm import api
 from swarm.manager.core.allocator.addresses import pick_node_number
@@ -132,7 +133,7 @@ def remove(
             "leave` on it first, or use --force."
         )
     version = 0 if force else node.meta.version
-    data = list(filter(records.holds_data, records.active_on_node(view, node_id)))
+    data = [row for row in records.active_on_node(view, node_id) if _is_irreplaceable(view, row)]
     if data and not abandon_volumes:
         raise errors.FailedPrecondition(
             f"Node {hostname_of(node)} has data, and services would start without it: "
@@ -143,6 +144,12 @@ def remove(
     changes = [replacement_of(copy_with(record, abandoned=True)) for record in data]
     changes.append(deletion_of(api.TABLE_NODE, node_id, version))
     return api.Transaction(who=who, changes=changes)
+
+
+def _is_irreplaceable(view: View, record: api.VolumeRecord) -> bool:
+    """Return False if nobody wrote to the volume, or a global service has one on other nodes."""
+    written = (row for row in records.records_named(view, record.name) if row.writers)
+    return records.holds_data(record) or [row.id for row in islice(written, 2)] == [record.id]
 
 
 def _check_demotion(

@@ -5,10 +5,11 @@ from collections.abc import Collection, Iterator, Sequence
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.store.objects import replacement_of, wrap
+from swarm.manager.core.validate import resolve
 from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.volumes import records
 from swarm.model.messages import copy_with
-from swarm.model.volumes import describe_volume, is_anonymous_name
+from swarm.model.volumes import describe_volume, is_anonymous_name, is_folder
 
 # A prefix of an anonymous volume's name must have at least this many characters.
 _PREFIX_MIN = 6
@@ -52,6 +53,14 @@ def _changed_records(
         for node in records.find_unrecorded(view, name)
     ]
     rows = [*stored, *unrecorded]
+    if is_folder(name) and request.action == api.VOLUME_ACTION_CHOOSE:
+        # Nodes don't report their folders, so take the user's word for it.
+        chosen = {node.id: node for node in (resolve.node(view, one) for one in request.nodes)}
+        rows += [
+            records.new_record(name, node)
+            for node in chosen.values()
+            if records.get_record(view, name, node.id) is None
+        ]
     if not rows:
         raise _not_found(name, "any node")
     named = {_find_on_node(view, rows, reference).id for reference in request.nodes}

@@ -22,35 +22,30 @@ def check_scaling(view: View, old: api.ServiceSpec, new: api.ServiceSpec) -> Non
     if new.replicated.replicas <= 1 or old.replicated.replicas > 1 or MULTI_WRITER.value_in(new):
         return
     name = new.annotations.name
-    for volume in filter(_is_common, _written_volumes(new)):
-        had_one = volume in _written_volumes(old) and (
-            old.replicated.replicas == 1 or _has_had_one_writer(view, name, volume)
+    was_single = records.records_written_by(view, name, 1) and not records.records_written_by(
+        view, name, 2
+    )
+    before = _common_data(view, old) if old.replicated.replicas or was_single else []
+    for volume in filter(before.__contains__, _common_data(view, new)):
+        raise FailedPrecondition(
+            f"Service {name} can't have {new.replicated.replicas} replicas, because all of them "
+            f"would write to {describe_volume(volume)}. That destroys a database. {_ALLOW}"
         )
-        if had_one:
-            raise FailedPrecondition(
-                f"Service {name} can't have {new.replicated.replicas} replicas, because all of "
-                f"them would write to volume {volume}. That destroys a database. {_ALLOW}"
-            )
-
-
-def _has_had_one_writer(view: View, service_name: str, volume: str) -> bool:
-    writers = (writer for row in records.records_named(view, volume) for writer in row.writers)
-    return len({writer.slot for writer in writers if writer.service_name == service_name}) == 1
 
 
 def warn_of_writers(view: View, spec: api.ServiceSpec) -> Iterator[str]:
     """Yield a warning for each way in which several tasks would write to the service's data."""
     if MULTI_WRITER.value_in(spec):
         return
-    volumes, recorded = _written_volumes(spec), _recorded_data(view, spec)
+    volumes, common = _written_volumes(spec), _common_data(view, spec)
     replicas = desired_tasks(spec, 0)
-    common = [*filter(_is_common, volumes), *_written_folders(spec, recorded)]
     if common and replicas > 1:
         yield (
             f"{replicas} replicas write to {describe_volume(common[0])}. Replicas on one node "
             f"share its files, and each other node has separate files. {_ALLOW}"
         )
-    data = [*volumes, *recorded]
+    rows = records.records_written_by(view, spec.annotations.name, 1)
+    data = [*volumes, *common, *(row.name for row in rows if row.service_id)]
     if data and api.UPDATE_ORDER_START_FIRST in (spec.update.order, spec.rollback.order):
         yield (
             "With the order start-first, the old and the new task write to "
@@ -69,22 +64,15 @@ def _written_volumes(spec: api.ServiceSpec) -> list[str]:
     return writable_sources(mounts, api.MOUNT_TYPE_VOLUME)
 
 
-def _is_common(source: str) -> bool:
-    """Return False if the volume's name gives each replica its own volume."""
-    return ".Task" not in source
+def _common_data(view: View, spec: api.ServiceSpec) -> list[str]:
+    """Return the local volumes and folders that have the same name for all writing replicas.
 
-
-def _written_folders(spec: api.ServiceSpec, recorded: list[str]) -> list[str]:
-    folders = writable_sources(spec.task.container.mounts, api.MOUNT_TYPE_BIND)
+    A bind-mounted path counts once an agent has reported that it is a folder on a local disk.
+    """
+    paths = writable_sources(spec.task.container.mounts, api.MOUNT_TYPE_BIND)
     shared = SHARED_VOLUMES.value_in(spec)
-    return [folder for folder in folders if folder in recorded and folder not in shared]
-
-
-def _recorded_data(view: View, spec: api.ServiceSpec) -> list[str]:
-    """Return the anonymous volumes and folders that the service's first replica writes to."""
-    folders = writable_sources(spec.task.container.mounts, api.MOUNT_TYPE_BIND)
-    rows = records.records_written_by(view, spec.annotations.name, 1)
-    return [row.name for row in rows if row.service_id or row.name in folders]
+    folders = [path for path in paths if path not in shared and records.records_named(view, path)]
+    return [*(source for source in _written_volumes(spec) if ".Task" not in source), *folders]
 
 
 def _find_twin(view: View, spec: api.ServiceSpec, volume: str) -> str:

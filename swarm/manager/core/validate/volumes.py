@@ -226,9 +226,8 @@ class NeededVolumes:
         if node_id not in self._anonymous:
             self._anonymous[node_id] = _anonymous_volumes(self._view, node_id)
         volume = self._anonymous[node_id].get(name)
-        if volume is not None:
-            return self._view.service(volume.service_id) is not None
-        return name in self._named
+        has_owner = volume is not None and self._view.service(volume.service_id) is not None
+        return has_owner or name in self._named
 
 
 def _anonymous_volumes(view: View, node_id: str) -> dict[str, api.NodeVolume]:
@@ -249,10 +248,9 @@ def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:
     for name, node_ids in nodes_by_name.items():
         found = (anonymous_volumes_of(node_id).get(name) for node_id in node_ids)
         anonymous = next(filter(None, found), None)
+        users = [*_users_on_nodes(users_by_name[name], node_ids)]
         if anonymous is not None:
-            users = [*_users_of_slot(view, anonymous, node_ids)]
-        else:
-            users = [*_users_on_nodes(users_by_name[name], node_ids)]
+            users += _users_of_slot(view, anonymous, node_ids)
         if users:
             raise FailedPrecondition(volume_in_use_message(name, users))
 

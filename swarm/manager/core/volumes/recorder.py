@@ -29,10 +29,13 @@ class Recorder:
         self._task_by_id: dict[str, api.Task] = {}
         self._joined_node_ids: dict[str, None] = {}
         self._removed_service_ids: dict[str, None] = {}
+        # These services may now have a single replica, whose folders aren't recorded yet.
+        self._changed_service_ids: dict[str, None] = {}
 
     @property
     def has_work(self) -> bool:
-        return bool(self._task_by_id or self._joined_node_ids or self._removed_service_ids)
+        services = self._removed_service_ids or self._changed_service_ids
+        return bool(self._task_by_id or self._joined_node_ids or services)
 
     def start(self, view: View) -> None:
         """Queue the work that the previous leader may have left. Tasks follow with `load_task`."""
@@ -50,6 +53,10 @@ class Recorder:
         if isinstance(new, api.Task):
             if data_of(new) and isinstance(old, api.Task) and old.status != new.status:
                 self._task_by_id[new.id] = new
+            elif new.status.data and new.desired_state == api.TASK_STATE_REMOVE:
+                self._changed_service_ids[new.service_id] = None
+        elif isinstance(new, api.ServiceRevision) and new.spec.task.container.mounts:
+            self._changed_service_ids[new.service_id] = None
         elif isinstance(new, api.Node) and _has_former_key(new):
             self._joined_node_ids[new.id] = None
         elif isinstance(old, api.Service) and new is None:
@@ -71,13 +78,19 @@ class Recorder:
         for node in filter(None, map(draft.node, self._joined_node_ids)):
             with self._quarantine.guard(api.TABLE_NODE, node.id):
                 _move_to_successor(draft, node)
+        for service_id in self._changed_service_ids:
+            if records.current_spec(draft, service_id).replicated.replicas == 1:
+                for task in draft.tasks_of_service(service_id):
+                    self.load_task(task)
+        self._changed_service_ids.clear()
         for task in self._task_by_id.values():
             with self._quarantine.guard(api.TABLE_SERVICE, task.service_id):
                 _record_status(draft, task)
         self._joined_node_ids.clear()
         self._task_by_id.clear()
         for service_id in list(self._removed_service_ids):
-            ownerless = draft.find(api.VolumeRecord, by_owner, service_id)
+            owned = draft.find(api.VolumeRecord, by_owner, service_id)
+            ownerless = [record for record in owned if not record.adopted]
             for record in islice(ownerless, deletions_max):
                 draft.delete(api.TABLE_VOLUME_RECORD, record.id)
             deletions_max -= len(ownerless)
@@ -164,12 +177,20 @@ def _record_unnamed(draft: Draft, task: api.Task, name: str, node: api.Node) -> 
     elif (
         name not in writable_sources(spec.task.container.mounts, api.MOUNT_TYPE_BIND)
         or name in records.shared_sources(draft, task.service_id)
-        or records.current_spec(draft, task.service_id).replicated.replicas != 1
+        or not _is_only_replica(draft, task)
     ):
         return
     records.add_writer(record, task, is_certain=True)
     record.abandoned = _is_superseded(draft, task)
     (draft.create if old is None else draft.replace)(record)
+
+
+def _is_only_replica(view: View, task: api.Task) -> bool:
+    """Return True if the service has one replica, and no other is left from scaling down."""
+    return records.current_spec(view, task.service_id).replicated.replicas == 1 and not any(
+        other.slot != task.slot and is_desired_running(other)
+        for other in view.tasks_of_service(task.service_id)
+    )
 
 
 def _is_superseded(view: View, task: api.Task) -> bool:

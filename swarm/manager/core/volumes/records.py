@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Sequence
 from swarm import api
 from swarm.manager.core.store import Draft, View
 from swarm.manager.core.store.kinds import (
+    by_mounted_volume,
     by_node,
     by_owner,
     by_reported_volume,
@@ -20,9 +21,13 @@ from swarm.manager.core.store.objects import hostname_of
 from swarm.model.gotemplate import UNTRUSTED_LIMITS, Template, TemplateError
 from swarm.model.limits import VOLUME_WRITERS_MAX
 from swarm.model.messages import copy_with
+from swarm.model.modes import is_per_node
 from swarm.model.settings import SHARED_VOLUMES
 from swarm.model.tasks import data_of, is_desired_running, is_terminal
 from swarm.model.volumes import is_local_volume, writable_sources
+
+# The search for a group ends here, so that placing one task stays cheap.
+_GROUP_MAX = 100
 
 
 def record_id(name: str, node_id: str) -> str:
@@ -124,6 +129,23 @@ def has_data(view: View, service: api.Service, spec: api.ServiceSpec) -> bool:
     return any(map(is_local_volume, mounts)) or has_unnamed_data(view, service.id, folders)
 
 
+def find_group(view: View, source: str) -> list[str]:
+    """Return the volumes that replicas mount together with this one, directly or through others."""
+    group = [source]
+    for member in group:
+        for row in view.find(api.ServiceRevision, by_mounted_volume, member):
+            service = view.service(row.service_id)
+            if (
+                service is not None
+                and service.revision == row.revision
+                and not is_per_node(row.spec)
+            ):
+                group += [name for name in by_mounted_volume(row) if name not in group]
+        if len(group) >= _GROUP_MAX:
+            break
+    return group
+
+
 def current_spec(view: View, service_id: str) -> api.ServiceSpec:
     """Return the spec with the service's current labels and replicas. It is empty if removed."""
     service = view.service(service_id)
@@ -163,7 +185,7 @@ def volume_name(view: View, task: api.Task, source: str, node: api.Node) -> str 
             "Hostname": node.description.hostname,
             "Platform": {"Architecture": platform.architecture, "OS": platform.os},
         },
-        "Task": {"Slot": str(task.slot or "")},
+        "Task": {"Slot": str(task.slot)},
     }
     try:
         return Template.parse(source).render(values, strict=True, limits=UNTRUSTED_LIMITS)
@@ -199,7 +221,8 @@ def _record_mount(
     if not task.slot and (is_unrecorded or (old is not None and old.abandoned)):
         return  # A global task uses whatever its node has. Only a user decides if that is data.
     record = reopen_record(old, name, node)
-    record.adopted |= is_unrecorded
+    # An anonymous volume that a spec names must outlive the service that created it.
+    record.adopted |= is_unrecorded or bool(record.service_id)
     if is_writable:
         add_writer(record, task, is_certain=False)
     # Write even an unchanged record, so that a concurrent `abandon` or `rm` conflicts with it.

@@ -283,7 +283,7 @@ def test_rolling_drain_stops_a_database_only_if_asked(cluster, stop_stateful: bo
     cluster.fail_over()
     cluster.pass_time(5)
     assert bool(cluster.running("db")) != stop_stateful
-    assert "which is drained. The task starts when you make" in cluster.pending("db")
+    assert "which is drained. It can run there when" in cluster.pending("db")
     cluster.set_availability(home, ACTIVE)
     cluster.obey()
     assert node_of(cluster, "db") == home
@@ -325,6 +325,67 @@ def test_volumes_on_different_nodes_are_named(cluster) -> None:
     spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="two", target="/two")
     cluster.create_service("db", spec)
     assert "volume one is on a, and volume two is on b" in cluster.pending("db")
+    assert "abandon" not in cluster.pending("db")
+
+
+def test_volumes_that_a_service_mounts_together_share_a_node(cluster) -> None:
+    both = with_volume(cluster, "one", replicas=0)
+    both.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="two", target="/two")
+    cluster.create_service("backup", both)
+    home = start_on_busy_node(cluster, with_volume(cluster, "one"))
+    assert start(cluster, "app", with_volume(cluster, "two")) == home
+
+
+def test_global_writer_outranks_a_global_reader(cluster) -> None:
+    start(cluster, "old", with_volume(cluster, replicas=None, placement=on("b")))
+    reader = with_volume(cluster, replicas=None)
+    reader.task.container.mounts[0].read_only = True
+    cluster.create_service("backup", reader)
+    others_on(cluster, "b", 5)
+    with pytest.raises(InvalidRequest, match="volume data on b, written by old"):
+        nodes.remove(cluster.store, "b", True, "user")
+    remove(cluster, "old")
+    assert start(cluster, "db", with_volume(cluster)) == "b"
+
+
+def test_folder_is_recorded_after_scaling_down_to_one(cluster) -> None:
+    cluster.unnamed_data["db"] = ["/srv/db"]
+    cluster.create_service("db", with_volume(cluster, "/srv/db", 2))
+    cluster.obey()
+    cluster.scale("db", 1)
+    cluster.obey()
+    assert [row.node_id for row in cluster.store.rows(api.VolumeRecord)] == [node_of(cluster, "db")]
+
+
+def test_existing_folder_can_be_chosen(cluster) -> None:
+    choose(cluster, CHOOSE, "c", volume="/srv/db/", force=False)
+    assert start(cluster, "db", with_volume(cluster, "/srv/db")) == "c"
+
+
+def test_replica_that_lost_its_volume_takes_no_siblings(cluster) -> None:
+    cluster.create_service("db", with_volume(cluster, replicas=3))
+    cluster.obey()
+    choose(cluster, ABANDON, "b")
+    assert cluster.spread("db") == {"": 1, "a": 1, "c": 1}
+
+
+def test_renamed_replicas_take_one_volume_each(cluster) -> None:
+    cluster.create_service("db", with_volume(cluster, replicas=2))
+    cluster.obey()
+    remove(cluster, "db")
+    cluster.set_availability("b", DRAIN)
+    cluster.create_service("renamed", with_volume(cluster, replicas=2))
+    cluster.obey()
+    assert cluster.spread("renamed") == {"": 1, "a": 1}
+
+
+def test_anonymous_volume_outlives_its_service_if_it_is_named(cluster) -> None:
+    cluster.unnamed_data["db"] = [ANONYMOUS]
+    home = start_on_busy_node(cluster, cluster.spec(1))
+    start(cluster, "heir", with_volume(cluster, ANONYMOUS))
+    remove(cluster, "db")
+    stop_and_start(cluster, "heir")
+    assert node_of(cluster, "heir") == home
 
 
 def test_anonymous_volume_is_abandoned_by_prefix_and_removed(cluster) -> None:
@@ -360,9 +421,11 @@ def named(spec: api.ServiceSpec, name: str = "db") -> api.ServiceSpec:
 
 
 @pytest.mark.parametrize("before", [0, 1])
-def test_scaling_to_several_writers_needs_the_label(cluster, before: int) -> None:
-    start(cluster, "db", with_volume(cluster))
-    old, new = (named(with_volume(cluster, replicas=count)) for count in (before, 2))
+@pytest.mark.parametrize("source", ["data", "{{.Service.Name}}", "/srv/db"])
+def test_scaling_to_several_writers_needs_the_label(cluster, before: int, source: str) -> None:
+    cluster.unnamed_data["db"] = ["/srv/db"]
+    start(cluster, "db", with_volume(cluster, source))
+    old, new = (named(with_volume(cluster, source, count)) for count in (before, 2))
     with pytest.raises(InvalidRequest, match=f"{MULTI_WRITER.label}=true"):
         volume_writers.check_scaling(cluster.store, old, new)
     volume_writers.check_scaling(cluster.store, old, labelled(new, MULTI_WRITER.label))
