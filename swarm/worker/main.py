@@ -32,6 +32,7 @@ from swarm import api
 from swarm.host.background import Background
 from swarm.host.hardware import describe_platform, describe_resources
 from swarm.host.priority import prefer_this_process
+from swarm.host.signals import handle_signal
 from swarm.host.sockets.listener import allow_many_connections
 from swarm.images.layout import Layout
 from swarm.model.docker.access import Access
@@ -186,9 +187,8 @@ class Process:
 
         Raise RuntimeFailed, DatabaseError or SecurityError if it can't start.
         """
-        loop = asyncio.get_running_loop()
         for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, self._end.set)
+            handle_signal(number, self._end.set)
         with closing(Database(Path(self._config.state_dir) / "agent.db")) as database:
             await self._run_with(database, stdin)
 

@@ -183,7 +183,8 @@ async def test_volumes_outlive_their_tasks_until_they_are_removed(node: Node, ru
     assert await other.volumes.list() == []
     if node.kind == "docker":
         # Another cluster's driver must not remove this volume.
-        await other.volumes.remove("things")
+        with pytest.raises(RuntimeRefused, match="docker volume rm things"):
+            await other.volumes.remove("things")
         assert len(await runtime.volumes.list()) == 1
     await other.close()
     await runtime.volumes.remove("things")

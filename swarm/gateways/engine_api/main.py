@@ -15,6 +15,7 @@ from collections.abc import Sequence
 from swarm.client import Client
 from swarm.client.endpoints import Endpoint
 from swarm.gateways.engine_api.server import Server
+from swarm.host.signals import handle_signal
 from swarm.host.sockets.activation import run_activated
 from swarm.host.sockets.http_server import serve_http
 from swarm.model import limits
@@ -32,7 +33,7 @@ async def serve(
 ) -> None:
     """Answer requests until `stop` is set, or until SIGINT or SIGTERM arrives."""
     for number in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+        handle_signal(number, stop.set)
     app = Server(client, access).app
     # Cancel a handler when its client disconnects, so that log streams are closed.
     async with serve_http(app, listening, _LIMITS_BY_ACCESS[access], cancels_handlers=True):

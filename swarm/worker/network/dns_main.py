@@ -19,6 +19,7 @@ from contextlib import suppress
 import dns.rdata
 
 from swarm.host.priority import prefer_this_process, prefer_this_session
+from swarm.host.signals import handle_signal
 from swarm.worker.core.network.names import NameTable
 from swarm.worker.network.dns_server import UPSTREAM_TIMEOUT_S, DnsServer
 from swarm.worker.runtime import jail
@@ -76,7 +77,7 @@ async def _serve(udp: int, tcp: int, marker: int) -> None:
     dns.rdata.load_all_types()
     jail.become_nobody()
     feed = _Feed(socket.socket(fileno=sys.stdin.fileno()))
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
+    handle_signal(signal.SIGTERM, stop.set)
     server = DnsServer(_adopt_socket(udp), _adopt_socket(tcp), feed.read_table)
     while os.fstat(marker).st_nlink and not stop.is_set():
         with suppress(TimeoutError):
