@@ -159,11 +159,11 @@ swarmctl volume ls
 # Show in which folder a volume keeps its data
 swarmctl volume inspect db_data
 # Let a service start without its data if the node with the volume is lost
-swarmctl volume abandon db_data
+swarmctl volume abandon --force db_data
 # Use the data on node n1 if several nodes have a volume of this name
 swarmctl volume choose --node n1 db_data
-# Delete a volume and its data
-swarmctl volume rm db_data
+# Delete a volume and its data, without asking
+swarmctl volume rm --force db_data
 # Delete anonymous volumes that nothing uses, without asking
 swarmctl volume prune --force
 
