@@ -23,7 +23,8 @@ class VolumeNode(VolumeNodeServicer):
         self, request: api.NodeVolumesRequest, context: Context
     ) -> api.NodeVolumesResponse:
         async with self._guard(context, "VolumeNode", "List"):
-            self._rescan()  # The scheduler should know every volume that a user has seen.
+            # A user may deploy right after `volume ls`, and the scheduler needs the same list.
+            self._rescan()
             return api.NodeVolumesResponse(volumes=await self._runtime.volumes.list())
 
     async def Remove(  # type: ignore[override]

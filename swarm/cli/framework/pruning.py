@@ -35,12 +35,15 @@ def require_consent(warning: str, flag: str) -> None:
     """Ask before data is lost or given up. Raise CliError unless a user at a terminal agrees."""
     if not sys.stdin.isatty():
         raise CliError(f"{warning}\nTo continue, add {flag}.")
-    click.echo(f"WARNING! {warning}")
-    if not click.confirm("Are you sure you want to continue?", default=False):
+    if not _confirm(warning):
         raise CliError("Nothing was changed.")
 
 
 def confirm_prune(what: str) -> bool:
     """Ask the user to confirm the removal, and return True if they agree."""
-    click.echo(f"WARNING! This will remove {what}.")
+    return _confirm(f"This will remove {what}.")
+
+
+def _confirm(warning: str) -> bool:
+    click.echo(f"WARNING! {warning}")
     return click.confirm("Are you sure you want to continue?", default=False)

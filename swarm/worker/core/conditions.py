@@ -81,7 +81,7 @@ class Conditions:
         self._observe(api.CONDITION_KIND_RUNTIME, api.CONDITION_EFFECT_BLOCK, message, now)
 
     def ingest_network(self, fault: str, silent_peers: Sequence[str], now: float) -> None:
-        """Judge the node's router. `silent_peers` is empty if any other node answers."""
+        """Update the network condition. `silent_peers` is empty if any other node answers."""
         effect, message = api.CONDITION_EFFECT_AVOID, ""
         if fault:
             message = f"can't connect tasks to networks ({fault})"

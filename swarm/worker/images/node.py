@@ -158,7 +158,7 @@ class NodeImages:
 
     @asynccontextmanager
     async def pause_tasks(self, keys: Collection[str]) -> AsyncGenerator[None]:
-        """Make new tasks with these images wait, so that they download what the block deletes."""
+        """Delay new tasks with these images until the block ends. They then download them again."""
         async with self._removing:
             self._removing_keys = keys
             try:

@@ -64,11 +64,10 @@ def is_immediate_drain(node: api.Node | None) -> bool:
     return drains and not is_rolling_drain(node)
 
 
-def is_stranded(task: api.Task, node: api.Node | None) -> bool:
+def blocks_start(node: api.Node | None, task: api.Task) -> bool:
     """Return True if the task has yet to start on a node whose condition prevents that."""
-    return api.TASK_STATE_ASSIGNED <= task.status.state < api.TASK_STATE_STARTING and is_blocked(
-        node
-    )
+    is_unstarted = api.TASK_STATE_ASSIGNED <= task.status.state < api.TASK_STATE_STARTING
+    return is_unstarted and is_blocked(node)
 
 
 def keeps_tasks(node: api.Node | None, demand: Demand) -> bool:

@@ -488,7 +488,9 @@ def may_stay(ctx: PassContext, task: api.Task, demand: Demand | None = None) -> 
 
 def _must_start_elsewhere(ctx: PassContext, task: api.Task) -> bool:
     # A container that was only created stays, because files may have been copied into it.
-    return node_rules.is_stranded(task, ctx.node_of(task)) and not ctx.is_unstarted(task.service_id)
+    return node_rules.blocks_start(ctx.node_of(task), task) and not ctx.is_unstarted(
+        task.service_id
+    )
 
 
 def can_keep_running(ctx: PassContext, task: api.Task) -> bool:

@@ -27,6 +27,7 @@ from swarm.manager.core.validate import (
 from swarm.manager.core.validate.errors import rejection_error
 from swarm.manager.core.validate.objects import remove
 from swarm.manager.core.validate.release_result import result_of
+from swarm.manager.core.volumes.records import current_spec
 from swarm.model.messages import copy_with
 
 # A plan lists at most this many tasks. The rest are only counted.
@@ -165,7 +166,7 @@ def _apply_change(dry_run: DryRun, change: api.PlannedChange, ids: Ids, objects:
 
 def _service_warnings(view: View, objects: _Objects) -> Iterator[str]:
     for found in filter(None, map(view.service, objects.services)):
-        spec = view.spec(found.id, found.revision) or api.ServiceSpec()
+        spec = current_spec(view, found.id)
         yield from (f"service {found.name}: {text}" for text in service.find_warnings(view, spec))
 
 

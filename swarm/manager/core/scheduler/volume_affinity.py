@@ -40,7 +40,7 @@ class VolumeAffinity:
 
     # The nodes that may run the task. It is empty while a volume is undecided.
     node_ids: list[str] = field(default_factory=list[str])
-    # Maps a volume's name to the nodes whose copies are equally right for the task.
+    # Maps a volume's name to the nodes that have it. The task may use any of these copies.
     node_ids_by_volume: dict[str, list[str]] = field(default_factory=dict[str, list[str]])
     # Maps a volume's name to the nodes between which the user must decide.
     undecided: dict[str, list[str]] = field(default_factory=dict[str, list[str]])
@@ -163,7 +163,8 @@ class _Search:
         allowed = [row for row in rows if self.demand.meets_constraints(self._node_of(row))]
         with_data = list(filter(records.holds_data, allowed))
         if is_folder(name):
-            # Unrelated services use the same path, so only a single replica follows a folder.
+            # Unrelated services may mount the same path. Another service's folder therefore
+            # attracts only a service with one replica, such as a renamed database.
             with_data = with_data if self._replicas == 1 else []
         elif not with_data:
             with_data = list(filter(records.holds_data, rows))
