@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from functools import lru_cache
 
 from swarm import api
+from swarm.model.containers import SHORT_ID_LENGTH, container_id_of_task
 from swarm.model.gotemplate import UNTRUSTED_LIMITS, Limits, Template, TemplateError
 from swarm.model.gotemplate.errors import RenderAbortedError
 from swarm.model.gotemplate.values import StrictTextMap
@@ -20,8 +22,12 @@ from swarm.model.units import ellipsis
 _SHOWN_WIDTH = 100
 # A manager checks this many characters of one spec's templates, which takes up to 30 ms.
 _CHECKED_LENGTH_MAX = 4096
+# A hostname has at most 64 characters, and a usual template for it takes fewer than ten steps.
+_HOSTNAME_LIMITS = Limits(steps=200, characters=1024)
 # This matches an action that uses one of our fields, or an escaped "{{".
 _OUR_ACTION = re.compile(r'\{\{([^{}]*\.(Service|Node|Task)\b|"\{\{"\}\})')
+
+_parse_cached = lru_cache(maxsize=64)(Template.parse)
 
 Values = Mapping[str, "str | Values"]
 
@@ -52,6 +58,24 @@ def placeholder_values(
 def expand_container(container: api.ContainerSpec, values: Values) -> None:
     """Expand the placeholders of a container spec in place, or raise PlaceholderError."""
     _rewrite_container(container, lambda text, setting: _expand(text, setting, values))
+
+
+def hostname_of_task(task: api.Task, spec: api.ServiceSpec, node: api.NodeDescription) -> str:
+    """Return the hostname that a task's container gets on this node.
+
+    Managers call this for each task, so its work is limited. The result is "" if the template is
+    invalid, very long or slow.
+    """
+    text = spec.task.container.hostname
+    if "{{" not in text:
+        return text or container_id_of_task(task, spec)[:SHORT_ID_LENGTH]
+    if len(text) > _CHECKED_LENGTH_MAX:
+        return ""
+    values = placeholder_values(task, spec, task.node_id, node.hostname, node.platform)
+    try:
+        return _parse_cached(text).render(values, strict=True, limits=_HOSTNAME_LIMITS)
+    except TemplateError:
+        return ""
 
 
 def check_placeholders(spec: api.ServiceSpec) -> None:

@@ -5,6 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
+from swarm import api
+from swarm.model.limits import NAME_LENGTH_MAX
+
 STACK_LABEL = "com.docker.stack.namespace"
 STACK_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*")
 # Scripts send an empty name if a variable is unset. It must not match the objects without a stack.
@@ -23,6 +26,8 @@ COMPOSE_LABEL = "swarm.compose"
 CONTAINER_NAME_LABEL = "swarm.container-name"
 # On a one-off container from `compose run`, this label names the service that it is based on.
 ONE_OFF_OF_LABEL = "swarm.one-off-of"
+# Docker Compose puts this label on a project's containers.
+_PROJECT_LABEL = "com.docker.compose.project"
 _INTERNAL_LABEL_PREFIXES = ("com.docker.stack.", "com.docker.compose.", RUN_LABEL, COMPOSE_LABEL)
 # The network that a stack's services join if they don't list any networks.
 DEFAULT_NETWORK = "default"
@@ -31,6 +36,13 @@ DEFAULT_NETWORK = "default"
 def stack_of(labels: Mapping[str, str]) -> str:
     """Return the stack name from an object's labels, or "" if it isn't part of a stack."""
     return labels.get(STACK_LABEL, "")
+
+
+def project_of(spec: api.ServiceSpec) -> str:
+    """Return the stack of a service, or the project of a container that Docker Compose created."""
+    project = spec.task.container.labels.get(_PROJECT_LABEL, "")
+    # A label can be very long, and every node gets the result.
+    return (stack_of(spec.annotations.labels) or project)[:NAME_LENGTH_MAX]
 
 
 def is_internal_label(key: str) -> bool:

@@ -27,6 +27,7 @@ import pytest
 from swarm import api
 from swarm.model.limits import CONNECTIONS_PER_ADDRESS, ROUTER_PACKETS_PER_TASK
 from swarm.worker.core.network import facts
+from swarm.worker.core.network.names import Asker
 from swarm.worker.core.network.plan import Plan
 from swarm.worker.network.dns_process import DnsProcess
 from swarm.worker.network.kernel.names import RouterNames
@@ -738,9 +739,10 @@ def deliver_datagram(caller: Task, server: Task) -> bool:
 
 def feed_names(node: Node, marker: Path, service_name: str) -> DnsProcess:
     """Act as a new agent whose task 10.0.1.11 can look up one service."""
-    names = DnsProcess(node.router.create_socket, marker, node.router.dns_pid_file)
+    names = DnsProcess(node.router.create_socket, node.router.names, marker)
     names.set_networks([api.Network(id="front", spec={"internal": True})])
-    names.set_task("caller", [api.NetworkAddress(network_id="front", address="10.0.1.11/24")])
+    address = api.NetworkAddress(network_id="front", address="10.0.1.11/24")
+    names.set_asker(Asker("caller", [address]))
     rename_service(names, service_name)
     return names
 
@@ -760,7 +762,7 @@ def resolves(task: Task, name: str, kind: int = socket.SOCK_DGRAM) -> bool:
 
 
 def find_dns_server(node: Node) -> ProcessId:
-    return ProcessId(*json.loads(node.router.dns_pid_file.read_text()))
+    return ProcessId(*json.loads(node.router.names.dns_pid_file.read_text()))
 
 
 async def test_names_resolve_while_agents_come_and_go(site: Site, tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Stand-ins for the images `debian` and `postgres`, made of this machine's Debian packages."""
+"""Stand-ins for the images `debian`, `postgres` and `etcd`, made of this machine's packages."""
 
 from __future__ import annotations
 
@@ -65,6 +65,12 @@ def write_postgres_image(archive: Path, reference: str) -> None:
     # Debian's PostgreSQL uses the machine's time zones.
     files.append(Path("/usr/share/zoneinfo/UTC"))
     _write_image(archive, reference, files, {"entrypoint": _POSTGRES_ENTRYPOINT}, config)
+
+
+def write_etcd_image(archive: Path, reference: str) -> None:
+    """Write an image that runs etcd, and also has etcdctl."""
+    files = map(find_program, ("etcd", "etcdctl"))
+    _write_image(archive, reference, files, {}, {"Cmd": ["etcd"], "Env": [f"PATH={_PATH}"]})
 
 
 def _write_image(

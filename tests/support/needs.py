@@ -52,6 +52,8 @@ NEEDS = {
     "busybox": Need("busybox-static"),
     "chromium": Need("chromium"),
     "conntrack": Need("conntrack"),
+    "etcd": Need("etcd-server"),
+    "etcdctl": Need("etcd-client"),
     "curl": Need("curl"),
     "docker": Need("docker.io"),
     "docker-registry": Need("docker-registry"),

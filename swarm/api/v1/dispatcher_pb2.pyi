@@ -254,6 +254,8 @@ class IngressBackend(_message.Message):
     READY_FIELD_NUMBER: _builtins.int
     SLOT_FIELD_NUMBER: _builtins.int
     ALIAS_FIELD_NUMBER: _builtins.int
+    HOSTNAME_FIELD_NUMBER: _builtins.int
+    DESIRED_STATE_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     node_id: _builtins.str
     node_number: _builtins.int
@@ -263,6 +265,10 @@ class IngressBackend(_message.Message):
     """The task's slot, which is part of its DNS name. It is 0 in a global service."""
     alias: _builtins.str
     """One more DNS name of this task, such as Docker Compose's "shop-web-2". It may be empty."""
+    hostname: _builtins.str
+    """A copy of Task.hostname."""
+    desired_state: _task_pb2.TaskState.ValueType
+    """The task's desired state, or SHUTDOWN if its node is down."""
     @_builtins.property
     def endpoints(self) -> _containers.RepeatedCompositeFieldContainer[_task_pb2.PortEndpoint]:
         """Every endpoint the task reported. It is empty unless the task is ready."""
@@ -280,10 +286,12 @@ class IngressBackend(_message.Message):
         ready: _builtins.bool = ...,
         slot: _builtins.int = ...,
         alias: _builtins.str = ...,
+        hostname: _builtins.str = ...,
+        desired_state: _task_pb2.TaskState.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "alias", b"alias", "endpoints", b"endpoints", "node_id", b"node_id", "node_number", b"node_number", "ready", b"ready", "slot", b"slot", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "alias", b"alias", "desired_state", b"desired_state", "endpoints", b"endpoints", "hostname", b"hostname", "node_id", b"node_id", "node_number", b"node_number", "ready", b"ready", "slot", b"slot", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -302,10 +310,18 @@ class IngressService(_message.Message):
     EACH_TASK_FIELD_NUMBER: _builtins.int
     ADDRESSES_FIELD_NUMBER: _builtins.int
     NETWORKS_FIELD_NUMBER: _builtins.int
+    STACK_FIELD_NUMBER: _builtins.int
+    CREATED_AT_NS_FIELD_NUMBER: _builtins.int
+    FIRST_HOSTNAME_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     service_name: _builtins.str
     each_task: _builtins.bool
     """If set, names resolve to each task's address (dnsrr mode) instead of one virtual address."""
+    stack: _builtins.str
+    """The service's stack or Compose project, and its age. They decide who gets a shared name."""
+    created_at_ns: _builtins.int
+    first_hostname: _builtins.str
+    """The hostname of the service's first replica, if only the slot makes its hostnames differ."""
     @_builtins.property
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.PortConfig]:
         """The ingress ports. If both ports and names are empty, the service is no longer reachable."""
@@ -330,10 +346,13 @@ class IngressService(_message.Message):
         each_task: _builtins.bool = ...,
         addresses: _abc.Iterable[_network_pb2.NetworkAddress] | None = ...,
         networks: _abc.Iterable[_network_pb2.NetworkReference] | None = ...,
+        stack: _builtins.str = ...,
+        created_at_ns: _builtins.int = ...,
+        first_hostname: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "backends", b"backends", "each_task", b"each_task", "networks", b"networks", "ports", b"ports", "service_id", b"service_id", "service_name", b"service_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "backends", b"backends", "created_at_ns", b"created_at_ns", "each_task", b"each_task", "first_hostname", b"first_hostname", "networks", b"networks", "ports", b"ports", "service_id", b"service_id", "service_name", b"service_name", "stack", b"stack"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -7,7 +7,7 @@ from swarm.manager.core.requests import RequestIds
 from swarm.manager.core.validate import releases, stack, stack_rollback
 from swarm.manager.core.validate.node_support import warn_of_missing_names
 from swarm.manager.core.validate.release_result import specs_of
-from swarm.manager.core.validate.service import find_warnings
+from swarm.manager.core.validate.service import find_warnings_of_all
 from swarm.model.login import restrict_to_registry
 
 
@@ -81,11 +81,7 @@ class StackMethods(ControlRequests):
 
         async with self.subnet_lock:
             await self.commit(request.request_id, build)
-        warnings = [
-            f"service {spec.annotations.name}: {warning}"
-            for spec in request.services
-            for warning in find_warnings(self.store, self._stored_spec(spec))
-        ]
+        warnings = find_warnings_of_all(self.store, [*map(self._stored_spec, request.services)])
         warnings += warn_of_missing_names(self.store, request.services)
         return api.DeployStackResponse(
             changes=changes or self._current_services(request.name), warnings=warnings

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from swarm import api
 from swarm.worker.core.events import Row
 from swarm.worker.core.network.facts import Step
+from swarm.worker.core.network.names import Asker
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.runtime.port import Endpoint, Port, TaskNetwork, TaskRun
 
@@ -202,17 +203,9 @@ class ResumeBuild:
 
 @dataclass(frozen=True, slots=True)
 class SetLocalTask:
-    """Register a local task with the DNS server, or unregister it if `addresses` is empty.
+    """Register a local task with the DNS server, or unregister it if it has no addresses."""
 
-    `nameservers` are the task's custom DNS servers for external names. `networks` hold its links.
-    If `own_names` is set, these names and the task's aliases resolve to tasks, not to a virtual IP.
-    """
-
-    task_id: str
-    addresses: Sequence[api.NetworkAddress]
-    nameservers: Sequence[str]
-    networks: Sequence[api.NetworkReference] = ()
-    own_names: Sequence[str] = ()
+    asker: Asker
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,8 +1,8 @@
 """The entry point of the DNS server's process, which outlives the agent (decision 38).
 
-Usage: `python -m swarm.worker.network.dns_main UDP TCP MARKER`. The arguments are file descriptors.
-The agent sends changes of the names on stdin, a unix socket. The server ends on SIGTERM, or when
-the file MARKER is deleted.
+Usage: `python -m swarm.worker.network.dns_main PREFIX UDP TCP MARKER`. PREFIX starts the path of
+each task's network namespace, and the other arguments are file descriptors. The agent sends changes
+of the names on stdin, a unix socket. The server ends on SIGTERM, or when MARKER is deleted.
 """
 
 from __future__ import annotations
@@ -21,7 +21,9 @@ import dns.rdata
 from swarm.host.priority import prefer_this_process, prefer_this_session
 from swarm.host.signals import handle_signal
 from swarm.worker.core.network.names import NameTable
-from swarm.worker.network.dns_server import UPSTREAM_TIMEOUT_S, DnsServer
+from swarm.worker.network.dns_server import DnsServer
+from swarm.worker.network.dns_upstreams import UPSTREAM_TIMEOUT_S, Upstreams
+from swarm.worker.network.task_sockets import TaskSockets
 from swarm.worker.runtime import jail
 
 _LENGTH_BYTES = 4
@@ -69,16 +71,21 @@ class _Feed:
         return bool(data)
 
 
-async def _serve(udp: int, tcp: int, marker: int) -> None:
-    stop = asyncio.Event()
+def main(namespace_prefix: str, *descriptors: str) -> None:
     prefer_this_session()
     prefer_this_process()
+    task_sockets = TaskSockets(namespace_prefix)
     # The user `nobody` may not be able to read the modules that dnspython loads on demand.
     dns.rdata.load_all_types()
     jail.become_nobody()
+    asyncio.run(_serve(Upstreams(task_sockets.create_socket), *map(int, descriptors)))
+
+
+async def _serve(upstreams: Upstreams, udp: int, tcp: int, marker: int) -> None:
+    stop = asyncio.Event()
     feed = _Feed(socket.socket(fileno=sys.stdin.fileno()))
     handle_signal(signal.SIGTERM, stop.set)
-    server = DnsServer(_adopt_socket(udp), _adopt_socket(tcp), feed.read_table)
+    server = DnsServer(_adopt_socket(udp), _adopt_socket(tcp), feed.read_table, upstreams)
     while os.fstat(marker).st_nlink and not stop.is_set():
         with suppress(TimeoutError):
             await asyncio.wait_for(stop.wait(), _DELETION_POLL_S)
@@ -92,4 +99,4 @@ def _adopt_socket(descriptor: int) -> socket.socket:
 
 
 if __name__ == "__main__":
-    asyncio.run(_serve(*map(int, sys.argv[1:])))
+    main(*sys.argv[1:])

@@ -6,6 +6,8 @@ with many compression pointers takes seconds to parse.
 
 from __future__ import annotations
 
+import asyncio
+import socket
 import struct
 from collections.abc import Collection
 from contextlib import suppress
@@ -28,6 +30,7 @@ TTL_S = 5
 # A message starts with its ID, its flags, and the number of records in each of its four sections.
 _HEADER = struct.Struct("!6H")
 _UDP_BYTES_WITHOUT_EDNS = 512
+_LENGTH_BYTES = 2  # Over TCP, each message follows its length.
 
 
 def parse_query(wire: bytes) -> Message | None:
@@ -96,6 +99,27 @@ def shorten_answer(query: Message, wire: bytes, bytes_max: int) -> bytes:
     answer = dns.message.make_response(query, recursion_available=True, pad=0)
     answer.flags |= dns.flags.TC
     return answer.to_wire()
+
+
+async def send_message(stream: socket.socket, wire: bytes) -> None:
+    await asyncio.get_running_loop().sock_sendall(stream, len(wire).to_bytes(_LENGTH_BYTES) + wire)
+
+
+async def receive_message(stream: socket.socket, bytes_max: int) -> bytes:
+    """Read one message from a TCP connection, or raise ConnectionError."""
+    length = int.from_bytes(await _receive_exactly(stream, _LENGTH_BYTES))
+    if length > bytes_max:
+        raise ConnectionError("the message is too large")
+    return await _receive_exactly(stream, length)
+
+
+async def _receive_exactly(stream: socket.socket, size: int) -> bytes:
+    data = bytearray()
+    while len(data) < size:
+        if not (more := await asyncio.get_running_loop().sock_recv(stream, size - len(data))):
+            raise ConnectionError("the connection was closed")
+        data += more
+    return bytes(data)
 
 
 def _is_lookup(flags: int) -> bool:

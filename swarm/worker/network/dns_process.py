@@ -25,6 +25,9 @@ from swarm import api
 from swarm.host.background import cancel_and_wait
 from swarm.host.sockets.listener import BACKLOG, enlarge_receive_buffer
 from swarm.worker.core.network.facts import DNS_ADDRESS
+from swarm.worker.core.network.names import Asker
+from swarm.worker.network.kernel.names import RouterNames
+from swarm.worker.network.kernel.namespace import NAMESPACES
 from swarm.worker.runtime.monitor.identity import start_time
 from swarm.worker.runtime.processes import ProcessId, open_pidfd, send_signal, wait_gone
 
@@ -41,15 +44,16 @@ class DnsProcess:
     """Has the methods that change a `NameTable`, and passes their calls on to the server.
 
     The server is started for the first task. `create_socket` returns a socket in the router. The
-    server ends when the file `marker` is deleted, and `pid_file` lets other programs end it.
+    server ends when the file `marker` is deleted, and its pid file lets other programs end it.
     """
 
     def __init__(
-        self, create_socket: Callable[[int], socket.socket], marker: Path, pid_file: Path
+        self, create_socket: Callable[[int], socket.socket], names: RouterNames, marker: Path
     ) -> None:
         self._create_socket = create_socket
         self._marker = marker
-        self._pid_file = pid_file
+        self._pid_file = names.dns_pid_file
+        self._namespace_prefix = NAMESPACES / names.task_namespace_prefix
         self._networks: list[api.Network] = []
         self._services_by_id: dict[str, api.IngressService] = {}
         self._change_by_task: dict[str, methodcaller] = {}
@@ -72,24 +76,16 @@ class DnsProcess:
                 self._services_by_id.pop(service.service_id, None)
         self._send_changes(methodcaller("update_services", list(services), complete=complete))
 
-    def set_task(
-        self,
-        task_id: str,
-        addresses: Sequence[api.NetworkAddress],
-        nameservers: Sequence[str] = (),
-        networks: Sequence[api.NetworkReference] = (),
-        own_names: Sequence[str] = (),
-    ) -> None:
-        lists = list(addresses), list(nameservers), list(networks), list(own_names)
-        change = methodcaller("set_task", task_id, *lists)
+    def set_asker(self, asker: Asker) -> None:
+        change = methodcaller("set_asker", asker)
         self._send_changes(change)
-        if addresses:
-            self._change_by_task[task_id] = change
+        if asker.addresses:
+            self._change_by_task[asker.task_id] = change
             # The server starts after the agent's current step. After a restart, that step loads
             # all services and tasks, so the old server is never replaced by one that knows less.
             self._supervising = self._supervising or asyncio.create_task(self._supervise_server())
         else:
-            self._change_by_task.pop(task_id, None)
+            self._change_by_task.pop(asker.task_id, None)
 
     async def flush(self) -> None:
         """Wait until a query would see all changes so far, unless the server is broken.
@@ -185,9 +181,9 @@ class DnsProcess:
             marker = os.open(self._marker, os.O_PATH)
             opened.callback(os.close, marker)
             descriptors = udp.fileno(), tcp.fileno(), marker
-            module = "swarm.worker.network.dns_main"
+            command = sys.executable, "-P", "-m", "swarm.worker.network.dns_main"
             return subprocess.Popen(
-                [sys.executable, "-P", "-m", module, *map(str, descriptors)],
+                [*command, self._namespace_prefix, *map(str, descriptors)],
                 stdin=channel.fileno(),
                 stdout=subprocess.DEVNULL,
                 stderr=channel.fileno(),

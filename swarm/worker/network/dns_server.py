@@ -1,23 +1,19 @@
 """A DNS server that resolves service and task names over UDP and TCP.
 
-The querying task is identified by its source address. Queries for external names are forwarded to
-the task's custom DNS servers, or to the host's DNS servers by default.
+The querying task is identified by its source address. Queries for external names are forwarded.
 """
 
 from __future__ import annotations
 
 import asyncio
 import functools
-import ipaddress
 import socket
 import time
 from collections import Counter
-from collections.abc import Callable, Coroutine, Generator, Sequence
+from collections.abc import Callable, Coroutine, Generator
 from contextlib import closing, contextmanager, suppress
-from pathlib import Path
 from typing import Any
 
-import dns.flags
 from dns import rcode, rdatatype
 from dns.message import Message
 
@@ -27,35 +23,23 @@ from swarm.model import limits
 from swarm.model.rate_limit import TokenBucket
 from swarm.worker.core.network.names import REVERSE_DOMAIN, NameTable
 from swarm.worker.network import dns_messages
-from swarm.worker.network.dns_messages import TCP_BYTES_MAX, build_answer, udp_bytes_max
+from swarm.worker.network.dns_messages import (
+    TCP_BYTES_MAX,
+    build_answer,
+    receive_message,
+    send_message,
+    udp_bytes_max,
+)
+from swarm.worker.network.dns_upstreams import Upstreams
 
-UPSTREAM_PORT = 53
-UPSTREAM_TIMEOUT_S = 2.0
 _DATAGRAMS_PER_TURN = 256
 _CHARGE_S_MAX = 0.1  # A longer query means that the machine was paused.
-_LENGTH_BYTES = 2  # Over TCP, each message follows its length.
-
-
-def read_upstreams(resolv_conf: Path = Path("/etc/resolv.conf")) -> list[str]:
-    """Return the name servers listed in the node's resolv.conf."""
-    try:
-        lines = resolv_conf.read_text(errors="replace").splitlines()
-    except OSError:
-        return []
-    servers: list[str] = []
-    for words in map(str.split, lines):
-        if words[:1] == ["nameserver"]:
-            with suppress(ValueError, IndexError):
-                servers.append(str(ipaddress.ip_address(words[1])))
-    return servers
 
 
 class DnsServer:
     """A DNS server for the tasks of this node. It serves two bound, non-blocking sockets.
 
     `read_table` is called after queries have arrived, so that it can apply pending changes first.
-    `servers` is called for every forwarded query, because the node's name servers can change after
-    boot or when it moves to another network.
     """
 
     def __init__(
@@ -63,11 +47,11 @@ class DnsServer:
         udp: socket.socket,
         tcp: socket.socket,
         read_table: Callable[[], NameTable],
-        servers: Callable[[], Sequence[str]] = read_upstreams,
+        upstreams: Upstreams,
     ) -> None:
         self._udp = udp
         self._read_table = read_table
-        self._servers = servers
+        self._upstreams = upstreams
         self._answering = Background()
         self._open_by_sender: Counter[str] = Counter()
         self._allowance_of = functools.lru_cache(limits.TASKS_PER_NODE_MAX)(_create_bucket)
@@ -82,6 +66,7 @@ class DnsServer:
         with suppress(TimeoutError):
             await asyncio.wait_for(self._answering.wait(), timeout_s)
         await self._answering.cancel()
+        await self._upstreams.close()
         self._udp.close()
 
     def _read_datagrams(self) -> None:
@@ -144,7 +129,7 @@ class DnsServer:
         with closing(client), suppress(OSError):  # TimeoutError is an OSError.
             async with asyncio.timeout(limits.DNS_CONNECTION_S_MAX):
                 while True:
-                    wire = await _receive_message(client, limits.DNS_QUERY_BYTES_MAX)
+                    wire = await receive_message(client, limits.DNS_QUERY_BYTES_MAX)
                     await self._wait_for_turn(sender)
                     table = self._read_table()
                     with self._charge_to(sender):
@@ -152,7 +137,7 @@ class DnsServer:
                             return
                         answer = answer_locally(table, query, sender, TCP_BYTES_MAX)
                     answer = answer or await self._ask_upstreams(table, query, sender)
-                    await _send_message(client, answer)
+                    await send_message(client, answer)
 
     @contextmanager
     def _charge_to(self, sender: str) -> Generator[None]:
@@ -175,18 +160,9 @@ class DnsServer:
             await asyncio.sleep(delay_s * self._open_by_sender[sender])
 
     async def _ask_upstreams(self, table: NameTable, query: Message, sender: str) -> bytes:
-        asker = table.find_asker(sender)
-        servers = (asker.nameservers or self._servers()) if asker else ()
-        for server in servers:
-            with suppress(OSError):
-                answer, head = await _ask_server(query, server, socket.SOCK_DGRAM)
-                if head.flags & dns.flags.TC:
-                    answer, _ = await _ask_server(query, server, socket.SOCK_STREAM)
-                return answer
-        # A name without dots probably refers to a service that doesn't exist. Return NXDOMAIN so
-        # that the client doesn't retry.
-        may_exist = servers and "." in dns_messages.name_of(query)
-        return build_answer(query, rcode.SERVFAIL if may_exist else rcode.NXDOMAIN)
+        if asker := table.find_asker(sender):
+            return await self._upstreams.forward_query(asker, query)
+        return build_answer(query, rcode.REFUSED)
 
 
 def answer_locally(table: NameTable, query: Message, sender: str, bytes_max: int) -> bytes | None:
@@ -197,7 +173,8 @@ def answer_locally(table: NameTable, query: Message, sender: str, bytes_max: int
     name = dns_messages.name_of(query)
     values = table.resolve_name(asker, name)
     if values is None:
-        may_exist = table.may_ask_outside(asker)
+        # The router's rules apply to queries for a task's own servers, as to all its packets.
+        may_exist = asker.nameservers or table.may_ask_outside(asker)
         return None if may_exist else build_answer(query, rcode.NXDOMAIN)
     kind = rdatatype.PTR if name.endswith(REVERSE_DOMAIN) else rdatatype.A
     values = values if query.question[0].rdtype == kind else ()
@@ -206,46 +183,3 @@ def answer_locally(table: NameTable, query: Message, sender: str, bytes_max: int
 
 def _create_bucket(_sender: str) -> TokenBucket:
     return TokenBucket(limits.DNS_SECONDS_PER_TASK)
-
-
-async def _ask_server(
-    query: Message, server: str, kind: socket.SocketKind
-) -> tuple[bytes, Message]:
-    """Return another server's answer and its parsed head. Raise OSError if none comes in time."""
-    loop, wire = asyncio.get_running_loop(), query.wire or query.to_wire()
-    family, *_, address = socket.getaddrinfo(
-        server.encode(), UPSTREAM_PORT, type=kind, flags=socket.AI_NUMERICHOST
-    )[0]
-    with socket.socket(family, kind | socket.SOCK_NONBLOCK) as upstream:
-        with suppress(BlockingIOError):  # Sending waits until TCP has connected.
-            upstream.connect(address)
-        async with asyncio.timeout(UPSTREAM_TIMEOUT_S):
-            if kind == socket.SOCK_STREAM:
-                await _send_message(upstream, wire)
-                answer = await _receive_message(upstream, TCP_BYTES_MAX)
-            else:
-                upstream.send(wire)
-                answer = await loop.sock_recv(upstream, TCP_BYTES_MAX)
-    if (head := dns_messages.parse_answer_head(query, answer)) is None:
-        raise ConnectionError("the server didn't answer the query")
-    return answer, head
-
-
-async def _send_message(stream: socket.socket, wire: bytes) -> None:
-    await asyncio.get_running_loop().sock_sendall(stream, len(wire).to_bytes(_LENGTH_BYTES) + wire)
-
-
-async def _receive_message(stream: socket.socket, bytes_max: int) -> bytes:
-    length = int.from_bytes(await _receive_exactly(stream, _LENGTH_BYTES))
-    if length > bytes_max:
-        raise ConnectionError("the message is too large")
-    return await _receive_exactly(stream, length)
-
-
-async def _receive_exactly(stream: socket.socket, size: int) -> bytes:
-    data = bytearray()
-    while len(data) < size:
-        if not (more := await asyncio.get_running_loop().sock_recv(stream, size - len(data))):
-            raise ConnectionError("the connection was closed")
-        data += more
-    return bytes(data)

@@ -75,7 +75,7 @@ class NodeNetwork:
         state_file: Path,
     ) -> None:
         self._ports = ports
-        self._names = router and DnsProcess(router.create_socket, state_file, router.dns_pid_file)
+        self._names = router and DnsProcess(router.create_socket, router.names, state_file)
         self._router = router
         self._deliver = deliver
         self._peers: PeerWatcher | None = None
@@ -104,9 +104,9 @@ class NodeNetwork:
                 self._ports.update_nodes(nodes)
                 if self._names is not None:
                     self._names.set_networks(networks)
-            case effects.SetLocalTask(task_id, addresses, nameservers, references, own_names):
+            case effects.SetLocalTask(asker):
                 assert self._names is not None
-                self._names.set_task(task_id, addresses, nameservers, references, own_names)
+                self._names.set_asker(asker)
             case _:
                 assert self._router is not None
                 self._perform_on_router(self._router, effect)

@@ -107,11 +107,11 @@ class Router:
 
     @property
     def namespace_path(self) -> str:
-        return str(NAMESPACES / _name_router(self._identity).namespace)
+        return str(NAMESPACES / self.names.namespace)
 
     @property
-    def dns_pid_file(self) -> Path:
-        return _name_router(self._identity).dns_pid_file
+    def names(self) -> RouterNames:
+        return _name_router(self._identity)
 
     @property
     def machine_routes(self) -> Sequence[str]:

@@ -8,11 +8,16 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from swarm.worker.core.network.facts import DOCKER_DNS_ADDRESS, link_device, router_mark
-from swarm.worker.network.kernel.namespace import Namespace, create_namespace, remove_namespace
+from swarm.worker.network.kernel.names import RouterNames
+from swarm.worker.network.kernel.namespace import (
+    NAMESPACES,
+    Namespace,
+    create_namespace,
+    remove_namespace,
+)
 from swarm.worker.network.kernel.programs import run_program
 from swarm.worker.runtime.port import Identity, RuntimeFailed, TaskLinks, TaskNetwork
 
-NETNS_DIRECTORY = Path("/run/netns")
 # A task's interfaces are put into this device group, so that one command can delete them all.
 LINK_GROUP = 77
 
@@ -21,10 +26,11 @@ class TaskNamespaces:
     """Creates each task's network namespace and connects it to the node's router."""
 
     def __init__(self, identity: Identity) -> None:
-        self._mark = router_mark(identity.cluster_id, identity.node_id)
+        mark = router_mark(identity.cluster_id, identity.node_id)
+        self._prefix = RouterNames(identity.cluster_id, mark).task_namespace_prefix
 
     def path_of(self, task_id: str) -> Path:
-        return NETNS_DIRECTORY / f"task-{self._mark}-{task_id}"
+        return NAMESPACES / f"{self._prefix}{task_id}"
 
     async def create(self, task_id: str) -> None:
         """Create an empty network namespace for the task, replacing any stale one."""
@@ -52,8 +58,19 @@ class TaskNamespaces:
                 _allow_loopback_routes(path, interface)
         await asyncio.to_thread(_run_ip, commands, path)
 
+    def link_to(self, task_id: str, namespace: str) -> None:
+        """Give the task's usual path to a namespace that Docker owns. The DNS server needs it."""
+        self.unlink(task_id)
+        self.path_of(task_id).symlink_to(namespace)
+
+    def unlink(self, task_id: str) -> None:
+        """Undo `link_to`, if it was called."""
+        if (path := self.path_of(task_id)).is_symlink():
+            path.unlink()
+
     async def remove(self, task_id: str) -> None:
         """Remove the task's namespace and its links, if they exist."""
+        self.unlink(task_id)
         path = self.path_of(task_id)
         if not path.exists():
             return

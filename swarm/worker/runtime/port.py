@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol, Self
 
 from swarm import api
+from swarm.model.containers import SHORT_ID_LENGTH
 from swarm.worker.runtime.volumes import Volumes
 
 if TYPE_CHECKING:
@@ -174,7 +175,7 @@ class TaskRun:
     @property
     def hostname(self) -> str:
         """The container's hostname. As in Docker, it defaults to the short container ID."""
-        return self.container.hostname or (self.container_id or self.task_id)[:12]
+        return self.container.hostname or (self.container_id or self.task_id)[:SHORT_ID_LENGTH]
 
     @property
     def address(self) -> str:

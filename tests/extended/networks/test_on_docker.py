@@ -7,6 +7,11 @@ from tests.e2e.networks.test_isolation import (
     test_internal_network_reaches_nothing_outside,
     test_only_tasks_that_share_a_network_reach_each_other,
 )
+from tests.e2e.networks.test_names import (
+    test_etcd_members_meet_and_keep_data_through_an_update,
+    test_own_name_servers_are_asked_from_the_task,
+    test_stack_gets_its_own_service_on_a_shared_network,
+)
 from tests.e2e.networks.test_reach import (
     test_all_names_answer_by_tcp_udp_and_ping,
     test_published_ports_balance_and_keep_client_address,
@@ -15,6 +20,9 @@ from tests.support.networks.lab import Lab
 from tests.support.networks.settings import runs_on
 
 __all__ = [
+    "test_etcd_members_meet_and_keep_data_through_an_update",
+    "test_own_name_servers_are_asked_from_the_task",
+    "test_stack_gets_its_own_service_on_a_shared_network",
     "test_all_names_answer_by_tcp_udp_and_ping",
     "test_forged_packets_reach_no_task",
     "test_internal_network_reaches_nothing_outside",

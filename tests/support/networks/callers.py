@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import socket
 import subprocess
+import sys
 from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, suppress
@@ -19,6 +20,7 @@ from tests.support.namespaces import enter_network
 
 TIMEOUT_S = 10.0
 QUERY_TIMEOUT_S = 5.0  # This is glibc's default.
+NAME_SERVER = Path(__file__).with_name("name_server.py")
 REQUEST = b"GET /confidential HTTP/1.1\r\n\r\n"
 
 
@@ -107,6 +109,24 @@ class Caller:
         if not response.answer:
             raise LookupFailedError(dns.rcode.to_text(response.rcode()))
         return [str(record) for record in response.answer[0]]
+
+    def try_resolving(self, name: str) -> list[str]:
+        """Return the name's addresses, or none if the server returns an error."""
+        try:
+            return self.resolve(name)
+        except LookupFailedError:
+            return []
+
+    @contextmanager
+    def serving_name(self, name: str, address: str) -> Generator[None]:
+        """Run a DNS server that knows one name in the process's network namespace."""
+        with self.entered():
+            server = subprocess.Popen([sys.executable, NAME_SERVER, name, address])
+        with server:
+            try:
+                yield
+            finally:
+                server.kill()
 
     def echo(self, host: str, port: int, data: bytes) -> bytes:
         """Send data to the test server's echo port, and return all that comes back."""

@@ -19,7 +19,7 @@ from swarm.worker.runtime.oci.cgroup import remove_group
 from tests.support.leftovers import read_log
 from tests.support.machines import Machine, Machines
 from tests.support.needs import require
-from tests.support.networks.callers import Caller
+from tests.support.networks.callers import NAME_SERVER, Caller
 from tests.support.waiting import WAIT_S, until
 
 IMAGE = "server:1"
@@ -34,7 +34,6 @@ SLOW_HEARTBEAT = "10s"
 SWARMD, AGENT = "swarm.node.main", "swarm.worker.main"
 
 _DOCKERD_STARTS = 3
-_NAME_SERVER = SERVER.with_name("name_server.py")
 _SOCKET = "/run/swarm/swarmd.sock"
 _SWARMCTL = f"{sys.executable} -m swarm.cli"
 _CUT_OFF = """table ip cut {
@@ -282,7 +281,7 @@ def start_local_lab() -> Generator[Lab]:
 
 def start_name_server(outside: Node, nodes: Sequence[Node]) -> None:
     """Start a DNS server that knows `OUTSIDE_NAME`, and make the nodes use it."""
-    outside.spawn("dns", f"{sys.executable} {_NAME_SERVER} {OUTSIDE_NAME} {outside.address}")
+    outside.spawn("dns", f"{sys.executable} {NAME_SERVER} {OUTSIDE_NAME} {outside.address}")
     for node in nodes:
         node.shell(f"cd /etc; rm -f resolv.conf; echo nameserver {outside.address} >resolv.conf")
 

@@ -16,7 +16,13 @@ from swarm.manager.core.store import RowKey, StoreChange, View, is_down
 from swarm.manager.core.store.address_index import addresses_held_by, subnets_overlap
 from swarm.model.containers import compose_container_name, has_virtual_addresses
 from swarm.model.messages import copy_with
-from swarm.model.networks import OVERLAP_OPTION, ingress_ports, overlay_networks_of
+from swarm.model.networks import (
+    OVERLAP_OPTION,
+    first_hostname_of,
+    ingress_ports,
+    overlay_networks_of,
+)
+from swarm.model.stacks import project_of
 
 
 class ReachTable:
@@ -196,6 +202,8 @@ def _build_service(service_id: str, view: View, network_ids: Container[str]) -> 
     spec = (service and view.spec(service.id, service.revision)) or api.ServiceSpec()
     if service is not None:
         entry.service_name = service.name
+        entry.stack, entry.created_at_ns = project_of(spec), service.meta.created_at_ns
+        entry.first_hostname = first_hostname_of(spec)
         entry.ports.extend(ingress_ports(service.ports))
         entry.networks.extend(overlay_networks_of(spec.task))
         # Tasks can't reach each other over the ingress network, so its virtual IP needs no rules.
@@ -221,6 +229,8 @@ def _build_service(service_id: str, view: View, network_ids: Container[str]) -> 
                 node_number=node.number,
                 slot=task.slot,
                 alias=compose_container_name(spec, task.slot),
+                hostname=task.hostname,
+                desired_state=api.TASK_STATE_SHUTDOWN if is_down(node) else task.desired_state,
                 addresses=addresses,
                 ready=ready,
                 # Agents send traffic to every endpoint that they are given.
@@ -240,8 +250,10 @@ def _is_ready(task: api.Task) -> bool:
 
 
 def _backend_state(task: object) -> object:
-    """Return the task fields that affect routing, so that changes to them can be detected."""
-    return _backend_endpoints(task), addresses_held_by(task)
+    """Return the task fields that affect routing and names, so that changes can be detected."""
+    addresses = addresses_held_by(task)
+    desired_state = task.desired_state if addresses and isinstance(task, api.Task) else None
+    return _backend_endpoints(task), addresses, desired_state
 
 
 def _backend_endpoints(task: object) -> list[api.PortEndpoint] | None:

@@ -164,10 +164,9 @@ def _apply_change(dry_run: DryRun, change: api.PlannedChange, ids: Ids, objects:
         objects.warnings += node.drain_warnings(store, machine)
 
 
-def _service_warnings(view: View, objects: _Objects) -> Iterator[str]:
-    for found in filter(None, map(view.service, objects.services)):
-        spec = current_spec(view, found.id)
-        yield from (f"service {found.name}: {text}" for text in service.find_warnings(view, spec))
+def _service_warnings(view: View, objects: _Objects) -> list[str]:
+    found = filter(None, map(view.service, objects.services))
+    return service.find_warnings_of_all(view, [current_spec(view, row.id) for row in found])
 
 
 def _change_stack(

@@ -33,6 +33,7 @@ from swarm.manager.core.store.address_index import addresses_held_by
 from swarm.manager.core.volumes import records
 from swarm.model.containers import has_started, is_container, was_cancelled
 from swarm.model.messages import copy_with
+from swarm.model.placeholders import hostname_of_task
 from swarm.model.tasks import SlotKey, is_desired_running, slot_key
 
 ASSIGNED_MESSAGE = "scheduler assigned task to node"
@@ -363,6 +364,8 @@ class Scheduler:
             assigned.addresses.extend(
                 pick_task_addresses(draft, task.id, demand.networks, publishes=demand.publishes)
             )
+            if demand.networks and (spec := draft.spec(task.service_id, task.revision)):
+                assigned.hostname = hostname_of_task(assigned, spec, info.node.description).lower()
         if demand.generic and info is not None:
             assigned.assigned_generic.extend(info.assign_generic(task.id, demand))
         slots = [slot_key(assigned)]

@@ -12,6 +12,7 @@ from operator import attrgetter
 from typing import Any, Generic, TypeVar
 
 from swarm import api
+from swarm.model.networks import dns_names_of
 from swarm.model.reference import image_key
 from swarm.model.rejections import IMAGE_CONFLICT
 from swarm.model.updates import awaited_to_complete
@@ -120,6 +121,10 @@ def by_mounted_volume(revision: api.ServiceRevision) -> list[str]:
     return [mount.source for mount in revision.spec.task.container.mounts if is_local_volume(mount)]
 
 
+def by_dns_name(revision: api.ServiceRevision) -> list[tuple[str, str]]:
+    return dns_names_of(revision.spec)
+
+
 def by_stack(release: api.Release) -> tuple[str]:
     return (release.stack,)
 
@@ -165,7 +170,7 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.ServiceRevision,
         api.TABLE_SERVICE_REVISION,
-        indexes=[by_used_object, by_image, by_awaited_service, by_mounted_volume],
+        indexes=[by_used_object, by_image, by_awaited_service, by_mounted_volume, by_dns_name],
     ),
     Kind(api.Task, api.TABLE_TASK),  # tasks have specialized indexes in task_index.py
     Kind(api.Member, api.TABLE_MEMBER),

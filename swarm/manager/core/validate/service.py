@@ -1,5 +1,7 @@
 """Transactions that create, update, roll back and remove services."""
 
+from collections.abc import Sequence
+
 from swarm import api
 from swarm.manager.core.allocator.revision import (
     next_revision,
@@ -23,6 +25,7 @@ from swarm.manager.core.validate import (
     volume_writers,
     volumes,
 )
+from swarm.manager.core.validate.ambiguous_names import warn_of_ambiguous_names
 from swarm.manager.core.validate.errors import (
     ChangedSincePlan,
     FailedPrecondition,
@@ -132,6 +135,20 @@ def rollback(
 
 def find_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
     """Return the warnings for a user who creates or updates a service with this spec."""
+    return [*_list_own_warnings(view, spec), *warn_of_ambiguous_names(view, [spec])]
+
+
+def find_warnings_of_all(view: View, specs: Sequence[api.ServiceSpec]) -> list[str]:
+    """Return the warnings for services that are deployed together. Each names its service."""
+    warnings = [
+        f"service {spec.annotations.name}: {warning}"
+        for spec in specs
+        for warning in _list_own_warnings(view, spec)
+    ]
+    return [*warnings, *warn_of_ambiguous_names(view, specs)]
+
+
+def _list_own_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
     return [
         *service_spec.warnings_about(spec),
         *node_support.warn_of_waiting(view, spec),

@@ -1,4 +1,4 @@
-"""DNS records for services and tasks.
+"""DNS records for services and tasks, and the choice between records of one name (decision 50).
 
 Each record belongs to a network and is visible only to the tasks attached to that network.
 """
@@ -6,10 +6,14 @@ Each record belongs to a network and is visible only to the tasks attached to th
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from enum import IntEnum
+from typing import NamedTuple
 
 from swarm import api
+from swarm.model.containers import compose_container_name, resolves_to_itself
 from swarm.model.networks import ip_of, split_link
+from swarm.model.stacks import project_of
 from swarm.worker.core.network.facts import DNS_ADDRESS, DOCKER_DNS_ADDRESS, LOCAL_NETWORK
 
 REVERSE_DOMAIN = ".in-addr.arpa"
@@ -20,15 +24,62 @@ _Key = tuple[str, str]  # DNS records are keyed by network ID and lowercase name
 
 @dataclass(frozen=True, slots=True)
 class Asker:
-    """A local task that sends DNS queries, with its networks and its custom DNS servers."""
+    """A local task or build that sends DNS queries."""
 
     task_id: str
-    network_ids: tuple[str, ...]
-    nameservers: tuple[str, ...]
+    addresses: Sequence[api.NetworkAddress]
+    service_id: str = ""
+    stack: str = ""
+    # The task's own DNS servers for external names.
+    nameservers: Sequence[str] = ()
     # Maps the alias of each of the task's links to the names that it stands for.
-    names_by_alias: Mapping[_Key, Sequence[str]]
+    names_by_alias: Mapping[_Key, Sequence[str]] = field(default_factory=dict[_Key, list[str]])
     # If this task looks up one of these names, it gets its own address and those of its peers.
-    own_address_by_name: Mapping[_Key, str]
+    own_address_by_name: Mapping[_Key, str] = field(default_factory=dict[_Key, str])
+
+    @classmethod
+    def of_task(
+        cls, task: api.Task, spec: api.ServiceSpec, addresses: Sequence[api.NetworkAddress]
+    ) -> Asker:
+        own_names = task.service_name, compose_container_name(spec, task.slot)
+        own_address_by_name = {
+            (network.network_id, name.lower()): ip_of(address)
+            for network in (spec.task.networks if resolves_to_itself(spec) else ())
+            for address in addresses
+            if address.network_id == network.network_id
+            for name in filter(None, (*own_names, *network.aliases))
+        }
+        servers = spec.task.container.dns.nameservers
+        return cls(
+            task_id=task.id,
+            addresses=addresses,
+            service_id=task.service_id,
+            stack=project_of(spec),
+            nameservers=[each for each in servers if each not in _OWN_SERVER_ADDRESSES],
+            names_by_alias=_index_links(spec.task.networks),
+            own_address_by_name=own_address_by_name,
+        )
+
+
+class _Kind(IntEnum):
+    """The kinds of names. If several services have a name, the lowest kind wins."""
+
+    FULL_NAME = 0
+    ALIAS = 1
+    TASK = 2
+    HOSTNAME = 3
+
+
+class _Record(NamedTuple):
+    """One service's values for one name on one network."""
+
+    service: api.IngressService
+    kind: _Kind
+    values: Sequence[str]
+    # Only the service's own tasks get these addresses too, so that starting replicas can meet.
+    starting: Sequence[str] = ()
+    # A program that listens on its hostname has only its primary address, from /etc/hosts.
+    is_primary: bool = False
 
 
 class NameTable:
@@ -38,9 +89,9 @@ class NameTable:
         self._networks_by_id: dict[str, api.Network] = {}
         self._services_by_id: dict[str, api.IngressService] = {}
         # Several services can share a DNS alias, so a name's records are keyed by service ID.
-        self._records: dict[_Key, dict[str, list[str]]] = {}
+        self._records: dict[_Key, dict[str, _Record]] = {}
         self._asker_by_address: dict[str, Asker] = {}
-        self._addresses_by_task: dict[str, list[str]] = {}
+        self._asker_by_task: dict[str, Asker] = {}
 
     def set_networks(self, networks: Iterable[api.Network]) -> None:
         self._networks_by_id = {network.id: network for network in networks}
@@ -60,82 +111,100 @@ class NameTable:
             if service is not None:
                 self._add_service(service)
 
-    def set_task(
-        self,
-        task_id: str,
-        addresses: Iterable[api.NetworkAddress],
-        nameservers: Sequence[str] = (),
-        networks: Sequence[api.NetworkReference] = (),
-        own_names: Sequence[str] = (),
-    ) -> None:
-        """Register a local task as a DNS client, or unregister it. See `SetLocalTask`."""
-        for address in self._addresses_by_task.pop(task_id, ()):
-            # The IP address may already have been reassigned to another task.
-            if (holder := self.find_asker(address)) and holder.task_id == task_id:
-                del self._asker_by_address[address]
-        if network_id_by_address := {ip_of(each): each.network_id for each in addresses}:
-            servers = tuple(each for each in nameservers if each not in _OWN_SERVER_ADDRESSES)
-            own = {
-                (network.network_id, name.lower()): address
-                for address, network_id in network_id_by_address.items()
-                for network in networks
-                if own_names and network.network_id == network_id
-                for name in (*own_names, *network.aliases)
-            }
-            network_ids = tuple(network_id_by_address.values())
-            asker = Asker(task_id, network_ids, servers, _index_links(networks), own)
-            self._addresses_by_task[task_id] = list(network_id_by_address)
-            self._asker_by_address |= dict.fromkeys(network_id_by_address, asker)
+    def set_asker(self, asker: Asker) -> None:
+        """Register a local task as a DNS client, or unregister it if it has no addresses."""
+        if old := self._asker_by_task.pop(asker.task_id, None):
+            for address in map(ip_of, old.addresses):
+                # The IP address may already have been reassigned to another task.
+                if self.find_asker(address) is old:
+                    del self._asker_by_address[address]
+        if asker.addresses:
+            self._asker_by_task[asker.task_id] = asker
+            self._asker_by_address |= dict.fromkeys(map(ip_of, asker.addresses), asker)
 
     def find_asker(self, address: str) -> Asker | None:
         """Return the local task with the given IP address, or None."""
         return self._asker_by_address.get(address)
 
     def resolve_name(self, asker: Asker, name: str) -> list[str] | None:
-        """Resolve a name on the querying task's networks, or return None if it is unknown.
+        """Resolve a name on the asker's networks, or return None if it is unknown.
 
-        Networks are searched in alphabetical order. A reverse lookup returns a task name.
+        The values come from one stack and one network. A reverse lookup returns a task name.
         """
         name = name.lower()
-        values: list[str] | None = None
-        for network in sorted(self._list_networks(asker), key=_name_network):
-            for spelling in (name, name.removesuffix(f".{_name_network(network).lower()}")):
-                if records := self._find_records(asker, (network.id, spelling)):
-                    values = [value for each in records for value in each]
-                if values:
-                    return values
-        return values
+        keys = [
+            (network.id, spelling)
+            for network in sorted(self._list_networks(asker), key=_rank_network)
+            for spelling in (name, name.removesuffix(f".{network.spec.annotations.name.lower()}"))
+        ]
+        # As in Docker, a link's alias comes first.
+        linked = [(key[0], each) for key in keys for each in asker.names_by_alias.get(key, ())]
+        if (values := self._choose_values(asker, linked)) is not None:
+            return values
+        for key in keys:
+            if own := asker.own_address_by_name.get(key):
+                # Programs such as Elasticsearch find their peers under a name that they all share.
+                tasks = self._records.get((key[0], f"tasks.{key[1]}"), {}).values()
+                peers = (each for each in tasks if each.service.stack == asker.stack)
+                return list(dict.fromkeys([own, *_merge_values(asker, peers)]))
+        return self._choose_values(asker, keys)
 
     def may_ask_outside(self, asker: Asker) -> bool:
-        """Return True if the task's DNS queries may be forwarded to external servers.
+        """Return True if the task's DNS queries may be forwarded to the node's name servers.
 
         A task with only internal networks could use such queries to leak data (CVE-2024-29018).
         """
-        return LOCAL_NETWORK.id in asker.network_ids or any(
-            not network.spec.internal for network in self._list_networks(asker)
-        )
+        is_local = any(each.network_id == LOCAL_NETWORK.id for each in asker.addresses)
+        return is_local or any(not network.spec.internal for network in self._list_networks(asker))
 
-    def _find_records(self, asker: Asker, key: _Key) -> list[list[str]]:
-        """Return each service's values for a name. As in Docker, a link's alias comes first."""
-        linked = [
-            values
-            for name in asker.names_by_alias.get(key, ())
-            for values in self._records.get((key[0], name), {}).values()
+    def _choose_values(self, asker: Asker, keys: Iterable[_Key]) -> list[str] | None:
+        """Return the values of the best record, and of those that share the name with it."""
+        found = [
+            (key[0], record)
+            for key in dict.fromkeys(keys)
+            for record in self._records.get(key, {}).values()
+            if not self._is_foreign_twin(asker, record)
         ]
-        if not linked and (own := asker.own_address_by_name.get(key)):
-            # Programs such as Elasticsearch find their peers under a name that they all share.
-            peers = self._records.get((key[0], f"tasks.{key[1]}"), {}).values()
-            return [[own], *([address for address in each if address != own] for each in peers)]
-        return linked or list(self._records.get(key, {}).values())
+        if not found:
+            return None
+
+        def rank(network_id: str, record: _Record) -> tuple[bool, int, int, bool, bool]:
+            # The oldest service wins between other stacks, so a newcomer can't take a name away.
+            is_foreign = record.service.stack != asker.stack
+            age = record.service.created_at_ns if is_foreign else 0
+            is_clear = not self._networks_by_id[network_id].spec.encrypted
+            return is_foreign, record.kind, age, is_clear, not record.is_primary
+
+        best_network_id, best = min(found, key=lambda pair: rank(*pair))
+        sharing = (
+            record
+            for network_id, record in found
+            if network_id == best_network_id
+            and record.service.stack == best.service.stack
+            and record.kind <= max(best.kind, _Kind.ALIAS)
+        )
+        return _merge_values(asker, sharing)
+
+    def _is_foreign_twin(self, asker: Asker, record: _Record) -> bool:
+        """Return True for a task of another stack whose hostnames the asker's stack has too.
+
+        Such a task must not stand in for a replica that the asker's stack lacks at the moment.
+        """
+        service = record.service
+        return (record.kind == _Kind.HOSTNAME and service.stack != asker.stack) and any(
+            other.service.stack == asker.stack
+            for link in asker.addresses
+            for other in self._records.get((link.network_id, service.first_hostname), {}).values()
+        )
 
     def _list_networks(self, asker: Asker) -> list[api.Network]:
         known = self._networks_by_id
-        return [known[network_id] for network_id in asker.network_ids if network_id in known]
+        return [known[each.network_id] for each in asker.addresses if each.network_id in known]
 
     def _add_service(self, service: api.IngressService) -> None:
         self._services_by_id[service.service_id] = service
-        for key, values in _build_records(service).items():
-            self._records.setdefault(key, {})[service.service_id] = values
+        for key, record in _build_records(service).items():
+            self._records.setdefault(key, {})[service.service_id] = record
 
     def _remove_service(self, service: api.IngressService) -> None:
         del self._services_by_id[service.service_id]
@@ -145,8 +214,32 @@ class NameTable:
                 del self._records[key]
 
 
-def _name_network(network: api.Network) -> str:
-    return network.spec.annotations.name
+def list_starting_namesakes(service: api.IngressService) -> list[api.IngressBackend]:
+    """Return the starting tasks whose hostname is also a name of their service.
+
+    Such a name leads to these tasks while the service has no ready one. Otherwise members such as
+    `zoo1` and `zoo2`, each a service of its own, would wait for each other forever.
+    """
+    aliases = (alias for network in service.networks for alias in network.aliases)
+    names = {name.lower() for name in (service.service_name, *aliases)}
+    return [each for each in service.backends if _is_starting(each) and each.hostname in names]
+
+
+def _is_starting(backend: api.IngressBackend) -> bool:
+    return backend.desired_state == api.TASK_STATE_RUNNING and not backend.ready
+
+
+def _rank_network(network: api.Network) -> tuple[bool, str]:
+    return not network.spec.encrypted, network.spec.annotations.name
+
+
+def _merge_values(asker: Asker, records: Iterable[_Record]) -> list[str]:
+    values: list[str] = []
+    for record in records:
+        values += record.values
+        if record.service.service_id == asker.service_id:
+            values += record.starting
+    return list(dict.fromkeys(values))
 
 
 def _index_links(networks: Iterable[api.NetworkReference]) -> dict[_Key, list[str]]:
@@ -157,33 +250,62 @@ def _index_links(networks: Iterable[api.NetworkReference]) -> dict[_Key, list[st
     return names_by_alias
 
 
-def _build_records(service: api.IngressService) -> dict[_Key, list[str]]:
+def _build_records(service: api.IngressService) -> dict[_Key, _Record]:
+    # A service's names come last, so that they replace equal names of its tasks.
     return {
-        (network.network_id, name.lower()): values
+        (network.network_id, name.lower()): record
         for network in service.networks
-        for name, values in _list_names(service, network)
+        for list_names in (_list_task_names, _list_service_names)
+        for name, record in list_names(service, network)
     }
 
 
-def _list_names(
+def _list_task_names(
     service: api.IngressService, network: api.NetworkReference
-) -> Iterator[tuple[str, list[str]]]:
-    """Yield (name, values) DNS records for a service and its ready tasks on one network."""
-
-    def pick_addresses(addresses: Iterable[api.NetworkAddress]) -> list[str]:
-        return [ip_of(each) for each in addresses if each.network_id == network.network_id]
-
-    task_addresses: list[str] = []
+) -> Iterator[tuple[str, _Record]]:
+    """Yield the records that lead to single tasks, whether they are healthy or not."""
+    # A task and its replacement share a name. It leads to the ready one, or else to the new one.
+    links_by_name: dict[tuple[str, _Kind], dict[tuple[bool, bool], list[api.NetworkAddress]]] = {}
     for backend in service.backends:
-        for address in pick_addresses(backend.addresses) if backend.ready else ():
-            name = f"{service.service_name}.{backend.slot or backend.node_id}.{backend.task_id}"
-            task_addresses.append(address)
-            yield name, [address]
-            if backend.alias:
-                yield backend.alias, [address]
-            reverse_name = ".".join(reversed(address.split("."))) + REVERSE_DOMAIN
-            yield reverse_name, [f"{name}.{network.network_name}"]
-    # These records come last, so that a service's alias replaces an equal alias of its task.
-    for name in (service.service_name, *network.aliases):
-        yield name, task_addresses if service.each_task else pick_addresses(service.addresses)
-        yield f"tasks.{name}", task_addresses
+        rank = not backend.ready, backend.desired_state > api.TASK_STATE_RUNNING
+        name = f"{service.service_name}.{backend.slot or backend.node_id}.{backend.task_id}"
+        for link in _pick_links(backend.addresses, network):
+            reverse_name = ".".join(reversed(ip_of(link).split("."))) + REVERSE_DOMAIN
+            yield reverse_name, _Record(service, _Kind.TASK, [f"{name}.{network.network_name}"])
+            yield name, _Record(service, _Kind.TASK, [ip_of(link)])
+            for shared in (backend.hostname, _Kind.HOSTNAME), (backend.alias, _Kind.TASK):
+                if shared[0]:
+                    links_by_name.setdefault(shared, {}).setdefault(rank, []).append(link)
+    if service.first_hostname:
+        # This record exists even without a task, for `NameTable._is_foreign_twin`.
+        yield service.first_hostname, _Record(service, _Kind.HOSTNAME, ())
+    for (name, kind), links_by_rank in links_by_name.items():
+        links = links_by_rank[min(links_by_rank)]
+        yield name, _Record(service, kind, [*map(ip_of, links)], is_primary=links[0].primary)
+
+
+def _list_service_names(
+    service: api.IngressService, network: api.NetworkReference
+) -> Iterator[tuple[str, _Record]]:
+    """Yield the records for a service's name and aliases, with and without "tasks."."""
+
+    def list_ips(backends: Iterable[api.IngressBackend]) -> list[str]:
+        return [ip_of(link) for each in backends for link in _pick_links(each.addresses, network)]
+
+    ready = list_ips(each for each in service.backends if each.ready)
+    starting = list_ips(filter(_is_starting, service.backends))
+    kind_by_name = dict.fromkeys(network.aliases, _Kind.ALIAS)
+    for name, kind in (kind_by_name | {service.service_name: _Kind.FULL_NAME}).items():
+        yield f"tasks.{name}", _Record(service, kind, ready, starting)
+        if service.each_task:
+            values = ready or list_ips(list_starting_namesakes(service))
+            yield name, _Record(service, kind, values, starting)
+        else:
+            virtual = _pick_links(service.addresses, network)
+            yield name, _Record(service, kind, [*map(ip_of, virtual)])
+
+
+def _pick_links(
+    addresses: Iterable[api.NetworkAddress], network: api.NetworkReference
+) -> list[api.NetworkAddress]:
+    return [each for each in addresses if each.network_id == network.network_id]

@@ -13,7 +13,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from swarm import api
-from swarm.model.containers import compose_container_name, resolves_to_itself
 from swarm.model.networks import (
     FAULTY_FALLBACKS,
     describe_overlaps,
@@ -24,6 +23,7 @@ from swarm.model.networks import (
 from swarm.worker.core import effects, events
 from swarm.worker.core.journal import Journal
 from swarm.worker.core.network.facts import Element, link_device, overlay_mtu
+from swarm.worker.core.network.names import Asker
 from swarm.worker.core.network.plan import Plan
 from swarm.worker.core.network.router_sync import RouterSync
 from swarm.worker.core.network.stored import StoredNetwork
@@ -224,7 +224,7 @@ class NetworkCore:
         self._stored.build_addresses[build_id] = address
         self._await_links(build_id, _Links([address], ()))
         self.plan.set_task(build_id, [address])
-        self._out.append(effects.SetLocalTask(build_id, [address], ()))
+        self._out.append(effects.SetLocalTask(Asker(build_id, [address])))
 
     def _await_links(self, task_id: str, links: _Links) -> None:
         self._links_by_task[task_id] = links
@@ -240,14 +240,7 @@ class NetworkCore:
         is_new = task.status.state < api.TASK_STATE_PREPARING
         if is_new and task.addresses and spec.task.networks and not self._stored.lists_task(task):
             self._early_task_ids.add(task.id)
-        nameservers = tuple(spec.task.container.dns.nameservers)
-        names = (task.service_name, compose_container_name(spec, task.slot))
-        own_names = tuple(filter(None, names)) if resolves_to_itself(spec) else ()
-        self._out.append(
-            effects.SetLocalTask(
-                task.id, links.addresses, nameservers, spec.task.networks, own_names
-            )
-        )
+        self._out.append(effects.SetLocalTask(Asker.of_task(task, spec, links.addresses)))
         return links
 
     def _choose_links(self, task: api.Task, spec: api.ServiceSpec) -> _Links:
@@ -282,7 +275,7 @@ class NetworkCore:
                 self._leaving_addresses.add(address)
                 self._leaving_ends.set(address, now + LEAVING_AFTER_END_S)
         self._trust_stored_rows()
-        self._out.append(effects.SetLocalTask(task_id, (), ()))
+        self._out.append(effects.SetLocalTask(Asker(task_id, ())))
 
     def _release_waiting_tasks(self) -> Iterator[Connected | effects.ResumeBuild]:
         for task_id, round_number in list(self._round_by_waiting_task.items()):

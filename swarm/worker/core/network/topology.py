@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from swarm import api
@@ -19,6 +19,7 @@ from swarm.worker.core.network.facts import (
     Route,
     Rule,
 )
+from swarm.worker.core.network.names import list_starting_namesakes
 from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.rules import name_home_chain, name_network_chain
 
@@ -123,12 +124,11 @@ class Topology:
             return
         for backend in service.backends:
             yield from self._plan_routes(backend)
-        backends = self._choose_backends(service)
-        links = [
-            link for each in backends for link in each.addresses if self._has_route(each, link)
-        ]
+        backends = self._choose_backends(each for each in service.backends if each.ready)
+        links = self._list_links(backends)
+        named = links or self._list_links(self._choose_backends(list_starting_namesakes(service)))
         for virtual in service.addresses:
-            targets = [ip_of(link) for link in links if link.network_id == virtual.network_id]
+            targets = [ip_of(link) for link in named if link.network_id == virtual.network_id]
             yield from _plan_virtual_address(ip_of(virtual), targets)
         targets = [ip_of(link) for link in links if self._carries_ports(link)]
         # Let the kernel balance the load if it can reach every task. Otherwise use the proxy.
@@ -161,10 +161,13 @@ class Topology:
                 if device == facts.ENCRYPTED_VXLAN:
                     yield from _plan_tunnel(node, device)
 
-    def _choose_backends(self, service: api.IngressService) -> list[api.IngressBackend]:
-        """Return a service's ready tasks, skipping those on unresponsive nodes if possible."""
-        ready = [each for each in service.backends if each.ready and not self._has_left(each)]
-        return [each for each in ready if each.node_id not in self.silent_node_ids] or ready
+    def _choose_backends(self, backends: Iterable[api.IngressBackend]) -> list[api.IngressBackend]:
+        """Return the tasks that haven't left, skipping those on unresponsive nodes if possible."""
+        present = [each for each in backends if not self._has_left(each)]
+        return [each for each in present if each.node_id not in self.silent_node_ids] or present
+
+    def _list_links(self, backends: Iterable[api.IngressBackend]) -> list[api.NetworkAddress]:
+        return [link for each in backends for link in each.addresses if self._has_route(each, link)]
 
     def _has_left(self, backend: api.IngressBackend) -> bool:
         """Return True if the backend is a local task that is stopping or has already exited."""

@@ -28,6 +28,11 @@ class RouterNames:
         return f"swarm-lan-{self.cluster_id}"
 
     @property
+    def task_namespace_prefix(self) -> str:
+        """The start of the name of each task's network namespace. The task's ID follows."""
+        return f"task-{self.mark}-"
+
+    @property
     def lan_port(self) -> str:
         return f"l-{self.mark}"
 

@@ -16,7 +16,7 @@ from typing import Any
 from aiohttp import web
 
 from swarm.worker.core.network.facts import link_device, task_mac
-from swarm.worker.runtime.namespaces import create_link
+from swarm.worker.runtime.namespaces import TaskNamespaces, create_link
 from swarm.worker.runtime.port import RuntimeFailed, TaskLinks, TaskNetwork
 
 PLUGINS = Path("/run/docker/plugins")
@@ -43,11 +43,12 @@ class NetworkDriver:
     only once, so they are saved in `directory` to survive an agent restart.
     """
 
-    def __init__(self, name: str, directory: Path) -> None:
+    def __init__(self, name: str, directory: Path, namespaces: TaskNamespaces) -> None:
         self.name = name
         self.socket_path = PLUGINS / f"{name}.sock"
         self.links: TaskLinks | None = None
         self._directory = directory
+        self._namespaces = namespaces
         self._runner: web.AppRunner | None = None
 
     @property
@@ -83,6 +84,7 @@ class NetworkDriver:
             network = _read_endpoint(path)
             if network is not None and self.links is not None:
                 await self.links.delete_link(link_device(path.stem, network.network_id))
+            self._namespaces.unlink(path.stem)
             path.unlink(missing_ok=True)
 
     async def _handle_request(self, request: web.Request) -> web.Response:
@@ -92,7 +94,7 @@ class NetworkDriver:
             if call == "NetworkDriver.CreateEndpoint":
                 answer = await self._create_endpoint(request)
             elif call == "NetworkDriver.Join":
-                answer = self._join_endpoint((await request.json())["EndpointID"])
+                answer = self._join_endpoint(await request.json())
             elif call == "NetworkDriver.DeleteEndpoint":
                 await self.delete_endpoints(endpoint_id=(await request.json())["EndpointID"])
         except (RuntimeFailed, OSError) as error:
@@ -123,10 +125,12 @@ class NetworkDriver:
         ours = {"Address": network.address, "MacAddress": task_mac(network.address)}
         return {"Interface": {key: value for key, value in ours.items() if not chosen.get(key)}}
 
-    def _join_endpoint(self, endpoint_id: str) -> dict[str, Any]:
-        network = next(map(_read_endpoint, self._directory.glob(f"*.{endpoint_id}")), None)
-        if network is None:
+    def _join_endpoint(self, body: dict[str, Any]) -> dict[str, Any]:
+        endpoint_id = body["EndpointID"]
+        path = next(self._directory.glob(f"*.{endpoint_id}"), None)
+        if path is None or (network := _read_endpoint(path)) is None:
             raise RuntimeFailed(f"The endpoint {endpoint_id} doesn't exist.")
+        self._namespaces.link_to(path.stem, body["SandboxKey"])
         return {
             "InterfaceName": {"SrcName": _interface_name(endpoint_id), "DstPrefix": "eth"},
             "Gateway": network.gateway if network.primary else "",

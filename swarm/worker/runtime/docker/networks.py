@@ -16,10 +16,11 @@ from aiodocker import Docker
 from aiodocker.networks import DockerNetwork
 
 from swarm.worker.core.network.facts import router_mark
+from swarm.worker.network.kernel.namespace import NAMESPACES
 from swarm.worker.runtime.docker.engine_networks import remove_if_unused
 from swarm.worker.runtime.docker.errors import engine_errors
 from swarm.worker.runtime.docker.network_driver import NetworkDriver, endpoint_config, listener_pid
-from swarm.worker.runtime.namespaces import NETNS_DIRECTORY, TaskNamespaces
+from swarm.worker.runtime.namespaces import TaskNamespaces
 from swarm.worker.runtime.port import Identity, RuntimeFailed, TaskLinks, TaskNetwork, TaskRun
 
 # Network cleanup has a timeout so that the agent can exit even if Docker hangs.
@@ -32,8 +33,8 @@ class DockerNetworks:
     def __init__(self, docker: Callable[[], Docker], identity: Identity, directory: Path) -> None:
         self._docker = docker
         self._mark = router_mark(identity.cluster_id, identity.node_id)
-        self._driver = NetworkDriver(f"swarm-{self._mark}", directory)
         self._namespaces = TaskNamespaces(identity)
+        self._driver = NetworkDriver(f"swarm-{self._mark}", directory, self._namespaces)
         # Track each task's networks so that they aren't removed before its container is created.
         self._names_by_task: dict[str, list[str]] = {}
         self._changing = asyncio.Lock()
@@ -48,7 +49,7 @@ class DockerNetworks:
         self._driver.links = links
         if not is_podman:
             await self._driver.serve()
-        needed = NETNS_DIRECTORY if is_podman else self._driver.socket_path
+        needed = NAMESPACES if is_podman else self._driver.socket_path
         if not _is_visible_to(pid, needed):
             await self._driver.close()
             return f"Docker can't see {needed}, as happens when it runs without root"

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from swarm import api
-from swarm.model.stacks import COMPOSE_LABEL, STACK_LABEL
 from swarm.worker.core import effects, events
 from swarm.worker.core.network.facts import DNS_ADDRESS, Element, Forward
 from swarm.worker.core.network.reservations import Published
@@ -121,14 +120,6 @@ def test_task_waits_for_the_services_on_its_network(node) -> None:
     assert node.of(effects.Start)
 
 
-def test_compose_task_knows_its_own_numbered_name(node) -> None:
-    labels = {COMPOSE_LABEL: "true", STACK_LABEL: "shop"}
-    spec = api.ServiceSpec(annotations={"name": "shop_web", "labels": labels}, replicated={})
-    node.assign("t2", spec)
-    node.pass_time(1)
-    assert "shop-web-1" in node.of(effects.SetLocalTask)[0].own_names
-
-
 def test_task_waits_while_the_kernel_rejects_its_facts(node) -> None:
     node.kernel_rejects = lambda _: True
     node.assign("t2")
@@ -177,7 +168,7 @@ def test_adopted_task_keeps_its_name_servers(node) -> None:
     node.assign("t2", spec)
     node.pass_time(1)
     (before,) = node.of(effects.SetLocalTask)
-    assert list(before.nameservers) == ["10.9.9.9"]
+    assert before.asker.nameservers == ["10.9.9.9"]
     restart_agent(node, manager_up=False)
     assert before in node.of(effects.SetLocalTask)
 

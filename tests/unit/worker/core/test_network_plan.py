@@ -91,6 +91,24 @@ def test_route_to_a_task_suits_both_nodes(path, encrypted, device, mtu) -> None:
     assert walk_from_task(index_plans(plans), "n1", "10.0.1.1", "10.0.1.100") == expect_tasks(1, 2)
 
 
+@pytest.mark.parametrize(
+    ("hostname", "is_other_ready", "reached"),
+    [("web", False, [1]), ("web", True, [2]), ("a", False, [])],
+)
+def test_starting_namesake_is_the_last_resort_of_its_name(
+    hostname, is_other_ready, reached
+) -> None:
+    plans, web = make_plans(), make_web(1, 2)
+    web.service_name = "web"
+    starting, other = web.backends
+    starting.hostname, starting.desired_state = hostname, api.TASK_STATE_RUNNING
+    starting.ready, other.ready = False, is_other_ready
+    plans["n1"].apply_assignments(api.Assignments(ingress=[web]))
+    outcomes = walk_from_task(index_plans(plans), "n1", "10.0.1.1", "10.0.1.100")
+    assert [each for each in outcomes if each in expect_tasks(1, 2)] == expect_tasks(*reached)
+    assert expect_tasks(1)[0] not in walk_to_port(plans)
+
+
 def test_encrypted_task_without_a_key_has_no_route() -> None:
     routers = index_plans(make_plans(make_node(2, wireguard_key=b""), encrypted=True))
     assert routers["n1"].find_route("10.0.1.2").device == "void"

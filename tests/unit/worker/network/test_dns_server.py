@@ -16,14 +16,17 @@ from hypothesis import strategies as st
 
 from swarm import api
 from swarm.model import limits
+from swarm.model.stacks import COMPOSE_LABEL, STACK_LABEL
 from swarm.worker.core.network.facts import DNS_ADDRESS
-from swarm.worker.core.network.names import NameTable
-from swarm.worker.network import dns_messages, dns_server
-from swarm.worker.network.dns_server import DnsServer, answer_locally, read_upstreams
+from swarm.worker.core.network.names import Asker, NameTable
+from swarm.worker.network import dns_messages, dns_upstreams
+from swarm.worker.network.dns_server import DnsServer, answer_locally
+from swarm.worker.network.dns_upstreams import Upstreams, read_upstreams
 
 PREFIXES = {"front": "10.0.1", "back": "10.0.2", "local": "10.213.0"}
 # Tasks on these networks ask from these addresses. The network `back` is internal.
 FRONT, BACK, BOTH, LOCAL = "10.0.1.251", "10.0.2.252", "10.0.1.253", "10.213.0.254"
+GREEDY = Asker("greedy", [api.NetworkAddress(network_id="front", address="127.0.0.2/8")])
 
 
 def build_addresses(networks, host):
@@ -73,7 +76,7 @@ def table():
     ]
     table.update_services(services, complete=True)
     for host, networks in enumerate([["front"], ["back"], ["front", "back"], ["local"]], 251):
-        table.set_task(f"t{host}", build_addresses(networks, host))
+        table.set_asker(Asker(f"t{host}", build_addresses(networks, host)))
     return table
 
 
@@ -108,13 +111,17 @@ def bind_pair():
         return udp, tcp
 
 
+def create_socket(_task_id, family, kind):
+    return socket.socket(family, kind)
+
+
 @asynccontextmanager
 async def serve(table, servers=list, network="front", nameservers=()):
     """Run a server for a task that has the address 127.0.0.1, and yield the server's port."""
     address = api.NetworkAddress(network_id=network, address="127.0.0.1/8")
-    table.set_task("test", [address], nameservers)
+    table.set_asker(Asker("test", [address], nameservers=nameservers))
     udp, tcp = bind_pair()
-    server = DnsServer(udp, tcp, lambda: table, servers)
+    server = DnsServer(udp, tcp, lambda: table, Upstreams(create_socket, servers))
     try:
         yield udp.getsockname()[1]
     finally:
@@ -132,8 +139,8 @@ async def upstream(monkeypatch):
     outside.set_networks([api.Network(id="front", spec={"annotations": {"name": "front"}})])
     outside.update_services([build_service("big", ["front"], 3, range(10, 210))], complete=True)
     async with serve(outside) as port:
-        monkeypatch.setattr(dns_server, "UPSTREAM_PORT", port)
-        yield
+        monkeypatch.setattr(dns_upstreams, "UPSTREAM_PORT", port)
+        yield port
 
 
 @pytest.mark.parametrize(
@@ -143,9 +150,9 @@ async def upstream(monkeypatch):
         (FRONT, "www.front", ["10.0.1.2"]),
         (FRONT, "tasks.web", ["10.0.1.11", "10.0.1.12"]),
         (FRONT, "web.2.t12", ["10.0.1.12"]),
-        (FRONT, "web.3.t13", "NXDOMAIN"),
+        (FRONT, "web.3.t13", ["10.0.1.13"]),
         (FRONT, "shop-web-2", ["10.0.1.12"]),
-        (FRONT, "shop-web-3", "NXDOMAIN"),
+        (FRONT, "shop-web-4", "NXDOMAIN"),
         (FRONT, "shop-db-1", "NXDOMAIN"),
         (FRONT, "many", ["10.0.1.31", "10.0.1.32"]),
         (FRONT, "site", ["10.0.1.2", "10.0.1.31", "10.0.1.32"]),
@@ -159,7 +166,7 @@ async def upstream(monkeypatch):
         ("10.0.1.99", "web", "REFUSED"),
     ],
 )
-def test_task_sees_ready_names_of_its_networks_only(table, sender, name, expected):
+def test_task_sees_the_names_of_its_networks_only(table, sender, name, expected):
     assert look_up(table, sender, name) == expected
 
 
@@ -252,7 +259,7 @@ async def test_query_with_many_questions_ends_the_connection(table, questions):
 
 async def test_open_queries_of_one_task_leave_room_for_others(table, upstream, monkeypatch):
     monkeypatch.setattr(limits, "OPEN_DNS_QUERIES_PER_TASK_MAX", 1)
-    table.set_task("greedy", [api.NetworkAddress(network_id="front", address="127.0.0.2/8")])
+    table.set_asker(GREEDY)
     async with serve(table, lambda: ["127.0.0.1"]) as port:
         source = ("127.0.0.2", 0)
         _, first = await asyncio.open_connection("127.0.0.1", port, local_addr=source)
@@ -265,7 +272,7 @@ async def test_open_queries_of_one_task_leave_room_for_others(table, upstream, m
 
 async def test_only_the_task_that_used_its_time_is_ignored(table, monkeypatch):
     monkeypatch.setattr(limits, "DNS_SECONDS_PER_TASK", limits.Rate(per_s=1e-12, burst=0))
-    table.set_task("greedy", [api.NetworkAddress(network_id="front", address="127.0.0.2/8")])
+    table.set_asker(GREEDY)
     async with serve(table) as port:
         with socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as greedy:
             greedy.bind(("127.0.0.2", 0))
@@ -293,16 +300,59 @@ async def test_query_of_internal_task_never_leaves_the_node(table, upstream, net
         assert bool((await ask(port, "big.front")).answer) == (network != "back")
 
 
-async def test_container_uses_its_own_name_servers(table, upstream):
-    async with serve(table, nameservers=[DNS_ADDRESS, "127.0.0.1"]) as port:
-        assert (await ask(port, "big.front")).answer
+@pytest.fixture
+def first_server(upstream):
+    """Yield the socket of a second name server, on 127.0.0.2. The test has to answer for it."""
+    with socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as server:
+        server.bind(("127.0.0.2", upstream))
+        yield server
+
+
+async def answer_next(server, name, code):
+    """Wait until the server is asked for this name, and answer with an error code."""
+    while True:
+        wire, client = await asyncio.get_running_loop().sock_recvfrom(server, 512)
+        if dns_messages.name_of(query := dns.message.from_wire(wire)) == name:
+            server.sendto(dns_messages.build_answer(query, code), client)
+            return
+
+
+@pytest.mark.parametrize("code", ["SERVFAIL", "REFUSED", "NOTIMP", "NXDOMAIN"])
+async def test_next_server_is_asked_after_a_failure(table, first_server, code):
+    async with serve(table, nameservers=["127.0.0.2", "127.0.0.1"]) as port:
+        failing = answer_next(first_server, "big.front", dns.rcode.from_text(code))
+        answer, _ = await asyncio.gather(ask(port, "big.front"), failing)
+    assert bool(answer.answer) == (code != "NXDOMAIN")
+
+
+async def test_silent_server_comes_last_until_it_answers(monkeypatch):
+    asked, silent, probed = [], {"first"}, asyncio.Event()
+
+    async def ask_server(_self, query, server, _kind=None):
+        if is_probe := query is not QUERY:
+            await probed.wait()
+        else:
+            asked.append(server.address)
+        if server.address in silent and not is_probe:
+            raise TimeoutError
+        return b"", ANSWER
+
+    monkeypatch.setattr(Upstreams, "_ask_server", ask_server)
+    upstreams = Upstreams(create_socket, lambda: ["first", "second"])
+    for _ in range(2):
+        await upstreams.forward_query(GREEDY, QUERY)
+    silent.clear()
+    probed.set()
+    await upstreams._probes.wait()
+    await upstreams.forward_query(GREEDY, QUERY)
+    assert asked == ["first", "second", "second", "first"]
 
 
 def test_address_stays_with_the_task_that_took_it_over(table):
-    table.set_task("newer", build_addresses(["front"], 251))
-    table.set_task("t251", [])
+    table.set_asker(Asker("newer", build_addresses(["front"], 251)))
+    table.set_asker(Asker("t251", []))
     assert table.find_asker(FRONT).task_id == "newer"
-    table.set_task("newer", [])
+    table.set_asker(Asker("newer", []))
     assert table.find_asker(FRONT) is None
 
 
@@ -312,10 +362,16 @@ def test_only_ip_addresses_are_used_as_upstreams(tmp_path):
     assert read_upstreams(file) == ["10.0.0.1", "::1"]
 
 
+def set_front_task(table, spec):
+    """Make the task at FRONT the fourth replica of a service."""
+    task = api.Task(id="t251", service_name="web", slot=4)
+    table.set_asker(Asker.of_task(task, spec, build_addresses(["front"], 251)))
+
+
 def test_link_is_a_name_only_for_its_own_task(table):
     links = ["Web:Shop", "db:sql", "web:many", "absent:www"]
     front = api.NetworkReference(network_id="front", links=links)
-    table.set_task("t251", build_addresses(["front"], 251), networks=[front])
+    set_front_task(table, api.ServiceSpec(task={"networks": [front]}))
     for name in ("shop", "many", "www"):
         assert look_up(table, FRONT, name) == ["10.0.1.2"]
     assert look_up(table, FRONT, "sql") == "NXDOMAIN"  # db is on another network
@@ -324,8 +380,12 @@ def test_link_is_a_name_only_for_its_own_task(table):
 
 def test_own_names_lead_to_the_task_and_its_peers(table):
     front = api.NetworkReference(network_id="front", aliases=["WWW"])
-    own_names = ["web", "shop-web-4"]
-    table.set_task("t251", build_addresses(["front"], 251), networks=[front], own_names=own_names)
+    annotations = {"name": "shop_web", "labels": {COMPOSE_LABEL: "true", STACK_LABEL: "shop"}}
+    web = build_service("web", ["front"], 2, [11, 12], aliases=["www"])
+    web.stack = "shop"
+    table.update_services([web], complete=False)
+    spec = api.ServiceSpec(annotations=annotations, replicated={}, task={"networks": [front]})
+    set_front_task(table, spec)
     assert look_up(table, FRONT, "shop-web-4") == [FRONT]
     peers = ["10.0.1.11", "10.0.1.12"]
     for name in ("web", "www", "web.front"):
@@ -341,5 +401,7 @@ def test_alias_of_a_service_wins_over_that_of_its_task(table):
 
 
 def test_dockers_dns_address_is_no_upstream_server(table):
-    table.set_task("t251", build_addresses(["front"], 251), ["127.0.0.11", "192.0.2.1"])
-    assert table.find_asker(FRONT).nameservers == ("192.0.2.1",)
+    spec = api.ServiceSpec()
+    spec.task.container.dns.nameservers.extend(["127.0.0.11", DNS_ADDRESS, "192.0.2.1"])
+    set_front_task(table, spec)
+    assert table.find_asker(FRONT).nameservers == ["192.0.2.1"]

@@ -534,6 +534,51 @@ def test_agents_get_docker_composes_container_names(routed, replicas, of_service
     assert sorted(backend.alias for backend in entry.backends) == of_tasks
 
 
+@pytest.mark.parametrize(
+    ("template", "hostnames", "first"),
+    [
+        ("MQ-{{ .Task.Slot }}", ["mq-1", "mq-2"], "mq-1"),
+        ("{{.Service.Name}}{{.Task.Slot}}", ["web1", "web2"], ""),
+        ("{{range 1000}}{{end}}slow", ["", ""], ""),
+    ],
+)
+def test_agents_get_hostnames_before_tasks_are_ready(routed, template, hostnames, first):
+    create_network(routed, "back")
+    spec = service_spec(routed, "web", "back", 2)
+    spec.task.container.hostname = template
+    commit(routed, service.create(routed.store, spec, routed.ids, ""))
+    web = routed.store.service_by_name("web").id
+    entry = Agent(routed, routed.tasks(web)[0].node_id).services[web]
+    assert sorted(each.hostname for each in entry.backends if not each.ready) == hostnames
+    assert entry.first_hostname == first
+
+
+@pytest.mark.parametrize(
+    ("db_networks", "app_networks", "warning"),
+    [
+        ("back", "back", ""),
+        ("back", "back proxy", "Each stack gets its own."),
+        ("proxy", "proxy", "Each stack gets its own."),
+        ("back", "proxy", "wiki_app can't find yours under this name"),
+    ],
+)
+def test_name_of_another_stack_causes_a_warning(routed, db_networks, app_networks, warning):
+    def create(name, on):
+        stack_name, _, alias = name.partition("_")
+        spec = service_spec(routed, name, on, aliases=[alias])
+        spec.annotations.labels[STACK_LABEL] = stack_name
+        commit(routed, service.create(routed.store, spec, routed.ids, ""))
+        return routed.store.spec(routed.store.service_by_name(name).id, 1)
+
+    for network in ("back", "proxy"):
+        create_network(routed, network)
+    create("shop_db", "proxy")
+    specs = [create("wiki_db", db_networks), create("wiki_app", app_networks)]
+    found = service.find_warnings_of_all(routed.store, specs)
+    problem = "The name db of service wiki_db also belongs to service shop_db on network proxy."
+    assert [text.startswith(f"{problem} {warning}") for text in found] == [True] * bool(warning)
+
+
 @pytest.mark.parametrize("seed", range(5))
 def test_incremental_changes_match_a_new_session(routed, seed):
     rng = random.Random(seed)

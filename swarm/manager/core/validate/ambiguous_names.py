@@ -1,0 +1,56 @@
+"""Warn about DNS names that several stacks use on one network (decision 50)."""
+
+from collections.abc import Iterator, Sequence
+
+from swarm import api
+from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import by_dns_name
+from swarm.model.networks import dns_names_of, overlay_networks_of
+from swarm.model.stacks import project_of
+
+
+def warn_of_ambiguous_names(view: View, specs: Sequence[api.ServiceSpec]) -> Iterator[str]:
+    """Yield a warning for each name of these services that another stack has on their networks.
+
+    The specs must be stored ones, because only those have the ids of their networks.
+    """
+    specs_by_stack: dict[str, list[api.ServiceSpec]] = {}
+    for spec in specs:
+        specs_by_stack.setdefault(project_of(spec), []).append(spec)
+    for stack, members in specs_by_stack.items():
+        owner_by_name = {name: spec for spec in members for _, name in dns_names_of(spec)}
+        networks = {n.network_id: n for spec in members for n in overlay_networks_of(spec.task)}
+        for network in networks.values():
+            for name, owner in owner_by_name.items():
+                if other := _find_foreign_service(view, stack, network.network_id, name):
+                    problem = (
+                        f"The name {name} of service {owner.annotations.name} also belongs to "
+                        f"service {other} on network {network.network_name}."
+                    )
+                    yield f"{problem} {_describe_effect(name, owner, network.network_id, members)}"
+
+
+def _find_foreign_service(view: View, stack: str, network_id: str, name: str) -> str:
+    """Return a service of another stack that has this name on the network, or ""."""
+    found = (
+        service.name
+        for row in view.find(api.ServiceRevision, by_dns_name, (network_id, name))
+        if project_of(row.spec) != stack
+        and (service := view.service(row.service_id)) is not None
+        and service.revision == row.revision
+    )
+    return min(found, default="")
+
+
+def _describe_effect(
+    name: str, owner: api.ServiceSpec, network_id: str, members: Sequence[api.ServiceSpec]
+) -> str:
+    named_on = {key for key, each in dns_names_of(owner) if each == name}
+    for spec in members:
+        joined = {network.network_id for network in spec.task.networks}
+        if network_id in joined and joined.isdisjoint(named_on):
+            return (
+                f"{spec.annotations.name} can't find yours under this name, so it reaches the "
+                "other one. Put both of your services on one network."
+            )
+    return "Each stack gets its own. From other stacks, use the service's full name."

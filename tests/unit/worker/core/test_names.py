@@ -1,0 +1,126 @@
+"""Tests of which record answers if several stacks, services or tasks have the same name."""
+
+import itertools
+
+import pytest
+
+from swarm import api
+from swarm.worker.core.network.names import Asker, NameTable
+
+NUMBERS = {"proxy": 1, "shop": 2, "wiki": 3, "zvault": 4}  # The network zvault is encrypted.
+READY, STARTING, WAITING, STOPPING = (
+    {"ready": True, "desired_state": api.TASK_STATE_RUNNING},
+    {"desired_state": api.TASK_STATE_RUNNING},
+    {"desired_state": api.TASK_STATE_READY},
+    {"desired_state": api.TASK_STATE_SHUTDOWN},
+)
+
+
+def build_links(networks, host):
+    """Return addresses such as 10.0.1.HOST. The last one is the primary address."""
+    names = networks.split()
+    return [
+        api.NetworkAddress(
+            network_id=name, address=f"10.0.{NUMBERS[name]}.{host}/24", primary=name == names[-1]
+        )
+        for name in names
+    ]
+
+
+def build_service(name, networks, host, *tasks, **fields):
+    """Return a service named STACK_ALIAS. `host` ends its virtual addresses, and is also its age.
+
+    Each task is a hostname and a state. The tasks' addresses end with the next numbers.
+    """
+    stack, _, alias = name.rpartition("_")
+    service = api.IngressService(service_id=name, service_name=name, stack=stack, **fields)
+    service.created_at_ns = host
+    for link in build_links(networks, host):
+        service.networks.add(network_id=link.network_id, aliases=[alias])
+        service.addresses.add(network_id=link.network_id, address=link.address)
+    for number, (hostname, state) in enumerate(tasks, host + 1):
+        service.backends.add(hostname=hostname, addresses=build_links(networks, number), **state)
+    return service
+
+
+def resolve(name, services, asker="wiki_app", networks="proxy wiki zvault"):
+    """Return the sorted answer, after checking that the order of the services doesn't matter."""
+    answers = []
+    for ordered in itertools.permutations(services):
+        table = NameTable()
+        table.set_networks(
+            api.Network(id=key, spec={"annotations": {"name": key}, "encrypted": key == "zvault"})
+            for key in NUMBERS
+        )
+        table.update_services(ordered, complete=True)
+        client = Asker("t", build_links(networks, 250), asker, asker.rpartition("_")[0])
+        answers.append(sorted(table.resolve_name(client, name) or ()))
+    assert all(answer == answers[0] for answer in answers)
+    return answers[0]
+
+
+SHOP_DB, BLOG_DB = build_service("shop_db", "proxy", 10), build_service("blog_db", "proxy", 20)
+WIKI_DB, PLAIN_DB = build_service("wiki_db", "wiki", 30), build_service("db", "proxy", 40)
+
+
+@pytest.mark.parametrize(
+    ("name", "services", "expected"),
+    [
+        ("db", [SHOP_DB, PLAIN_DB, WIKI_DB], ["10.0.3.30"]),
+        ("db", [SHOP_DB, build_service("wiki_db", "proxy", 30)], ["10.0.1.30"]),
+        ("db", [SHOP_DB, build_service("wiki_db", "wiki", 30, each_task=True)], []),
+        ("db", [SHOP_DB, build_service("wiki_pg", "wiki", 30, ("db", READY))], ["10.0.3.31"]),
+        ("tasks.db", [build_service("shop_db", "proxy", 10, ("a", READY)), WIKI_DB], []),
+        ("db", [SHOP_DB, BLOG_DB], ["10.0.1.10"]),
+        ("db", [SHOP_DB, PLAIN_DB], ["10.0.1.40"]),
+        ("db", [BLOG_DB, build_service("shop_pg", "proxy", 10, ("db", READY))], ["10.0.1.20"]),
+        ("db.proxy", [SHOP_DB, WIKI_DB], ["10.0.1.10"]),
+        ("shop_db", [SHOP_DB, WIKI_DB], ["10.0.1.10"]),
+        ("db", [build_service("wiki_db", "proxy zvault", 30)], ["10.0.4.30"]),
+    ],
+)
+def test_own_stack_wins_and_stacks_never_mix(name, services, expected):
+    assert resolve(name, services) == expected
+
+
+@pytest.mark.parametrize(
+    ("states", "host"),
+    [
+        ([STARTING], 11),
+        ([STOPPING], 11),
+        ([READY, STARTING], 11),
+        ([READY, WAITING], 11),
+        ([STOPPING, WAITING], 12),
+        ([STOPPING, READY], 12),
+    ],
+)
+def test_hostname_leads_to_the_ready_task_or_the_new_one(states, host):
+    service = build_service("wiki_mq", "wiki", 10, *(("mq-1", state) for state in states))
+    assert resolve("MQ-1", [service]) == [f"10.0.3.{host}"]
+
+
+def test_hostname_leads_to_the_primary_address():
+    service = build_service("wiki_mq", "proxy wiki", 10, ("mq-1", READY))
+    assert resolve("mq-1", [service]) == ["10.0.3.11"]
+    assert resolve("mq-1", [service], networks="proxy") == ["10.0.1.11"]
+
+
+def test_missing_replica_is_not_replaced_by_another_stacks():
+    theirs = build_service("shop_mq", "proxy", 10, ("mq-2", READY), first_hostname="mq-1")
+    ours = build_service("wiki_mq", "wiki", 20, first_hostname="mq-1")
+    assert resolve("mq-2", [theirs]) == ["10.0.1.11"]
+    assert resolve("mq-2", [theirs, ours]) == []
+
+
+@pytest.mark.parametrize("name", ["es", "tasks.es"])
+def test_only_replicas_see_their_starting_peers(name):
+    tasks = ("a", READY), ("b", STARTING), ("c", STOPPING), ("d", WAITING)
+    service = build_service("wiki_es", "wiki", 10, *tasks, each_task=True)
+    assert resolve(name, [service]) == ["10.0.3.11"]
+    assert resolve(name, [service], asker="wiki_es") == ["10.0.3.11", "10.0.3.12"]
+
+
+@pytest.mark.parametrize(("other", "host"), [(STOPPING, 11), (READY, 12)])
+def test_namesake_task_answers_while_none_is_ready(other, host):
+    service = build_service("wiki_zk", "wiki", 10, ("zk", STARTING), ("zk", other), each_task=True)
+    assert resolve("zk", [service]) == [f"10.0.3.{host}"]
