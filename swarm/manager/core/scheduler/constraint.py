@@ -1,7 +1,8 @@
 """Parse and evaluate Docker's placement constraints, such as "node.labels.zone == north".
 
 Values are case-insensitive and label names are case-sensitive. `node.ip` accepts an address or a
-network. See SwarmKit's manager/constraint/constraint.go.
+network. See SwarmKit's manager/constraint/constraint.go. Unlike there, a constraint can have any
+character that a label can have, and its value can be in quotes.
 """
 
 import re
@@ -21,8 +22,9 @@ _PLAIN_KEYS = (
     "node.platform.os",
     "node.platform.arch",
 )
-_KEY = re.compile(r"[a-z0-9](?:[a-z0-9_.\-]*[a-z0-9])?", re.IGNORECASE)
-_VALUE = re.compile(r"[a-z0-9:\-_\s.*()?+\[\]\\^$|/]+", re.IGNORECASE)
+_QUOTED = re.compile(r"""(["'])(.*)\1""", re.DOTALL)
+# Without quotes, such a value comes from an unset variable, a typo or two joined constraints.
+_NEEDS_QUOTES = re.compile(r"^$|^=|[=!]=")
 # Docker accepts two names for an architecture, such as x86_64 (uname) and amd64 (Go).
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 
@@ -48,7 +50,8 @@ class Constraint:
         return self._equals_value(value) == self.equal
 
     def __str__(self) -> str:
-        return f"{self.key}{'==' if self.equal else '!='}{self.value}"
+        value = f'"{self.value}"' if _NEEDS_QUOTES.search(self.value) else self.value
+        return f"{self.key}{'==' if self.equal else '!='}{value}"
 
     def _equals_value(self, value: str | None) -> bool:
         if value is None:
@@ -69,12 +72,8 @@ class Constraint:
 def parse(expression: str) -> Constraint:
     """Parse KEY==VALUE or KEY!=VALUE. Raise InvalidConstraint if it is malformed."""
     position, equal = _find_operator(expression)
-    key, value = expression[:position].strip(), expression[position + 2 :].strip()
-    if not _KEY.fullmatch(key):
-        raise InvalidConstraint(f"constraint '{expression}': key '{key}' is invalid")
-    if not _VALUE.fullmatch(value):
-        raise InvalidConstraint(f"constraint '{expression}': value '{value}' is invalid")
-    key = _known_key(key, expression)
+    key = _known_key(expression[:position].strip(), expression)
+    value = _parse_value(expression[position + 2 :].strip(), expression)
     network = _parse_network(value, expression) if key == "node.ip" else None
     if key == "node.role" and value.lower() not in ("manager", "worker"):
         raise InvalidConstraint(f"constraint '{expression}': node.role must be manager or worker")
@@ -124,6 +123,17 @@ def _known_key(key: str, expression: str) -> str:
         f"constraint '{expression}': unknown key '{key}'. Use {', '.join(_PLAIN_KEYS)}, "
         "node.labels.NAME or engine.labels.NAME."
     )
+
+
+def _parse_value(text: str, expression: str) -> str:
+    if quoted := _QUOTED.fullmatch(text):
+        return quoted[2]
+    if _NEEDS_QUOTES.search(text):
+        raise InvalidConstraint(
+            f"constraint '{expression}': value '{text}' is invalid. If you mean exactly this "
+            f'value, write "{text}" with the quotes.'
+        )
+    return text
 
 
 def _parse_network(value: str, expression: str) -> IPv4Network | IPv6Network:

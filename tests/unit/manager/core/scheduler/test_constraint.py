@@ -61,18 +61,39 @@ def test_all_constraints_must_match() -> None:
     [
         ("node.role=manager", "expected KEY==VALUE"),
         ("", "expected KEY==VALUE"),
-        ("==x", "key '' is invalid"),
+        ("==x", "unknown key ''"),
         ("node.role==", "value '' is invalid"),
         ("node.role==boss", "manager or worker"),
         ("node.name==x", "unknown key 'node.name'"),
-        ("node.labels.==x", "key 'node.labels.' is invalid"),
+        ("node.labels.==x", "unknown key 'node.labels.'"),
         ("node.ip==10.1.2.300", "is not an address or a network such as"),
-        ("node.id==a;b", "value 'a;b' is invalid"),
+        ("node.labels.a!=", 'write "" with the quotes'),
+        ("node.labels.a!==b", "value '=b' is invalid"),
+        ("node.labels.a!=b && node.labels.c==d", "is invalid"),
     ],
 )
 def test_invalid_constraint_is_rejected(expression: str, why: str) -> None:
     with pytest.raises(InvalidConstraint, match=why):
         parse(expression)
+
+
+@pytest.mark.parametrize(
+    ("key", "value", "written"),
+    [
+        ("topology.kubernetes.io/zone", "a", "a"),
+        ("owner:team_", "ops@example.com,dev", "ops@example.com,dev"),
+        ("größe", "groß", " groß"),
+        ("ssd", "", '""'),
+        ("token", "YQ==", "'YQ=='"),
+    ],
+)
+def test_constraint_can_name_any_label(key: str, value: str, written: str) -> None:
+    labelled = api.Node(spec=api.NodeSpec(annotations=api.Annotations(labels={key: value})))
+    constraint = parse(f"node.labels.{key}=={written}")
+    assert constraint.matches(labelled)
+    assert not constraint.matches(api.Node())
+    assert parse(str(constraint)) == constraint
+    assert label_key(f"node.labels.{key}") == constraint.key
 
 
 def test_only_labels_count_in_a_spread_preference() -> None:
