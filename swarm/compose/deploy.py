@@ -13,7 +13,7 @@ from swarm.model import defaults
 from swarm.model.docker import enum_names
 from swarm.model.docker.restart import parse_restart
 from swarm.model.modes import drop_inapplicable_settings
-from swarm.model.units import parse_bytes, parse_cpus
+from swarm.model.units import parse_bytes, parse_cpus, quota_to_nano_cpus
 
 _DEPLOY_PATH_BY_LEGACY_KEY: dict[str, tuple[str, ...]] = {
     "scale": ("deploy", "replicas"),
@@ -28,6 +28,7 @@ _AMOUNTS: dict[str, Callable[[str], int]] = {
     "mem_limit": parse_bytes,
     "mem_reservation": parse_bytes,
 }
+_MICROSECONDS_MAX = 2**32 - 1
 _MODES = {m: m for m in ("replicated", "global", "replicated-job", "global-job")}
 
 
@@ -53,7 +54,12 @@ def apply_deploy(spec: api.ServiceSpec, fields: Fields) -> None:
     _check_legacy_keys(fields)
     if deploy is None:
         spec.replicated.replicas = defaults.REPLICAS if scale is None else scale
-        return
+    else:
+        _apply_section(spec, deploy, scale)
+    _apply_fine_limits(spec.task.resources, fields)
+
+
+def _apply_section(spec: api.ServiceSpec, deploy: Fields, scale: int | None) -> None:
     _apply_mode(spec, deploy, scale)
     spec.annotations.labels.update(deploy.text_map("labels"))
     spec.endpoint.mode = deploy.enum_value("endpoint_mode", enum_names.ENDPOINT_MODE)
@@ -170,3 +176,30 @@ def _apply_old_resources(task: api.TaskSpec, fields: Fields) -> None:
     task.resources.limits.memory_bytes = fields.size_bytes("mem_limit") or 0
     task.resources.reservations.memory_bytes = fields.size_bytes("mem_reservation") or 0
     task.resources.pids_limit = fields.integer("pids_limit") or 0
+
+
+def _apply_fine_limits(resources: api.ResourceRequirements, fields: Fields) -> None:
+    """Apply the limits that `deploy.resources` doesn't have."""
+    limits = resources.limits
+    quota_us = fields.integer("cpu_quota", -1, _MICROSECONDS_MAX) or 0
+    by_quota = quota_to_nano_cpus(quota_us, fields.count("cpu_period", _MICROSECONDS_MAX) or 0)
+    limits.nano_cpus = min(filter(None, (limits.nano_cpus, by_quota)), default=0)
+    resources.cpuset = fields.text("cpuset")
+    if (swappiness := fields.integer("mem_swappiness", -1, 100)) not in (None, -1):
+        resources.memory_swappiness = swappiness
+    _apply_swap_limit(resources, fields)
+    fields.section("blkio_config")  # Its keys are ignored or refused one by one.
+
+
+def _apply_swap_limit(resources: api.ResourceRequirements, fields: Fields) -> None:
+    memory_bytes, written = resources.limits.memory_bytes, fields.node.get("memswap_limit")
+    if isinstance(written, Scalar) and written.text == "-1":
+        fields.pop_node("memswap_limit")
+        if memory_bytes:
+            resources.swap_bytes = -1
+    elif total_bytes := fields.size_bytes("memswap_limit"):
+        if not 0 < memory_bytes <= total_bytes:
+            raise fields.error(
+                "memswap_limit", "includes the memory. Set mem_limit to the same size or less."
+            )
+        resources.swap_bytes = total_bytes - memory_bytes

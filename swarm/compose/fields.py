@@ -1,6 +1,6 @@
 """Typed access to the keys of a Compose mapping.
 
-Keys that are never read produce a warning, so nothing is silently ignored.
+Keys that are never read produce a warning or an error, so nothing is silently ignored.
 """
 
 from __future__ import annotations
@@ -13,7 +13,17 @@ from typing import TypeVar
 
 from swarm.compose.errors import ComposeError
 from swarm.compose.project import Note
-from swarm.compose.tree import Mapping, Node, Plain, Scalar, as_listing, as_mapping, as_text
+from swarm.compose.tree import (
+    Mapping,
+    Node,
+    Plain,
+    Scalar,
+    as_listing,
+    as_mapping,
+    as_text,
+    to_plain,
+)
+from swarm.compose.unsupported import Ignored, Refused, Rules
 from swarm.model.docker.enum_names import EnumNames, Member
 from swarm.model.units import NS_PER_HOUR, parse_bytes, parse_cpus, parse_duration
 
@@ -29,7 +39,7 @@ class Fields:
         self.node = node
         self.path = path
         self._left = {k: v for k, v in node.entries.items() if not k.startswith("x-")}
-        self._inner: list[Fields] = []
+        self._inner: list[tuple[str, Fields]] = []
 
     def pop_node(self, key: str) -> Node | None:
         """Mark the key as read and return its YAML node.
@@ -111,18 +121,15 @@ class Fields:
         node = self.pop_node(key)
         if node is None:
             return None
-        return self._add_child(as_mapping(node, self.path_of(key)), self.path_of(key))
+        return self._add_child(key, node)
 
     def section_list(self, key: str) -> list[Fields]:
         """Return the list of nested mappings at `key`."""
         listing = as_listing(self.pop_node(key), self.path_of(key))
-        return [
-            self._add_child(as_mapping(item, self.path_of(key)), f"{self.path_of(key)}[{number}]")
-            for number, item in enumerate(listing.items)
-        ]
+        return [self._add_child(key, item, f"[{number}]") for number, item in enumerate(listing)]
 
     def path_of(self, key: str) -> str:
-        return f"{self.path}.{key}"
+        return f"{self.path}.{key}" if key else self.path
 
     def error(self, key: str, reason: str) -> ComposeError:
         return ComposeError(self.node.place_of(key), f"{self.path_of(key)} {reason}")
@@ -130,23 +137,39 @@ class Fields:
     def note(self, key: str, text: str) -> Note:
         return Note(self.node.place_of(key), f"{self.path_of(key)} {text}")
 
-    def unread_notes(self, why: dict[str, str]) -> list[Note]:
+    def unsupported(self, key: str, remedy: str, value: str = "") -> ComposeError:
+        """Return the error for a key, or one of its values, that must not be ignored."""
+        what = f"has {value}, which is" if value else "is"
+        return self.error(key, f"{what} not supported, and ignoring it would be unsafe. {remedy}")
+
+    def unread_notes(self, rules: Rules, prefix: str = "") -> list[Note]:
         """Return warnings for the keys that were never read, sorted by line number.
 
-        Keys in nested mappings are included.
+        Keys in nested mappings are included. Raise ComposeError unless `rules` lets us ignore them.
         """
-        notes = [self.note(key, _ignored_text(why.get(key))) for key in self._left]
-        for inner in self._inner:
-            notes += inner.unread_notes({})
+        notes = [self._ignore_key(key, rules.get(prefix + key, Refused())) for key in self._left]
+        for key, inner in self._inner:
+            notes += inner.unread_notes(rules, f"{prefix}{key}.")
         return sorted(notes, key=lambda note: note.place.line)
 
+    def _ignore_key(self, key: str, rule: Ignored | Refused) -> Note:
+        if isinstance(rule, Ignored):
+            return self.note(key, f"is ignored: {rule.reason}" if rule.reason else "is ignored")
+        node = self._left[key]
+        if isinstance(node, Scalar):
+            if node.text and not re.fullmatch(rule.harmless, node.spelling or node.text):
+                raise self.unsupported(key, rule.remedy, f"the value {node.spelling or node.text}")
+        elif to_plain(node):
+            raise self.unsupported(key, rule.remedy)
+        return self.note(key, "is ignored")
+
     def ignore_rest(self) -> None:
-        """Suppress the warnings about this mapping's unread keys."""
+        """Suppress the warnings and errors about this mapping's unread keys."""
         self._left.clear()
 
-    def _add_child(self, node: Mapping, path: str) -> Fields:
-        inner = Fields(node, path)
-        self._inner.append(inner)
+    def _add_child(self, key: str, node: Node, position: str = "") -> Fields:
+        inner = Fields(as_mapping(node, self.path_of(key)), self.path_of(key) + position)
+        self._inner.append((key, inner))
         return inner
 
     def _read_scalar(self, key: str, wanted: str, convert: Callable[[Plain], _T]) -> _T | None:
@@ -161,10 +184,6 @@ class Fields:
             raise ComposeError(
                 node.place, f"{self.path_of(key)} is {node.text}, but it must be {wanted}"
             ) from None
-
-
-def _ignored_text(reason: str | None) -> str:
-    return f"is ignored: {reason}" if reason else "is ignored"
 
 
 def _parse_finite(value: Plain) -> float:

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import re
+
 from swarm import api
 from swarm.compose.fields import Fields
 from swarm.compose.project import Note, Project
 from swarm.compose.tree import Mapping, Node, Scalar, as_listing, as_text
 from swarm.model.devices import ALL_DEVICES, check_device, parse_device, parse_device_count
 from swarm.model.security_options import parse_security_options
+
+# These unsupported security options would only give a container more rights.
+_LOOSENING_OPTION = re.compile(r"(systempaths|writable-cgroups|unmask)([=:].*)?|label[=:]nested")
 
 
 def apply_host_access(
@@ -82,6 +87,8 @@ def _apply_security_options(
                 [option], lambda name: project.contents["seccomp", name]
             )
         except ValueError:
+            if not _LOOSENING_OPTION.fullmatch(option):
+                raise fields.unsupported("security_opt", "Correct or remove it.", option) from None
             notes.append(fields.note("security_opt", f"has {option}, which is ignored"))
         else:
             if privileges.ByteSize():

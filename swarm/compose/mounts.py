@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 
 from swarm import api
@@ -10,6 +11,7 @@ from swarm.compose.names import Names
 from swarm.compose.project import Note, Project
 from swarm.compose.tree import Scalar
 from swarm.model import defaults
+from swarm.model.container_values import check_subpath
 from swarm.model.docker import enum_names
 from swarm.model.stacks import STACK_LABEL
 from swarm.model.units import parse_bytes
@@ -18,6 +20,11 @@ from swarm.model.volumes import apply_tmpfs_option, is_named_volume
 _SHM = "/dev/shm"  # noqa: S108 - a path in the container
 # Docker has these mount types, but none of our runtimes supports them.
 _UNSUPPORTED_TYPES = ("cluster", "image", "npipe")
+# Ignoring these options of a mount protects no less. A tmpfs has half of the memory by default.
+_HARMLESS_OPTION = re.compile(
+    r"cached|consistent|delegated|default|defaults|r?(bind|private|shared|slave)|U|suid|dev|exec"
+    r"|(no|rel|strict)?(dir)?atime|a?sync|(no)?tmpcopyup|size=([5-9][0-9]|100)%"
+)
 
 
 def apply_mounts(
@@ -55,6 +62,8 @@ def apply_volumes_from(
             text = f"has {entry}, which is ignored: name a service"
             notes.append(fields.note("volumes_from", text))
             continue
+        if not set(mode.split(",")) <= {"", "ro", "rw", "z", "Z"}:
+            raise fields.unsupported("volumes_from", "Write ro or rw.", f"the mode {mode}")
         taken = {mount.target for mount in container.mounts}
         for mount in container_by_service[service].mounts:
             if mount.type == api.MOUNT_TYPE_TMPFS or mount.target in taken:
@@ -69,7 +78,10 @@ def apply_volumes_from(
 
 def _parse_mount(volume: Fields, project: Project, names: Names, notes: list[Note]) -> api.Mount:
     kind = volume.one_of("type", enum_names.MOUNT_TYPE.by_name)
-    if option := volume.text("consistency"):
+    for option in filter(None, volume.text("consistency").split(",")):
+        if not _HARMLESS_OPTION.fullmatch(option):
+            remedy = "Remove it. For a read-only mount, write ro."
+            raise volume.unsupported("", remedy, f"the option {option}")
         notes.append(volume.note("consistency", f"{option} is ignored"))
     mount = api.Mount(
         source=volume.text("source"),
@@ -84,6 +96,11 @@ def _parse_mount(volume: Fields, project: Project, names: Names, notes: list[Not
         mount.bind_create_source = bool(bind.boolean("create_host_path"))
     if (options := volume.section("volume")) is not None:
         mount.volume_no_copy = bool(options.boolean("nocopy"))
+        mount.volume_subpath = options.text("subpath")
+        try:
+            check_subpath(mount)
+        except ValueError as error:
+            raise volume.error("volume", f"has an {error}") from None
     if (tmpfs := volume.section("tmpfs")) is not None:
         mount.tmpfs_size_bytes = tmpfs.size_bytes("size") or 0
         mount.tmpfs_mode = tmpfs.file_mode("mode") or 0
@@ -107,7 +124,7 @@ def apply_volume(mount: api.Mount, project: Project, names: Names, notes: list[N
 
 
 def _parse_tmpfs(line: str, fields: Fields, notes: list[Note]) -> api.Mount:
-    """Parse a tmpfs entry of the form TARGET[:OPTION,…]. Sizes in percent are ignored."""
+    """Parse a tmpfs entry of the form TARGET[:OPTION,…], or raise ComposeError."""
     target, _, options = line.partition(":")
     mount = api.Mount(type=api.MOUNT_TYPE_TMPFS, target=target)
     for option in filter(None, options.split(",")):
@@ -118,6 +135,8 @@ def _parse_tmpfs(line: str, fields: Fields, notes: list[Note]) -> api.Mount:
             elif key == "mode":
                 mount.tmpfs_mode = int(value, 8)
             elif not apply_tmpfs_option(mount, option):
+                if not _HARMLESS_OPTION.fullmatch(option):
+                    raise fields.unsupported("tmpfs", "Remove it, or set a size like 64m.", option)
                 notes.append(fields.note("tmpfs", f"has the option {option}, which is ignored"))
         except ValueError:
             raise fields.error("tmpfs", f"has {option}, which is not a valid {key}") from None

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable
 from ipaddress import IPv4Network
 
 from swarm import api
+from swarm.compose import unsupported
 from swarm.compose.dialect import Dialect
 from swarm.compose.fields import Fields
 from swarm.compose.names import Names
@@ -19,6 +20,8 @@ from swarm.model.networks import (
     OVERLAP_OPTION,
     PREDEFINED,
     PREFIX_LENGTH_MAX,
+    PROTECTIVE_OPTION_REMEDY,
+    find_protective_option,
     is_host_address,
     parse_subnet,
     split_link,
@@ -27,9 +30,9 @@ from swarm.model.stacks import DEFAULT_NETWORK, STACK_LABEL
 
 # Single-host Compose files often use the "bridge" driver, which we treat as "overlay".
 _DRIVERS = ("", OVERLAY, "bridge")
-_IGNORED_REASONS = {
-    "ipv6_address": "networks have only IPv4",
-}
+# These modes put a container on Docker's default bridge, where no other service can reach it.
+_BRIDGE_MODES = ("bridge", "default")
+_INTERFACE_NAME_OPTION = f"{DOCKER_OPTION_PREFIX}endpoint.ifname"
 
 
 def parse_references(
@@ -53,13 +56,8 @@ def parse_references(
     pairs = map(split_link, fields.text_list("links"))
     links = [f"{names.scoped(target)}:{alias}" for target, alias in pairs if alias != target]
     joined = as_mapping(fields.pop_node("networks"), fields.path_of("networks")).entries
-    mode = fields.text("network_mode")
-    if mode in PREDEFINED:
-        if joined:
-            raise fields.error("network_mode", "can't be used together with networks")
-        return [api.NetworkReference(network_id=mode)]
-    if mode:
-        notes.append(fields.note("network_mode", "is ignored: only host and none are supported"))
+    if mode := fields.text("network_mode"):
+        return _parse_mode(mode, fields, has_networks=bool(joined))
     references: list[api.NetworkReference] = []
     for key in joined or [DEFAULT_NETWORK]:
         path = f"{fields.path_of('networks')}.{key}"
@@ -72,16 +70,29 @@ def parse_references(
             reference.links.extend(links)
             _apply_driver_options(reference, settings, notes)
         references.append(reference)
-        notes += settings.unread_notes(_IGNORED_REASONS)
+        notes += settings.unread_notes(unsupported.ATTACHMENT)
     return references
+
+
+def _parse_mode(mode: str, fields: Fields, *, has_networks: bool) -> list[api.NetworkReference]:
+    if mode not in (*PREDEFINED, *_BRIDGE_MODES):
+        remedy = "Use networks instead, or run programs that must share a network in one container."
+        raise fields.unsupported("network_mode", remedy, f"the value {mode}")
+    if has_networks:
+        raise fields.error("network_mode", "can't be used together with networks")
+    if mode in _BRIDGE_MODES and fields.node.get("links"):
+        raise fields.error("network_mode", "can't be used together with links. Remove it.")
+    return [] if mode in _BRIDGE_MODES else [api.NetworkReference(network_id=mode)]
 
 
 def _apply_driver_options(
     reference: api.NetworkReference, settings: Fields, notes: list[Note]
 ) -> None:
     for key, value in settings.text_map("driver_opts").items():
-        if key.startswith(DOCKER_OPTION_PREFIX):
+        if key == _INTERFACE_NAME_OPTION:
             notes.append(settings.note("driver_opts", f"{key} is ignored: it is not supported"))
+        elif key.startswith(DOCKER_OPTION_PREFIX):
+            raise settings.unsupported("driver_opts", "Remove it, or use sysctls.", key)
         else:
             reference.driver_options[key] = value
 
@@ -101,7 +112,9 @@ def parse_networks(
         if not is_external:
             fixed = {joined.fixed_address for joined in members}
             spec_by_name.setdefault(name, _parse_spec(name, fields, names.stack, fixed, notes))
-        notes += fields.unread_notes({})
+        notes += fields.unread_notes(
+            unsupported.EXTERNAL_NETWORK if is_external else unsupported.NETWORK
+        )
     return list(spec_by_name.values())
 
 
@@ -116,11 +129,15 @@ def _read_definition(project: Project, key: str) -> Fields:
 def _parse_spec(
     name: str, fields: Fields, stack: str, fixed: Collection[str], notes: list[Note]
 ) -> api.NetworkSpec:
-    if fields.text("driver") not in _DRIVERS:
-        notes.append(fields.note("driver", "is ignored: every network is an overlay network"))
+    if (driver := fields.text("driver")) not in _DRIVERS:
+        raise fields.unsupported(
+            "driver", "Remove it to get an overlay network.", f"the value {driver}"
+        )
     if fields.boolean("enable_ipv6"):
         notes.append(fields.note("enable_ipv6", "is ignored: networks have only IPv4"))
     options = fields.text_map("driver_opts")
+    if option := find_protective_option(options):
+        raise fields.unsupported("driver_opts", PROTECTIVE_OPTION_REMEDY, option)
     notes += [
         fields.note("driver_opts", f"{key} is ignored: only encrypted and allow-overlap count")
         for key in options

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TypeVar
 
 from swarm import api
+from swarm.compose import unsupported
 from swarm.compose.errors import ComposeError
 from swarm.compose.fields import Fields
 from swarm.compose.names import Names
@@ -64,7 +65,7 @@ def owned_specs(
                 data=_read_data(fields, project.contents.get((section, key))),
             )
             specs.append(spec)
-        notes += fields.unread_notes({"driver": "the cluster stores all secrets itself"})
+        notes += fields.unread_notes(unsupported.SECRET)
     return specs
 
 

@@ -1,6 +1,6 @@
 """Convert a Compose service to a ServiceSpec.
 
-Unsupported keys produce a warning with their line number. Where possible, the conversion matches
+unsupported.py says what happens to the other keys. Where possible, the conversion matches
 `docker stack deploy` (docker/cli, cli/compose/convert).
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from swarm import api
+from swarm.compose import unsupported
 from swarm.compose.command_words import split_command
 from swarm.compose.deploy import apply_deploy, apply_restart
 from swarm.compose.dialect import Dialect
@@ -27,16 +28,6 @@ from swarm.model.defaults import LOG_DRIVER
 from swarm.model.placeholders import escape_foreign_templates
 from swarm.model.stacks import COMPOSE_LABEL, CONTAINER_NAME_LABEL, IMAGE_LABEL, STACK_LABEL
 
-# Maps ignored Compose keys to the explanation shown in their warning.
-_IGNORED_REASONS = {
-    "pull_policy": "only `compose` uses it",
-    "attach": "only `compose up` uses it",
-    "develop": "only `compose watch` uses it",
-    "volumes_from": "use the same named volume in both services instead",
-    "domainname": "put the domain in hostname",
-    "annotations": "use labels instead",
-    "external_links": "put both services on the same external network",
-}
 _RETRIES_MAX = 2**31 - 1
 _CONDITIONS: dict[str, api.DependencyCondition.ValueType] = {
     "service_started": api.DEPENDENCY_CONDITION_STARTED,
@@ -80,7 +71,7 @@ def service_spec(
     _apply_dependencies(spec, fields, names, notes)
     spec.task.networks.extend(parse_references(name, container_name, fields, project, names, notes))
     _apply_platform(spec.task, fields)
-    return spec, [*notes, *fields.unread_notes(_IGNORED_REASONS)]
+    return spec, [*notes, *fields.unread_notes(unsupported.SERVICE)]
 
 
 def image_of(name: str, node: Mapping, stack: str) -> str:
@@ -234,6 +225,7 @@ def _health_check(fields: Fields | None) -> api.HealthCheck | None:
     if fields is None:
         return None
     if fields.boolean("disable"):
+        fields.ignore_rest()
         return api.HealthCheck(test=["NONE"])
     test = fields.pop_node("test")
     health = api.HealthCheck(retries=fields.count("retries", _RETRIES_MAX) or 0)

@@ -13,6 +13,8 @@ from swarm.model.limits import PORT_MAX
 _NUMBER = re.compile("[0-9]{1,5}")
 # Treat "c:/dir" as a Windows path only if a mount target follows. Otherwise "c" is a volume name.
 _WINDOWS_PATH = re.compile(r"[A-Za-z]:(\\|/[^:]*:/)")
+# Published files, such as Zabbix's, have "roz" and "rwz". Docker ignores these options.
+_MISSING_COMMA = re.compile(r"(?<=\br[ow])(?=[zZ]\b)")
 
 
 def port_mappings(written: str, place: Place) -> list[Mapping]:
@@ -85,7 +87,7 @@ def volume_mapping(written: str, place: Place) -> Mapping:
     entries["target"] = Scalar(parts[1], place)
     if is_bind:
         _set_nested(entries, "bind", "create_host_path", True, place)
-    for option in parts[2].split(",") if len(parts) == 3 else ():
+    for option in _MISSING_COMMA.sub(",", parts[2]).split(",") if len(parts) == 3 else ():
         _apply_option(option, entries, is_bind, place)
     return Mapping(entries, place)
 
@@ -103,9 +105,10 @@ def _apply_option(option: str, entries: dict[str, Node], is_bind: bool, place: P
     elif option == "nocopy":
         _set_nested(entries, "volume", "nocopy", True, place)
     else:
-        # Like Docker, accept unknown volume options. Store them under the unsupported `consistency`
-        # key, so that the user gets a warning.
-        entries["consistency"] = Scalar(option, place)
+        # Collect all other options under `consistency`, where they are ignored or refused.
+        others = entries.get("consistency")
+        joined = f"{others.text},{option}" if isinstance(others, Scalar) else option
+        entries["consistency"] = Scalar(joined, place)
 
 
 def _set_nested(

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 
 from swarm import api
-from swarm.compose import workflow
+from swarm.compose import unsupported, workflow
 from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError, Place
 from swarm.compose.fields import Fields
@@ -168,5 +168,5 @@ def _parse_build(
         raise ComposeError(
             written.place, f"services.{key}.build: the context must be a folder on this machine"
         )
-    notes += fields.unread_notes({})
+    notes += fields.unread_notes(unsupported.BUILD)
     return build

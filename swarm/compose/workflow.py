@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from swarm.compose import unsupported
 from swarm.compose.command_words import split_command
 from swarm.compose.dialect import Dialect
 from swarm.compose.errors import Place
@@ -12,7 +13,7 @@ from swarm.compose.project import Note
 from swarm.compose.tree import Listing, Mapping
 
 KEYS = ("attach", "pull_policy", "develop")
-_PULL_POLICIES = ("", "always", "build", "missing", "if_not_present")
+_PULL_POLICIES = ("", "always", "build", "missing", "if_not_present", "never")
 _ACTIONS = {a: a for a in ("sync", "rebuild", "restart", "sync+restart", "sync+exec")}
 
 
@@ -48,11 +49,11 @@ def parse_workflow(name: str, service: Mapping, notes: list[Note]) -> Workflow:
     fields = Fields(service.without(*(service.entries.keys() - KEYS)), f"services.{name}")
     pull_policy = fields.text("pull_policy")
     if pull_policy not in _PULL_POLICIES:
-        notes.append(fields.note("pull_policy", "is ignored: use always, missing or build"))
+        notes.append(fields.note("pull_policy", "is ignored: use always, missing, never or build"))
     develop = fields.section("develop")
     rules = [_parse_rule(rule) for rule in develop.section_list("watch")] if develop else []
     workflow = Workflow(fields.boolean("attach") is not False, pull_policy, rules)
-    notes += fields.unread_notes({})
+    notes += fields.unread_notes(unsupported.WORKFLOW)
     return workflow
 
 

@@ -4,7 +4,11 @@ Managers check the value that the user typed, and nodes check it again after exp
 Every function raises ValueError for an invalid value.
 """
 
+import posixpath
 import re
+
+from swarm import api
+from swarm.model.volumes import is_named_volume
 
 _HOSTNAME = re.compile(r"[a-zA-Z0-9](?:[a-zA-Z0-9_.-]*[a-zA-Z0-9])?")
 # Linux imposes these limits in sethostname(2) and execve(2).
@@ -49,3 +53,15 @@ def check_bind_source(source: str) -> None:
         raise ValueError(
             f"invalid bind mount source {source!r}: it must be an absolute path on the node"
         )
+
+
+def check_subpath(mount: api.Mount) -> None:
+    subpath = mount.volume_subpath
+    if subpath and not is_named_volume(mount):
+        raise ValueError(f"invalid subpath {subpath!r}: only a volume with a name can have one")
+    if subpath.startswith("/") or "\0" in subpath or _leads_up(subpath):
+        raise ValueError(f"invalid subpath {subpath!r}: it must be a relative path in the volume")
+
+
+def _leads_up(path: str) -> bool:
+    return posixpath.normpath(path).partition("/")[0] == ".."

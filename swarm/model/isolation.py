@@ -20,6 +20,7 @@ def find_isolation_setting(
         "networks": has_networks,
         "dns": container.dns.ListFields(),
         "limits.cpu": limits.nano_cpus,
+        "cpuset": resources.cpuset,
         "limits.memory": limits.memory_bytes,
         "limits.pids": resources.pids_limit,
         "limits.swap": resources.HasField("swap_bytes") or resources.HasField("memory_swappiness"),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 
 from swarm import api
@@ -42,8 +42,28 @@ PREFIX_LENGTH_MAX = 30
 # Driver options with this prefix have an effect in Docker. Managers refuse them on a service,
 # because ignoring them would mislead users.
 DOCKER_OPTION_PREFIX = "com.docker.network."
+# A network ignores Docker's options. These ones protect nothing, or ask for what it does anyway.
+_HARMLESS_OPTION = re.compile(
+    r"(driver\.mtu|driver\.overlay\.vxlanid_list|container_iface_prefix|enable_ipv6|host_ipv6"
+    r"|bridge\.(name|default_bridge|trusted_host_interfaces|gateway_mode_ipv6))=.*"
+    r"|(enable_ipv4|bridge\.enable_(icc|ip_masquerade))=(1|t|true)"
+    r"|bridge\.host_binding_ipv4=(0\.0\.0\.0|::)|bridge\.gateway_mode_ipv4=nat(-unprotected)?",
+    re.IGNORECASE,
+)
+PROTECTIVE_OPTION_REMEDY = (
+    "Remove it, and limit traffic with separate or internal networks, or with a port's address."
+)
 # A node has one of these fallbacks if it should have a router, but couldn't create one.
 FAULTY_FALLBACKS = (api.NETWORK_FALLBACK_NONE, api.NETWORK_FALLBACK_DEFAULT_BRIDGE)
+
+
+def find_protective_option(options: Mapping[str, str]) -> str:
+    """Return KEY=VALUE of a network's driver option that must not be ignored, or ""."""
+    for option in sorted(f"{key}={value}" for key, value in options.items()):
+        setting = option.removeprefix(DOCKER_OPTION_PREFIX)
+        if setting != option and not _HARMLESS_OPTION.fullmatch(setting):
+            return option
+    return ""
 
 
 def fill_settings(settings: api.NetworkSettings) -> api.NetworkSettings:

@@ -117,6 +117,7 @@ def _rewrite_container(container: api.ContainerSpec, rewrite: Callable[[str, str
     container.hostname = rewrite(container.hostname, "")
     for mount in container.mounts:
         mount.source, mount.target = rewrite(mount.source, ""), rewrite(mount.target, "")
+        mount.volume_subpath = rewrite(mount.volume_subpath, "")
         options, labels = mount.volume_options, mount.volume_labels
         options.update({key: rewrite(options[key], f"volume option {key}") for key in options})
         labels.update({key: rewrite(labels[key], "") for key in labels})

@@ -152,6 +152,11 @@ def human_size(size: float, digits: int = 4) -> str:
     return _format_size(size, 1000, _DECIMAL_UNITS, digits)
 
 
+def quota_to_nano_cpus(quota_us: int, period_us: int) -> int:
+    """Convert a CPU quota. A quota of 0 or -1 means no limit, and a period of 0 means 100 ms."""
+    return max(quota_us, 0) * NS_PER_SECOND // (period_us or 100_000)
+
+
 def parse_cpus(text: str) -> int:
     """Parse a CPU count such as "0.5" or "1/4" into nano-CPUs (docker/cli opts.ParseCPUs)."""
     from fractions import Fraction  # This is slow to import, and most commands don't need it.

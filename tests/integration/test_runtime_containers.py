@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
+import io
 import itertools
 import json
 import os
@@ -14,6 +15,7 @@ import tarfile
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -537,6 +539,89 @@ async def run_script(runtime: Runtime, script: str, **fields: object) -> list[st
     await runtime.wait(task_id)
     lines = await output(runtime, task_id)
     return b"".join(data for stream, data in lines if stream == "stdout").decode().split()
+
+
+def part_of(volume: str, subpath: str = "", target: str = "/v", **fields: Any) -> list[api.Mount]:
+    kind = api.MOUNT_TYPE_VOLUME
+    return [api.Mount(type=kind, source=volume, target=target, volume_subpath=subpath, **fields)]
+
+
+@pytest.mark.parametrize("has_options", [False, True])
+async def test_subpath_shows_only_its_part_of_the_volume(
+    runtime: Runtime, tmp_path: Path, has_options: bool
+):
+    name = f"parts{next(numbers)}"
+    (tmp_path / "device").mkdir()
+    options = {"type": "none", "o": "bind", "device": f"{tmp_path}/device"} if has_options else {}
+    script = "cd /v; mkdir public empty; echo logo >public/logo; touch key; ln -s public now"
+    await run_script(runtime, script, mounts=part_of(name, volume_options=options))
+    mounts = [
+        *part_of(name, "now", read_only=True),
+        *part_of(name, "public/logo", "/etc/group"),
+        *part_of(name, "public", "/w"),
+    ]
+    script = "ls /v; cat /etc/group; touch /v/no || echo read-only; touch /w/new; ls /v"
+    shown = await run_script(runtime, script, mounts=mounts)
+    assert shown == ["logo", "logo", "read-only", "logo", "new"]
+    assert "passwd" in await run_script(runtime, "ls /etc", mounts=part_of(name, "empty", "/etc"))
+
+    for found in await runtime.list():
+        await runtime.remove(found.task_id)
+    shown = await run_script(runtime, "ls /v/public", mounts=part_of(name))
+    assert shown == ["logo", "new"]
+
+
+async def test_subpath_cannot_leave_its_volume(runtime: Runtime):
+    name = f"parts{next(numbers)}"
+    script = "cd /v; mkdir a; touch a/mine; ln -s /etc out; ln -s .. up"
+    await run_script(runtime, script, mounts=part_of(name))
+    for subpath, why in (("out", "leads out"), ("up", "leads out"), ("b", "Create it first")):
+        with pytest.raises(RuntimeRefused, match=why):
+            await runtime.prepare(sh("refused", "true", mounts=part_of(name, subpath)))
+
+    await runtime.prepare(sh("late", "ls /v", mounts=part_of(name, "a")))
+    await run_script(runtime, "mv /v/a /v/b; ln -s /etc /v/a", mounts=part_of(name))
+    await runtime.start("late")
+    assert await first_line(runtime, "late") == b"mine\n"
+
+
+async def test_volume_is_in_use_while_a_task_has_its_subpath(runtime: Runtime):
+    name = f"parts{next(numbers)}"
+    await run_script(runtime, "mkdir /v/a; touch /v/a/mine /v/key", mounts=part_of(name))
+    await runtime.remove((await runtime.list())[0].task_id)
+    run = sh("part", "true", mounts=part_of(name, "a"))
+    assert await runtime.prepare(run) == await runtime.prepare(run) == [name]
+    with pytest.raises(RuntimeRefused, match="in use"):
+        await runtime.volumes.remove(name)
+
+    contents = await runtime.contents("part")
+    archive = b"".join([part.data async for part in contents.read_files("/v", stat_only=False)])
+    with tarfile.open(fileobj=io.BytesIO(archive)) as copied:
+        assert copied.getnames() == ["v", "v/mine"]
+    await runtime.remove("part")
+    await runtime.volumes.remove(name)
+
+
+async def test_empty_volume_gets_the_files_of_a_later_image(runtime: Runtime):
+    name = f"assets{next(numbers)}"
+    await run_script(runtime, "chown 7:7 /v; chmod 700 /v", mounts=part_of(name))
+    script = "stat -c %u:%a /etc; test -s /etc/passwd && echo filled"
+    mounts = part_of(name, target="/etc", volume_no_copy=True)
+    await runtime.prepare(sh("nocopy", "true", mounts=mounts))
+    assert await run_script(runtime, "ls /v; stat -c %u /v", mounts=part_of(name)) == ["7"]
+
+    runs = [sh(f"fill{n}", script, mounts=part_of(name, target="/etc")) for n in range(3)]
+    await asyncio.gather(*map(runtime.prepare, runs))
+    await runtime.start("fill0")
+    await runtime.wait("fill0")
+    assert [data for _, data in await output(runtime, "fill0")] == [b"0:755\n", b"filled\n"]
+
+
+async def test_cpuset_limits_the_cpus(runtime: Runtime):
+    script = "grep Cpus_allowed_list /proc/self/status"
+    cpu = str(min(os.sched_getaffinity(0)))
+    resources = api.ResourceRequirements(cpuset=cpu)
+    assert (await run_script(runtime, script, resources=resources))[1] == cpu
 
 
 # Docker 20.10 can't start a privileged container on a machine that lacks one of the capabilities.

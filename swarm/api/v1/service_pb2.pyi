@@ -229,6 +229,7 @@ class Mount(_message.Message):
     TMPFS_MODE_FIELD_NUMBER: _builtins.int
     BIND_CREATE_SOURCE_FIELD_NUMBER: _builtins.int
     TMPFS_OPTIONS_FIELD_NUMBER: _builtins.int
+    VOLUME_SUBPATH_FIELD_NUMBER: _builtins.int
     type: Global___MountType.ValueType
     source: _builtins.str
     target: _builtins.str
@@ -240,6 +241,8 @@ class Mount(_message.Message):
     tmpfs_mode: _builtins.int
     bind_create_source: _builtins.bool
     """Create a bind mount's source as a folder if it is missing on the node, as `docker run -v` does."""
+    volume_subpath: _builtins.str
+    """Mount only this file or folder of a named volume. The path is relative, and must exist."""
     @_builtins.property
     def volume_labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -264,10 +267,11 @@ class Mount(_message.Message):
         tmpfs_mode: _builtins.int = ...,
         bind_create_source: _builtins.bool = ...,
         tmpfs_options: _abc.Iterable[_builtins.str] | None = ...,
+        volume_subpath: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bind_create_source", b"bind_create_source", "bind_propagation", b"bind_propagation", "read_only", b"read_only", "source", b"source", "target", b"target", "tmpfs_mode", b"tmpfs_mode", "tmpfs_options", b"tmpfs_options", "tmpfs_size_bytes", b"tmpfs_size_bytes", "type", b"type", "volume_driver", b"volume_driver", "volume_labels", b"volume_labels", "volume_no_copy", b"volume_no_copy", "volume_options", b"volume_options"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bind_create_source", b"bind_create_source", "bind_propagation", b"bind_propagation", "read_only", b"read_only", "source", b"source", "target", b"target", "tmpfs_mode", b"tmpfs_mode", "tmpfs_options", b"tmpfs_options", "tmpfs_size_bytes", b"tmpfs_size_bytes", "type", b"type", "volume_driver", b"volume_driver", "volume_labels", b"volume_labels", "volume_no_copy", b"volume_no_copy", "volume_options", b"volume_options", "volume_subpath", b"volume_subpath"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -811,11 +815,14 @@ class ResourceRequirements(_message.Message):
     PIDS_LIMIT_FIELD_NUMBER: _builtins.int
     SWAP_BYTES_FIELD_NUMBER: _builtins.int
     MEMORY_SWAPPINESS_FIELD_NUMBER: _builtins.int
+    CPUSET_FIELD_NUMBER: _builtins.int
     pids_limit: _builtins.int
     swap_bytes: _builtins.int
     """Swap allowed on top of the memory limit, or -1 for unlimited. If unset, the runtime decides."""
     memory_swappiness: _builtins.int
     """Swappiness from 0 to 100. If unset, the host's setting applies."""
+    cpuset: _builtins.str
+    """The CPUs that the container may use, such as "0-2,5". If empty, it may use all."""
     @_builtins.property
     def limits(self) -> _types_pb2.Resources:
         """The runtime enforces limits on the container."""
@@ -832,10 +839,11 @@ class ResourceRequirements(_message.Message):
         pids_limit: _builtins.int = ...,
         swap_bytes: _builtins.int | None = ...,
         memory_swappiness: _builtins.int | None = ...,
+        cpuset: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_memory_swappiness", b"_memory_swappiness", "_swap_bytes", b"_swap_bytes", "limits", b"limits", "memory_swappiness", b"memory_swappiness", "reservations", b"reservations", "swap_bytes", b"swap_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_memory_swappiness", b"_memory_swappiness", "_swap_bytes", b"_swap_bytes", "limits", b"limits", "memory_swappiness", b"memory_swappiness", "pids_limit", b"pids_limit", "reservations", b"reservations", "swap_bytes", b"swap_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_memory_swappiness", b"_memory_swappiness", "_swap_bytes", b"_swap_bytes", "cpuset", b"cpuset", "limits", b"limits", "memory_swappiness", b"memory_swappiness", "pids_limit", b"pids_limit", "reservations", b"reservations", "swap_bytes", b"swap_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__memory_swappiness: _TypeAlias = _typing.Literal["memory_swappiness"]  # noqa: Y015
     _WhichOneofArgType__memory_swappiness: _TypeAlias = _typing.Literal["_memory_swappiness", b"_memory_swappiness"]  # noqa: Y015

@@ -19,7 +19,6 @@ from swarm.model.docker.mounts import parse_volume, set_tmpfs_value
 _UNSUPPORTED_KEYS = (
     "bind-nonrecursive",
     "bind-recursive",
-    "volume-subpath",
     "image-subpath",
     "tmpfs-opt",
 )
@@ -98,6 +97,8 @@ def _set_option(mount: api.Mount, key: str, value: str) -> bool:
             mount.bind_create_source = parse_bool(value)
         case "volume-nocopy":
             mount.volume_no_copy = parse_bool(value)
+        case "volume-subpath":
+            mount.volume_subpath = value
         case "volume-driver":
             mount.volume_driver = value
         case "volume-label" | "volume-opt":

@@ -26,9 +26,21 @@ from swarm.model.login import Login
 from swarm.model.reference import parse, server_of
 
 _UNUSED_OPTIONS = (
-    "cgroupparent", "cpuperiod", "cpuquota", "cpusetcpus", "cpusetmems", "cpushares", "extrahosts",
-    "memory", "memswap", "networkmode", "outputs", "securityopt", "shmsize", "squash", "ulimits",
+    "cpuperiod",
+    "cpushares",
+    "extrahosts",
+    "networkmode",
+    "outputs",
+    "shmsize",
+    "squash",
+)
+# Ignoring these options would lift a limit of the build.
+_REFUSED_OPTIONS = (
+    "cgroupparent", "cpuquota", "cpusetcpus", "cpusetmems", "memory", "memswap", "networkmode",
+    "securityopt", "ulimits",
 )  # fmt: skip
+# These values of a refused option ask for no limit.
+_UNLIMITED = ("-1", "bridge", "host")
 # Clients send these values for options that the user hasn't set.
 _UNSET = ("", "0", "null", "[]", "default", "False", "false")
 
@@ -41,6 +53,9 @@ def _build(request: Request) -> Stream:
         )
     if request.query.get("remote"):
         raise UnsupportedError("Building from a URL is not supported. Download the context first.")
+    for name in _REFUSED_OPTIONS:
+        if request.query.get(name, "") not in (*_UNSET, *_UNLIMITED):
+            raise UnsupportedError(f"The build option {name} is not supported. Build without it.")
     settings = _parse_settings(request)
     logins = _parse_logins(request)
     client = request.client.clone()

@@ -194,6 +194,7 @@ def _host_config_to_json(service: api.ServiceSpec) -> Json:
         "Memory": task.resources.limits.memory_bytes,
         "MemoryReservation": task.resources.reservations.memory_bytes,
         "NanoCpus": task.resources.limits.nano_cpus,
+        "CpusetCpus": task.resources.cpuset,
         "PidsLimit": task.resources.pids_limit or None,
     }  # fmt: skip
 

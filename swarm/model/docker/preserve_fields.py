@@ -36,12 +36,14 @@ def preserve_service_fields(spec: api.ServiceSpec, current: api.ServiceSpec) -> 
     spec.depends_on.extend(current.depends_on)
     _copy_unset(spec, current, ("remove_after_ns",))
     _copy_unset(spec.task.resources, current.task.resources, _NEWER_RESOURCE_FIELDS)
+    if cpuset := spec.task.resources.cpuset or current.task.resources.cpuset:
+        spec.task.resources.cpuset = cpuset
     container, before = spec.task.container, current.task.container
     _copy_unset(container, before, _NEWER_CONTAINER_FIELDS)
     container.attach_first = before.attach_first
     container.health_is_advisory, spec.unstarted = before.health_is_advisory, current.unstarted
     _preserve_host_access(container, before)
-    _preserve_tmpfs_options(container.mounts, before.mounts)
+    _preserve_mount_options(container.mounts, before.mounts)
     _preserve_port_addresses(spec.endpoint.ports, current.endpoint.ports)
     # Docker's clients append ":latest" to untagged images. Undo that to avoid restarting tasks.
     if container.image == f"{before.image}:latest":
@@ -83,16 +85,24 @@ def _preserve_host_access(container: api.ContainerSpec, before: api.ContainerSpe
         mount.bind_create_source |= mount.source in created
 
 
-def _preserve_tmpfs_options(mounts: Sequence[api.Mount], before: Sequence[api.Mount]) -> None:
-    """Restore the options of unchanged mounts. Clients older than API version 1.46 drop them."""
-    old_by_target = {old.target: old for old in before if old.tmpfs_options}
+def _preserve_mount_options(mounts: Sequence[api.Mount], before: Sequence[api.Mount]) -> None:
+    """Restore the options of unchanged mounts, which clients before API version 1.46 drop.
+
+    Otherwise an update would mount a whole volume instead of its subpath.
+    """
+    old_by_target = {old.target: old for old in before}
     for mount in mounts:
         old = old_by_target.get(mount.target)
-        if old and not mount.tmpfs_options:
-            old_without_options = deepcopy(old)
-            old_without_options.ClearField("tmpfs_options")
-            if mount == old_without_options:
-                mount.tmpfs_options.extend(old.tmpfs_options)
+        if old and _without_newer_options(old) == _without_newer_options(mount):
+            mount.tmpfs_options[:] = list(mount.tmpfs_options or old.tmpfs_options)
+            mount.volume_subpath = mount.volume_subpath or old.volume_subpath
+
+
+def _without_newer_options(mount: api.Mount) -> api.Mount:
+    older = deepcopy(mount)
+    older.ClearField("tmpfs_options")
+    older.ClearField("volume_subpath")
+    return older
 
 
 def _preserve_port_addresses(

@@ -120,6 +120,7 @@ LAYOUTS: Mapping[type[Message], tuple[str | Field | Constant, ...]] = {
         Field("bind_create_source", "BindOptions.CreateMountpoint"),
         Field("volume_no_copy", "VolumeOptions.NoCopy"),
         Field("volume_labels", "VolumeOptions.Labels"),
+        Field("volume_subpath", "VolumeOptions.Subpath"),
         Field("volume_driver", "VolumeOptions.DriverConfig.Name"),
         Field("volume_options", "VolumeOptions.DriverConfig.Options"),
         Field("tmpfs_size_bytes", "TmpfsOptions.SizeBytes"),
@@ -186,7 +187,7 @@ UNSUPPORTED_KEYS: Mapping[type[Message], tuple[str, ...]] = {
     api.TaskSpec: ("PluginSpec", "NetworkAttachmentSpec"),
     api.Privileges: ("CredentialSpec",),
     api.Mount: (
-        "ClusterOptions", "ImageOptions", "VolumeOptions.Subpath", "BindOptions.NonRecursive",
+        "ClusterOptions", "ImageOptions", "BindOptions.NonRecursive",
         "BindOptions.ReadOnlyNonRecursive", "BindOptions.ReadOnlyForceRecursive",
     ),
     api.ConfigReference: ("Runtime",),

@@ -187,6 +187,7 @@ def _expand_templates(container: api.ContainerSpec, values: Values) -> None:
         container_values.check_hostname(container.hostname)
     for mount in container.mounts:
         container_values.check_mount_target(mount.target)
+        container_values.check_subpath(mount)
         if mount.type == api.MOUNT_TYPE_BIND:
             container_values.check_bind_source(mount.source)
 

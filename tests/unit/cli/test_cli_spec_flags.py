@@ -152,7 +152,7 @@ def test_mounts() -> None:
             "type=bind,source=/a,target=/x,volume-nocopy",
             "cannot mix 'volume-*' options with mount type 'bind'",
         ),
-        ("target=/x,volume-subpath=a", "volume-subpath is not supported yet"),
+        ("target=/x,image-subpath=a", "image-subpath is not supported yet"),
     ],
 )
 def test_invalid_mounts_are_rejected(text: str, message: str) -> None:
@@ -502,3 +502,7 @@ def test_update_changes_and_removes_host_access() -> None:
 def test_publish_rm_with_an_address_keeps_the_others() -> None:
     spec = changed("-p 127.0.0.1:80:80 -p [::1]:80:80", "--publish-rm", "127.0.0.1::80")
     assert display_ports(spec.endpoint.ports) == "[::1]:80->80/tcp"
+
+
+def test_mount_takes_a_subpath() -> None:
+    assert parse_mount("src=data,dst=/x,volume-subpath=a/b").volume_subpath == "a/b"

@@ -143,7 +143,7 @@ def test_sharing_with_a_service_implies_depends_on(files):
             image: x
             links: ["b:other"]
             volumes_from: [c, "container:elsewhere"]
-            network_mode: service:d
+            pid: service:d
             depends_on: {b: {condition: service_healthy}}
           b: {image: x}
           c: {image: x, ipc: "service:d"}

@@ -273,7 +273,7 @@ def test_ignored_mount_options_are_reported(files):
           web:
             image: x
             volumes: ['./a:/a:ro,cached', './b:/b:z', 'data:/c:Z,nocopy']
-            tmpfs: '/t:rw,noexec,nosuid,nodev,size=10%'
+            tmpfs: '/t:rw,noexec,nosuid,nodev,noatime'
             ports: ['0:80']
         volumes:
           data:
@@ -283,7 +283,7 @@ def test_ignored_mount_options_are_reported(files):
     assert [m.read_only for m in web.task.container.mounts] == [True, False, False, False]
     assert [p.published_port for p in web.endpoint.ports] == [0]
     assert sorted(note.text for note in stack.notes) == [
-        "services.web.tmpfs has the option size=10%, which is ignored",
+        "services.web.tmpfs has the option noatime, which is ignored",
         "services.web.volumes[0].consistency cached is ignored",
         "services.web.volumes[1].bind.selinux is ignored",
         "services.web.volumes[2].bind.selinux is ignored",

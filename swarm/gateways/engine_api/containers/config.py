@@ -32,20 +32,13 @@ from swarm.model.networks import (
 from swarm.model.placeholders import escape_container
 from swarm.model.security_options import parse_security_options
 from swarm.model.stacks import ANONYMOUS_LABEL
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.units import NS_PER_SECOND, quota_to_nano_cpus
 
-# These HostConfig settings are unsupported and rejected. Ignoring them would break the container or
-# make it less secure.
-_REFUSED = (
-    "VolumesFrom", "VolumeDriver", "Cgroup", "CgroupParent", "DeviceCgroupRules",
-    "UTSMode", "StorageOpt", "MaskedPaths", "ReadonlyPaths",
-)  # fmt: skip
-# These unsupported HostConfig settings only tune resource usage, so they are ignored with a
-# warning. Docker does the same if it can't apply them.
+# These unsupported HostConfig settings protect nothing, so they are ignored with a warning.
 _IGNORED = (
-    "CpuShares", "CpusetCpus", "CpusetMems", "CpuRealtimePeriod", "CpuRealtimeRuntime",
-    "BlkioWeight", "BlkioWeightDevice", "BlkioDeviceReadBps", "BlkioDeviceWriteBps",
-    "BlkioDeviceReadIOps", "BlkioDeviceWriteIOps", "OomKillDisable",
+    "CpuShares", "CpuRealtimePeriod", "CpuRealtimeRuntime", "BlkioWeight", "BlkioWeightDevice",
+    "OomKillDisable", "Annotations", "CpuCount", "CpuPercent", "IOMaximumIOps",
+    "IOMaximumBandwidth",
 )  # fmt: skip
 # Maps each HostConfig mode setting to its supported values.
 _MODES = {
@@ -58,7 +51,14 @@ _MODES = {
 }
 _LIMITS = ("NanoCpus", "CpuQuota", "CpuPeriod", "Memory", "MemoryReservation", "MemorySwap")
 _NO_NETWORK = ("", "default", "bridge")
-_CPU_PERIOD_US = 100_000
+# A request that sets any other key of HostConfig is refused, because the key may protect something.
+_KNOWN = frozenset(map(str.lower, (
+    *HOST_CONFIG_KEYS.values(), *_IGNORED, *_MODES, *_LIMITS,
+    "AutoRemove", "Binds", "ConsoleSize", "ContainerIDFile", "CpusetCpus", "DeviceRequests",
+    "Devices", "Dns", "DnsOptions", "DnsSearch", "ExtraHosts", "Links", "LogConfig",
+    "MemorySwappiness", "NetworkMode", "PidsLimit", "PortBindings", "Privileged",
+    "PublishAllPorts", "RestartPolicy", "SecurityOpt", "ShmSize", "Tmpfs",
+)))  # fmt: skip
 
 
 def container_spec_from_json(body: Json, image: Json) -> tuple[api.ServiceSpec, list[str]]:
@@ -100,6 +100,9 @@ def update_host_config(spec: api.ServiceSpec, changes: Json) -> list[str]:
     As in Docker, a setting that is missing or 0 stays as it is. Raise ApiError or ValueError if a
     setting is invalid.
     """
+    _reject_unknown(changes)
+    if cpuset := values.get_text(changes, "CpusetCpus"):
+        spec.task.resources.cpuset = cpuset
     old = _limits_of(spec)
     given = {key: number for key in _LIMITS if (number := values.get_int(changes, key, low=-1))}
     if values.get_value(changes, "PidsLimit") is not None:
@@ -150,6 +153,10 @@ def _set_limits(resources: api.ResourceRequirements, host: Json) -> None:
         resources.swap_bytes = parsed.swap_bytes
 
 
+def _reject_unknown(host: Json) -> None:
+    values.reject_keys(host, tuple(key for key in host if key.lower() not in _KNOWN))
+
+
 def _warn_of_ignored(host: Json) -> list[str]:
     ignored = (key for key in _IGNORED if values.get_value(host, key))
     return [f"{key} is not supported, and was ignored." for key in ignored]
@@ -157,7 +164,7 @@ def _warn_of_ignored(host: Json) -> list[str]:
 
 def network_reference(network: str, endpoint: Json) -> api.NetworkReference:
     """Parse Docker's `EndpointSettings`, or raise ApiError if they aren't supported."""
-    values.reject_keys(endpoint, ("MacAddress",))
+    values.reject_keys(endpoint, ("MacAddress", "GwPriority"))
     ipam = values.get_object(endpoint, "IPAMConfig") or {}
     values.reject_keys(ipam, ("IPv6Address", "LinkLocalIPs"))
     fixed_address = values.get_text(ipam, "IPv4Address")
@@ -182,7 +189,7 @@ def _parse_links(source: Json) -> list[str]:
 
 def _check_supported(body: Json, host: Json) -> None:
     values.reject_keys(body, ("MacAddress",))
-    values.reject_keys(host, _REFUSED)
+    _reject_unknown(host)
     for key, modes in _MODES.items():
         if (mode := values.get_text(host, key)) not in modes:
             raise ApiError(f"{key} {mode} is not supported")
@@ -282,19 +289,20 @@ def _name_anonymous_volumes(container: api.ContainerSpec, image: Json) -> None:
 
 
 def _parse_resources(host: Json) -> api.ResourceRequirements:
-    quota_us = max(values.get_int(host, "CpuQuota", low=-1, bits=32), 0)
-    period_us = values.get_int(host, "CpuPeriod") or _CPU_PERIOD_US
+    quota_us = values.get_int(host, "CpuQuota", low=-1, bits=32)
+    by_quota = quota_to_nano_cpus(quota_us, values.get_int(host, "CpuPeriod"))
     resources = api.ResourceRequirements(
         limits=api.Resources(
-            nano_cpus=values.get_int(host, "NanoCpus") or quota_us * NS_PER_SECOND // period_us,
+            nano_cpus=values.get_int(host, "NanoCpus") or by_quota,
             memory_bytes=values.get_int(host, "Memory"),
         ),
         reservations=api.Resources(memory_bytes=values.get_int(host, "MemoryReservation")),
         pids_limit=max(values.get_int(host, "PidsLimit", low=-1), 0),
+        cpuset=values.get_text(host, "CpusetCpus"),
     )
     memory_bytes = resources.limits.memory_bytes
     total_bytes = values.get_int(host, "MemorySwap", -1)
-    if 0 < total_bytes < memory_bytes:
+    if total_bytes > 0 and not 0 < memory_bytes <= total_bytes:
         raise ApiError("The limit on memory and swap can't be below the memory limit. Set both.")
     if total_bytes and memory_bytes:
         resources.swap_bytes = total_bytes - memory_bytes if total_bytes > 0 else -1

@@ -87,6 +87,7 @@ def _check_mount(mount: api.Mount) -> None:
     if mount.tmpfs_size_bytes < 0:
         raise InvalidRequest(f"mount {mount.target}: tmpfs-size cannot be negative")
     _apply_rule(check_tmpfs_options, mount)
+    _apply_rule(container_values.check_subpath, mount)
 
 
 def _check_identity(container: api.ContainerSpec) -> None:

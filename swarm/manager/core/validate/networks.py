@@ -160,6 +160,10 @@ def _check_spec(spec: api.NetworkSpec) -> None:
         raise InvalidRequest(f"{name} is a pre-defined network. Choose another name.")
     if spec.ingress and (spec.attachable or spec.internal or spec.encrypted):
         raise InvalidRequest("the ingress network can't be attachable, internal or encrypted")
+    if option := networks.find_protective_option(spec.options):
+        raise InvalidRequest(
+            f"The option {option} is not supported. {networks.PROTECTIVE_OPTION_REMEDY}"
+        )
     if spec.subnet:
         _check_subnet(spec)
     elif spec.gateway:

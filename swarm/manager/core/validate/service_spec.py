@@ -3,6 +3,8 @@
 Sources: swarmkit api/defaults/service.go and manager/controlapi/service.go.
 """
 
+import re
+
 from swarm import api
 from swarm.manager.core.scheduler.constraint import InvalidConstraint, label_key, parse_all
 from swarm.manager.core.validate import container_spec, secret_config_references
@@ -20,6 +22,7 @@ from swarm.model.units import format_duration
 _REPLICAS_MAX = TASKS_MAX
 _COMPLETIONS_MAX = 100_000
 _MEMORY_MIN_BYTES = 4 << 20
+_CPUSET = re.compile(r"[0-9]{1,4}(-[0-9]{1,4})?(,[0-9]{1,4}(-[0-9]{1,4})?)*")
 _CPU_MIN_NANO = 1_000_000
 
 
@@ -125,6 +128,8 @@ def _check_resources(resources: api.ResourceRequirements) -> None:
             raise InvalidRequest("memory-swap needs a memory limit. Set limit-memory too.")
     if not 0 <= resources.memory_swappiness <= 100:
         raise InvalidRequest("memory-swappiness must be between 0 and 100")
+    if resources.cpuset and not _CPUSET.fullmatch(resources.cpuset):
+        raise InvalidRequest(f"Invalid cpuset '{resources.cpuset}'. Write CPUs such as 0-2,5.")
     if resources.limits.generic:
         raise InvalidRequest("generic resources can be reserved, but not limited")
 

@@ -4,6 +4,7 @@ Two database servers on one folder lose acknowledged writes. The label `MULTI_WR
 program can share its folder.
 """
 
+import posixpath
 from collections.abc import Iterator
 
 from swarm import api
@@ -64,6 +65,26 @@ def _written_volumes(spec: api.ServiceSpec) -> list[str]:
     return writable_sources(mounts, api.MOUNT_TYPE_VOLUME)
 
 
+def _written_paths(spec: api.ServiceSpec) -> list[str]:
+    """Return VOLUME/SUBPATH/ for each writable mount of a local volume."""
+    mounts = filter(is_local_volume, spec.task.container.mounts)
+    return [
+        posixpath.normpath(f"{m.source}/{m.volume_subpath}") + "/"
+        for m in mounts
+        if not m.read_only
+    ]
+
+
+def _share_files(spec: api.ServiceSpec, other: api.ServiceSpec, volume: str) -> bool:
+    """Return True if both specs write to the same part of the volume."""
+    return any(
+        ours.startswith(theirs) or theirs.startswith(ours)
+        for ours in _written_paths(spec)
+        for theirs in _written_paths(other)
+        if ours.startswith(f"{volume}/")
+    )
+
+
 def _common_data(view: View, spec: api.ServiceSpec) -> list[str]:
     """Return the local volumes and folders that have the same name for all writing replicas.
 
@@ -72,7 +93,9 @@ def _common_data(view: View, spec: api.ServiceSpec) -> list[str]:
     paths = writable_sources(spec.task.container.mounts, api.MOUNT_TYPE_BIND)
     shared = SHARED_VOLUMES.value_in(spec)
     folders = [path for path in paths if path not in shared and records.records_named(view, path)]
-    return [*(source for source in _written_volumes(spec) if ".Task" not in source), *folders]
+    same = [path for path in _written_paths(spec) if ".Task" not in path]
+    volumes = [v for v in _written_volumes(spec) if any(path.startswith(f"{v}/") for path in same)]
+    return [*volumes, *folders]
 
 
 def _find_twin(view: View, spec: api.ServiceSpec, volume: str) -> str:
@@ -81,7 +104,7 @@ def _find_twin(view: View, spec: api.ServiceSpec, volume: str) -> str:
     names = dict.fromkeys(writer.service_name for row in rows for writer in row.writers)
     for service in filter(None, map(view.service_by_name, names)):
         other = records.current_spec(view, service.id)
-        is_twin = _program_of(other) == _program_of(spec) and volume in _written_volumes(other)
+        is_twin = _program_of(other) == _program_of(spec) and _share_files(spec, other, volume)
         if is_twin and other.replicated.replicas and service.name != spec.annotations.name:
             return service.name
     return ""

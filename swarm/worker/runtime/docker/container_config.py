@@ -68,6 +68,7 @@ def _host_config(run: TaskRun) -> dict[str, Any]:
     resources, dns, log = run.resources, run.container.dns, run.log_driver
     optional = {
         "NanoCpus": resources.limits.nano_cpus,
+        "CpusetCpus": resources.cpuset,
         "Memory": resources.limits.memory_bytes,
         "MemoryReservation": resources.reservations.memory_bytes,
         "MemorySwap": run.memory_and_swap_bytes,

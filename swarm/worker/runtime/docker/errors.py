@@ -71,3 +71,8 @@ def pull_error(image: str, error: Exception) -> RuntimeRefused | RuntimeFailed:
     return RuntimeFailed(
         f'Image "{image}" is not on this node, and its registry can\'t be reached ({text})'
     )
+
+
+def is_name_conflict(error: DockerError) -> bool:
+    # Podman reports a name conflict with the status 500.
+    return error.status == 409 or "name is already in use" in describe_error(error)

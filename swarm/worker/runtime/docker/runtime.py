@@ -34,6 +34,7 @@ from swarm.worker.runtime.docker.errors import (
     CONNECTION_STATUS,
     describe_error,
     engine_errors,
+    is_name_conflict,
     raise_for_status,
 )
 from swarm.worker.runtime.docker.images import DockerImages
@@ -42,6 +43,7 @@ from swarm.worker.runtime.docker.networks import DockerNetworks
 from swarm.worker.runtime.docker.read_only import list_read_only_submounts
 from swarm.worker.runtime.docker.space import measure_files
 from swarm.worker.runtime.docker.stdio import DockerAttachment, DockerExec
+from swarm.worker.runtime.docker.subpaths import Subpaths
 from swarm.worker.runtime.docker.volumes import DockerVolumes
 from swarm.worker.runtime.measured import find_group, measure_container
 from swarm.worker.runtime.mounts import container_mounts, volume_names
@@ -86,6 +88,8 @@ class DockerRuntime(port.Runtime):
         self._client: Docker | None = None
         self._networks = DockerNetworks(lambda: self._docker, identity, scratch / "endpoints")
         self._engine_networks = EngineNetworks(lambda: self._docker, identity.cluster_id)
+        self._subpaths = Subpaths(lambda: self._docker, identity)
+        self._lock_by_volume = WeakValueDictionary[str, asyncio.Lock]()
         self._container_ids: dict[str, str] = {}
         self._started: dict[str, port.Started] = {}
         # Maps a task ID to the start times of its latest health checks, which are already counted.
@@ -196,19 +200,35 @@ class DockerRuntime(port.Runtime):
         # Make volume names unique per node, because nodes on one machine share a Docker daemon.
         mounts = container_mounts(run, shown.get("Config") or {}, node=str(self._scratch))
         run = run.with_mounts(mounts)
-        submounts = await asyncio.to_thread(list_read_only_submounts, mounts)
-        config = container_config(
-            run.with_mounts([*mounts, *submounts]), self._identity, files, image
-        )
-        if pids_limit := default_pids_limit():
-            config["HostConfig"].setdefault("PidsLimit", pids_limit)
-        await self._networks.create_networks(run, config)
-        async with self._engine_networks.provide(run, config):
-            await self._create_container(run, config)
+        async with AsyncExitStack() as locked:
+            # Docker fails if it fills an empty volume for two containers at once (moby#43068).
+            for name in sorted(set(volume_names(mounts))):
+                lock = self._lock_by_volume.setdefault(name, asyncio.Lock())
+                await locked.enter_async_context(lock)
+            try:
+                config = await self._build_config(run, files, image)
+                await self._networks.create_networks(run, config)
+                async with self._engine_networks.provide(run, config):
+                    await self._create_container(run, config)
+            except (DockerError, port.RuntimeRefused, port.RuntimeFailed):
+                # Without a container, a restarted agent wouldn't know what to clean up.
+                if run.task_id not in self._container_ids:
+                    await self._subpaths.release(run.task_id)
+                raise
         await self._check_image(shown["Id"], self._container_ids[run.task_id])
         if any(mount.type == api.MOUNT_TYPE_VOLUME for mount in mounts):
             await DockerContents(self._docker, self._container_ids[run.task_id]).check_dev_null()
         return volume_names(mounts)
+
+    async def _build_config(
+        self, run: port.TaskRun, files: Sequence[MountedFile], image: str
+    ) -> dict[str, Any]:
+        mounts = await self._subpaths.provide(run, image)
+        mounts += await asyncio.to_thread(list_read_only_submounts, mounts)
+        config = container_config(run.with_mounts(mounts), self._identity, files, image)
+        if pids_limit := default_pids_limit():
+            config["HostConfig"].setdefault("PidsLimit", pids_limit)
+        return config
 
     async def _check_image(self, image_id: str, container_id: str) -> None:
         """Refuse an image that would block Docker, which can't even remove its container then."""
@@ -221,8 +241,7 @@ class DockerRuntime(port.Runtime):
         try:
             container = await self._docker.containers.create(config, name=run.name)
         except DockerError as error:
-            # Podman reports a name conflict with the status 500.
-            if error.status != 409 and "name is already in use" not in describe_error(error):
+            if not is_name_conflict(error):
                 raise
             await self._adopt_container(run)
             return
@@ -382,6 +401,7 @@ class DockerRuntime(port.Runtime):
                     await asyncio.sleep(REMOVAL_POLL_S)  # Docker is already removing the container.
                 else:
                     break
+            await self._subpaths.release(task_id)
             await self._networks.release_task(task_id)
             if self._is_local:
                 await self._engine_networks.remove_unused()

@@ -6,7 +6,6 @@ import json
 import os
 import re
 import shutil
-import threading
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
@@ -15,7 +14,6 @@ from pathlib import Path
 from typing import Any
 
 from swarm import api
-from swarm.host.trees import remove_tree
 from swarm.worker.runtime.builtin_images.demo import is_static
 from swarm.worker.runtime.measured import is_unified
 from swarm.worker.runtime.mounts import find_host_mount
@@ -32,13 +30,12 @@ from swarm.worker.runtime.oci.kept_roots import KeptRoots
 from swarm.worker.runtime.oci.network import ContainerNetwork
 from swarm.worker.runtime.oci.root import (
     check_account_files,
-    copy_up,
     mount_overlay,
     read_inside,
     resolve_inside,
-    sync_file_system,
     unmount,
 )
+from swarm.worker.runtime.oci.volume_folders import make_volume
 from swarm.worker.runtime.oci.volume_mounts import VolumeMounts, check_options
 from swarm.worker.runtime.port import HOST_GATEWAY, LOOPBACK, RuntimeRefused, TaskRun
 from swarm.worker.runtime.task_files import MountedFile
@@ -54,7 +51,6 @@ DOCKERS_VOLUMES = Path("/var/lib/docker/volumes")
 # This file in a bundle maps the source of each bind mount to its path without symlinks.
 _REAL_PATHS_FILE = "real_paths.json"
 _RECURSIVE_READ_ONLY_KERNEL = (5, 12)  # This version added mount_setattr(2).
-_making_volume = threading.Lock()
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,7 +206,8 @@ def _bind_mounts(run: TaskRun, inputs: BundleInputs, root: Path) -> list[BindMou
     it.
     """
     binds: list[BindMount] = []
-    for number, mount in enumerate(run.container.mounts):
+    # Subpaths come last, because another mount may fill their volume with the image's files.
+    for number, mount in sorted(enumerate(run.container.mounts), key=lambda m: m[1].volume_subpath):
         if mount.type == api.MOUNT_TYPE_BIND:
             if _creates_source(mount):
                 _create_host_folder(Path(mount.source))
@@ -221,13 +218,22 @@ def _bind_mounts(run: TaskRun, inputs: BundleInputs, root: Path) -> list[BindMou
             anonymous = inputs.directory / "volumes" / str(number)
             path = inputs.volumes / mount.source if mount.source else anonymous
             content = None if mount.volume_no_copy else resolve_inside(root, mount.target)
-            if not path.exists():
-                make_volume(path, None if mount.volume_options else content)
-            if mount.volume_options:
-                # The volume's own folder stays empty. It only records that the volume exists.
-                path = inputs.volume_mounts.mount(run.task_id, mount, content)
+            path = _provide_volume(run.task_id, mount, path, content, inputs.volume_mounts)
             binds.append(BindMount(str(path), mount.target, mount.read_only))
     return binds
+
+
+def _provide_volume(
+    task_id: str, mount: api.Mount, path: Path, content: Path | None, mounts: VolumeMounts
+) -> Path:
+    """Return the path to bind for a volume, which gets a copy of `content` if it is empty."""
+    for_whole_volume = None if mount.volume_subpath else content
+    if mount.volume_options:
+        make_volume(path, None)  # This folder stays empty. It only records that the volume exists.
+        path = mounts.mount(task_id, mount, for_whole_volume)
+    else:
+        make_volume(path, for_whole_volume)
+    return mounts.mount_subpath(task_id, mount, path, content) if mount.volume_subpath else path
 
 
 def _check_propagation(source: Path, propagation: str) -> None:
@@ -258,26 +264,6 @@ def _create_host_folder(path: Path) -> None:
                 opened.callback(os.close, made)
                 os.fchmod(made, 0o755)
                 os.chown(made, 0, 0)
-
-
-def make_volume(path: Path, content: Path | None) -> None:
-    """Create a volume from `content` atomically, so that no task sees a partial copy."""
-    with _making_volume:
-        if path.exists():
-            return
-        # The leading dot avoids clashing with a real volume's name.
-        fresh = path.with_name(f".{path.name}.new")
-        remove_tree(fresh)  # A crashed agent may have left a partial copy.
-        try:
-            fresh.mkdir(parents=True, mode=0o755)
-            if content is not None:
-                copy_up(content, fresh)
-                # Sync before the rename, or a power failure could leave the volume's files empty.
-                sync_file_system(fresh)
-            fresh.rename(path)
-        except BaseException:
-            remove_tree(fresh)
-            raise
 
 
 def _write_etc_files(run: TaskRun, inputs: BundleInputs, hostname: str) -> list[BindMount]:

@@ -259,13 +259,16 @@ def _resources_config(run: TaskRun, host: HostSetup) -> dict[str, Any]:
         # Like Docker, allow as much swap as memory. With unlimited swap, a container over its
         # memory limit would never be killed.
         memory["swap"] = 2 * limits.memory_bytes
-    if run.resources.HasField("memory_swappiness"):
+    # cgroup v2 has no swappiness, and crun fails if it is set.
+    if run.resources.HasField("memory_swappiness") and not host.unified:
         memory["swappiness"] = run.resources.memory_swappiness
     if memory:
         resources["memory"] = memory
     if limits.nano_cpus:
         quota = limits.nano_cpus * CPU_PERIOD_US // 1_000_000_000
         resources["cpu"] = {"quota": max(quota, 1000), "period": CPU_PERIOD_US}
+    if run.resources.cpuset:
+        resources.setdefault("cpu", {})["cpus"] = run.resources.cpuset
     if pids_limit := run.resources.pids_limit or host.default_pids_limit:
         resources["pids"] = {"limit": pids_limit}
     return resources

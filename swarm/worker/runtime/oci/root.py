@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import errno
 import itertools
 import os
 import shutil
@@ -115,19 +116,30 @@ def resolve_inside(root: Path, path: str) -> Path:
     return root.joinpath(*there)
 
 
+def open_without_links(root: Path, inside: Path, opened: ExitStack) -> Path:
+    """Open a file or folder below `root`, and return a path that refers to it while it is open.
+
+    A running container could replace any part of `inside` with a link. Raise OSError if it has.
+    """
+    descriptor = None
+    for part in (root, *inside.parts):
+        descriptor = os.open(part, os.O_PATH | os.O_NOFOLLOW, dir_fd=descriptor)
+        opened.callback(os.close, descriptor)
+        if stat.S_ISLNK(os.fstat(descriptor).st_mode):
+            raise OSError(errno.ELOOP, os.strerror(errno.ELOOP))
+    return Path(f"/proc/self/fd/{descriptor}")
+
+
 def read_inside(root: Path, path: str) -> str:
     """Read a small text file from a container's root, or return "" if it can't be read.
 
-    A running container could replace any path component with a symlink, a FIFO or a device. So each
-    component is opened with O_PATH and O_NOFOLLOW, and only a regular file is read.
+    A running container could replace the file with a FIFO or a device, so only a regular file is
+    read.
     """
     try:
-        with ExitStack() as pinned:
-            place = None
-            for part in (root, *resolve_inside(root, path).relative_to(root).parts):
-                place = os.open(part, os.O_PATH | os.O_NOFOLLOW, dir_fd=place)
-                pinned.callback(os.close, place)
-            pinned_file = Path(f"/proc/self/fd/{place}")
+        with ExitStack() as opened:
+            inside = resolve_inside(root, path).relative_to(root)
+            pinned_file = open_without_links(root, inside, opened)
             if not stat.S_ISREG(pinned_file.stat().st_mode):
                 return ""
             with pinned_file.open("rb") as file:

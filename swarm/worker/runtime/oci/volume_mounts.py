@@ -1,4 +1,4 @@
-"""Mounts the file systems of volumes that have the options `type`, `device` and `o`.
+"""Mounts subpaths of volumes, and volumes that have the options `type`, `device` and `o`.
 
 The options mean the same as for Docker's driver `local`, and as in `mount -t TYPE -o O DEVICE`.
 See https://docs.docker.com/reference/cli/docker/volume/create/#opt.
@@ -13,9 +13,9 @@ import socket
 import subprocess
 import tarfile
 import threading
-from collections.abc import Mapping
+from collections.abc import Generator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from weakref import WeakValueDictionary
 
@@ -23,7 +23,14 @@ from swarm import api
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.monitored.contents import copier_command
 from swarm.worker.runtime.mounts import read_host_mounts
-from swarm.worker.runtime.oci.root import MS_BIND, is_empty, mount_file_system, unmount
+from swarm.worker.runtime.oci.root import (
+    MS_BIND,
+    is_empty,
+    mount_file_system,
+    open_without_links,
+    sync_file_system,
+    unmount,
+)
 from swarm.worker.runtime.port import Identity, RuntimeRefused
 
 _MS_REMOUNT, _MS_REC, _MS_SLAVE = 0x20, 0x4000, 0x80000
@@ -73,21 +80,16 @@ class VolumeMounts:
         If the file system is empty, it gets a copy of the folder `content`.
         """
         options = dict(volume.volume_options)
-        key = json.dumps([volume.source or (task_id, volume.target), options], sort_keys=True)
-        folder = self._directory / hashlib.sha256(key.encode()).hexdigest()[:32]
+        folder = self._folder_for(volume.source or (task_id, volume.target), options)
         target = folder / "data"
         with self._lock_of(folder):
-            with self._lock:
-                self._directory.mkdir(mode=0o700, exist_ok=True)
-                (folder / "users").mkdir(parents=True, exist_ok=True)
-            (folder / "users" / task_id).touch()
+            self._add_user(folder, task_id)
             try:
                 if not _is_mounted(options, target):
                     unmount(target)  # Running containers keep their own copy of a stale mount.
                     target.mkdir(exist_ok=True)
                     _mount_device(options, target)
-                if content is not None and content.is_dir():
-                    _fill_if_empty(target, content)
+                _fill_if_empty(target, content)
             except (OSError, ValueError, RecursionError) as error:
                 # The message leaves out `o`, which can contain a password.
                 why = getattr(error, "strerror", None) or error
@@ -96,6 +98,25 @@ class VolumeMounts:
                     f"{volume.source or volume.target}: {why}",
                     "mounts",
                 ) from None
+        return target
+
+    def mount_subpath(
+        self, task_id: str, volume: api.Mount, root: Path, content: Path | None
+    ) -> Path:
+        """Mount the subpath of the volume at `root` for a task, and return the mount point.
+
+        No container can reach the mount point, so none can swap it for a link before the task
+        starts. An empty folder gets a copy of `content`. Raise RuntimeRefused on failure.
+        """
+        folder = self._folder_for(task_id, volume.target, volume.volume_subpath)
+        target = folder / "data"
+        # Tasks that share a subpath must not fill it at the same time.
+        with self._lock_of(self._folder_for(volume.source)), _subpath_errors(volume):
+            self._add_user(folder, task_id)
+            if target not in read_host_mounts():
+                _bind_subpath(root, volume.volume_subpath, target)
+            if target.is_dir():
+                _fill_if_empty(target, content)
         return target
 
     def is_user(self, task_id: str) -> bool:
@@ -112,9 +133,19 @@ class VolumeMounts:
                 user.unlink(missing_ok=True)
                 with self._lock, suppress(OSError):  # Only empty folders can be removed.
                     user.parent.rmdir()
-                    (folder / "data").rmdir()
+                    _remove_mount_point(folder / "data")
                     folder.rmdir()
                     self._directory.rmdir()
+
+    def _folder_for(self, *identity: object) -> Path:
+        key = json.dumps(identity, sort_keys=True)
+        return self._directory / hashlib.sha256(key.encode()).hexdigest()[:32]
+
+    def _add_user(self, folder: Path, task_id: str) -> None:
+        with self._lock:
+            self._directory.mkdir(mode=0o700, exist_ok=True)
+            (folder / "users").mkdir(parents=True, exist_ok=True)
+        (folder / "users" / task_id).touch()
 
     def _markers_of(self, task_id: str) -> list[Path]:
         with self._lock:
@@ -123,6 +154,47 @@ class VolumeMounts:
     def _lock_of(self, folder: Path) -> threading.Lock:
         with self._lock:
             return self._lock_by_name.setdefault(folder.name, threading.Lock())
+
+
+@contextmanager
+def _subpath_errors(volume: api.Mount) -> Generator[None]:
+    what = f"the subpath {volume.volume_subpath} of volume {volume.source}"
+    try:
+        yield
+    except FileNotFoundError:
+        raise RuntimeRefused(
+            f"Can't mount {what}, because it doesn't exist on this node. Create it first, from a "
+            "container that mounts the whole volume.",
+            "mounts",
+        ) from None
+    except (OSError, ValueError, RecursionError) as error:
+        why = getattr(error, "strerror", None) or error
+        raise RuntimeRefused(f"Can't mount {what}: {why}", "mounts") from None
+
+
+def _bind_subpath(root: Path, subpath: str, target: Path) -> None:
+    """Bind a file or folder of a volume at `target`. Raise ValueError if it is outside."""
+    root = root.resolve(strict=True)
+    source = Path(os.path.realpath(root / subpath))
+    if not source.is_relative_to(root):
+        raise ValueError("a link leads out of the volume. Replace it with a relative link.")
+    with ExitStack() as opened:
+        # A container may have changed the path since the check, so mount what we have opened.
+        pinned = open_without_links(root, source.relative_to(root), opened)
+        if pinned.is_dir():
+            target.mkdir(exist_ok=True)
+        else:
+            target.touch()
+        mount_file_system(str(pinned), target, "", MS_BIND | _MS_REC, "")
+    mount_file_system("", target, "", _MS_SLAVE | _MS_REC, "")
+
+
+def _remove_mount_point(path: Path) -> None:
+    """Remove an empty folder or a file. The kernel refuses this while it is mounted."""
+    if path.is_dir():
+        path.rmdir()
+    else:
+        path.unlink(missing_ok=True)
 
 
 def _parse_words(options: Mapping[str, str]) -> tuple[int, list[str]]:
@@ -163,8 +235,10 @@ def _resolve_server(word: str) -> str:
     return f"addr={socket.getaddrinfo(host, None)[0][4][0]}" if key == "addr" else word
 
 
-def _fill_if_empty(volume: Path, content: Path) -> None:
+def _fill_if_empty(volume: Path, content: Path | None) -> None:
     """Copy `content` into an empty volume. Raise ValueError if an earlier copy is unfinished."""
+    if content is None or not content.is_dir():
+        return
     marker = volume / _COPYING
     if os.path.lexists(marker):
         raise ValueError(
@@ -174,6 +248,7 @@ def _fill_if_empty(volume: Path, content: Path) -> None:
     if is_empty(volume) and os.access(volume, os.W_OK):
         marker.touch(exist_ok=False)
         _copy_into(volume, content)
+        sync_file_system(volume)
         marker.unlink()
 
 

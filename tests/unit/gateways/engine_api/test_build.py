@@ -64,7 +64,7 @@ def test_dockerfile_may_be_named_in_lowercase():
 
 
 def test_unused_option_is_named():
-    _, messages = post({"networkmode": "none", "memory": "0"})
+    _, messages = post({"networkmode": "host", "memory": "0"})
     assert [message.get("stream") for message in messages[:2]] == [
         "[Warning] The build option networkmode is not used.\n",
         "step\n",
@@ -86,4 +86,10 @@ def test_quiet_build_prints_only_the_id():
 )
 def test_bad_request_is_refused(query, said):
     with pytest.raises(ApiError, match=said):
+        post(query)
+
+
+@pytest.mark.parametrize("query", [{"networkmode": "none"}, {"memory": "1000000"}])
+def test_option_that_limits_a_build_is_refused(query: dict[str, str]) -> None:
+    with pytest.raises(ValueError, match="is not supported"):
         post(query)

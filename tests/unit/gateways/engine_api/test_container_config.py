@@ -28,6 +28,7 @@ def inspect(spec: api.ServiceSpec) -> Json:
         {"RestartPolicy": {"Name": "always", "MaximumRetryCount": 0}},
         {"Binds": ["data:/data:rw"], "Mounts": [{"Type": "tmpfs", "Target": "/t"}]},
         {"Binds": ["/etc:/host:ro"], "Mounts": None},
+        {"CpusetCpus": "0-1"},
         {"Tmpfs": {"/run": "size=1m"}, "ShmSize": 2**20, "Mounts": None},
         {"CpuQuota": 50_000, "CpuPeriod": 100_000, "NanoCpus": 0},
         {"Memory": 2**26, "MemorySwap": -1, "MemorySwappiness": 0},
@@ -103,6 +104,9 @@ def test_empty_entrypoint_replaces_that_of_the_image() -> None:
     ("host", "said"),
     [
         ({"VolumesFrom": ["db"]}, "VolumesFrom is not supported"),
+        ({"BlkioDeviceWriteBps": [{"Path": "/dev/sda", "Rate": 1}]}, "WriteBps is not supported"),
+        ({"FutureLimit": 1}, "FutureLimit is not supported"),
+        ({"MemorySwap": 1 << 30}, "Set both"),
         ({"NetworkMode": "container:vpn"}, "share another's network"),
         ({"PidMode": "container:db"}, "PidMode container:db is not supported"),
         ({"AutoRemove": True, "RestartPolicy": {"Name": "always"}}, "with restart policy"),

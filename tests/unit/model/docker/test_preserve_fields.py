@@ -74,6 +74,8 @@ def test_host_access_outlives_a_client_that_drops_it() -> None:
     del container["Privileges"]["AppArmor"]
     del container["Mounts"][0]["BindOptions"]["CreateMountpoint"]
     del container["Mounts"][0]["TmpfsOptions"]["Options"]
+    del container["Mounts"][0]["VolumeOptions"]["Subpath"]
+    del body["TaskTemplate"]["Resources"]["Cpuset"]
     for port in body["EndpointSpec"]["Ports"]:
         del port["HostIP"]
     spec = service_spec_from_json(body)

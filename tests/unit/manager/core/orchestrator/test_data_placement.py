@@ -433,6 +433,21 @@ def test_scaling_to_several_writers_needs_the_label(cluster, before: int, source
     volume_writers.check_scaling(cluster.store, old, new)
 
 
+def test_writers_of_separate_subpaths_get_no_warning(cluster) -> None:
+    def part(subpath: str, name: str, replicas: int = 1) -> api.ServiceSpec:
+        spec = named(with_volume(cluster, replicas=replicas), name)
+        spec.task.container.mounts[0].volume_subpath = subpath
+        return spec
+
+    def warn(spec: api.ServiceSpec) -> str:
+        return " ".join(volume_writers.warn_of_writers(cluster.store, spec))
+
+    start(cluster, "db", part("one", "db"))
+    assert warn(part("two", "other")) == warn(part("{{.Task.Slot}}", "other", 2)) == ""
+    assert "runs the same program" in warn(part("one/", "other"))
+    assert "2 replicas write" in warn(part("two", "other", 2))
+
+
 def test_other_ways_to_several_writers_get_a_warning(cluster) -> None:
     def warn(spec: api.ServiceSpec) -> str:
         return " ".join(volume_writers.warn_of_writers(cluster.store, spec))

@@ -119,6 +119,11 @@ def test_good(text: str) -> None:
         ("task { resources { limits { memory_bytes: -1 } } }", "must be at least 4MiB"),
         ("task { resources { pids_limit: -2 } }", "limit-pids can't be negative"),
         ("task { resources { swap_bytes: 1 } }", "memory-swap needs a memory limit"),
+        ('task { resources { cpuset: "all" } }', "Invalid cpuset"),
+        (
+            'task { container { mounts { source: "/a" target: "/a" volume_subpath: "b" } } }',
+            "subpath",
+        ),
         ("task { resources { swap_bytes: -2 } }", "memory-swap can't be negative"),
         ("task { resources { memory_swappiness: 101 } }", "between 0 and 100"),
         (

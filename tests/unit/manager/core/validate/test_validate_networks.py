@@ -41,6 +41,12 @@ def service_creation(store, on="", aliases=(), labels=None, port=0, options=None
     return service.create(store, spec, IDS, "")
 
 
+def test_option_that_protects_a_network_is_refused(store):
+    create(store, options={"com.docker.network.driver.mtu": "1400"})
+    with pytest.raises(InvalidRequest, match="enable_icc=false is not supported"):
+        creation(store, "other", options={"com.docker.network.bridge.enable_icc": "false"})
+
+
 def test_chosen_subnet_avoids_networks_and_nodes(store):
     create(store, "wide", subnet="10.0.0.0/23")
     for address in ("10.0.2.15", "10.0.0.0/8"):

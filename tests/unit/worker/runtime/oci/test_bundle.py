@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from swarm import api
-from swarm.worker.runtime.oci import bundle, root
+from swarm.worker.runtime.oci import bundle, root, volume_folders, volume_mounts
 from swarm.worker.runtime.oci.bundle import BundleInputs, write_bundle
 from swarm.worker.runtime.oci.kept_roots import KeptRoots
 from swarm.worker.runtime.oci.network import ContainerNetwork
@@ -95,7 +95,7 @@ def test_volume_is_renamed_only_after_sync(tmp_path: Path, monkeypatch: pytest.M
         assert not (tmp_path / "volumes" / "things").exists()
         synced.append(names(folder))
 
-    monkeypatch.setattr(bundle, "sync_file_system", sync)
+    monkeypatch.setattr(volume_folders, "sync_file_system", sync)
     for task in ("t1", "t2"):
         write_bundle(RUN, surroundings(tmp_path, task))
     assert synced == [["a", "b", "c"]]
@@ -123,6 +123,38 @@ def test_two_concurrent_tasks_both_find_the_volume_filled(
         found = names(tmp_path / "volumes" / "things")
         first.result(WAIT_S)
     assert found == ["a", "b", "c"]
+
+
+def test_next_task_finishes_filling_an_existing_volume(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    volume, rename = tmp_path / "volumes" / "things", Path.rename
+    volume.mkdir(parents=True)
+    inode = volume.stat().st_ino
+
+    def crash_after_one_file(source: Path, target: Path) -> Path:
+        if names(volume):
+            raise OSError(errno.EIO, "crash")
+        return rename(source, target)
+
+    with monkeypatch.context() as patched:
+        patched.setattr(Path, "rename", crash_after_one_file)
+        with pytest.raises(OSError, match="crash"):
+            write_bundle(RUN, surroundings(tmp_path, "t1"))
+    write_bundle(RUN, surroundings(tmp_path, "t2"))
+    assert names(volume) == ["a", "b", "c"]
+    assert names(volume.parent) == ["things"]
+    assert volume.stat().st_ino == inode, "running containers see the files too"
+
+
+def test_subpath_swapped_after_its_check_is_refused(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "volume").mkdir()
+    (tmp_path / "volume/a").symlink_to("/etc")
+    monkeypatch.setattr(os.path, "realpath", lambda path, **_: str(path))
+    with pytest.raises(OSError, match="symbolic links"):
+        volume_mounts._bind_subpath(tmp_path / "volume", "a", tmp_path / "target")
 
 
 def test_container_resolves_its_own_short_hostname(tmp_path: Path) -> None:

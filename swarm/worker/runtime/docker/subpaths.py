@@ -1,0 +1,106 @@
+"""Mounts subpaths of volumes for engines before Docker 26, which would mount the whole volume.
+
+We mount the subpath on the node, and give only that to the task's container. A second container,
+which never runs, has the whole volume. It keeps the engine from pruning the volume as unused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, TypeVar, cast
+
+from aiodocker import Docker, DockerError
+
+from swarm import api
+from swarm.model.messages import copy_with
+from swarm.model.volumes import is_named_volume
+from swarm.worker.runtime.docker.container_config import container_config
+from swarm.worker.runtime.docker.errors import is_name_conflict
+from swarm.worker.runtime.mounts import read_host_mounts
+from swarm.worker.runtime.oci.volume_mounts import VolumeMounts
+from swarm.worker.runtime.port import CLUSTER_LABEL, Identity, RuntimeRefused, TaskRun
+
+_T = TypeVar("_T")
+_FIRST_API_WITH_SUBPATHS = (1, 45)
+
+
+class Subpaths:
+    def __init__(self, docker: Callable[[], Docker], identity: Identity) -> None:
+        self._docker = docker
+        self._identity = identity
+        self._mounts = VolumeMounts(identity)
+
+    async def provide(self, run: TaskRun, image: str) -> list[api.Mount]:
+        """Return the task's mounts in a form that the engine knows, or raise RuntimeRefused."""
+        mounts = list(run.container.mounts)
+        if not any(mount.volume_subpath for mount in mounts) or self._engine_has_subpaths():
+            return mounts
+        await self._create_holder(run, image)
+        return [await self._replace(run.task_id, m) if m.volume_subpath else m for m in mounts]
+
+    async def release(self, task_id: str) -> None:
+        """Undo `provide` for a task that has no container."""
+        if self._mounts.is_user(task_id):
+            await self._run_in_thread(self._mounts.release, task_id)
+        try:
+            await self._docker().containers.container(self._holder_name(task_id)).delete(v=True)
+        except DockerError as error:
+            if error.status != 404:
+                raise
+
+    def _engine_has_subpaths(self) -> bool:
+        version = self._docker().api_version.removeprefix("v")
+        return tuple(map(int, version.split("."))) >= _FIRST_API_WITH_SUBPATHS
+
+    def _holder_name(self, task_id: str) -> str:
+        return f"swarm-volumes-{self._identity.cluster_id}-{task_id}"
+
+    async def _create_holder(self, run: TaskRun, image: str) -> None:
+        """Create the second container. The engine then creates the volumes that are missing."""
+        volumes = list(map(copy_with, filter(is_named_volume, run.container.mounts)))
+        for number, volume in enumerate(volumes):
+            if volume.volume_subpath:
+                volume.volume_subpath, volume.target = "", f"/.swarm-volume-{number}"
+        holder = TaskRun(run.task_id, "", api.ContainerSpec(command=["none"], mounts=volumes))
+        config = container_config(holder, self._identity, (), image)
+        config["Labels"] = {CLUSTER_LABEL: ""}  # The runtime must not list it as a task.
+        try:
+            await self._docker().containers.create(config, name=self._holder_name(run.task_id))
+        except DockerError as error:
+            if not is_name_conflict(error):
+                raise
+
+    async def _replace(self, task_id: str, mount: api.Mount) -> api.Mount:
+        volume = await self._docker().volumes.get(mount.source)
+        shown = cast("dict[str, Any]", await volume.show())
+        return await self._run_in_thread(self._mount_subpath, task_id, mount, shown)
+
+    def _mount_subpath(self, task_id: str, mount: api.Mount, shown: dict[str, Any]) -> api.Mount:
+        root = Path(shown["Mountpoint"])
+        if shown["Driver"] != "local" or os.geteuid() != 0 or not root.is_dir():
+            raise RuntimeRefused(
+                f"The subpath of volume {mount.source} needs Docker 26 or later. With an older "
+                "engine, the volume's driver must be local, and swarmd must run as root beside it.",
+                "mounts",
+            )
+        options: dict[str, str] = shown.get("Options") or {}
+        # The engine mounts a volume's device only while a container runs with it.
+        if "device" in options and root not in read_host_mounts():
+            device = api.Mount(source=mount.source, volume_options=options)
+            root = self._mounts.mount(task_id, device, None)
+        path = self._mounts.mount_subpath(task_id, mount, root, None)
+        replaced = api.Mount(target=mount.target, read_only=mount.read_only)
+        if path.is_dir() and not mount.read_only:
+            # An unnamed volume gets the image's files if it is empty, but it can't be read-only.
+            replaced.type, replaced.volume_no_copy = api.MOUNT_TYPE_VOLUME, mount.volume_no_copy
+            replaced.volume_options.update(type="none", o="rbind", device=str(path))
+        else:
+            replaced.type, replaced.source = api.MOUNT_TYPE_BIND, str(path)
+        return replaced
+
+    async def _run_in_thread(self, function: Callable[..., _T], *arguments: object) -> _T:
+        loop = asyncio.get_running_loop()
+        return await loop.run_in_executor(self._mounts.threads, function, *arguments)
