@@ -101,6 +101,10 @@ def stack_of(project: Project, name: str) -> Stack:
         if project.dialect is Dialect.COMPOSE:
             workflows[names.scoped(key)] = workflow.parse_workflow(key, node, notes)
             node = node.without(*workflow.KEYS, "volumes_from")
+        elif fields.text("pull_policy") == "never":
+            # `stack deploy` ignores the other policies, but this one keeps foreign images out.
+            workflows[names.scoped(key)] = Workflow(pull_policy="never")
+            node = node.without("pull_policy")
         spec, found = service_spec(key, node, project, names, completes=key in completing)
         services.append(spec)
         notes += found

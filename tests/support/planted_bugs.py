@@ -203,6 +203,9 @@ BUGS = {
     "stop-awaited-a-minute": Bug(OVERLAP, needs="long_stops"),
     "stop-not-awaited": Bug(OVERLAP),
     "stop-only-signals": Bug(CONVERGES, needs="containers"),
+    "stopping-task-keeps-hostname": Bug(
+        "a hostname leads to its task before that is healthy", needs="networks"
+    ),
     "stranded-task-stopped": Bug(
         "a task on a down node stays until its replacement has a node", needs="short_outage"
     ),

@@ -30,7 +30,7 @@ from swarm.client import Client, SwarmError
 from swarm.client.operations.images import find_image
 from swarm.client.operations.service_states import read_states
 from swarm.client.operations.stack_builds import build_images, build_stack
-from swarm.client.operations.stacks import pulling_services
+from swarm.client.operations.stacks import pulling_services, require_unpulled_images
 from swarm.compose.stack import Build, Stack
 from swarm.model import reference
 from swarm.model.docker.image import size_of
@@ -62,22 +62,11 @@ image_flags = option_group(
 def provide_images(session: Session, stack: Stack, flags: Mapping[str, Any]) -> None:
     """Pull and build a stack's images before it is deployed. Raise SwarmError if that fails."""
     if flags["pull"] == "policy":
-        _require_unpulled_images(session.client, stack)
+        require_unpulled_images(session.client, stack)
     for image in sorted({spec.task.container.image for spec in select_pulled(stack, flags)}):
         pull_image(session, image, quiet=True)
     with print_build(quiet=flags["quiet_build"] or flags["quiet"]) as on_output:
         build_stack(session.client, select_builds(session.client, stack, flags), on_output)
-
-
-def _require_unpulled_images(client: Client, stack: Stack) -> None:
-    """Raise CliError if a node would pull an image in spite of `pull_policy: never`."""
-    for spec in pulling_services(stack):
-        name, image = spec.annotations.name, spec.task.container.image
-        if stack.workflows[name].pull_policy == "never" and find_image(client, image) is None:
-            raise CliError(
-                f"Service {name} has pull_policy: never, but the cluster doesn't store {image}. "
-                "Add the image with `swarmctl build` or `swarmctl image load`."
-            )
 
 
 def select_pulled(stack: Stack, flags: Mapping[str, Any]) -> list[api.ServiceSpec]:

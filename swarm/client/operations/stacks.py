@@ -15,13 +15,16 @@ from swarm.client import Client, SwarmError
 from swarm.client.operations.builds import read_file
 from swarm.client.operations.convergence import wait_for_services
 from swarm.client.operations.digests import keep_image, pin_images
+from swarm.client.operations.images import find_image
 from swarm.client.operations.services import services_of
 from swarm.client.operations.stack_builds import UNBUILT_ID, build_stack, full_name, plan_builds
 from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError, NoSuchServiceError
 from swarm.compose.project import Project
 from swarm.compose.stack import Stack, stack_of
+from swarm.compose.workflow import Workflow
 from swarm.model.messages import copy_with
+from swarm.model.reference import is_demo
 from swarm.model.stacks import IMAGE_LABEL, STACK_NAME
 from swarm.model.updates import is_rolling_back
 
@@ -151,10 +154,23 @@ def resolve_images(
 
     `when` is the value of `--resolve-image`: "always", "changed" or "never". Return the warnings.
     """
+    require_unpulled_images(client, stack)
     running = services_of(client, stack.name)
     specs = pulling_services(stack) if when == "always" else keep_images(stack, running)
     deployed = {view.service.name: view.spec for view in running}
     return [] if when == "never" else pin_images(client, specs, deployed, login)
+
+
+def require_unpulled_images(client: Client, stack: Stack) -> None:
+    """Raise SwarmError if a node would pull an image in spite of `pull_policy: never`."""
+    for spec in pulling_services(stack):
+        name, image = spec.annotations.name, spec.task.container.image
+        is_forbidden = stack.workflows.get(name, Workflow()).pull_policy == "never"
+        if is_forbidden and not is_demo(image) and find_image(client, image) is None:
+            raise SwarmError(
+                f"Service {name} has pull_policy: never, but the cluster doesn't store {image}. "
+                "Add the image with `swarmctl build` or `swarmctl image load`."
+            )
 
 
 def keep_images(stack: Stack, running: Iterable[api.ServiceView]) -> list[api.ServiceSpec]:

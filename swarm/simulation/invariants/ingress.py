@@ -1,4 +1,4 @@
-"""Checks that agents route published ports only to running tasks, at the right addresses."""
+"""Checks that agents route only to running tasks, and know the hostnames of all tasks."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ from collections.abc import Generator, Iterable
 from typing import TYPE_CHECKING
 
 from swarm import api
-from swarm.manager.core.store import Store
+from swarm.manager.core.store import Store, is_down
+from swarm.model.networks import overlay_networks_of
 from swarm.model.tasks import is_terminal
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
@@ -20,7 +21,7 @@ _STALE_POLLS_MAX = 4
 
 
 def watch_backends(cluster: Cluster) -> Generator[float]:
-    """Periodically check that agents stop routing traffic to tasks that are no longer running."""
+    """Periodically check that agents soon learn about each change of a task."""
     seen: dict[tuple[str, int, str, int, str], int] = {}
     while True:
         yield _POLL_S
@@ -31,20 +32,28 @@ def watch_backends(cluster: Cluster) -> Generator[float]:
             if manager is None:
                 continue
             for service in agent.ingress.values():
-                for backend in (each for each in service.backends if each.ready):
-                    node = manager.store.node(backend.node_id)
-                    is_up = node is not None and node.status.state != api.NODE_STATE_DOWN
-                    if is_up and _is_serving(manager.store.task(backend.task_id)):
+                for backend in service.backends:
+                    if not (rule := _find_broken_rule(backend, manager.store)):
                         continue
                     key = (name, agent.epoch, manager.name, manager.epoch, backend.task_id)
                     found[key] = seen.get(key, 0) + 1
                     if found[key] == _STALE_POLLS_MAX:
-                        raise Violation(
-                            "nothing is sent to a task that has ended or is lost",
-                            f"{name} sends to task {short_id(backend.task_id)} of "
-                            f"{service.service_name}",
-                        )
+                        task = f"task {short_id(backend.task_id)} of {service.service_name}"
+                        raise Violation(rule, f"{name} has old news about {task}")
         seen = found
+
+
+def _find_broken_rule(backend: api.IngressBackend, store: Store) -> str:
+    """Return the rule that an agent breaks if it keeps this view of a task, or ""."""
+    task, is_up = store.task(backend.task_id), not is_down(store.node(backend.node_id))
+    if backend.ready:
+        is_right = is_up and _is_serving(task)
+        return "" if is_right else "nothing is sent to a task that has ended or is lost"
+    spec = task and store.spec(task.service_id, task.revision)
+    if task is None or spec is None or not (is_up and overlay_networks_of(spec.task)):
+        return ""
+    is_right = backend.hostname and backend.desired_state == task.desired_state
+    return "" if is_right else "a hostname leads to its task before that is healthy"
 
 
 def table_problem(cluster: Cluster, name: str, store: Store) -> str | None:

@@ -31,6 +31,12 @@ def ingress_of_first_endpoints(real: Real, task: Any) -> list[Any] | None:
     return None if real(task) is None else []
 
 
+@mutant(reach._backend_state)
+def stopping_task_keeps_hostname(real: Real, task: Any) -> object:
+    """Plant a bug in which agents don't learn that a starting task was told to stop."""
+    return real(task)[:2]
+
+
 @mutant(Sessions.store_restored)
 def ingress_of_old_snapshot(real: Real, self: Sessions, view: View, now: float) -> None:
     """Plant a bug that keeps stale ingress routes after a manager installs a snapshot."""

@@ -284,9 +284,10 @@ def test_watch_repeats_only_the_copies_that_failed(
             assert copied == [(second, f"app/{name}"), (first, f"app/{name}")]
 
 
-def test_pull_policy_never_needs_a_stored_image(deployed, swarmctl, monkeypatch):
-    monkeypatch.setattr("swarm.cli.compose.images.find_image", lambda *_: None)
+@pytest.mark.parametrize("command", ["compose up -d", "stack deploy -c compose.yaml shop"])
+def test_pull_policy_never_needs_a_stored_image(deployed, swarmctl, monkeypatch, command):
+    monkeypatch.setattr("swarm.client.operations.stacks.find_image", lambda *_: None)
     Path("compose.yaml").write_text("name: shop\nservices: {db: {image: db, pull_policy: never}}")
-    done = swarmctl("compose", "up", "-d")
+    done = swarmctl(*command.split())
     assert (done.code, deployed) == (1, [])
     assert "the cluster doesn't store db" in done.err

@@ -1,6 +1,7 @@
 """Creates and removes the Docker networks that this node's tasks use.
 
-Each cluster network in use gets a Docker network whose name has a node-specific suffix. Podman
+Each service gets its own Docker network for each of its networks. Otherwise Docker's resolver would
+answer for the hostnames of other services on this node, whatever their stack and health. Podman
 doesn't support Docker's plugins, so its containers join a preconfigured network namespace instead.
 """
 
@@ -72,7 +73,7 @@ class DockerNetworks:
                 await self._namespaces.create(run.task_id)
             config["HostConfig"]["NetworkMode"] = f"ns:{self._namespaces.path_of(run.task_id)}"
             return
-        names = self._names_by_task[run.task_id] = list(map(self._name_of, run.networks))
+        names = self._names_by_task[run.task_id] = [self._name_of(run, n) for n in run.networks]
         async with self._changing:
             for name in set(names) - await self._list_networks():
                 # The "null" IPAM driver lets our network plugin assign the IP addresses.
@@ -93,7 +94,7 @@ class DockerNetworks:
             return
         # Before API 1.44, Docker accepts only one network when it creates a container.
         for network in run.networks[1:]:
-            await DockerNetwork(self._docker(), self._name_of(network)).connect(
+            await DockerNetwork(self._docker(), self._name_of(run, network)).connect(
                 {"Container": container_id, "EndpointConfig": endpoint_config(run.task_id, network)}
             )
 
@@ -124,8 +125,9 @@ class DockerNetworks:
         found = await self._docker().networks.list(filters={"driver": [self._driver.name]})
         return {network["Name"] for network in found}
 
-    def _name_of(self, network: TaskNetwork) -> str:
-        return f"{network.name}.{self._mark}"
+    def _name_of(self, run: TaskRun, network: TaskNetwork) -> str:
+        service_name = run.name.rsplit(".", 2)[0]
+        return f"{network.name}.{service_name}.{self._mark}"
 
 
 def _is_visible_to(pid: int, path: Path) -> bool:
