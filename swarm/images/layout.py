@@ -25,6 +25,7 @@ from swarm.images.room import check_more
 from swarm.model import reference as references
 from swarm.model.architectures import go_architecture
 from swarm.model.limits import IMAGE_CONFIG_BYTES_MAX, IMAGE_LAYERS_MAX
+from swarm.model.manifests import manifests_for
 
 LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar"
 NAME = "org.opencontainers.image.ref.name"
@@ -301,10 +302,8 @@ class Layout:
         if "manifests" not in content:
             return content, descriptor["digest"]
         machine = go_architecture(platform.machine())
-        for inner in content["manifests"]:
-            wanted = inner.get("platform", {})
-            if (wanted.get("os"), wanted.get("architecture")) == ("linux", machine):
-                return self.read_json(inner["digest"], MANIFEST_BYTES_MAX), inner["digest"]
+        if digests := manifests_for(content, machine):
+            return self.read_json(digests[0], MANIFEST_BYTES_MAX), digests[0]
         raise ImageDamaged(f"image {descriptor['digest']} has no version for linux/{machine}")
 
     def read_children(self, digest: str) -> list[Descriptor]:

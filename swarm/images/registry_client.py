@@ -9,7 +9,7 @@ import hashlib
 import http.client
 import json
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from email.message import Message
 from http import HTTPStatus
 from pathlib import Path
@@ -28,8 +28,15 @@ from urllib.request import (
 )
 
 from swarm import api
+from swarm.images.insecure import InsecureRegistries, plain_http_message, untrusted_message
 from swarm.model.login import Login
-from swarm.model.manifests import INDEX_TYPES, MANIFEST_TYPES, media_type_of, platforms_of
+from swarm.model.manifests import (
+    INDEX_TYPES,
+    MANIFEST_TYPES,
+    manifests_for,
+    media_type_of,
+    platforms_of,
+)
 from swarm.model.reference import DOCKER_HUB, Reference, is_loopback, server_of
 
 _TIMEOUT_S = 15.0
@@ -37,6 +44,10 @@ _TIMEOUT_S = 15.0
 _UPLOAD_TIMEOUT_S = 600.0
 _ANSWER_BYTES_MAX = 4 << 20
 _PLATFORMS_MAX = 64
+# An architecture has a few variants, such as arm/v6 and arm/v7.
+_VARIANTS_MAX = 4
+# OpenSSL gives one of these reasons if a server answers its handshake with plain HTTP.
+_NOT_TLS_REASONS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 _CERTIFICATE_FOLDERS = (Path("/etc/docker/certs.d"), Path("/etc/containers/certs.d"))
 _ACCEPT = {"Accept": ", ".join((*INDEX_TYPES, *MANIFEST_TYPES))}
 _MALFORMED = (ValueError, KeyError, TypeError, AttributeError, RecursionError)
@@ -48,6 +59,10 @@ class RegistryError(Exception):
 
 class UnreachableError(RegistryError):
     """The registry is down or overloaded, so a later attempt may succeed."""
+
+
+class InsecureError(UnreachableError):
+    """The registry uses plain HTTP or an untrusted certificate, and this isn't allowed."""
 
 
 class DeniedError(RegistryError):
@@ -73,19 +88,25 @@ class _Response(NamedTuple):
 class RemoteRegistry:
     """A session with one registry. Call `connect` first. Failed requests raise RegistryError."""
 
-    def __init__(self, server: str, login: Login | None) -> None:
+    def __init__(
+        self, server: str, login: Login | None, insecure: InsecureRegistries | None = None
+    ) -> None:
         server = server_of(server)
         self._name = "docker.io" if server == DOCKER_HUB else server
         self._host = "registry-1.docker.io" if server == DOCKER_HUB else server
         self._login = login
+        self._insecure = insecure or InsecureRegistries()
+        self._is_insecure = False
         self._opener = OpenerDirector()
         self._root = f"https://{self._host}/v2/"
         self._authorization = ""
 
     def connect(self) -> None:
-        """Check that the registry answers. As in Docker, plain HTTP is allowed on loopback."""
+        """Check that the registry answers. As in Docker, TLS is always tried first."""
+        self._is_insecure = self._insecure.allows(self._host)
+        redirects = _RedirectHandler(self._checked_url)
         try:
-            self._opener = _make_opener(self._host, _RedirectHandler(self._checked_url))
+            self._opener = _make_opener(self._host, self._may_skip_tls, redirects)
         except OSError as error:
             raise RegistryError(
                 f"The certificates for registry {self._name} can't be read ({_describe(error)})."
@@ -93,7 +114,7 @@ class RemoteRegistry:
         try:
             self._send(Request(self._root))  # noqa: S310 - the scheme is https
         except UnreachableError:
-            if not is_loopback(self._host):
+            if not self._is_insecure:
                 raise
             self._root = f"http://{self._host}/v2/"
             self._send(Request(self._root))  # noqa: S310 - the scheme is http
@@ -118,6 +139,18 @@ class RemoteRegistry:
                 size_bytes=len(content),
                 platforms=self._platforms(image.path, manifest)[:_PLATFORMS_MAX],
             )
+        except _MALFORMED:
+            raise RegistryError(f"Registry {self._name} sent an invalid manifest.") from None
+
+    def read_manifests(self, image: Reference, architecture: str) -> list[bytes]:
+        """Return the image's manifest, or its index and the manifests for this architecture."""
+
+        def read(digest: str) -> bytes:
+            return self._call("GET", f"{image.path}/manifests/{digest}", _ACCEPT).body
+
+        top = read(image.digest)
+        try:
+            return [top, *map(read, manifests_for(json.loads(top), architecture)[:_VARIANTS_MAX])]
         except _MALFORMED:
             raise RegistryError(f"Registry {self._name} sent an invalid manifest.") from None
 
@@ -199,18 +232,20 @@ class RemoteRegistry:
         return self._send(Request(_with_query(realm, query)), basic)  # noqa: S310 - checked
 
     def _checked_url(self, url: str) -> str:
-        """Return `url` if it is safe to send a request to it. Otherwise raise UnencryptedError.
-
-        HTTPS is required, unless both the registry and the URL are on a loopback address.
-        """
+        """Return `url` if it is safe to send a request to it. Otherwise raise UnencryptedError."""
         parts = urlsplit(url)
-        stays_local = is_loopback(self._host) and is_loopback(parts.netloc)
-        if parts.scheme == "https" or (parts.scheme == "http" and stays_local):
+        if parts.scheme == "https" or (parts.scheme == "http" and self._may_skip_tls(parts.netloc)):
             return url
         raise UnencryptedError(
             f"Registry {self._name} asks for a request to {parts.netloc or 'nobody'} without "
             "encryption."
         )
+
+    def _may_skip_tls(self, host: str) -> bool:
+        """Return True if both the registry and a host that it leads to may be insecure."""
+        if is_loopback(host):
+            return is_loopback(self._host)
+        return self._is_insecure and (host == self._host or self._insecure.allows(host))
 
     def _send(
         self, request: Request, authorization: str = "", body: bytes | Path | None = None
@@ -227,9 +262,15 @@ class RemoteRegistry:
                 request.add_header("Content-Length", str(body.stat().st_size))
                 return self._open(request, file, _UPLOAD_TIMEOUT_S)
         except (OSError, http.client.HTTPException, ValueError, OverflowError) as error:
-            raise UnreachableError(
-                f"Registry {self._name} can't be reached ({_describe(error)})."
-            ) from None
+            raise self._connection_error(urlsplit(request.full_url).netloc, error) from None
+
+    def _connection_error(self, host: str, error: Exception) -> UnreachableError:
+        cause = error.reason if isinstance(error, URLError) else error
+        if isinstance(cause, ssl.SSLCertVerificationError):
+            return InsecureError(untrusted_message(host, cause.verify_message.rstrip(".")))
+        if isinstance(cause, ssl.SSLError) and cause.reason in _NOT_TLS_REASONS:
+            return InsecureError(plain_http_message(host))
+        return UnreachableError(f"Registry {self._name} can't be reached ({_describe(error)}).")
 
     def _open(self, request: Request, body: Any, timeout_s: float) -> _Response:
         try:
@@ -256,12 +297,24 @@ class RemoteRegistry:
         raise RegistryError(f"Registry {name} refused the request ({_reason_in(answer)}).")
 
 
-def check_login(server: str, login: Login) -> None:
-    """Raise RegistryError if the registry is unreachable or refuses the credentials."""
+def check_login(server: str, login: Login, list_insecure: Callable[[], Sequence[str]]) -> None:
+    """Raise RegistryError if the registry is unreachable or refuses the credentials.
+
+    `list_insecure` returns the setting `insecure-registry`. It is called only if TLS fails.
+    """
     registry = RemoteRegistry(server, login)
     try:
-        registry.connect()
+        try:
+            registry.connect()
+        except UnreachableError:
+            entries = list_insecure()
+            if not entries:
+                raise
+            registry = RemoteRegistry(server, login, InsecureRegistries(entries))
+            registry.connect()
         registry.check_login()
+    except InsecureError:
+        raise
     except UnreachableError as error:
         raise UnreachableError(f"{error} Check its name and the network.") from None
     except DeniedError:
@@ -274,21 +327,22 @@ def _with_query(url: str, query: Mapping[str, str]) -> str:
     return f"{url}{'&' if '?' in url else '?'}{urlencode(query)}"
 
 
-def _make_opener(host: str, redirects: HTTPRedirectHandler) -> OpenerDirector:
-    """Return an opener that uses Docker's certificates for the host.
+def _make_opener(
+    host: str, may_skip_tls: Callable[[str], bool], redirects: HTTPRedirectHandler
+) -> OpenerDirector:
+    """Return an opener that uses Docker's certificates for the host."""
+    proxies = ProxyHandler({} if is_loopback(host) else None)
+    return build_opener(_TlsHandler(host, may_skip_tls), proxies, redirects)
 
-    As in Docker, the certificate of a registry on loopback isn't verified.
-    """
+
+def _load_certificates(host: str) -> ssl.SSLContext:
     trust = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     for folder in _CERTIFICATE_FOLDERS:
         for file in sorted((folder / host).glob("*.crt")):
             trust.load_verify_locations(file)
         for file in sorted((folder / host).glob("*.cert")):
             trust.load_cert_chain(file, file.with_suffix(".key"))
-    if not is_loopback(host):
-        trust.load_default_certs()
-        return build_opener(HTTPSHandler(context=trust), redirects)
-    return build_opener(_LoopbackHandler(trust), ProxyHandler({}), redirects)
+    return trust
 
 
 class _RedirectHandler(HTTPRedirectHandler):
@@ -317,21 +371,25 @@ class _RedirectHandler(HTTPRedirectHandler):
         return super().redirect_request(req, fp, code, msg, headers, newurl)
 
 
-class _LoopbackHandler(HTTPSHandler):
-    """Skips certificate verification for loopback hosts only.
+class _TlsHandler(HTTPSHandler):
+    """Verifies the certificate of every host for which `may_skip_tls` returns False.
 
-    A local registry may redirect to other hosts, and their certificates are still verified.
+    An insecure registry may redirect to other hosts, and their certificates are still verified.
     """
 
-    def __init__(self, local: ssl.SSLContext) -> None:
-        super().__init__(context=local)
-        local.check_hostname = False
-        local.verify_mode = ssl.CERT_NONE
+    def __init__(self, host: str, may_skip_tls: Callable[[str], bool]) -> None:
+        self._verifying, self._trusting = _load_certificates(host), _load_certificates(host)
+        self._verifying.load_default_certs()
+        self._trusting.check_hostname = False
+        self._trusting.verify_mode = ssl.CERT_NONE
+        self._may_skip_tls = may_skip_tls
+        super().__init__(context=self._verifying)
 
     def https_open(self, req: Request) -> http.client.HTTPResponse:
-        if is_loopback(req.host):
-            return super().https_open(req)
-        return self.do_open(http.client.HTTPSConnection, req)
+        # With a proxy, `req.host` is the proxy's address.
+        is_exempt = self._may_skip_tls(urlsplit(req.full_url).netloc)
+        context = self._trusting if is_exempt else self._verifying
+        return self.do_open(http.client.HTTPSConnection, req, context=context)
 
 
 def _reason_in(answer: _Response) -> str:

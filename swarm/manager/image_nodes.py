@@ -88,9 +88,9 @@ class ImageNodes:
     def choose_peers(self, image: api.Image, node_id: str) -> list[api.ImagePeerAddress]:
         return self._peers.find_peers(image, node_id, self._manager.store, time.monotonic())
 
-    def ticket_for(self, node_id: str) -> bytes:
+    def ticket_for(self, node_id: str, pulled_key: str = "") -> bytes:
         """Issue a signed ticket that authorizes the node to download images from other nodes."""
-        return issue_ticket(self._bundle(), node_id, now=datetime.now(UTC))
+        return issue_ticket(self._bundle(), node_id, now=datetime.now(UTC), pulled_key=pulled_key)
 
     @asynccontextmanager
     async def local_agent(self) -> AsyncGenerator[ImageNodeAsyncStub]:

@@ -153,6 +153,10 @@ BUILD_DIGESTS_MAX = 16
 IMAGE_BYTES_MAX = 128 << 30
 # The limit on a pushed image's blobs leaves room for Docker's 127 layers on 16 platforms.
 IMAGE_BLOBS_MAX = 2_100
+# A node exports this many pulled images at once for its peers. Each is a temporary file.
+PULLED_COPIES_MAX = 2
+# A stalled peer holds up a copy for at most this long. This is enough for 15 GB at 100 Mbit/s.
+PULLED_COPY_S_MAX = 1800.0
 # Nodes copy an image's blobs from each other in pieces of this size.
 PIECE_BYTES = 1 << 20
 # The limit on unfinished uploads to one manager's registry. A Docker client runs five at a time.

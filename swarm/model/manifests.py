@@ -1,5 +1,7 @@
 """Media types and platforms in image manifests (OCI image specification, Docker schema 2)."""
 
+import hashlib
+import json
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -19,6 +21,31 @@ def media_type_of(manifest: Mapping[str, Any]) -> str:
     """Return the media type of a manifest or index. If `mediaType` is missing, assume OCI."""
     implied = INDEX_TYPES[0] if "manifests" in manifest else MANIFEST_TYPE
     return str(manifest.get("mediaType") or implied)
+
+
+def manifests_for(index: Mapping[str, Any], architecture: str) -> list[str]:
+    """Return the digests of an index's manifests for Linux on this architecture."""
+    return [
+        inner["digest"]
+        for inner in index.get("manifests", ())
+        for wanted in [inner.get("platform", {})]
+        if (wanted.get("os"), wanted.get("architecture")) == ("linux", architecture)
+    ]
+
+
+def proven_configs(digest: str, manifests: Iterable[bytes], architecture: str) -> set[str]:
+    """Return the digests of the configurations that the image `digest` has for an architecture.
+
+    `manifests` may come from anyone. One counts only if a chain of digests leads to it.
+    """
+    content_by_digest = {f"sha256:{hashlib.sha256(one).hexdigest()}": one for one in manifests}
+    try:
+        top = json.loads(content_by_digest[digest])
+        leaves = manifests_for(top, architecture) if "manifests" in top else [digest]
+        known = (content_by_digest[leaf] for leaf in leaves if leaf in content_by_digest)
+        return {json.loads(content)["config"]["digest"] for content in known}
+    except (KeyError, TypeError, ValueError, AttributeError, RecursionError):
+        return set()
 
 
 def platforms_of(entries: Iterable[Mapping[str, Any]]) -> list[api.Platform]:

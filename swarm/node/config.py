@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from swarm.host.sockets.unix_path import docker_socket_of
+from swarm.images.insecure import parse_entry
 from swarm.model.docker.access import Access
 from swarm.model.generic_resources import parse_generic_resources
 from swarm.model.host_access import parse_allowed
@@ -25,7 +26,7 @@ from swarm.security.redaction import redact_tokens
 
 _HOSTNAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 # These settings take several values, which are separated by commas in environment variables.
-_LISTS = ("label", "allow", "node_generic_resource")
+_LISTS = ("label", "allow", "node_generic_resource", "insecure_registry")
 # SIGHUP can change only these settings. The others need a restart.
 _CHANGEABLE = (
     "label",
@@ -35,6 +36,7 @@ _CHANGEABLE = (
     "memory_bytes",
     "node_generic_resource",
     "clean_disk_above",
+    "insecure_registry",
 )
 # Cleaning starts early enough that most disks never get full.
 _CLEAN_DISK_ABOVE = 80
@@ -82,6 +84,8 @@ class NodeConfig:
     allow: tuple[str, ...] = ()
     # If more than this percentage of the disk is used, the node removes what nothing needs.
     clean_disk_above: int = _CLEAN_DISK_ABOVE
+    # These registries may use plain HTTP or an unverified certificate.
+    insecure_registry: tuple[str, ...] = ()
     # The nodes of a `swarmctl local` cluster share this file. The node that locks it serves the
     # published ports on localhost.
     localhost_lock: str = ""
@@ -198,6 +202,7 @@ def _validate_settings(values: dict[str, Any]) -> NodeConfig:
         node_generic_resource=generic,
         allow=_read_allowed(values),
         clean_disk_above=clean_above,
+        insecure_registry=_read_insecure(values),
         localhost_lock=str(values.get("localhost_lock") or ""),
     )
 
@@ -209,6 +214,14 @@ def _read_allowed(values: Mapping[str, Any]) -> tuple[str, ...]:
         return tuple(parse_allowed(texts))
     except ValueError as error:
         raise ConfigError(f"allow: {error}") from None
+
+
+def _read_insecure(values: Mapping[str, Any]) -> tuple[str, ...]:
+    texts = _read_list(values, "insecure_registry", '"HOST:PORT"')
+    try:
+        return tuple(parse_entry(text) for text in texts if text)
+    except ValueError as error:
+        raise ConfigError(f"insecure-registry: {error}") from None
 
 
 def _read_int(values: Mapping[str, Any], name: str, default: int) -> int:

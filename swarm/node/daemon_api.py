@@ -7,13 +7,17 @@ from collections.abc import AsyncGenerator, AsyncIterator, Generator
 from contextlib import aclosing, contextmanager, suppress
 from typing import Any
 
+import grpc.aio
+
 from swarm import api
 from swarm.api.v1.daemon_pb2_grpc import DaemonServicer
 from swarm.host.background import cancel_and_wait
+from swarm.images.former import list_former
+from swarm.images.layout import Layout
 from swarm.manager.api.authorization import CONTROL_METHODS, STREAMED_METHODS
 from swarm.manager.api.interceptor import Context
 from swarm.manager.core.recovery import NothingToRecover
-from swarm.manager.core.validate import FailedPrecondition
+from swarm.manager.core.validate import FailedPrecondition, InvalidRequest
 from swarm.manager.errors import Unavailable
 from swarm.manager.manager import Manager
 from swarm.manager.storage.backup import BackupError, BackupReader
@@ -42,6 +46,8 @@ class DaemonApi(DaemonServicer):
         with _as_request_errors():
             await self._node.init(request)
         cluster = await self._read_cluster()
+        if not request.force_new_cluster:
+            await self._register_former_images(context)
         return api.InitResponse(
             node_id=self._node.identity.state.node_id,
             worker_token=cluster.secrets.worker_token,
@@ -56,6 +62,15 @@ class DaemonApi(DaemonServicer):
         cluster = self._manager.store.cluster()
         assert cluster is not None
         return cluster
+
+    async def _register_former_images(self, context: Context) -> None:
+        """Give the cluster the images that this node had before it left its previous one."""
+        server, layout = self._node.manager_server, Layout(self._node.identity.folder.images)
+        try:
+            if server is not None and (found := await asyncio.to_thread(list_former, layout)):
+                await server.control.register_former(found, context)
+        except (Unavailable, InvalidRequest, grpc.aio.AioRpcError, OSError) as error:
+            log.warning("Only this node can use the images of its former cluster: %s", error)
 
     def _join_address(self) -> str:
         member = self._manager.store.member(self._node.identity.state.raft_id)
@@ -74,6 +89,7 @@ class DaemonApi(DaemonServicer):
             backup = opener.finish()
             await node.restore(settings, backup.store, backup.header)
         cluster = await self._read_cluster()
+        await self._register_former_images(context)
         store = self._manager.store
         return api.RestoreResponse(
             node_id=node.identity.state.node_id,
@@ -87,6 +103,7 @@ class DaemonApi(DaemonServicer):
     async def Join(self, request: api.JoinRequest, context: Context) -> api.JoinResponse:  # type: ignore[override]
         with _as_request_errors():
             await self._node.join(request)
+        await self._register_former_images(context)
         is_manager = self._node.identity.is_manager
         return api.JoinResponse(
             node_id=self._node.identity.state.node_id,
@@ -114,6 +131,7 @@ class DaemonApi(DaemonServicer):
             runtime_reason=node.runtime_reason,
             error=identity.problem,
             pid=os.getpid(),
+            insecure_registries=identity.config.insecure_registry,
         )
         if not identity.exists:
             return info

@@ -110,14 +110,20 @@ _EXAMPLE = "\b\nExample:\n  # Check if this machine can run swarm\n  swarmd chec
     metavar="PERCENT",
     help="Remove unneeded files if the disk is fuller than this (default 80)",
 )
+@click.option(
+    "--insecure-registry",
+    multiple=True,
+    metavar="HOST:PORT",
+    help="Allow a registry, or a subnet of them, without TLS or a trusted certificate",
+)
 @click.option("--localhost-lock", metavar="FILE", hidden=True)
 @click.version_option(VERSION, prog_name="swarmd")
 @click.pass_context
 def command(ctx: click.Context, **flags: Any) -> None:
     """Run this machine as a node of a cluster.
 
-    Containers keep running when swarmd stops. SIGHUP makes it read labels, log level, resources
-    and the allowed host access from the settings again.
+    Containers keep running when swarmd stops. SIGHUP makes it read labels, log level, resources,
+    insecure registries and the allowed host access from the settings again.
     """
     given = {name: value for name, value in flags.items() if value not in (None, ())}
     try:

@@ -14,6 +14,8 @@ from pathlib import Path
 from swarm import api
 from swarm.host.disk import write_durably
 from swarm.host.trees import remove_tree
+from swarm.images.former import leave_cluster
+from swarm.images.layout import MALFORMED, Layout
 from swarm.node.errors import StateError
 from swarm.security.key_lock import KeyLock
 
@@ -42,6 +44,7 @@ class StateFolder:
         self.worker = folder / "worker"
         # The oci runtime keeps its named volumes in this folder.
         self.volumes = self.worker / "runtime" / "oci" / "volumes"
+        self.images = self.worker / "images"
         self.lock = KeyLock(folder)
         self._path = folder / "node.json"
         # Like the volumes, this file is kept when the node leaves its cluster.
@@ -113,14 +116,21 @@ class StateFolder:
         shutil.rmtree(self.raft, ignore_errors=True)
 
     def forget_all(self) -> None:
-        """Delete the cluster's files but keep volume data, as Docker does.
+        """Delete the cluster's files but keep volume data and named images, as Docker does.
 
         node.json is renamed first, so that a node never starts from half-deleted state.
         """
         with suppress(FileNotFoundError):
             self._path.rename(self._forgotten)
         shutil.rmtree(self.raft, ignore_errors=True)
-        _remove_except(self.volumes, self.worker)
+        # Other files go first, because the images' index needs room on the disk.
+        _remove_except([self.volumes, self.images], self.worker)
+        try:
+            has_images = leave_cluster(Layout(self.images))
+        except (OSError, *MALFORMED) as error:
+            has_images = isinstance(error, OSError)  # `init` and `join` try again.
+        if not has_images:
+            _remove_except([self.volumes], self.worker)
         self.lock.remove_lock()
         self._forgotten.unlink(missing_ok=True)
 
@@ -130,16 +140,17 @@ class StateFolder:
         return self._forgotten.exists()
 
 
-def _remove_except(kept: Path, folder: Path) -> None:
-    """Delete everything in `folder` except `kept`, or the whole folder if `kept` is missing."""
-    if not kept.is_dir():
+def _remove_except(kept: list[Path], folder: Path) -> None:
+    """Delete everything in `folder` except `kept`, or the whole folder if none of them exists."""
+    kept = [path for path in kept if path.is_dir()]
+    if not kept:
         remove_tree(folder)
         return
     for path in folder.iterdir():
-        if path in kept.parents:
+        if any(path in one.parents for one in kept):
             _remove_except(kept, path)
         elif path.is_dir() and not path.is_symlink():
-            if path != kept:
+            if path not in kept:
                 remove_tree(path)
         else:
             with suppress(OSError):

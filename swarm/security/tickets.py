@@ -28,11 +28,12 @@ _PURPOSE = b"swarm ticket 1\0"
 _REMEMBERED_MAX = 4096
 
 
-def issue_ticket(bundle: NodeBundle, node_id: str, *, now: datetime) -> bytes:
+def issue_ticket(bundle: NodeBundle, node_id: str, *, now: datetime, pulled_key: str = "") -> bytes:
     """Return a ticket for the node, signed with the manager's key in `bundle`."""
     ticket = api.Ticket(
         node_id=node_id,
         cluster_id=bundle.identity.cluster_id,
+        pulled_key=pulled_key,
         expires_at_s=int((now + TICKET_LIFETIME).timestamp()),
     ).SerializeToString()
     signature = load_key(bundle.key_pem).sign(_PURPOSE + ticket, _ALGORITHM)
@@ -50,8 +51,8 @@ class TicketCheck:
         self._root_pem = root_pem
         self._good: dict[bytes, api.Ticket] = {}
 
-    def check(self, signed: bytes, node_id: str, *, now: datetime | None = None) -> None:
-        """Raise AccessDenied unless the ticket is valid and belongs to the node."""
+    def check(self, signed: bytes, node_id: str, *, now: datetime | None = None) -> api.Ticket:
+        """Return the ticket. Raise AccessDenied unless it is valid and belongs to the node."""
         now = now or datetime.now(UTC)
         ticket = self._good.get(signed) or self._verify_ticket(signed, now)
         if ticket.node_id != node_id or ticket.cluster_id != self._cluster_id:
@@ -61,6 +62,7 @@ class TicketCheck:
                 f"The ticket of node {node_id} has expired. Check the clocks of all nodes, "
                 "and that this node is still in the cluster."
             )
+        return ticket
 
     def _verify_ticket(self, signed: bytes, now: datetime) -> api.Ticket:
         try:

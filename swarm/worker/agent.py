@@ -190,9 +190,10 @@ class Agent:
                 self._streams.send(session, message)
             case effects.Disconnect(session):
                 self._streams.disconnect(session)
-            case effects.KeepImages(keep, forget):
+            case effects.KeepImages(keep, forget, named):
                 if self._images is not None:
                     self._images.keep(keep, forget)
+                    self._images.record_names(named)
             case effects.ResumeBuild():
                 assert self._build_networks is not None
                 self._build_networks.resume_build(effect)

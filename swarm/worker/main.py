@@ -104,6 +104,7 @@ class Config:
     # A serialized VolumeKey, in hexadecimal.
     volume_key: str = field(default="", repr=False)
     clean_disk_above: int = 100
+    insecure_registries: list[str] = field(default_factory=list[str])
     localhost_lock: str = ""
     serves_metrics: bool = False
     log_level: str = "info"
@@ -255,6 +256,7 @@ class Process:
             builds.connect_build if builds else None,
         )
         images.managers = lambda: core.managers
+        images.insecure.entries = config.insecure_registries
         disk = DiskSpace(
             Path(config.state_dir), choice.runtime, images, core.tasks, self._deliver_event
         )
@@ -387,7 +389,9 @@ class Process:
         """Apply settings that swarmd has reloaded. The keys are field names of Config."""
         assert self._agent is not None
         assert self._choice is not None
+        assert self._images is not None
         self._config = replace(self._config, **settings)
+        self._images.insecure.entries = self._config.insecure_registries
         logging.getLogger().setLevel(self._config.log_level.upper())
         self._agent.deliver(events.Described(self._describe_node()))
 

@@ -12,14 +12,11 @@ from pathlib import Path
 import pytest
 
 from swarm import api
+from swarm.images.insecure import InsecureRegistries
 from swarm.images.layout import Layout
 from swarm.model.login import Login
 from swarm.security.certificates import (
-    Role,
-    create_request,
     create_root,
-    issue_node_certificate,
-    node_id_of,
 )
 from swarm.security.node_keys import NodeBundle
 from swarm.worker.images.fetcher import UnknownImage
@@ -30,17 +27,19 @@ from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.oci.runtime import OciRuntime
 from swarm.worker.runtime.port import Identity, RuntimeFailed, RuntimeRefused
 from tests.support.fake_runtime import FakeRuntime
+from tests.support.image_node import a_node_bundle
 from tests.support.needs import needs
 from tests.support.registry import Registry
 from tests.support.task_runs import make_run
 
 pytestmark = needs("skopeo")
+SECURE = InsecureRegistries()
 
 
 async def test_pull_stores_images_and_explains_failures(registry: str, tmp_path: Path) -> None:
     runtime = FakeRuntime()
     archive = tmp_path / "pulled.tar"
-    await pull(runtime, f"{registry}/public/app:1", "", archive)
+    await pull(runtime, f"{registry}/public/app:1", "", archive, SECURE)
     store = ImageStore(Layout(tmp_path / "images"))
     (image,) = await store.load(archive, ["app:1"])
     config = store.read_config(image.id)
@@ -48,7 +47,7 @@ async def test_pull_stores_images_and_explains_failures(registry: str, tmp_path:
 
     login = json.dumps({"username": "me", "password": "secret"}).encode()
     auth = base64.urlsafe_b64encode(login).decode().rstrip("=")
-    await pull(runtime, f"{registry}/private/app:1", auth, tmp_path / "private.tar")
+    await pull(runtime, f"{registry}/private/app:1", auth, tmp_path / "private.tar", SECURE)
     assert (tmp_path / "private.tar").stat().st_size > 100_000
 
     for name, error, words in (
@@ -56,9 +55,9 @@ async def test_pull_stores_images_and_explains_failures(registry: str, tmp_path:
         ("public/app:2", RuntimeRefused, "is not in the registry"),
     ):
         with pytest.raises(error, match=words):
-            await pull(runtime, f"{registry}/{name}", "", tmp_path / "nothing.tar")
+            await pull(runtime, f"{registry}/{name}", "", tmp_path / "nothing.tar", SECURE)
     with pytest.raises(RuntimeFailed, match="can't be reached"):
-        await pull(runtime, "127.0.0.1:9/app:1", "", tmp_path / "nothing.tar")
+        await pull(runtime, "127.0.0.1:9/app:1", "", tmp_path / "nothing.tar", SECURE)
 
 
 async def test_cluster_image_is_preferred_to_registry(registry: str, tmp_path: Path) -> None:
@@ -92,7 +91,7 @@ async def test_cluster_image_is_preferred_to_registry(registry: str, tmp_path: P
     ):
         with pytest.raises(RuntimeRefused, match="refused the login"):
             await provided(name, wrong)
-    with pytest.raises(RuntimeFailed, match=r"can't be reached .*not in the cluster either"):
+    with pytest.raises(RuntimeFailed, match=r"can't be reached .*No other node could supply it"):
         await provided("127.0.0.1:9/app:1")
     kept = await provided(name, auth)
     assert kept.startswith(f"{name}@sha256:")
@@ -131,9 +130,4 @@ async def test_untagged_name_is_loaded_into_an_engine_with_a_tag(tmp_path: Path)
 
 
 def a_bundle() -> NodeBundle:
-    root, request = create_root("cluster", now=datetime.now(UTC)), create_request()
-    certificate = issue_node_certificate(
-        root, request.csr_pem, node_id=node_id_of(request.csr_pem), cluster_id="cluster",
-        role=Role.WORKER, now=datetime.now(UTC),
-    )  # fmt: skip
-    return NodeBundle(request.key_pem, certificate, root.certificate_pem)
+    return a_node_bundle(create_root("cluster", now=datetime.now(UTC)))[1]

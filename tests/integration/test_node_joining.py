@@ -14,6 +14,7 @@ import grpc
 import pytest
 
 from swarm import api
+from swarm.worker.runtime.builtin_images.archive import Entry, write_archive
 from tests.support.daemons import Daemon, Daemons, settled
 from tests.support.waiting import until
 
@@ -295,3 +296,15 @@ def kill_after(node: Daemon, role: str, token: str, address: str, delay_s: float
     assert node.process is not None
     node.process.send_signal(signal.SIGKILL)
     node.kill()
+
+
+def test_loaded_image_survives_leave_and_init(daemons: Daemons, tmp_path: Path) -> None:
+    manager = daemons.cluster(1)[0]
+    write_archive(tmp_path / "app.tar", "app:1", [Entry("etc")], {})
+    request = api.LoadImageRequest(data=(tmp_path / "app.tar").read_bytes())
+    (loaded,) = manager.control.LoadImage(iter([request])).images
+    manager.leave(force=True)
+    manager.init()
+    found = manager.control.GetImage(api.GetImageRequest(reference="app:1", fetch=True))
+    assert found.image.id == loaded.id
+    assert found.config

@@ -20,6 +20,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import swarm
+from swarm.images.compression import zstd
 from swarm.images.room import NoRoom
 from swarm.worker.runtime import jail
 from swarm.worker.runtime.monitored.contents import copier_command
@@ -256,7 +257,7 @@ def marked_root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     ids=["owner", "time", "gzip", "xz"],
 )
 def test_damaged_archive_cannot_run_foreign_modules(marked_root: Path, data: bytes):
-    unpacker = jail.command_for("swarm.worker.runtime.oci.unpack", str(marked_root), "0")
+    unpacker = jail.command_for("swarm.worker.runtime.oci.unpack", str(marked_root), "0", "")
     files = {"root": str(marked_root), "binds": (), "read_only": False}
     for command in (unpacker, copier_command(files, "write", "/")):
         done = subprocess.run(command, input=data, capture_output=True, check=False)
@@ -342,9 +343,17 @@ def test_hard_links_cannot_fill_the_disk_as_a_volume(small_disk: Path):
         copy_up(small_disk / "in", small_disk / "volume")
 
 
-def test_zstd_layer_is_rejected_with_a_clear_error(tmp_path: Path):
-    with pytest.raises(RuntimeRefused, match="zstd"):
-        unpacked(b"\x28\xb5\x2f\xfd" + bytes(600), tmp_path / "in")
+def test_zstd_layer_with_many_frames_is_unpacked(tmp_path: Path):
+    data = layer(("file", b"content"))
+    skippable = b"\x5e\x2a\x4d\x18\x02\0\0\0hi"
+    frames = [skippable, zstd.compress(data[:515]), skippable, zstd.compress(data[515:]), skippable]
+    unpacked(b"".join(frames), tmp_path / "in")
+    assert (tmp_path / "in" / "file").read_bytes() == b"content"
+
+
+def test_zstd_layer_cannot_ask_for_much_memory(tmp_path: Path):
+    with pytest.raises(RuntimeRefused, match="too much memory"):
+        unpacked(b"\x28\xb5\x2f\xfd\0\xa0" + bytes(600), tmp_path / "in")  # a window of 1 GiB
 
 
 def test_symlinks_are_resolved_inside_the_root(tmp_path: Path):

@@ -9,11 +9,19 @@ import asyncio
 import hashlib
 import json
 import sys
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 from swarm import api
 from swarm.images.layout import Layout
+from swarm.security.certificates import (
+    KeyPair,
+    Role,
+    create_request,
+    issue_node_certificate,
+    node_id_of,
+)
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import node_channel
 from swarm.worker.images import serving
@@ -21,6 +29,16 @@ from swarm.worker.images.fetcher import ImageFetcher
 from swarm.worker.images.serving import ImageServer
 from swarm.worker.images.store import ImageStore
 from tests.support.fake_runtime import FakeRuntime
+
+
+def a_node_bundle(root: KeyPair, role: Role = Role.WORKER) -> tuple[str, NodeBundle]:
+    request = create_request()
+    node_id = node_id_of(request.csr_pem)
+    certificate = issue_node_certificate(
+        root, request.csr_pem, node_id=node_id, cluster_id="cluster", role=role,
+        now=datetime.now(UTC),
+    )  # fmt: skip
+    return node_id, NodeBundle(request.key_pem, certificate, root.certificate_pem)
 
 
 def say(**line: object) -> None:

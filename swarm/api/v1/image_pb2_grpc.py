@@ -383,6 +383,16 @@ class ImagePeerStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_image__pb2.ReadPieceRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.ReadPieceResponse.FromString,
                 _registered_method=True)
+        self.FindPulled = channel.unary_unary(
+                '/swarm.api.v1.ImagePeer/FindPulled',
+                request_serializer=swarm_dot_api_dot_v1_dot_image__pb2.PulledImageRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.PulledManifests.FromString,
+                _registered_method=True)
+        self.SavePulled = channel.unary_stream(
+                '/swarm.api.v1.ImagePeer/SavePulled',
+                request_serializer=swarm_dot_api_dot_v1_dot_image__pb2.PulledImageRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.SaveImageResponse.FromString,
+                _registered_method=True)
 
 
 class ImagePeerServicer:
@@ -407,6 +417,19 @@ class ImagePeerServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def FindPulled(self, request, context):
+        """These serve an image that the node has pulled from a registry for its own tasks.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SavePulled(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ImagePeerServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -424,6 +447,16 @@ def add_ImagePeerServicer_to_server(servicer, server):
                     servicer.ReadPiece,
                     request_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.ReadPieceRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_image__pb2.ReadPieceResponse.SerializeToString,
+            ),
+            'FindPulled': grpc.unary_unary_rpc_method_handler(
+                    servicer.FindPulled,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.PulledImageRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_image__pb2.PulledManifests.SerializeToString,
+            ),
+            'SavePulled': grpc.unary_stream_rpc_method_handler(
+                    servicer.SavePulled,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_image__pb2.PulledImageRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_image__pb2.SaveImageResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -508,6 +541,60 @@ class ImagePeer:
             '/swarm.api.v1.ImagePeer/ReadPiece',
             swarm_dot_api_dot_v1_dot_image__pb2.ReadPieceRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_image__pb2.ReadPieceResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FindPulled(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.ImagePeer/FindPulled',
+            swarm_dot_api_dot_v1_dot_image__pb2.PulledImageRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_image__pb2.PulledManifests.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SavePulled(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/swarm.api.v1.ImagePeer/SavePulled',
+            swarm_dot_api_dot_v1_dot_image__pb2.PulledImageRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_image__pb2.SaveImageResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -120,6 +120,9 @@ class ImagePeerStub:
     WatchPieces: _grpc.UnaryStreamMultiCallable[_image_pb2.WatchPiecesRequest, _image_pb2.WatchPiecesResponse]
     PieceList: _grpc.UnaryUnaryMultiCallable[_image_pb2.PieceListRequest, _image_pb2.PieceListResponse]
     ReadPiece: _grpc.UnaryUnaryMultiCallable[_image_pb2.ReadPieceRequest, _image_pb2.ReadPieceResponse]
+    FindPulled: _grpc.UnaryUnaryMultiCallable[_image_pb2.PulledImageRequest, _image_pb2.PulledManifests]
+    """These serve an image that the node has pulled from a registry for its own tasks."""
+    SavePulled: _grpc.UnaryStreamMultiCallable[_image_pb2.PulledImageRequest, _image_pb2.SaveImageResponse]
 
 @_typing.type_check_only
 class ImagePeerAsyncStub(ImagePeerStub):
@@ -129,6 +132,9 @@ class ImagePeerAsyncStub(ImagePeerStub):
     WatchPieces: _aio.UnaryStreamMultiCallable[_image_pb2.WatchPiecesRequest, _image_pb2.WatchPiecesResponse]  # type: ignore[assignment]
     PieceList: _aio.UnaryUnaryMultiCallable[_image_pb2.PieceListRequest, _image_pb2.PieceListResponse]  # type: ignore[assignment]
     ReadPiece: _aio.UnaryUnaryMultiCallable[_image_pb2.ReadPieceRequest, _image_pb2.ReadPieceResponse]  # type: ignore[assignment]
+    FindPulled: _aio.UnaryUnaryMultiCallable[_image_pb2.PulledImageRequest, _image_pb2.PulledManifests]  # type: ignore[assignment]
+    """These serve an image that the node has pulled from a registry for its own tasks."""
+    SavePulled: _aio.UnaryStreamMultiCallable[_image_pb2.PulledImageRequest, _image_pb2.SaveImageResponse]  # type: ignore[assignment]
 
 class ImagePeerServicer(metaclass=_abc_1.ABCMeta):
     """The service through which nodes copy image data from each other."""
@@ -153,5 +159,20 @@ class ImagePeerServicer(metaclass=_abc_1.ABCMeta):
         request: _image_pb2.ReadPieceRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_image_pb2.ReadPieceResponse, _abc.Awaitable[_image_pb2.ReadPieceResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def FindPulled(
+        self,
+        request: _image_pb2.PulledImageRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_image_pb2.PulledManifests, _abc.Awaitable[_image_pb2.PulledManifests]]:
+        """These serve an image that the node has pulled from a registry for its own tasks."""
+
+    @_abc_1.abstractmethod
+    def SavePulled(
+        self,
+        request: _image_pb2.PulledImageRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_image_pb2.SaveImageResponse], _abc.AsyncIterator[_image_pb2.SaveImageResponse]]: ...
 
 def add_ImagePeerServicer_to_server(servicer: ImagePeerServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

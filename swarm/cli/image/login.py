@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 
 import click
 
@@ -10,10 +11,13 @@ from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.framework.session import Session
+from swarm.client import SwarmError
 from swarm.client.registry_logins import RegistryLogins
 from swarm.images.registry_client import RegistryError, check_login
 from swarm.model.login import Login
 from swarm.model.reference import server_of
+
+_SWARMD_TIMEOUT_S = 5.0
 
 
 @docker_command(
@@ -47,10 +51,10 @@ def login(
     known = None if username or password else logins.get(key)
     if known is not None and known.password:
         click.echo("Authenticating with existing credentials...")
-        _check_login(key, known)
+        _check_login(session, key, known)
     else:
         given = _prompt_login(username, password)
-        _check_login(key, given)
+        _check_login(session, key, given)
         if logins.store(key, given):
             _warn_of_plain_text(logins)
     click.echo("Login Succeeded")
@@ -69,9 +73,15 @@ def logout(session: Session, server: str | None) -> None:
         click.echo(f"Not logged in to {key}")
 
 
-def _check_login(server: str, given: Login) -> None:
+def _check_login(session: Session, server: str, given: Login) -> None:
+    def list_insecure() -> Sequence[str]:
+        try:
+            return session.client.daemon.probe(_SWARMD_TIMEOUT_S).insecure_registries
+        except SwarmError:
+            return ()  # A login needs no swarmd.
+
     try:
-        check_login(server, given)
+        check_login(server, given, list_insecure)
     except RegistryError as error:
         raise CliError(str(error)) from None
 

@@ -88,8 +88,9 @@ def _check_login(request: Request) -> Response:
     if login is None:
         raise ApiError("The login has no password.")
     fields = {key.lower(): value for key, value in request.body.items()}
+    server = server_of(str(fields.get("serveraddress") or ""))
     try:
-        check_login(server_of(str(fields.get("serveraddress") or "")), login)
+        check_login(server, login, lambda: request.client.daemon.info().insecure_registries)
     except RegistryError as error:
         return Response(401 if isinstance(error, DeniedError) else 500, {"message": str(error)})
     return Response(200, {"IdentityToken": "", "Status": "Login Succeeded"})

@@ -11,6 +11,7 @@ from swarm.manager.api.call_limit import CallLimit
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import READ_TIMEOUT_S
 from swarm.manager.attach import AttachBroker
+from swarm.manager.core.dispatcher.image_peers import find_pull_peers, has_task_with
 from swarm.manager.core.validate import ErrorCode, InvalidRequest, images
 from swarm.manager.core.validate.unused_images import release
 from swarm.manager.errors import Unavailable
@@ -26,6 +27,7 @@ from swarm.model.limits import (
     SESSIONS_PER_NODE,
 )
 from swarm.model.rate_limit import RateLimit, TokenBucket
+from swarm.model.reference import image_key
 
 
 class DispatcherApi(DispatcherServicer):
@@ -67,14 +69,25 @@ class DispatcherApi(DispatcherServicer):
         The read is linearizable, because a lagging follower may not know the image yet.
         """
         await self._manager.read(READ_TIMEOUT_S)
+        node_id = caller_of(context).node_id
+        if request.pulled_reference:
+            return self._find_pulled(node_id, request.pulled_reference)
         store, wanted = self._manager.store, request.digest or request.reference
         image = store.image(wanted) if request.digest else images.find_by_name(store, wanted)
         if image is None:
             raise InvalidRequest(f"image {wanted} not found", ErrorCode.NOT_FOUND)
-        node_id = caller_of(context).node_id
         peers = self._image_nodes.choose_peers(image, node_id)
         return api.FindImageResponse(
             image=image, peers=peers, ticket=self._image_nodes.ticket_for(node_id)
+        )
+
+    def _find_pulled(self, node_id: str, reference: str) -> api.FindImageResponse:
+        store = self._manager.store
+        if not has_task_with(store, node_id, reference):
+            raise InvalidRequest("no task of this node has that image", ErrorCode.NOT_FOUND)
+        return api.FindImageResponse(
+            peers=find_pull_peers(store, node_id, reference),
+            ticket=self._image_nodes.ticket_for(node_id, image_key(reference)),
         )
 
     async def ReleaseImages(

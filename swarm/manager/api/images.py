@@ -202,6 +202,16 @@ class ImageMethods(ControlRequests):
                 ]
             yield request
 
+    async def register_former(self, found: Sequence[api.Image], context: Context) -> None:
+        """Add this node's images from a former cluster, under the names that are still free."""
+        await self.read(context)
+        # The node must serve images first. Otherwise the leader would choose other keepers.
+        async with self.image_nodes.local_agent():
+            for image in found:
+                image.names[:] = [n for n in image.names if not images.find_by_name(self.store, n)]
+                if image.names:
+                    await self._register_local([image], context)
+
     async def _register_local(self, found: Sequence[api.Image], context: Context) -> None:
         if found:
             await self._register_images(found, self.image_nodes.own_node_id, context)

@@ -36,23 +36,26 @@ def choose_images(
     images: Sequence[LocalImage], unneeded: Collection[str], spare: Collection[str]
 ) -> list[LocalImage]:
     """Return the images that nothing needs. A cluster's image must also have a `spare` digest."""
+    former_ids = {image.id for image in images if image.is_former}
     return [
         image
         for image in images
         if all(key in unneeded for key in keys_of(image, images))
         and (image.id in spare or not image.is_cluster_copy)
+        and image.id not in former_ids
     ]
 
 
 def choose_engine_leftovers(images: Sequence[LocalImage], *, pulled: bool) -> list[LocalImage]:
-    """Return the engine's images that are no copy of a stored one, as `image prune` removes them.
+    """Return the images that are no copy of a cluster image, as `image prune` removes them.
 
-    Images from a registry are left out unless `pulled` is set.
+    Images from a registry, and their copies in the engine, are left out unless `pulled` is set.
     """
     return [
         image
         for image in images
-        if image.in_engine and (pulled or not image.is_pulled) and not originals_of(image, images)
+        for copies in [[image, *originals_of(image, images)]]
+        if not any(one.is_cluster_copy or (one.is_pulled and not pulled) for one in copies)
     ]
 
 

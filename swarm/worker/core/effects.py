@@ -67,11 +67,13 @@ class Disconnect:
 class KeepImages:
     """Download the images in `keep` and delete those in `forget`.
 
-    Both list image digests. Each KeepImages effect replaces the previous one.
+    Both list image digests. `named` has the names of the node's images. Each KeepImages effect
+    replaces the previous one.
     """
 
     keep: Sequence[str]
     forget: Sequence[str]
+    named: Sequence[api.Image]
 
 
 @dataclass(frozen=True, slots=True)

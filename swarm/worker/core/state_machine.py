@@ -335,7 +335,8 @@ class AgentCore:
                 case api.Dependencies() as dependencies:
                     self._dependencies.stage_message(dependencies)
                 case api.ImageDuties() as duties:
-                    self._out.append(effects.KeepImages(list(duties.keep), list(duties.forget)))
+                    keep, forget = list(duties.keep), list(duties.forget)
+                    self._out.append(effects.KeepImages(keep, forget, list(duties.named)))
                 case api.SessionInfo() as info:
                     self._journal.put(MANAGERS, "", _managers_row(info))
                 case Subscribe(session, subscription):

@@ -6,15 +6,16 @@ import asyncio
 import functools
 import io
 import json
-import lzma
 import tarfile
-import zlib
-from collections.abc import AsyncIterator, Sequence
+import tempfile
+from collections.abc import AsyncIterator, Generator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, BinaryIO, cast
+from typing import IO, Any, BinaryIO, cast
 
 from swarm.images.bounded_tar import BoundedTarFile
+from swarm.images.compression import DAMAGED_STREAM, GZIP_MAGIC, LayerReader, open_decompressed
 from swarm.images.layout import (
     COPY_BYTES,
     LAYER_TYPE,
@@ -23,13 +24,13 @@ from swarm.images.layout import (
     Descriptor,
     ImageDamaged,
     Layout,
+    StoredImage,
 )
-from swarm.images.room import DISK_FULL_HINT, NoRoom, check_room, room_bytes
+from swarm.images.room import DISK_FULL_HINT, NoRoom, check_more, check_room, room_bytes
 from swarm.model import reference as references
 from swarm.model.limits import IMAGE_CONFIG_BYTES_MAX, IMAGES_PER_ARCHIVE_MAX
-from swarm.model.manifests import CONFIG_TYPE, INDEX_TYPES, MANIFEST_TYPE
+from swarm.model.manifests import CONFIG_TYPE, CONFIG_TYPES, INDEX_TYPES, MANIFEST_TYPE
 from swarm.worker.runtime.builtin_images.archive import Entry, add_entry
-from swarm.worker.runtime.oci.unpack import open_decompressed
 
 CONTAINERD_NAME = "io.containerd.image.name"
 
@@ -65,7 +66,7 @@ def load_archive(layout: Layout, archive: Path) -> list[Loaded]:
                 return _load_docker(layout, source)
     except tarfile.ReadError:
         raise ImageDamaged("it is not a tar archive, or it is incomplete") from None
-    except (tarfile.TarError, EOFError, zlib.error, lzma.LZMAError, *MALFORMED) as error:
+    except (tarfile.TarError, *DAMAGED_STREAM, *MALFORMED) as error:
         raise ImageDamaged(f"it is damaged ({type(error).__name__}: {error})") from None
     raise ImageDamaged("it is neither a `docker save` archive nor an OCI archive")
 
@@ -139,6 +140,32 @@ def write_manifest(layout: Layout, config: BinaryIO, layers: list[Descriptor]) -
     return {"mediaType": MANIFEST_TYPE, "digest": digest, "size": size}
 
 
+def write_uncompressed(layout: Layout, image: StoredImage) -> Descriptor:
+    """Store an image with uncompressed layers, and return the descriptor of its new manifest.
+
+    Raise ImageDamaged unless each layer has the digest that the configuration names.
+    """
+    layers: list[Descriptor] = []
+    for blob, diff_id in zip(image.layers, image.diff_ids, strict=True):
+        if not layout.has_blob(diff_id):
+            with _open_layer(layout, blob, diff_id) as layer:
+                layout.write_blob(layer, diff_id)
+        size = layout.blob_path(diff_id).stat().st_size
+        layers.append({"mediaType": LAYER_TYPE, "digest": diff_id, "size": size})
+    with layout.blob_path(image.config_digest).open("rb") as config:
+        return write_manifest(layout, config, layers)
+
+
+@contextmanager
+def _open_layer(layout: Layout, blob: str, diff_id: str) -> Generator[BinaryIO]:
+    """Yield a layer's uncompressed contents. Raise ImageDamaged if they can't be read."""
+    try:
+        with layout.blob_path(blob).open("rb") as file:
+            yield cast("BinaryIO", LayerReader(file, diff_id))
+    except (*DAMAGED_STREAM, ValueError) as error:
+        raise ImageDamaged(f"layer {blob} can't be decompressed ({error})") from None
+
+
 def _load_oci(layout: Layout, source: _Archive) -> list[Loaded]:
     loaded: list[Loaded] = []
     for descriptor in _limit_images(source.read_json("index.json")["manifests"]):
@@ -193,10 +220,12 @@ def save_archives(
 ) -> None:
     """Write images to an archive that is valid in both the OCI and `docker save` formats.
 
-    Raise OSError if it can't be written.
+    Docker before version 23 can't read zstd, so the `docker save` format gets uncompressed copies
+    of such layers. Raise OSError if the archive can't be written.
     """
     entries: list[Descriptor] = []
     docker: list[dict[str, Any]] = []
+    blob_by_diff_id: dict[str, str] = {}
     for descriptor, names in images:
         image = layout.read_image(descriptor)
         plain = {key: value for key, value in descriptor.items() if key != "annotations"}
@@ -205,11 +234,17 @@ def save_archives(
             for name in names or [""]
         ]
         manifest = layout.read_json(image.digest)
+        layers: list[str] = []
+        for blob, diff_id in zip(image.layers, image.diff_ids, strict=True):
+            is_readable = blob == diff_id or _is_gzip(layout.blob_path(blob))
+            layers.append(_blob_name(blob if is_readable else diff_id))
+            if not is_readable:
+                blob_by_diff_id[diff_id] = blob
         docker.append(
             {
                 "Config": _blob_name(manifest["config"]["digest"]),
                 "RepoTags": names,
-                "Layers": [_blob_name(digest) for digest in image.layers],
+                "Layers": layers,
             }
         )
     index = {"schemaVersion": 2, "manifests": entries}
@@ -221,10 +256,54 @@ def save_archives(
         add_entry(tar, Entry("index.json", json.dumps(index).encode(), mode=0o644))
         add_entry(tar, Entry("manifest.json", json.dumps(docker).encode(), mode=0o644))
         for digest, path in blobs.items():
-            info = tarfile.TarInfo(_blob_name(digest))
-            info.size = path.stat().st_size
             with path.open("rb") as file:
-                tar.addfile(info, file)
+                _add_file(tar, _blob_name(digest), file)
+        for diff_id in sorted(blob_by_diff_id.keys() - blobs.keys()):
+            with (
+                _open_layer(layout, blob_by_diff_id[diff_id], diff_id) as layer,
+                tempfile.TemporaryFile(dir=archive.parent) as file,
+            ):
+                while data := layer.read(COPY_BYTES):
+                    check_more(archive.parent, file.tell() + len(data), "the image archive")
+                    file.write(data)
+                _add_file(tar, _blob_name(diff_id), file)
+
+
+def pack_folder(folder: Path, archive: Path) -> None:
+    """Move an image from skopeo's format `dir` into a `docker save` archive.
+
+    Raise ImageDamaged if it is no container image or has an unsupported layer.
+    """
+    manifest = json.loads((folder / "manifest.json").read_bytes())
+    if manifest.get("config", {}).get("mediaType") not in CONFIG_TYPES:
+        raise ImageDamaged("it is no container image, or it has Docker's obsolete schema 1")
+    for kind in (str(layer.get("mediaType")) for layer in manifest["layers"]):
+        if not kind.endswith(("tar", "gzip", "zstd")):
+            raise ImageDamaged(f"layers of the type {kind[:100]} are not supported")
+    config, *layers = (
+        blob["digest"].partition(":")[2] for blob in (manifest["config"], *manifest["layers"])
+    )
+    with tarfile.open(archive, "w") as tar:
+        listing = json.dumps([{"Config": config, "Layers": layers}])
+        add_entry(tar, Entry("manifest.json", listing.encode(), mode=0o644))
+        for path in sorted(folder.iterdir()):
+            if path.name in (config, *layers):
+                check_more(folder, path.stat().st_size, "the image")
+                with path.open("rb") as file:
+                    _add_file(tar, path.name, file)
+            path.unlink()
+
+
+def _add_file(tar: tarfile.TarFile, name: str, file: IO[bytes]) -> None:
+    info = tarfile.TarInfo(name)
+    info.size = file.seek(0, io.SEEK_END)
+    file.seek(0)
+    tar.addfile(info, file)
+
+
+def _is_gzip(path: Path) -> bool:
+    with path.open("rb") as file:
+        return file.read(len(GZIP_MAGIC)) == GZIP_MAGIC
 
 
 def _blob_name(digest: str) -> str:

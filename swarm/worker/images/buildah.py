@@ -8,7 +8,7 @@ import platform
 import re
 import shutil
 import tempfile
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
@@ -19,6 +19,7 @@ from swarm.host.uninterrupted import uninterrupted
 from swarm.images.archives import UnusableArchive, unpack
 from swarm.images.dockerfile import registries_of
 from swarm.images.downgrade import is_unknown_syntax
+from swarm.images.insecure import InsecureRegistries
 from swarm.images.platforms import automatic_arguments, needed_images, pin_platforms
 from swarm.images.room import DISK_FULL_HINT, NoRoom, room_bytes
 from swarm.model.limits import BUILD_OUTPUT_BYTES_PER_S, BUILD_SECRET_BYTES_MAX, reserved_inodes
@@ -29,7 +30,7 @@ from swarm.worker.images.builders import (
     load_inline_files,
     read_dockerfile,
 )
-from swarm.worker.images.registry import decode_logins
+from swarm.worker.images.registry import decode_logins, explain_tls_failure
 from swarm.worker.images.sandbox import LOGINS, STEP_RUNTIME, Job, Sandbox
 from swarm.worker.runtime.oci.container import BindMount
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
@@ -69,8 +70,13 @@ class BuildahBuilder:
     """
 
     def __init__(
-        self, folder: Path, program: str = "runc", connect_build: ConnectBuild | None = None
+        self,
+        folder: Path,
+        program: str = "runc",
+        connect_build: ConnectBuild | None = None,
+        insecure: InsecureRegistries | None = None,
     ) -> None:
+        self._insecure = insecure or InsecureRegistries()
         self.folder = folder
         self._program = program
         self._sandbox = Sandbox(folder, program)
@@ -127,7 +133,9 @@ class BuildahBuilder:
             yield PROXY_WARNING
         async with self._open_build_folder() as folder:
             images = await uninterrupted(
-                asyncio.to_thread(_prepare_build, older.text, settings, context, folder)
+                asyncio.to_thread(
+                    _prepare_build, older.text, settings, context, folder, self._insecure
+                )
             )
             await load_inline_files(self, older, context.parent)
             missing = [image for image in images if image[0] != older.files_image]
@@ -276,7 +284,11 @@ def _argv_for(driver: str) -> list[str]:
 
 
 def _prepare_build(
-    text: str, settings: api.BuildSettings, context: Path, folder: Path
+    text: str,
+    settings: api.BuildSettings,
+    context: Path,
+    folder: Path,
+    insecure: InsecureRegistries,
 ) -> list[tuple[str, str]]:
     """Write the context and buildah's other input to `folder`.
 
@@ -287,7 +299,8 @@ def _prepare_build(
     text = pin_platforms(text, settings.build_args, automatic)
     bases = (base.rpartition("=") for base in settings.bases)
     digest_by_base = {name: digest for name, _, digest in bases}
-    _write_registries(folder / "files" / "registries.conf", registries_of(digest_by_base))
+    allowed = filter(insecure.allows, registries_of(digest_by_base))
+    _write_registries(folder / "files" / "registries.conf", allowed)
     (folder / "files" / "Dockerfile").write_bytes(text.encode(errors="surrogateescape"))
     return [
         (name, stage_platform or settings.platform)
@@ -383,15 +396,15 @@ async def _read_lines(output: asyncio.StreamReader) -> AsyncIterator[bytes]:
         yield rest
 
 
-def _write_registries(path: Path, used: Sequence[str]) -> None:
+def _write_registries(path: Path, insecure: Iterable[str]) -> None:
     """Copy the node's registries.conf, and fill in Docker's defaults for missing settings.
 
-    Short image names resolve to Docker Hub, and loopback registries in `used` don't require TLS.
+    Short image names resolve to Docker Hub, and the registries in `insecure` don't require TLS.
     """
     known = _REGISTRIES.read_text() if _REGISTRIES.is_file() else ""
     if not re.search(f"^{_SEARCHED}", known, re.MULTILINE):
         known = f'{_SEARCHED} = ["docker.io"]\n{known}'
-    for registry in filter(is_loopback, used):
+    for registry in insecure:
         if f'"{registry}"' not in known:
             known += f'\n[[registry]]\nlocation = "{registry}"\ninsecure = true\n'
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -400,6 +413,8 @@ def _write_registries(path: Path, used: Sequence[str]) -> None:
 
 def _clean_error(last: str) -> str:
     """Turn buildah's last line of output into an error message without internal details."""
+    if advice := explain_tls_failure(last):
+        return advice
     if is_unknown_syntax(last):
         return (
             "This node's buildah is too old for the Dockerfile's syntax. Install a newer buildah. "

@@ -15,17 +15,18 @@ import grpc.aio
 
 from swarm import api
 from swarm.api.v1.dispatcher_pb2_grpc import DispatcherStub
+from swarm.host.background import Background
+from swarm.images.insecure import InsecureRegistries
 from swarm.images.layout import ImageDamaged, Layout
 from swarm.model.limits import IMAGE_RELEASE_KEYS_MAX
 from swarm.model.networks import join_host_port
 from swarm.model.reference import image_key, is_demo, short_name
 from swarm.security.node_keys import NodeBundle
 from swarm.security.tls import manager_channel, node_channel
-from swarm.worker.actions import CONTAINER_ACTIONS
 from swarm.worker.images.buildah import BuildahBuilder, ConnectBuild
 from swarm.worker.images.fetcher import ImageFetcher, UnknownImage
 from swarm.worker.images.node_builder import NodeBuilder
-from swarm.worker.images.registry import can_pull, pull
+from swarm.worker.images.pulled import PulledImages, Puller
 from swarm.worker.images.serving import ImageServer
 from swarm.worker.images.store import ImageStore
 from swarm.worker.network.doctor import Doctor
@@ -73,6 +74,7 @@ class NodeImages:
         connect_build: ConnectBuild | None = None,
     ) -> None:
         self.managers: Callable[[], list[str]] = list
+        self.insecure = InsecureRegistries()
         self.store = ImageStore(layout, changed, lambda: self.keep(self._to_keep, ()))
         self._to_keep: Sequence[str] = ()
         self._bundle = bundle
@@ -83,8 +85,15 @@ class NodeImages:
             lambda digest: self._find_image(api.FindImageRequest(digest=digest)),
             lambda address, node: node_channel(address, node, bundle()),
         )
+        self._puller = Puller(
+            self.store,
+            runtime,
+            self.insecure,
+            self._find_image,
+            lambda address, node: node_channel(address, node, bundle()),
+        )
         self._buildah = BuildahBuilder(
-            layout.directory.parent / "builder", runtime.oci_program, connect_build
+            layout.directory.parent / "builder", runtime.oci_program, connect_build, self.insecure
         )
         self.builder = NodeBuilder(runtime, self._buildah)
         self.server = ImageServer(
@@ -96,6 +105,7 @@ class NodeImages:
             volumes_removed,
             doctor,
             self.builder,
+            self.insecure,
         )
         self._address = ""
         self._keeping: dict[str, asyncio.Task[None]] = {}
@@ -107,7 +117,7 @@ class NodeImages:
         # Maps the digests of images that were deleted together to the bytes that this has freed.
         self._freed_by_removal = Counter[frozenset[str]]()
         self._into_engine = asyncio.Lock()
-        self._pulling: dict[str, asyncio.Lock] = {}
+        self._recording = Background()
 
     async def start(self, listen_host: str, advertise_host: str) -> int:
         """Serve images to other nodes and return the port. Raise RuntimeFailed if it can't open."""
@@ -122,6 +132,7 @@ class NodeImages:
         for task in [*self._keeping.values(), self._forgetting, self._ageing]:
             if task is not None:
                 task.cancel()
+        await self._recording.cancel()
         await self.server.stop()
 
     @property
@@ -138,6 +149,9 @@ class NodeImages:
                 task.add_done_callback(partial(self._replica_done, digest))
         if forget:
             self._forgetting = asyncio.create_task(self._remove_images(set(forget)))
+
+    def record_names(self, images: Sequence[api.Image]) -> None:
+        self._recording.spawn(self.store.record_names(images))
 
     def _replica_done(self, digest: str, task: asyncio.Task[None]) -> None:
         if self._keeping.get(digest) is task:
@@ -208,15 +222,16 @@ class NodeImages:
             try:
                 await self.store.prune(_PARTIAL_KEPT_S)
                 await self._runtime.images.prune(every=False)
-            except OSError as error:
-                log.warning("Unfinished images can't be deleted here: %s", error.strerror or error)
+                await PulledImages(self.store, self._runtime).prune_manifests()
+            except (OSError, RuntimeFailed) as error:
+                log.warning("Unfinished images can't be deleted here: %s", error)
             await asyncio.sleep(_GC_INTERVAL_S)
 
     async def provide_image(self, run: TaskRun) -> TaskRun:
         """Make the task's image available to the runtime, and return the task to run.
 
         Images stored in the cluster are downloaded from other nodes. Any other image is pulled from
-        its registry. Raise RuntimeRefused or RuntimeFailed on failure.
+        its registry, or from a peer. Raise RuntimeRefused or RuntimeFailed on failure.
         """
         if not self._runtime.capabilities.runs_containers or is_demo(run.container.image):
             return run
@@ -275,26 +290,15 @@ class NodeImages:
         return found.image.id
 
     async def _from_registry(self, run: TaskRun) -> TaskRun:
-        """Pull the task's image with skopeo, unless the runtime can pull images on its own."""
-        if self._runtime.capabilities.has_engine or not can_pull():
+        digest = await self._puller.ensure_image(run.container.image, run.registry_auth)
+        if not digest:
             return run
-        async with self._pulling.setdefault(run.container.image, asyncio.Lock()):
-            digest = self.store.pulled_digest(run.container.image)
-            if not digest:
-                async with self.store.scratch_dir() as folder:
-                    archive = folder / "archive.tar"
-                    try:
-                        with CONTAINER_ACTIONS["pull"].measure():
-                            await pull(
-                                self._runtime, run.container.image, run.registry_auth, archive
-                            )
-                    except RuntimeFailed as error:
-                        raise RuntimeFailed(
-                            f"{str(error).rstrip('.')}. It is not in the cluster either. Add it "
-                            "with `swarmctl build` or `swarmctl image load`."
-                        ) from None
-                    digest = await self.store.keep_pulled(archive, run.container.image)
-        return run.with_image(f"{run.container.image.partition('@')[0]}@{digest}")
+        name, is_pinned, _ = run.container.image.partition("@")
+        if not self._runtime.capabilities.has_engine:
+            return run.with_image(f"{name}@{digest}")
+        # A pull by digest gives no tag in Docker, because the tag may belong to a newer image.
+        tag = "" if is_pinned else name
+        return run.with_image(await self.load_into(self._runtime.images, tag, digest))
 
     async def load_into(self, engine: Images, name: str, digest: str) -> str:
         """Load an image into a container engine such as Docker, and return its image ID."""
@@ -359,7 +363,7 @@ class NodeImages:
                 return await DispatcherStub(channel).FindImage(wanted, timeout=FIND_TIMEOUT_S)
             except grpc.aio.AioRpcError as error:
                 if error.code() == grpc.StatusCode.NOT_FOUND:
-                    name = wanted.digest or wanted.reference
+                    name = wanted.digest or wanted.reference or wanted.pulled_reference
                     raise UnknownImage(f"No such image: {name}", "image") from None
                 raise ConnectionError(error.details()) from None
 

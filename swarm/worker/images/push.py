@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 
 from swarm import api
+from swarm.images.insecure import InsecureRegistries
 from swarm.images.layout import Layout
 from swarm.images.registry_client import RegistryError, RemoteRegistry
 from swarm.model.reference import Reference, parse
@@ -15,7 +16,9 @@ from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.port import RuntimeFailed
 
 
-async def push(store: ImageStore, request: api.PushImageRequest) -> AsyncIterator[str]:
+async def push(
+    store: ImageStore, request: api.PushImageRequest, insecure: InsecureRegistries
+) -> AsyncIterator[str]:
     """Push an image to its registry, and yield progress lines in Docker's format.
 
     The manifest is sent unchanged, so the image keeps its digest. If the node has only some
@@ -23,7 +26,8 @@ async def push(store: ImageStore, request: api.PushImageRequest) -> AsyncIterato
     if the registry is unreachable or rejects the upload.
     """
     layout, target = store.layout, parse(request.reference).with_default_tag()
-    registry = RemoteRegistry(target.domain, decode_login(request.reference, request.registry_auth))
+    login = decode_login(request.reference, request.registry_auth)
+    registry = RemoteRegistry(target.domain, login, insecure)
     digest = request.digest
     if not all(layout.has_blob(child["digest"]) for child in layout.read_children(digest)):
         digest = layout.read_image(store.get_descriptor(digest)).digest

@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import platform
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
 
 from swarm import api
+from swarm.images.insecure import InsecureRegistries
 from swarm.images.registry_client import (
     DeniedError,
+    InsecureError,
     MissingError,
     RegistryError,
     RemoteRegistry,
     UnreachableError,
 )
+from swarm.model.architectures import go_architecture
 from swarm.model.reference import Reference, parse
 from swarm.worker.images.registry import decode_login
 
@@ -30,28 +34,38 @@ _LOOKUP_S = 20.0
 _LOOKUPS_MAX = 32
 _FAILURES: dict[type[RegistryError], api.ResolveFailure.ValueType] = {
     UnreachableError: api.RESOLVE_FAILURE_UNREACHABLE,
+    InsecureError: api.RESOLVE_FAILURE_UNREACHABLE,
     DeniedError: api.RESOLVE_FAILURE_DENIED,
     MissingError: api.RESOLVE_FAILURE_MISSING,
 }
 
 
 class Resolver:
-    def __init__(self) -> None:
+    def __init__(self, insecure: InsecureRegistries | None = None) -> None:
+        self._insecure = insecure
         self._silent_registries: set[str] = set()
         self._turns = asyncio.Semaphore(_LOOKUPS_MAX)
 
     async def resolve(self, query: api.ImageQuery) -> api.ResolvedImage:
         """Return the image's digest and platforms, or the reason why they are unknown."""
-        image = parse(query.reference)
-        registry = RemoteRegistry(image.domain, decode_login(query.reference, query.registry_auth))
         try:
-            async with self._turns:
-                return await self._ask(registry, image)
+            return await self._ask(query.reference, query.registry_auth, RemoteRegistry.resolve)
         except RegistryError as error:
             failure = _FAILURES.get(type(error), api.RESOLVE_FAILURE_OTHER)
             return api.ResolvedImage(failure=failure, error=str(error))
 
-    async def _ask(self, registry: RemoteRegistry, image: Reference) -> api.ResolvedImage:
+    async def read_manifests(self, reference: str, registry_auth: str) -> list[bytes]:
+        """Return the manifests of a digest for this machine, or raise RegistryError."""
+        machine = go_architecture(platform.machine())
+        return await self._ask(
+            reference, registry_auth, lambda remote, image: remote.read_manifests(image, machine)
+        )
+
+    async def _ask(
+        self, reference: str, registry_auth: str, work: Callable[[RemoteRegistry, Reference], T]
+    ) -> T:
+        image, login = parse(reference), decode_login(reference, registry_auth)
+        registry = RemoteRegistry(image.domain, login, self._insecure)
         silent = self._silent_registries
         connect_s = _CONNECT_AGAIN_S if image.domain in silent else _CONNECT_S
 
@@ -62,12 +76,13 @@ class Resolver:
             silent.discard(image.domain)
 
         try:
-            try:
-                await _in_daemon_thread(connect, connect_s)
-            except TimeoutError:
-                silent.add(image.domain)
-                raise
-            return await _in_daemon_thread(lambda: registry.resolve(image), _LOOKUP_S)
+            async with self._turns:
+                try:
+                    await _in_daemon_thread(connect, connect_s)
+                except TimeoutError:
+                    silent.add(image.domain)
+                    raise
+                return await _in_daemon_thread(lambda: work(registry, image), _LOOKUP_S)
         except TimeoutError:
             raise UnreachableError(f"Registry {image.domain} can't be reached (timeout).") from None
 

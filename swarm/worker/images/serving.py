@@ -23,9 +23,10 @@ from swarm.api.v1.network_pb2_grpc import add_NetworkNodeServicer_to_server
 from swarm.api.v1.usage_pb2_grpc import add_TaskNodeServicer_to_server
 from swarm.api.v1.volume_pb2_grpc import add_VolumeNodeServicer_to_server
 from swarm.host.keepalive import SERVER_KEEPALIVE
+from swarm.images.insecure import InsecureRegistries
 from swarm.images.layout import ImageDamaged
 from swarm.images.pieces import DIGEST_BYTES, is_piece, read_piece
-from swarm.model.limits import IMAGE_BLOBS_MAX
+from swarm.model.limits import IMAGE_BLOBS_MAX, PULLED_COPIES_MAX, PULLED_COPY_S_MAX
 from swarm.model.networks import join_host_port
 from swarm.model.reference import full_name, is_demo, parse, short_name
 from swarm.security.certificates import Role
@@ -39,6 +40,7 @@ from swarm.worker.images.archive import read_chunks
 from swarm.worker.images.builders import Builder
 from swarm.worker.images.fetcher import TICKET, ImageFetcher, UnknownImage
 from swarm.worker.images.node_builder import NodeBuilder
+from swarm.worker.images.pulled import PulledImages
 from swarm.worker.images.push import push
 from swarm.worker.images.registry import pull
 from swarm.worker.images.resolver import Resolver
@@ -65,7 +67,10 @@ _CONTAINER_METHODS: Final = (
     "KillContainer",
 )
 _ALLOWED: Final = {
-    **{f"/swarm.api.v1.ImagePeer/{n}": _NODES for n in ("WatchPieces", "PieceList", "ReadPiece")},
+    **{
+        f"/swarm.api.v1.ImagePeer/{name}": _NODES
+        for name in ("WatchPieces", "PieceList", "ReadPiece", "FindPulled", "SavePulled")
+    },
     **{
         f"/swarm.api.v1.ImageNode/{name}": frozenset({Role.MANAGER})
         for name in ("Load", "Save", "Pull", "Push", "Resolve", "Build", "Config")
@@ -102,19 +107,21 @@ class ImageServer:
         volumes_removed: Callable[[], None] = lambda: None,
         doctor: Doctor | None = None,
         builder: NodeBuilder | None = None,
+        insecure: InsecureRegistries | None = None,
     ) -> None:
         guard = self._guard = _Guard(cluster_id, bundle)
         self._server = grpc.aio.server(options=(*_OPTIONS, *limit_strangers()))
-        image_pb2_grpc.add_ImagePeerServicer_to_server(_Peer(store, guard), self._server)
+        peer = _Peer(store, PulledImages(store, runtime), guard)
+        image_pb2_grpc.add_ImagePeerServicer_to_server(peer, self._server)
         add_TaskNodeServicer_to_server(TaskNode(runtime, guard), self._server)
         add_ContainerNodeServicer_to_server(ContainerNode(runtime, store, guard), self._server)
         volumes = VolumeNode(runtime, guard, volumes_removed)
         add_VolumeNodeServicer_to_server(volumes, self._server)
         if doctor is not None:
             add_NetworkNodeServicer_to_server(NetworkNode(doctor, guard), self._server)
-        image_pb2_grpc.add_ImageNodeServicer_to_server(
-            _Node(store, fetcher, runtime, guard, builder or NodeBuilder(runtime)), self._server
-        )
+        builder = builder or NodeBuilder(runtime)
+        node = _Node(store, fetcher, runtime, guard, builder, insecure or InsecureRegistries())
+        image_pb2_grpc.add_ImageNodeServicer_to_server(node, self._server)
         self._credentials = node_server_credentials(bundle)
 
     def serve_disk(self, new_servicer: Callable[[Guard], DiskNodeServicer]) -> None:
@@ -145,6 +152,12 @@ class _Guard:
         self._bundle = bundle
         self._tickets = TicketCheck(cluster_id, lambda: bundle().root_pem)
 
+    def read_ticket(self, context: Context) -> api.Ticket:
+        """Return the caller's ticket, or raise AccessDenied if it isn't valid."""
+        shown = dict(context.invocation_metadata() or ()).get(TICKET)
+        node_id = caller_from_auth_context(context.auth_context()).node_id
+        return self._tickets.check(shown if isinstance(shown, bytes) else b"", node_id)
+
     @asynccontextmanager
     async def __call__(self, context: Context, service: str, name: str) -> AsyncGenerator[None]:
         """Authorize the caller, and convert errors in the block to gRPC status codes."""
@@ -153,8 +166,7 @@ class _Guard:
             method = f"/swarm.api.v1.{service}/{name}"
             authorize(caller, method, _ALLOWED, cluster_id=self._cluster_id)
             if service == "ImagePeer":
-                shown = dict(context.invocation_metadata() or ()).get(TICKET)
-                self._tickets.check(shown if isinstance(shown, bytes) else b"", caller.node_id)
+                self.read_ticket(context)
             elif name not in _OF_ANY_MANAGER and caller.node_id != self._bundle().identity.node_id:
                 raise AccessDenied(f"{caller.who} is not the manager on this node")
             yield
@@ -191,8 +203,10 @@ def piece_to_send(store: ImageStore, blob: str, number: int) -> bytes | None:
 
 
 class _Peer(image_pb2_grpc.ImagePeerServicer):
-    def __init__(self, store: ImageStore, guard: _Guard) -> None:
+    def __init__(self, store: ImageStore, pulled: PulledImages, guard: _Guard) -> None:
         self._store = store
+        self._pulled = pulled
+        self._copies = asyncio.Semaphore(PULLED_COPIES_MAX)
         self._guard = guard
         self._reads = asyncio.Semaphore(_READS_MAX)
 
@@ -259,6 +273,28 @@ class _Peer(image_pb2_grpc.ImagePeerServicer):
                 raise ImageDamaged(f"its blob {request.blob} is damaged")
             return api.ReadPieceResponse(data=data)
 
+    async def FindPulled(
+        self, request: api.PulledImageRequest, context: Context
+    ) -> api.PulledManifests:
+        del request
+        async with self._guard(context, "ImagePeer", "FindPulled"):
+            key = self._guard.read_ticket(context).pulled_key
+            await self._pulled.find(key)
+            return await asyncio.to_thread(self._pulled.read_manifests, key)
+
+    async def SavePulled(self, request: api.PulledImageRequest, context: Context) -> None:  # type: ignore[override]
+        del request
+        async with self._guard(context, "ImagePeer", "SavePulled"):
+            image = await self._pulled.find(self._guard.read_ticket(context).pulled_key)
+            async with (
+                self._copies,
+                asyncio.timeout(PULLED_COPY_S_MAX),
+                self._store.scratch_dir() as folder,
+            ):
+                await self._pulled.save(image, folder / "archive.tar")
+                async for data in read_chunks(folder / "archive.tar"):
+                    await context.write(api.SaveImageResponse(data=data))
+
 
 class _Node(image_pb2_grpc.ImageNodeServicer):
     def __init__(
@@ -268,13 +304,15 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
         runtime: Runtime,
         guard: _Guard,
         builder: NodeBuilder,
+        insecure: InsecureRegistries,
     ) -> None:
+        self._insecure = insecure
         self._builder = builder
         self._store = store
         self._fetcher = fetcher
         self._runtime = runtime
         self._guard = guard
-        self._resolver = Resolver()
+        self._resolver = Resolver(insecure)
 
     async def Load(
         self, request_iterator: AsyncIterator[api.LoadImageRequest], context: Context
@@ -320,7 +358,13 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
                         reference=request.reference, registry_auth=request.registry_auth
                     )
                     source = await self._resolver.resolve(query)
-                    await pull(self._runtime, request.reference, request.registry_auth, archive)
+                    await pull(
+                        self._runtime,
+                        request.reference,
+                        request.registry_auth,
+                        archive,
+                        self._insecure,
+                    )
                 has_tag = parse(request.reference).with_default_tag().tag
                 names = [short_name(request.reference)] if has_tag else []
                 images = await self._store.load(archive, names)
@@ -333,7 +377,7 @@ class _Node(image_pb2_grpc.ImageNodeServicer):
     ) -> AsyncIterator[api.ImageProgress]:
         async with self._guard(context, "ImageNode", "Push"):
             await self._fetcher.ensure_image(request.digest)
-            async for text in push(self._store, request):
+            async for text in push(self._store, request, self._insecure):
                 yield api.ImageProgress(text=text)
 
     async def Resolve(

@@ -6,7 +6,7 @@ import asyncio
 import math
 import tempfile
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
@@ -14,13 +14,14 @@ from typing import Any
 from swarm import api
 from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import uninterrupted
+from swarm.images.description import describe_image
+from swarm.images.former import is_former, record_names
 from swarm.images.layout import MALFORMED, NAME, Descriptor, ImageDamaged, Layout, is_pinned
-from swarm.images.pieces import PartialBlob, list_digest
+from swarm.images.pieces import PartialBlob
 from swarm.images.room import check_more, check_room
-from swarm.model.docker.image import created_ns
-from swarm.model.manifests import media_type_of, platforms_of
+from swarm.model.manifests import media_type_of
 from swarm.model.reference import parse
-from swarm.worker.images.archive import Loaded, load_archive, save_archives
+from swarm.worker.images.archive import Loaded, load_archive, save_archives, write_uncompressed
 from swarm.worker.runtime.port import LocalImage, RuntimeFailed, RuntimeRefused
 
 
@@ -124,7 +125,10 @@ class ImageStore:
         """Keep all the images that `write` stores, or none if any of them is invalid."""
         try:
             loaded = write()
-            images = [self._describe_image(one, names) for one in loaded]
+            images = [
+                describe_image(self.layout, one.descriptor, one.names if names is None else names)
+                for one in loaded
+            ]
         except MALFORMED as error:
             self.layout.remove_unreachable()
             raise ImageDamaged(
@@ -135,9 +139,16 @@ class ImageStore:
             raise
         if not images:
             raise ImageDamaged("it contains no image")
+        known = self.layout.pinned_digests()
         for one in loaded:
             self.layout.pin_image(one.descriptor)
+        record_names(self.layout, (image for image in images if image.id not in known))
         return images
+
+    async def record_names(self, images: Sequence[api.Image]) -> None:
+        """Remember the names of the cluster's images, in case this node leaves the cluster."""
+        with suppress(OSError):  # The managers send all names again with the next change.
+            await self.layout.run_locked(lambda: record_names(self.layout, images))
 
     def pulled_digest(self, reference: str) -> str:
         """Return the local digest of an image pulled from a registry, or "" if it is absent."""
@@ -146,21 +157,30 @@ class ImageStore:
                 return str(descriptor["digest"])
         return ""
 
-    async def keep_pulled(self, archive: Path, reference: str) -> str:
+    async def keep_pulled(
+        self, archive: Path, reference: str, config_digests: Collection[str] = ()
+    ) -> str:
         """Store a pulled image on this node only, and return its local digest.
 
-        That digest may differ from the registry's. Raise RuntimeRefused for an invalid image, or
-        RuntimeFailed for a disk error.
+        That digest may differ from the registry's. If `config_digests` are given, the image must
+        have one of them. Raise RuntimeRefused for an invalid image, or RuntimeFailed for a disk
+        error.
         """
 
         def keep() -> str:
             try:
                 (loaded,) = load_archive(self.layout, archive)
+                image = self.layout.read_image(loaded.descriptor)
+                if config_digests and image.config_digest not in config_digests:
+                    raise ImageDamaged("it is another image than its digest says")
+                descriptor = write_uncompressed(self.layout, image)
             except (ImageDamaged, ValueError, OSError):
                 self.layout.remove_unreachable()
                 raise
-            self.layout.tag_image(loaded.descriptor, _pulled_name(reference))
-            return loaded.descriptor["digest"]
+            self.layout.tag_image(descriptor, _pulled_name(reference))
+            if descriptor["digest"] != loaded.descriptor["digest"]:
+                self.layout.remove_unreachable()
+            return descriptor["digest"]
 
         try:
             return await self.layout.run_locked(keep)
@@ -168,33 +188,6 @@ class ImageStore:
             raise RuntimeRefused(f'image "{reference}" can\'t be used: {error}', "image") from None
         except OSError as error:
             raise RuntimeFailed(f'cannot store image "{reference}": {error.strerror}') from None
-
-    def _describe_image(self, loaded: Loaded, names: Sequence[str] | None) -> api.Image:
-        stored = self.layout.read_image(loaded.descriptor)
-        config = stored.config
-        image = api.Image(
-            id=loaded.descriptor["digest"],
-            names=loaded.names if names is None else names,
-            config_digest=stored.config_digest,
-            created_at_ns=created_ns(config),
-            architecture=str(config.get("architecture", "")),
-            os=str(config.get("os", "")),
-            labels=_image_labels(config),
-            platforms=platforms_of(
-                inner.get("platform", {})
-                for inner in self.layout.read_json(loaded.descriptor["digest"]).get("manifests", ())
-                if self.layout.has_blob(inner["digest"])
-            ),
-        )
-        for digest in sorted(self.layout.reachable_blobs([loaded.descriptor])):
-            image.blobs.append(
-                api.ImageBlob(
-                    digest=digest,
-                    size_bytes=self.layout.blob_path(digest).stat().st_size,
-                    pieces_digest=list_digest(self.layout.piece_list(digest)),
-                )
-            )
-        return image
 
     async def save(self, images: Sequence[tuple[str, list[str]]], archive: Path) -> None:
         """Export images, given as (digest, names) pairs, to an archive."""
@@ -250,7 +243,13 @@ class ImageStore:
             config_digest = self.layout.read_image(descriptor).config_digest
         name: str = descriptor.get("annotations", {}).get(NAME, "")
         names = (name,) if name else ()
-        return LocalImage(descriptor["digest"], names, config_digest, not is_pinned(descriptor))
+        return LocalImage(
+            descriptor["digest"],
+            names,
+            config_digest,
+            is_pulled=not is_pinned(descriptor),
+            is_former=is_former(descriptor),
+        )
 
     async def measure_blobs(self) -> dict[str, dict[str, int]]:
         """Return the sizes of each image's blobs, keyed by image digest and blob digest."""
@@ -309,9 +308,3 @@ def _remove_scratch(folder: tempfile.TemporaryDirectory[str]) -> None:
 
 def _pulled_name(reference: str) -> str:
     return parse(reference).with_default_tag().familiar
-
-
-def _image_labels(config: dict[str, Any]) -> dict[str, str]:
-    inner: dict[str, Any] = config.get("config") or {}
-    labels: dict[str, Any] = inner.get("Labels") or {}
-    return {str(key): str(value) for key, value in labels.items()}

@@ -44,13 +44,14 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 def command_for(module: str, *arguments: str) -> list[str]:
     """Return the command that runs a module's `main` through `run_helper`."""
-    # Python starts faster with -I -S, but then this package has to be added to sys.path by hand.
+    # Python starts faster with -I -S, but then packages have to be added to sys.path by hand.
     package_root = __file__.rsplit("/", __name__.count(".") + 1)[0]
+    folders = [package_root, *(path for path in sys.path if path.endswith("-packages"))]
     program = (
-        f"import sys; sys.path.append(sys.argv.pop(1)); from {__name__} import run_helper; "
+        f"import sys; sys.path += {folders!r}; from {__name__} import run_helper; "
         f"run_helper({module!r})"
     )
-    return [sys.executable, "-I", "-S", "-c", program, package_root, *arguments]
+    return [sys.executable, "-I", "-S", "-c", program, *arguments]
 
 
 def run_helper(module: str) -> None:

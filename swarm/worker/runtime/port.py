@@ -419,6 +419,8 @@ class LocalImage:
     # True if the node has pulled the image from a registry for its own tasks.
     is_pulled: bool = False
     in_engine: bool = False
+    # True if the image is from a former cluster. It counts as pulled, but may have no other copy.
+    is_former: bool = False
 
     @property
     def is_cluster_copy(self) -> bool:

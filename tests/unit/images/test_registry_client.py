@@ -10,6 +10,7 @@ from typing import ClassVar
 
 import pytest
 
+from swarm.images.insecure import InsecureRegistries
 from swarm.images.registry_client import DeniedError, RegistryError, RemoteRegistry
 from swarm.model.login import Login
 from swarm.model.reference import parse
@@ -95,6 +96,16 @@ def test_other_host_without_tls_is_refused(image: str) -> None:
     with connect_to(Downgrading) as registry, pytest.raises(RegistryError, match="encryption"):
         registry.resolve(parse(image))
     assert Downgrading.hosts == {"127.0.0.1"}
+
+
+def test_allowed_registry_cannot_send_the_login_elsewhere() -> None:
+    insecure = InsecureRegistries(["192.0.2.1:5000", "auth.lan"])
+    registry = RemoteRegistry("192.0.2.1:5000", Login("me", "secret"), insecure)
+    registry._is_insecure = True
+    assert registry._checked_url("http://auth.lan/token")
+    for host in ("192.0.2.1:80", "127.0.0.1:5000", "example.com"):
+        with pytest.raises(RegistryError, match="encryption"):
+            registry._checked_url(f"http://{host}/token")
 
 
 def test_push_works_if_only_downloads_lack_tls(tmp_path: Path) -> None:

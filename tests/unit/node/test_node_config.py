@@ -129,3 +129,12 @@ def test_error_keeps_words_that_follow_a_name_like_secret(tmp_path: Path) -> Non
     file.write_text("colour = 1")
     with pytest.raises(ConfigError, match="swarmd-secret: unknown setting"):
         load_config({"config": str(file)}, {})
+
+
+def test_insecure_registries_are_hosts_or_subnets() -> None:
+    environment = {"SWARMD_INSECURE_REGISTRY": "http://NAS:5000/, 10.1.2.3/16,[fd00::1]:5000"}
+    entries = load_config({}, environment).insecure_registry
+    assert entries == ("nas:5000", "10.1.0.0/16", "[fd00::1]:5000")
+    for wrong in ("nas:5000/app", "nas:99999", "*.lan", "10.0.0.0/33"):
+        with pytest.raises(ConfigError, match=r"insecure-registry: .* neither"):
+            load_config({"insecure_registry": (wrong,)}, {})

@@ -8,16 +8,22 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
+from itertools import chain, islice
 
 from swarm import api
 from swarm.manager.core.orchestrator.image_placement import serves_images
-from swarm.manager.core.store import Store
+from swarm.manager.core.store import Store, View
+from swarm.manager.core.store.kinds import by_image
+from swarm.model.reference import image_key
+from swarm.model.tasks import is_terminal
 
 DOWNLOAD_WINDOW_S = 30.0
 PEERS_MAX = 24
 # Consider at most this many nodes as download peers. Lookups must be cheap, because thousands of
 # nodes may request an image at once.
 _CANDIDATES_MAX = 4 * PEERS_MAX
+# For the same reason, only this many tasks are searched for nodes that have pulled an image.
+_TASKS_MAX = 1_000
 
 
 class ImagePeers:
@@ -75,6 +81,47 @@ class ImagePeers:
                 node.id: None for node in store.nodes() if digest in node.description.images.digests
             }
         return self._holders[digest]
+
+
+def has_task_with(view: View, node_id: str, reference: str) -> bool:
+    """Return True if the node should run a task with this image. Only then may it copy a pull."""
+    rows = view.find(api.ServiceRevision, by_image, image_key(reference))
+    revisions = {(row.service_id, row.revision) for row in rows}
+    return any(
+        (task.service_id, task.revision) in revisions
+        and task.desired_state < api.TASK_STATE_SHUTDOWN
+        and not is_terminal(task)
+        for task in view.tasks_of_node(node_id)
+    )
+
+
+def find_pull_peers(view: View, node_id: str, reference: str) -> list[api.ImagePeerAddress]:
+    """Return the nodes to ask for an image that they may have pulled from its registry.
+
+    Nodes don't report such images, so the nodes of the image's services come first. Without a
+    digest, nobody can check a copy, so only managers are asked.
+    """
+    asker = view.node(node_id) or api.Node()
+    manager_ids = [member.node_id for member in view.members()]
+    candidates = list(manager_ids)
+    if "@" in reference:
+        rows = view.find(api.ServiceRevision, by_image, image_key(reference))
+        services = dict.fromkeys(row.service_id for row in rows)
+        tasks = chain.from_iterable(map(view.tasks_of_service, services))
+        started = (task.node_id for task in islice(tasks, _TASKS_MAX) if task.running_at_ns)
+        candidates += [*started, *(node.id for node in islice(view.nodes(), _CANDIDATES_MAX))]
+    peers = (
+        api.ImagePeerAddress(
+            node_id=node.id,
+            address=node.description.images.address,
+            is_manager=node.id in manager_ids,
+        )
+        for node in filter(None, map(view.node, dict.fromkeys(candidates)))
+        if node.id != node_id
+        and serves_images(node)
+        and node.description.platform == asker.description.platform
+    )
+    return list(islice(peers, PEERS_MAX))
 
 
 def _sample_nodes(nodes: Sequence[str], asker: str) -> list[str]:

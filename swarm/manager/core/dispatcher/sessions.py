@@ -396,6 +396,10 @@ class Sessions:
             keep=sorted(view.images_kept_by(node.id)),
             forget=[digest for digest, at in forget_at.items() if at <= now],
         )
+        for image in filter(None, map(view.image, node.description.images.digests)):
+            duties.named.add(
+                id=image.id, names=image.names, registry_digests=image.registry_digests
+            )
         if duties == session.duties:
             return []
         session.duties = duties

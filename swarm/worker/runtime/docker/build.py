@@ -26,6 +26,7 @@ from swarm.worker.images.builders import (
     load_inline_files,
     read_dockerfile,
 )
+from swarm.worker.images.registry import explain_tls_failure
 from swarm.worker.runtime.docker.buildkit import Progress, open_session
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
@@ -174,6 +175,8 @@ class DockerBuild:
 
 def _build_error(message: str) -> RuntimeRefused:
     text = _ERROR_NOISE.sub("", " ".join(message.split()))
+    if advice := explain_tls_failure(text, by_engine=True):
+        return RuntimeRefused(advice)
     if is_unknown_syntax(text):
         text += (
             ". This node's Docker may be too old for the Dockerfile. Install a newer Docker, or "

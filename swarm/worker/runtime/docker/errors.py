@@ -9,11 +9,17 @@ from contextlib import asynccontextmanager
 import aiohttp
 from aiodocker import DockerError
 
+from swarm.worker.images.registry import (
+    LOGIN_WORDS,
+    NETWORK_FAILURE,
+    RATE_LIMIT_WORDS,
+    EngineCannotPull,
+    explain_tls_failure,
+)
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
 
 CONNECTION_STATUS = 900  # aiodocker reports this status when Docker is unreachable.
 
-LOGIN_WORDS = ("unauthorized", "authentication required", "incorrect username", "no basic auth")
 MISSING_WORDS = (
     "manifest unknown",
     "not found",
@@ -23,6 +29,8 @@ MISSING_WORDS = (
     "no matching manifest",
 )
 NO_ROOM_WORDS = "no space left on device"
+# Docker before version 23 takes a zstd layer for a plain tar archive.
+LAYER_WORDS = ("failed to register layer", "layers from manifest don't match")
 INVALID_WORDS = ("invalid reference format",)
 
 
@@ -56,6 +64,18 @@ def pull_error(image: str, error: Exception) -> RuntimeRefused | RuntimeFailed:
     lower = text.lower()
     if NO_ROOM_WORDS in lower:
         return RuntimeFailed(f"Image \"{image}\" doesn't fit on Docker's disk ({text})")
+    if advice := explain_tls_failure(text, by_engine=True):
+        return EngineCannotPull(f'Image "{image}": {advice}')
+    if any(word in lower for word in LAYER_WORDS):
+        return EngineCannotPull(
+            f'Docker can\'t unpack a layer of image "{image}" ({text}). For layers that are '
+            "compressed with zstd, install skopeo or Docker 23 or later on this node."
+        )
+    if any(word in lower for word in RATE_LIMIT_WORDS):
+        return RuntimeFailed(
+            f'Image "{image}": the registry is limiting requests from this node. Wait, or log in '
+            "with `swarmctl login`."
+        )
     if any(word in lower for word in LOGIN_WORDS):
         return RuntimeRefused(
             f'Image "{image}": the registry refused the login. Run `swarmctl login`, then '
@@ -68,6 +88,8 @@ def pull_error(image: str, error: Exception) -> RuntimeRefused | RuntimeFailed:
         return RuntimeRefused(
             f'Image "{image}" doesn\'t exist, or it needs a login ({text})', "image"
         )
+    if not NETWORK_FAILURE.search(text):
+        return RuntimeFailed(f'Docker can\'t pull image "{image}": {text}')
     return RuntimeFailed(
         f'Image "{image}" is not on this node, and its registry can\'t be reached ({text})'
     )

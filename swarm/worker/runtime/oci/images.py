@@ -193,7 +193,7 @@ class OciImages:
         await asyncio.to_thread(remove_tree, fresh)
         fresh.mkdir(parents=True, mode=0o755)
         try:
-            found = await unpack_layer(self._layout.blob_path(blob), fresh)
+            found = await unpack_layer(self._layout.blob_path(blob), fresh, diff_id)
             if found != diff_id:
                 raise RuntimeRefused(f"its digest is {found}")
         except (RuntimeRefused, RuntimeFailed) as error:
@@ -208,13 +208,15 @@ class OciImages:
         fresh.rename(path)
 
 
-async def unpack_layer(archive: Path, folder: Path) -> str:
+async def unpack_layer(archive: Path, folder: Path, diff_id: str = "") -> str:
     """Unpack a layer into an empty folder, and return the digest of its uncompressed contents.
 
     Raise RuntimeRefused if the layer is damaged, or RuntimeFailed if the disk is full.
     """
     reserve = await asyncio.to_thread(reserve_bytes, folder)
-    command = jail.command_for("swarm.worker.runtime.oci.unpack", str(folder), str(reserve))
+    command = jail.command_for(
+        "swarm.worker.runtime.oci.unpack", str(folder), str(reserve), diff_id
+    )
     with await asyncio.to_thread(archive.open, "rb") as source:
         process = await asyncio.create_subprocess_exec(
             *command, stdin=source, stdout=PIPE, stderr=PIPE
@@ -231,7 +233,7 @@ async def unpack_layer(archive: Path, folder: Path) -> str:
     digest, *opaque = os.fsdecode(out).split("\0")
     if opaque:
         await uninterrupted(asyncio.to_thread(_mark_opaque, folder, set(opaque)))
-    return f"sha256:{digest}"
+    return digest
 
 
 def _mark_opaque(layer: Path, names: Iterable[str]) -> None:

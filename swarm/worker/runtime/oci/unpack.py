@@ -1,20 +1,16 @@
 """A helper that unpacks an image layer in a jail (see jail.py).
 
-Its arguments are a folder and the bytes of disk space to keep free. It reads the layer from stdin.
-As in Docker, the chroot stops paths and links in the archive from escaping the folder. Whiteouts
-are converted to the overlayfs format (kernel documentation, filesystems/overlayfs).
+Its arguments are a folder, the bytes of disk space to keep free, and the expected digest. It reads
+the layer from stdin. As in Docker, the chroot stops paths and links in the archive from escaping
+the folder. Whiteouts are converted to the overlayfs format (kernel documentation, overlayfs).
 
-It prints the SHA-256 of the uncompressed layer and the opaque folders, separated by null bytes. The
+It prints the digest of the uncompressed layer and the opaque folders, separated by null bytes. The
 caller marks those folders, because that needs a capability with which we could leave the chroot.
 """
 
 from __future__ import annotations
 
-import bz2
 import errno
-import gzip
-import hashlib
-import lzma
 import os
 import posixpath
 import shutil
@@ -24,7 +20,8 @@ import tarfile
 from typing import BinaryIO, cast
 
 from swarm.images.bounded_tar import BoundedTarFile
-from swarm.model.limits import IMAGE_BYTES_MAX, reserved_inodes
+from swarm.images.compression import LayerReader
+from swarm.model.limits import reserved_inodes
 from swarm.worker.runtime import jail
 
 WHITEOUT = ".wh."
@@ -36,40 +33,6 @@ _ALLOWED_XATTRS = ("user.", "security.capability", "system.posix_acl_")
 _OPAQUE_NAMES_BYTES_MAX = 16 << 20
 
 
-class HashingReader:
-    """A file wrapper that computes the SHA-256 of everything that is read through it."""
-
-    def __init__(self, source: BinaryIO) -> None:
-        self._source = source
-        self._bytes_left = IMAGE_BYTES_MAX
-        self.digest = hashlib.sha256()
-
-    def read(self, size: int = -1) -> bytes:
-        data = self._source.read(size)
-        self._bytes_left -= len(data)
-        if self._bytes_left < 0:
-            raise ValueError("the layer is too large")
-        self.digest.update(data)
-        return data
-
-
-def open_decompressed(source: BinaryIO) -> BinaryIO:
-    """Detect the compression from the first bytes, and return a decompressing reader.
-
-    Raise ValueError for zstd, which isn't supported.
-    """
-    head = source.peek(6)[:6]  # type: ignore[attr-defined] # pyright: ignore
-    if head.startswith(b"\x1f\x8b"):
-        return cast("BinaryIO", gzip.GzipFile(fileobj=source))
-    if head.startswith(b"BZh"):
-        return cast("BinaryIO", bz2.BZ2File(source))
-    if head.startswith(b"\xfd7zXZ\x00"):
-        return cast("BinaryIO", lzma.LZMAFile(source))
-    if head.startswith(b"\x28\xb5\x2f\xfd"):
-        raise ValueError("the layer is compressed with zstd, which is not supported yet")
-    return source
-
-
 class _Unpacker:
     """Unpacks a layer into the root folder, and keeps `reserve_bytes` of disk space free."""
 
@@ -78,9 +41,9 @@ class _Unpacker:
         self._mtime_by_directory: dict[str, int] = {}
         self.opaque_names = bytearray()
 
-    def unpack(self, source: BinaryIO) -> str:
-        """Return the SHA-256 of the layer's uncompressed contents."""
-        hashed = HashingReader(open_decompressed(source))
+    def unpack(self, source: BinaryIO, diff_id: str) -> str:
+        """Return the digest of the layer's uncompressed contents."""
+        hashed = LayerReader(source, diff_id)
         with BoundedTarFile.open(fileobj=cast("BinaryIO", hashed), mode="r|") as tar:
             while (member := tar.next()) is not None:
                 self._check_room(member.size)
@@ -91,7 +54,7 @@ class _Unpacker:
         for path, mtime in self._mtime_by_directory.items():
             if os.path.isdir(path):  # noqa: PTH112 - pathlib is slow to import
                 os.utime(path, (mtime, mtime))
-        return hashed.digest.hexdigest()
+        return hashed.digest
 
     def _check_room(self, bytes_: int) -> None:
         disk = os.statvfs("/")
@@ -182,9 +145,9 @@ def _set_metadata(path: str, member: tarfile.TarInfo) -> None:
 
 
 def main() -> None:
-    folder, reserve_bytes = sys.argv[1:]
+    folder, reserve_bytes, diff_id = sys.argv[1:]
     jail.enter(folder, (*jail.WRITE_FILES, jail.CAP_SETFCAP))
     os.umask(0)
     unpacker = _Unpacker(int(reserve_bytes))
-    digest = unpacker.unpack(sys.stdin.buffer)
+    digest = unpacker.unpack(sys.stdin.buffer, diff_id)
     sys.stdout.buffer.write(digest.encode() + unpacker.opaque_names)

@@ -89,3 +89,11 @@ def test_sizes_of_images_add_up_although_they_share_layers(world) -> None:
         (OLD, 360, 50, True, ["shop"]),
         (NEW, 70, 50, False, []),
     ]
+
+
+def test_image_of_a_former_cluster_goes_only_with_prune_all() -> None:
+    former = LocalImage(OLD, ("web:1",), "sha256:config", is_pulled=True, is_former=True)
+    images = [former, IN_ENGINE]
+    assert former not in cleanup.choose_images(images, {OLD, "web:1", "sha256:config"}, ())
+    assert cleanup.choose_engine_leftovers(images, pulled=False) == []
+    assert cleanup.choose_engine_leftovers(images, pulled=True) == images

@@ -25,24 +25,21 @@ from swarm.images import layout as layout_module
 from swarm.images.layout import Layout
 from swarm.security import tickets
 from swarm.security.certificates import (
-    KeyPair,
     Role,
-    create_request,
     create_root,
-    issue_node_certificate,
-    node_id_of,
 )
 from swarm.security.errors import AccessDenied
-from swarm.security.node_keys import NodeBundle
 from swarm.security.tickets import TicketCheck
 from swarm.security.tls import node_channel
 from swarm.worker.images import serving
 from swarm.worker.images.fetcher import ImageFetcher, UnknownImage
 from swarm.worker.images.node import NodeImages
+from swarm.worker.images.pulled import PulledImages
 from swarm.worker.images.serving import ImageServer
 from swarm.worker.images.store import ImageStore
 from swarm.worker.runtime.port import RuntimeFailed
 from tests.support.fake_runtime import FakeRuntime
+from tests.support.image_node import a_node_bundle
 from tests.support.waiting import WAIT_S
 
 NO_MANIFEST = b"no JSON"
@@ -84,16 +81,6 @@ def layers_archive(archive: Path, name: str, layers: dict[str, bytes]) -> None:
             tar.addfile(info, io.BytesIO(data))
 
 
-def a_node_bundle(root: KeyPair, role: Role = Role.WORKER) -> tuple[str, NodeBundle]:
-    request = create_request()
-    node_id = node_id_of(request.csr_pem)
-    certificate = issue_node_certificate(
-        root, request.csr_pem, node_id=node_id, cluster_id="cluster", role=role,
-        now=datetime.now(UTC),
-    )  # fmt: skip
-    return node_id, NodeBundle(request.key_pem, certificate, root.certificate_pem)
-
-
 class Peers:
     """A downloading node and a serving node, with `reads` counting the pieces served."""
 
@@ -117,9 +104,9 @@ class Peers:
         self.refused: asyncio.Queue[str] = asyncio.Queue()
         check = TicketCheck.check
 
-        def noted(self_: TicketCheck, signed: bytes, node_id: str) -> None:
+        def noted(self_: TicketCheck, signed: bytes, node_id: str) -> api.Ticket:
             try:
-                check(self_, signed, node_id)
+                return check(self_, signed, node_id)
             except AccessDenied as error:
                 self.refused.put_nowait(str(error))
                 raise
@@ -263,7 +250,7 @@ async def test_watch_reports_pieces_that_arrive_mid_response(tmp_path: Path) -> 
         yield
 
     store = ImageStore(Layout(tmp_path))
-    peer = serving._Peer(store, everybody)
+    peer = serving._Peer(store, PulledImages(store, FakeRuntime()), everybody)
     blob = f"sha256:{hashlib.sha256(NO_MANIFEST).hexdigest()}"
     answers = aiter(peer.WatchPieces(api.WatchPiecesRequest(blobs=[blob]), None))  # pyright: ignore
     async with asyncio.timeout(WAIT_S):

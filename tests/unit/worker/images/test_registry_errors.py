@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from swarm.images.insecure import InsecureRegistries
 from swarm.worker.images import registry
 from swarm.worker.images.registry import pull, pull_error
 from swarm.worker.runtime.port import RuntimeFailed, RuntimeRefused
@@ -42,7 +43,13 @@ READING = "initializing source docker://r/x:1: reading manifest 1 in r/x: "
         (
             "pinging container registry r: open /etc/docker/certs.d/r: permission denied",
             RuntimeFailed,
-            "permission denied",
+            "can't be pulled: pinging container registry r: open /etc/docker/certs.d/r: permission",
+        ),
+        (f"{READING}denied: Your authorization token has expired.", RuntimeRefused, "the login"),
+        (
+            'Get "https://r:5000/v2/": tls: failed to verify: x509: certificate has expired',
+            RuntimeFailed,
+            "r:5000 isn't trusted (certificate has expired",
         ),
     ],
 )
@@ -50,7 +57,7 @@ def test_registry_failure_is_not_reported_as_missing_image(
     said: str, kind: type[Exception], words: str
 ) -> None:
     found = pull_error("r/x:1", said)
-    assert type(found) is kind
+    assert isinstance(found, kind)
     assert words in str(found)
 
 
@@ -69,4 +76,4 @@ async def test_pull_that_fills_disk_is_aborted_and_cleaned_up(
     )
     async with asyncio.timeout(WAIT_S):
         with pytest.raises(RuntimeFailed, match="doesn't fit on this node's disk"):
-            await pull(FakeRuntime(), "r/x:1", "", folder / "archive.tar")
+            await pull(FakeRuntime(), "r/x:1", "", folder / "archive.tar", InsecureRegistries())

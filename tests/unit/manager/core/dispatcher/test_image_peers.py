@@ -3,7 +3,13 @@
 from __future__ import annotations
 
 from swarm import api
-from swarm.manager.core.dispatcher.image_peers import DOWNLOAD_WINDOW_S, PEERS_MAX, ImagePeers
+from swarm.manager.core.dispatcher.image_peers import (
+    DOWNLOAD_WINDOW_S,
+    PEERS_MAX,
+    ImagePeers,
+    find_pull_peers,
+    has_task_with,
+)
 from swarm.manager.core.store import Draft, Store
 
 IMAGE = api.Image(id="sha256:1")
@@ -67,3 +73,30 @@ def test_concurrent_requests_do_not_each_scan_all_nodes() -> None:
     assert len(told[-1]) == PEERS_MAX
     assert len({peer.node_id for peer in told[-1]}) == PEERS_MAX
     assert told[-1] != told[-2]
+
+
+def test_pulled_image_is_only_for_nodes_with_its_task() -> None:
+    store, pinned = Nodes(), "hub.example/app:1@sha256:" + "a" * 64
+    store.put("manager", "asker", "stopped", *map(str, range(200)), "holder")
+    draft = Draft(store)
+    draft.create(api.Member(raft_id=1, node_id="manager"))
+    revision = api.ServiceRevision(id="s.1", service_id="s", revision=1)
+    revision.spec.task.container.image = pinned
+    draft.create(api.Service(id="s", name="s", revision=1))
+    draft.create(revision)
+    for slot, (node_id, desired, running_at_ns) in enumerate([
+        ("asker", api.TASK_STATE_RUNNING, 0),
+        ("stopped", api.TASK_STATE_SHUTDOWN, 0),
+        ("holder", api.TASK_STATE_SHUTDOWN, 1),
+    ]):  # fmt: skip
+        task = api.Task(id=node_id, service_id="s", revision=1, slot=slot + 1, node_id=node_id)
+        task.desired_state, task.running_at_ns = desired, running_at_ns
+        draft.create(task)
+    store.commit(draft)
+
+    assert [node.id for node in store.nodes() if has_task_with(store, node.id, pinned)] == ["asker"]
+    assert not has_task_with(store, "asker", "hub.example/other:1")
+    peers = [(peer.node_id, peer.is_manager) for peer in find_pull_peers(store, "asker", pinned)]
+    assert peers[:2] == [("manager", True), ("holder", False)]
+    assert len(peers) == PEERS_MAX
+    assert [peer.node_id for peer in find_pull_peers(store, "asker", "app:1")] == ["manager"]

@@ -350,6 +350,7 @@ def test_image_registered_within_grace_period_is_kept(opened):
     opened.create(api.Image(id="sha256:1", keeper_node_ids=["a"]))
     duties = opened.later()["image_duties"]
     assert (duties.keep, duties.forget) == (["sha256:1"], [])
+    assert [image.id for image in duties.named] == ["sha256:1"]
     opened.now += UNKNOWN_IMAGE_GRACE_S
     assert "image_duties" not in opened.flush()
 

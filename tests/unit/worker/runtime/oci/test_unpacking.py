@@ -70,7 +70,7 @@ async def test_layers_with_one_folder_are_not_unpacked_together(
     hostile = StoredImage("", "", {"rootfs": {"diff_ids": [similar]}}, honest.layers)
     folders: list[Path] = []
 
-    async def unpack_layer(_: Path, folder: Path) -> str:
+    async def unpack_layer(_: Path, folder: Path, _diff_id: str) -> str:
         folders.append(folder)
         return honest.digest
 
@@ -88,7 +88,7 @@ async def test_layer_half_unpacked_at_power_loss_is_redone(
         "import hashlib, sys\n"
         "data = sys.stdin.buffer.read()\n"
         "open(sys.argv[1] + '/file', 'wb').write(data)\n"
-        "print(hashlib.sha256(data).hexdigest(), end='')\n",
+        "print('sha256:' + hashlib.sha256(data).hexdigest(), end='')\n",
     )
     layout = Layout(tmp_path / "images")
     image = an_image(layout)

@@ -1,0 +1,226 @@
+"""Pull the images of this node's tasks, or copy them from other nodes if the registry fails.
+
+A node keeps the registry's manifests with each pulled image. They prove to other nodes that its
+copy is the image with the requested digest (decision 52).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+import platform
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import grpc.aio
+from google.protobuf.message import DecodeError
+
+from swarm import api
+from swarm.api.v1.image_pb2_grpc import ImagePeerStub
+from swarm.images.insecure import InsecureRegistries
+from swarm.images.layout import replace_file
+from swarm.images.registry_client import RegistryError
+from swarm.model.architectures import go_architecture
+from swarm.model.limits import PULLED_COPY_S_MAX
+from swarm.model.manifests import proven_configs
+from swarm.model.reference import image_key, parse
+from swarm.worker.actions import CONTAINER_ACTIONS
+from swarm.worker.images.builders import image_engine
+from swarm.worker.images.fetcher import TICKET, OpenChannel, UnknownImage
+from swarm.worker.images.registry import (
+    RegistryUnreachable,
+    can_pull,
+    pull_into_engine,
+    pull_with_skopeo,
+)
+from swarm.worker.images.resolver import Resolver
+from swarm.worker.images.store import ImageStore
+from swarm.worker.runtime.port import LocalImage, Runtime, RuntimeFailed, RuntimeRefused
+
+log = logging.getLogger(__name__)
+
+# A peer has this long to say whether it has an image. A dead peer delays only a failure.
+_OFFER_TIMEOUT_S = 5.0
+
+
+class PulledImages:
+    """The images that this node has from registries, in its store or in its engine."""
+
+    def __init__(self, store: ImageStore, runtime: Runtime) -> None:
+        self._store = store
+        self._engine = image_engine(runtime)
+        self._folder = store.layout.directory / "manifests"
+
+    async def find(self, key: str) -> LocalImage:
+        """Return the image with this `image_key`, or raise UnknownImage."""
+        image = (await self._list_by_key()).get(key)
+        if image is None:
+            raise UnknownImage(f"No such image: {key}", "image")
+        return image
+
+    async def _list_by_key(self) -> dict[str, LocalImage]:
+        added = await self._engine.list_added() if self._engine else []
+        return {
+            image_key(reference): image
+            for image in [*reversed(added), *await self._store.list_images()]
+            if image.is_pulled
+            for reference in image.references
+        }
+
+    async def save(self, image: LocalImage, archive: Path) -> None:
+        if image.in_engine and self._engine:
+            await self._engine.save(image.id, archive)
+        else:
+            await self._store.save([(image.id, [])], archive)
+
+    def read_manifests(self, key: str) -> api.PulledManifests:
+        try:
+            return api.PulledManifests.FromString(self._path_of(key).read_bytes())
+        except (FileNotFoundError, DecodeError):
+            return api.PulledManifests()
+
+    def write_manifests(self, key: str, manifests: Sequence[bytes]) -> None:
+        self._folder.mkdir(parents=True, exist_ok=True)
+        content = api.PulledManifests(manifests=manifests).SerializeToString()
+        replace_file(self._path_of(key), content)
+
+    async def prune_manifests(self) -> None:
+        """Delete the manifests of images that this node no longer has."""
+        if paths := set(self._folder.glob("*")):
+            for path in paths - set(map(self._path_of, await self._list_by_key())):
+                path.unlink(missing_ok=True)
+
+    def _path_of(self, key: str) -> Path:
+        # These files aren't blobs, because any node may read a blob whose digest it knows.
+        return self._folder / hashlib.sha256(key.encode()).hexdigest()
+
+
+class Puller:
+    """Gets images that the cluster doesn't store. `find` asks the managers for peers."""
+
+    def __init__(
+        self,
+        store: ImageStore,
+        runtime: Runtime,
+        insecure: InsecureRegistries,
+        find: Callable[[api.FindImageRequest], Awaitable[api.FindImageResponse]],
+        open_channel: OpenChannel,
+    ) -> None:
+        self._store = store
+        self._engine = image_engine(runtime)
+        self._pulled = PulledImages(store, runtime)
+        self._insecure = insecure
+        self._resolver = Resolver(insecure)
+        self._find = find
+        self._open_channel = open_channel
+        self._pulling: dict[str, asyncio.Lock] = {}
+
+    async def ensure_image(self, reference: str, registry_auth: str) -> str:
+        """Get an image, and return its digest in the node's store.
+
+        Return "" if the image is left to the runtime. Raise the registry's RuntimeRefused or
+        RuntimeFailed if no peer has the image either.
+        """
+        async with self._pulling.setdefault(reference, asyncio.Lock()):
+            digest = self._store.pulled_digest(reference)
+            if digest or (self._engine and await self._engine.has(reference)):
+                return digest
+            with CONTAINER_ACTIONS["pull"].measure():
+                if not (self._engine or can_pull()):
+                    return await self._copy_from_peers(reference)
+                return await self._pull_or_copy(reference, registry_auth)
+
+    async def _pull_or_copy(self, reference: str, registry_auth: str) -> str:
+        manifests: Sequence[bytes] = ()
+        peers_first = False
+        if parse(reference).digest:
+            try:
+                manifests = await self._resolver.read_manifests(reference, registry_auth)
+            except RegistryError:
+                # skopeo can wait forever for a silent registry. It may still know a mirror.
+                peers_first = True
+        if peers_first and (digest := await self._copy_from_peers(reference)):
+            return digest
+        try:
+            digest = await self._pull_image(reference, registry_auth)
+        except (RuntimeRefused, RuntimeFailed) as error:
+            if not peers_first and (digest := await self._copy_from_peers(reference)):
+                return digest
+            if isinstance(error, RegistryUnreachable):
+                raise RuntimeFailed(
+                    f"{error}. No other node could supply it. Wait for the registry, or add the "
+                    "image with `swarmctl build` or `swarmctl image load`."
+                ) from None
+            raise
+        await self._keep_manifests(reference, manifests)
+        return digest
+
+    async def _pull_image(self, reference: str, registry_auth: str) -> str:
+        if self._engine and await pull_into_engine(self._engine, reference, registry_auth):
+            return ""
+        async with self._store.scratch_dir() as folder:
+            archive = folder / "archive.tar"
+            await pull_with_skopeo(reference, registry_auth, archive, self._insecure)
+            return await self._store.keep_pulled(archive, reference)
+
+    async def _keep_manifests(self, reference: str, manifests: Sequence[bytes]) -> None:
+        if manifests:
+            with suppress(OSError):  # The task doesn't need them.
+                key = image_key(reference)
+                await asyncio.to_thread(self._pulled.write_manifests, key, manifests)
+
+    async def _copy_from_peers(self, reference: str) -> str:
+        """Copy an image from the first peer that has it. Return its local digest, or ""."""
+        try:
+            found = await self._find(api.FindImageRequest(pulled_reference=reference))
+        except (UnknownImage, ConnectionError):
+            return ""
+        turn = asyncio.Lock()
+        peers = {peer.node_id: peer for peer in found.peers}.values()
+        copies = [
+            asyncio.create_task(self._copy_from_peer(reference, peer, found.ticket, turn))
+            for peer in peers
+        ]
+        try:
+            for copy in asyncio.as_completed(copies):
+                if digest := await copy:
+                    return digest
+            return ""
+        finally:
+            for copy in copies:
+                copy.cancel()
+            await asyncio.gather(*copies, return_exceptions=True)
+
+    async def _copy_from_peer(
+        self, reference: str, peer: api.ImagePeerAddress, ticket: bytes, turn: asyncio.Lock
+    ) -> str:
+        """Ask a peer for an image, and download it while holding `turn`. Return "" on failure."""
+        request, shown = api.PulledImageRequest(), ((TICKET, ticket),)
+        try:
+            async with self._open_channel(peer.address, peer.node_id) as channel:
+                stub = ImagePeerStub(channel)
+                offer = await stub.FindPulled(request, timeout=_OFFER_TIMEOUT_S, metadata=shown)
+                machine = go_architecture(platform.machine())
+                configs = proven_configs(parse(reference).digest, offer.manifests, machine)
+                if not (configs or peer.is_manager):
+                    return ""
+                async with turn, self._store.scratch_dir() as folder:
+                    if digest := self._store.pulled_digest(reference):
+                        return digest
+                    archive = folder / "archive.tar"
+                    call = stub.SavePulled(request, timeout=PULLED_COPY_S_MAX, metadata=shown)
+                    portions = (answer.data async for answer in call)
+                    await self._store.spool_upload(portions, archive, 0, "the image")
+                    digest = await self._store.keep_pulled(archive, reference, configs)
+                    await self._keep_manifests(reference, offer.manifests if configs else ())
+        except grpc.aio.AioRpcError as error:
+            if error.code() != grpc.StatusCode.NOT_FOUND:
+                log.info("Node %s can't send %s: %.200r", peer.node_id, reference, error.details())
+            return ""
+        except (RuntimeRefused, RuntimeFailed, OSError) as error:
+            log.warning("The copy from node %s has failed: %.500r", peer.node_id, str(error))
+            return ""
+        log.info("Copied %s from node %s, in place of its registry.", reference, peer.node_id)
+        return digest
