@@ -298,7 +298,7 @@ def kill_after(node: Daemon, role: str, token: str, address: str, delay_s: float
     node.kill()
 
 
-def test_loaded_image_survives_leave_and_init(daemons: Daemons, tmp_path: Path) -> None:
+def test_loaded_image_survives_leave_init_and_join(daemons: Daemons, tmp_path: Path) -> None:
     manager = daemons.cluster(1)[0]
     write_archive(tmp_path / "app.tar", "app:1", [Entry("etc")], {})
     request = api.LoadImageRequest(data=(tmp_path / "app.tar").read_bytes())
@@ -308,3 +308,10 @@ def test_loaded_image_survives_leave_and_init(daemons: Daemons, tmp_path: Path) 
     found = manager.control.GetImage(api.GetImageRequest(reference="app:1", fetch=True))
     assert found.image.id == loaded.id
     assert found.config
+
+    other = daemons.new("other").start()
+    other.init()
+    tokens = other.tokens()
+    manager.leave(force=True)
+    manager.join(tokens.manager, tokens.join_addresses[0])
+    assert other.control.GetImage(api.GetImageRequest(reference="app:1", fetch=True)).config

@@ -79,7 +79,8 @@ def test_pulled_image_is_only_for_nodes_with_its_task() -> None:
     store, pinned = Nodes(), "hub.example/app:1@sha256:" + "a" * 64
     store.put("manager", "asker", "stopped", *map(str, range(200)), "holder")
     draft = Draft(store)
-    draft.create(api.Member(raft_id=1, node_id="manager"))
+    draft.create(api.Member(id="1", raft_id=1, node_id="manager"))
+    draft.create(api.Member(id="2", raft_id=2, node_id="holder", removed=True))
     revision = api.ServiceRevision(id="s.1", service_id="s", revision=1)
     revision.spec.task.container.image = pinned
     draft.create(api.Service(id="s", name="s", revision=1))
