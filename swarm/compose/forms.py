@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from swarm.compose.errors import ComposeError, Place
-from swarm.compose.short_forms import port_mappings, volume_mapping
+from swarm.compose.short_forms import port_mappings, split_port_range, volume_mapping
 from swarm.compose.tree import Listing, Mapping, Node, Scalar, as_mapping
 from swarm.model.volumes import binds_folder
 
@@ -172,7 +172,7 @@ def _expand_ports(node: Node) -> Node:
         if isinstance(item, Scalar):
             items += port_mappings(item.text, item.place)
         else:
-            items.append(item)
+            items += split_port_range(item) if isinstance(item, Mapping) else [item]
     return replace(node, items=tuple(items))
 
 

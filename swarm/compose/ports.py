@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import re
-
 from swarm import api
 from swarm.compose.fields import Fields
 from swarm.compose.project import Note
 from swarm.model.docker import enum_names
 from swarm.model.limits import PORT_MAX
 from swarm.model.networks import parse_host_ip
-
-_PUBLISHED = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
+from swarm.model.ports import parse_port_range
 
 
 def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> None:
@@ -19,6 +16,7 @@ def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> Non
     # Ignore `expose`, because services on the same network can already reach every port.
     fields.pop_node("expose")
     path = fields.path_of("ports")
+    seen: set[bytes] = set()
     for port in fields.section_list("ports"):
         config = _parse_port(port)
         if config.protocol == api.PROTOCOL_SCTP:
@@ -33,7 +31,8 @@ def apply_ports(spec: api.ServiceSpec, fields: Fields, notes: list[Note]) -> Non
         for published in _published_ports(port):
             config.published_port = published
             # Skip duplicates. Compose files often list a port twice, for "0.0.0.0" and for "::".
-            if config not in spec.endpoint.ports or not published:
+            if (key := config.SerializeToString()) not in seen or not published:
+                seen.add(key)
                 spec.endpoint.ports.append(config)
 
 
@@ -56,10 +55,8 @@ def _published_ports(port: Fields) -> list[int]:
     written = port.text("published")
     if not written:
         return [0]
-    match = _PUBLISHED.fullmatch(written)
-    first, last = (int(match[1]), int(match[2] or match[1])) if match else (1, 0)
-    if not first <= last <= PORT_MAX:
+    if not (numbers := parse_port_range(written)):
         raise port.error(
             "published", f"is {written}. Write a port number, or a range such as 8000-8010."
         )
-    return list(range(first, last + 1))
+    return list(numbers)

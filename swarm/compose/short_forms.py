@@ -28,23 +28,42 @@ def port_mappings(written: str, place: Place) -> list[Mapping]:
         raise ComposeError(place, f"port {written}: the protocol must be tcp, udp or sctp")
     address, _, target_text = ports.rpartition(":")
     host_ip, _, published_text = address.rpartition(":")
+    return [
+        _long_port(target, number, protocol, host_ip.strip("[]"), place)
+        for target, number in _pair_ports(target_text, published_text, written, place)
+    ]
+
+
+def split_port_range(port: Mapping) -> list[Mapping]:
+    """Expand a port in the long form if its target is a range, or raise ComposeError."""
+    target, published = (port.entries.get(key) for key in ("target", "published"))
+    if not isinstance(target, Scalar) or "-" not in target.text:
+        return [port]
+    published_text = published.text if isinstance(published, Scalar) else ""
+    written = f"{published_text}:{target.text}".removeprefix(":")
+    mappings: list[Mapping] = []
+    for inner, outer in _pair_ports(target.text, published_text, written, port.place):
+        numbers = {"target": Scalar(int(inner), port.place), "published": Scalar(outer, port.place)}
+        mappings.append(Mapping({**port.entries, **numbers}, port.place))
+    return mappings
+
+
+def _pair_ports(
+    target_text: str, published_text: str, written: str, place: Place
+) -> list[tuple[str, str]]:
+    """Return each target port with its published port or range, or with "" if it has none."""
     targets = _parse_range(target_text, written, place)
     # If the published port is 0 or omitted, the cluster chooses one.
-    requested = published_text.strip("0")
-    published = _parse_range(published_text, written, place) if requested else None
-    if published is None:
-        pairs = [(str(target), "") for target in targets]
-    elif len(published) == len(targets):
-        pairs = [(str(t), str(p)) for t, p in zip(targets, published, strict=True)]
-    elif len(targets) == 1:
+    if not published_text.strip("0"):
+        return [(str(target), "") for target in targets]
+    published = _parse_range(published_text, written, place)
+    if len(published) == len(targets):
+        return [(str(t), str(p)) for t, p in zip(targets, published, strict=True)]
+    if len(targets) == 1:
         # If a range of ports maps to a single target, we publish the whole range. Docker would
         # publish only one of the ports.
-        pairs = [(str(targets[0]), f"{published[0]}-{published[-1]}")]
-    else:
-        raise ComposeError(place, f"port {written}: the two ranges have different lengths")
-    return [
-        _long_port(target, number, protocol, host_ip.strip("[]"), place) for target, number in pairs
-    ]
+        return [(str(targets[0]), f"{published[0]}-{published[-1]}")]
+    raise ComposeError(place, f"port {written}: the two ranges have different lengths")
 
 
 def _long_port(target: str, published: str, protocol: str, host_ip: str, place: Place) -> Mapping:

@@ -128,6 +128,9 @@ AUX_ADDRESSES_MAX = 64
 NETWORKS_PER_SERVICE_MAX = 128
 # A service's aliases are capped because they are resent to agents whenever a task starts or stops.
 ALIASES_MAX = 100
+# A range counts with each of its ports. This leaves room for a TURN server's 49152-65535 with both
+# protocols, and still fits into one transaction.
+PORTS_PER_SERVICE_MAX = 33_000
 # The host IPs per published port are capped because the overlap check compares every pair.
 ADDRESSES_PER_PORT_MAX = 16
 # A node reports at most this many ports that it failed to bind, to keep its description small.
@@ -297,6 +300,7 @@ FROM_USER = FieldLimits(
         "build_digests": 128,
     },
     list_items={
+        "EndpointSpec.ports": PORTS_PER_SERVICE_MAX,
         "DeployStackRequest.services": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.secrets": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.configs": OBJECTS_PER_STACK_MAX,

@@ -7,6 +7,7 @@ keeps running through an upgrade.
 """
 
 import os
+import select
 import socket
 import struct
 import sys
@@ -29,10 +30,20 @@ def _copy(source: socket.socket, sink: socket.socket) -> None:
         sink.shutdown(socket.SHUT_WR)
 
 
+def _upload(task: socket.socket, node: socket.socket) -> None:
+    """Copy the task's bytes, and later tell the node if the task has stopped reading too."""
+    _copy(task, node)
+    waiting = select.poll()
+    waiting.register(task, 0)  # poll always reports POLLHUP
+    waiting.poll()
+    with suppress(OSError):
+        node.shutdown(socket.SHUT_RDWR)
+
+
 def _forward(task: socket.socket, node_socket: str) -> None:
     with task, socket.socket(socket.AF_UNIX) as node, suppress(OSError):
         node.connect(node_socket)
-        upload = threading.Thread(target=_copy, args=(task, node), daemon=True)
+        upload = threading.Thread(target=_upload, args=(task, node), daemon=True)
         upload.start()
         _copy(node, task)
         for end in (task, node):

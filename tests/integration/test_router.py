@@ -659,7 +659,7 @@ async def test_forgotten_udp_flow_reaches_the_new_task(site: Site) -> None:
     expect_datagram_at(proxy)
     spare, server = await site.start_pair(node, node)
     expect_datagram_at(proxy)
-    await node.router.forget_udp_port(8080)
+    await node.router.forget_udp_ports([8080])
     expect_datagram_at(server.udp)
 
     await swap_ready_task()
@@ -674,6 +674,85 @@ async def test_forgotten_udp_flow_reaches_the_new_task(site: Site) -> None:
     expect_datagram_at(spare.udp)
     await node.router.forget_udp(["10.0.1.11"])
     expect_datagram_at(server.udp)
+
+
+async def test_late_answer_of_the_proxy_pins_no_client(site: Site) -> None:
+    node = await site.add_node()
+    proxy = node.machine.open_socket(socket.SOCK_DGRAM, 8080)
+    proxy.setsockopt(socket.IPPROTO_IP, socket.IP_TRANSPARENT, 1)
+    client = site.client.open_socket(socket.SOCK_DGRAM)
+    proxy.sendto(b"x", (CLIENT, client.getsockname()[1]))
+    _, server = await site.start_pair(node, node)
+    await node.router.forget_udp_ports([8080])
+    client.sendto(b"y", (node.address, 8080))
+    assert server.udp.recvfrom(1)[1][0] == CLIENT
+
+
+async def test_peer_of_an_ended_task_reaches_the_next_task(site: Site) -> None:
+    """SIP and WireGuard send from their published port, so the peer's datagrams are answers."""
+    node = await site.add_node()
+    old, new = await site.start_pair(node, node)
+    peer = site.client.open_socket(socket.SOCK_DGRAM)
+    old.open_socket(socket.SOCK_DGRAM, 8080).sendto(b"x", (CLIENT, peer.getsockname()[1]))
+    assert peer.recvfrom(1) == (b"x", (node.address, 8080))
+    await node.router.forget_udp_senders(["10.0.1.11"])
+    peer.sendto(b"y", (node.address, 8080))
+    assert new.udp.recv(1) == b"y"
+
+
+@pytest.mark.parametrize("way", ["virtual address", "direct", "published port", "outwards"])
+async def test_half_closed_connection_is_tracked_for_days(site: Site, way: str) -> None:
+    first, second = await site.add_node(), await site.add_node()
+    caller, server = await site.start_pair(first, second)
+    outside = site.client.open_socket(socket.SOCK_STREAM, 80)
+    outside.listen()
+    place, destination, listener = {
+        "virtual address": (caller, (VIRTUAL_ADDRESS, 80), server.tcp),
+        "direct": (caller, ("10.0.1.12", 80), server.tcp),
+        "published port": (site.client, (first.address, 8080), server.tcp),
+        "outwards": (caller, (CLIENT, 80), outside),
+    }[way]
+    client = place.open_socket(socket.SOCK_STREAM)
+    client.connect(destination)
+    client.shutdown(socket.SHUT_WR)
+    with listener.accept()[0] as accepted:
+        assert not accepted.recv(1)
+        accepted.sendall(b"x")
+        assert client.recv(1) == b"x"
+        show = "conntrack -L -p tcp --state CLOSE_WAIT"
+        listings = [
+            node.machine.run(f"{show}; nsenter --net={node.router.namespace_path} {show}")
+            for node in site.nodes
+        ]
+    timeouts = [int(line.split()[2]) for line in "".join(listings).splitlines()]
+    assert len(timeouts) == (3 if way == "published port" else 2)
+    assert min(timeouts) > 24 * 3600
+
+
+async def test_port_range_survives_changes_of_its_ends(site: Site) -> None:
+    first, second = await site.add_node(), await site.add_node()
+    _, server = await site.start_pair(first, second)
+    for numbers in (range(50, 150), range(60, 200), range(79, 81), range(1, 81)):
+        del site.service.ports[:]
+        site.service.ports.extend(
+            api.PortConfig(protocol=protocol, published_port=number, target_port=number)
+            for protocol in (api.PROTOCOL_TCP, api.PROTOCOL_UDP)
+            for number in numbers
+        )
+        await site.converge()
+        assert server.take_call(site.client, first.address) == CLIENT
+        site.client.open_socket(socket.SOCK_DGRAM).sendto(b"x", (first.address, 80))
+        assert server.udp.recv(1) == b"x"
+
+
+async def test_internal_network_ignores_a_route_via_a_task(site: Site) -> None:
+    node = await site.add_node()
+    site.network.spec.internal = True
+    caller, _ = await site.start_pair(node, node)
+    caller.run("ip route replace default via 10.0.1.12")
+    site.client.open_socket(socket.SOCK_STREAM, 80).listen()
+    with pytest.raises(ConnectionRefusedError):
+        caller.open_socket(socket.SOCK_STREAM).connect((CLIENT, 80))
 
 
 async def test_leaving_task_counts_only_its_clients_packets(site: Site) -> None:

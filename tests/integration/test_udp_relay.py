@@ -6,10 +6,15 @@ import asyncio
 import socket
 import struct
 
+import pytest
+
 from swarm.host.sockets import datagrams
+from swarm.worker.core.effects import TaskPort
+from swarm.worker.network.ports import PortError
+from swarm.worker.runtime.port import Endpoint, Port
 from tests.support import udp
 from tests.support.needs import needs
-from tests.support.udp import LOOPBACK, Node, free_port
+from tests.support.udp import LOOPBACK, TARGET, Node, free_port
 from tests.support.waiting import WAIT_S
 
 node = udp.node
@@ -43,21 +48,53 @@ def say_too_large(sock: socket.socket) -> None:
         router.sendto(struct.pack("!BBHHH", 3, 4, checksum, 0, 65_535) + sent, (own, 0))
 
 
-@needs("ipv6")
-async def test_ipv6_reply_comes_from_the_requested_address(node: Node) -> None:
-    sock = datagrams.bind_datagrams("::", 0)
+async def publish_program(node: Node, port: int, mode: str) -> None:
     program = await node.program("a")
-    relay = datagrams.DatagramRelay(
-        sock,
-        lambda _: program.endpoint,
-        lambda *_: None,
-        lambda _: datagrams.bind_datagrams(LOOPBACK, 0),
-    )
-    with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as client:
-        client.connect(("::1", sock.getsockname()[1]))
-        client.send(b"1")
+    if mode == "host":
+        await node.ports.open_task("a", [TaskPort(TARGET, program.endpoint, port)])
+    else:
+        node.publish(port, {"a": await node.run("a", program)})
+
+
+@needs("ipv6")
+@pytest.mark.parametrize("mode", ["ingress", "host"])
+async def test_port_answers_ipv4_and_ipv6_clients(node: Node, mode: str) -> None:
+    port = free_port()
+    await publish_program(node, port, mode)
+    for host in ("::1", "127.0.0.9"):
+        assert await node.client(host, port).ask_once("1") == "a 1"
+
+
+@needs("ipv6")
+async def test_tcp_port_accepts_ipv6_clients(node: Node) -> None:
+    with socket.create_server((LOOPBACK, 0)) as server:
+        endpoint = Endpoint(*server.getsockname())
+        (forwarder,) = await node.ports.open_task("a", [TaskPort(Port(80), endpoint)])
+        socket.create_connection(("::1", forwarder.port), WAIT_S).close()
+
+
+@needs("ipv6")
+async def test_program_on_ipv6_only_keeps_its_port(node: Node) -> None:
+    with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as program:
+        program.bind(("::1", 0))
+        with pytest.raises(PortError, match="is used by pid"):
+            await publish_program(node, program.getsockname()[1], "host")
+
+
+async def test_port_works_on_a_machine_without_ipv6(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(socket, "has_dualstack_ipv6", lambda: False)
+    port = free_port()
+    await publish_program(node, port, "ingress")
+    assert await node.client("127.0.0.9", port).ask_once("1") == "a 1"
+
+
+async def test_broadcast_gets_an_answer(node: Node) -> None:
+    port = free_port()
+    await publish_program(node, port, "ingress")
+    with socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as client:
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+        client.sendto(b"1", ("127.255.255.255", port))
         async with asyncio.timeout(WAIT_S):
-            answer = await asyncio.get_running_loop().sock_recv(client, 100)
-    assert answer == b"a 1"
-    assert struct.calcsize("=16si") <= 20
-    relay.close()
+            assert await asyncio.get_running_loop().sock_recv(client, 100) == b"a 1"

@@ -18,6 +18,9 @@ class InlineProxy(Proxy):
         work = self.perform_command(command, sock and sock.dup())
         self._running.append(asyncio.create_task(work))
 
+    def close_socket(self, sock):
+        sock.close()
+
     async def run_command(self, command, _timeout_s):
         self.send_command(command)
         await self._running.pop()

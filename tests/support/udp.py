@@ -80,11 +80,20 @@ class Client:
     """A UDP client that, like a resolver, only accepts replies from the address it queried."""
 
     def __init__(self, host: str, port: int) -> None:
-        self.sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        self.sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         self.sock.connect((host, port))
 
     def close(self) -> None:
         self.sock.close()
+
+    async def ask_once(self, text: str) -> str:
+        self.sock.send(text.encode())
+        return await self.receive()
+
+    async def receive(self) -> str:
+        async with asyncio.timeout(WAIT_S):
+            return (await asyncio.get_running_loop().sock_recv(self.sock, 65_535)).decode()
 
     async def ask(self, text: str) -> str:
         """Send a request until a reply arrives, because datagrams can be lost.

@@ -44,6 +44,7 @@ from swarm.compose.tree import as_mapping, to_plain
 from swarm.model.containers import Container
 from swarm.model.docker.container import port_bindings
 from swarm.model.gotemplate import to_json
+from swarm.model.ports import format_ports
 from swarm.model.stacks import STACK_LABEL
 from swarm.version import VERSION
 
@@ -51,7 +52,6 @@ _UNSUPPORTED = (
     "commit", "export", "pause", "publish", "push", "unpause",
     "--all-resources", "--dry-run", "--parallel", "--verbose",
 )  # fmt: skip
-_PORT_FORMAT = "{URL}:{PublishedPort}->{TargetPort}/{Protocol}"
 _PS_COLUMNS = (
     *COLUMNS,
     *(Column(name, name.upper(), default=False) for name in ("Project", "Service", "State")),
@@ -168,7 +168,7 @@ def _compose_fields(state: ServiceState, view: api.TaskView) -> dict[str, object
         "Publishers": ports,
     }
     if ports:
-        fields["Ports"] = ", ".join(map(_PORT_FORMAT.format_map, ports))
+        fields["Ports"] = ", ".join(format_ports(state.view.service.ports, "0.0.0.0"))  # noqa: S104
     return fields
 
 

@@ -15,7 +15,6 @@ from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import EXIT_ERROR, EXIT_USAGE, CliError, act_on_each, print_warnings
 from swarm.cli.framework.pruning import confirm_prune, prune_filters, prune_flags
 from swarm.cli.framework.session import Session
-from swarm.cli.output.ports import format_port
 from swarm.cli.output.tables import Column, label_fields, print_list, time_ago
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.errors import WorkerNodeError
@@ -29,6 +28,7 @@ from swarm.client.operations.containers import (
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import hostnames
 from swarm.model.containers import ALIVE_STATES, Container
+from swarm.model.ports import format_ports
 from swarm.model.reference import display_image
 from swarm.model.tasks import is_terminal
 from swarm.model.units import NS_PER_SECOND, ellipsis, quote, truncate_id
@@ -194,7 +194,7 @@ def _container_row(
         "State": container.state,
         "CreatedAt": time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", created),
         **label_fields(container.labels),
-        "Ports": ", ".join(map(format_port, container.service.ports)),
+        "Ports": ", ".join(format_ports(container.service.ports)),
         "Names": container.service.name,
         "Node": nodes.get(container.task.task.node_id, "") if container.task else "",
     }

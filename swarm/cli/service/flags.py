@@ -234,7 +234,7 @@ FLAGS: tuple[Flag, ...] = (
     Flag("--ip", "", STRING, RUN, "IPv4 address (e.g., 172.30.100.104)"),
     ListFlag("--link", "", LIST, RUN, "Add link to another container"),
     ListFlag("--publish -p", "endpoint.ports", PORT, ALL, "Publish a port as a node port",
-             item="a published port", rm_by="target port", rm_parser=PORT,
+             item="a published port", rm_by="target port (80 for 8080:80)", rm_parser=PORT,
              convert=chain[Any].from_iterable, update=merge.ports),
     Flag("--endpoint-mode", "endpoint.mode", STRING, SERVICE, "Endpoint mode (vip or dnsrr)",
          default='"vip"', convert=lambda text: enum_names.ENDPOINT_MODE.value_of(text.lower())),

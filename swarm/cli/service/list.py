@@ -10,11 +10,12 @@ from swarm import api
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.flags import filter_option, format_option, parse_filters, quiet_option
 from swarm.cli.framework.session import Session
-from swarm.cli.output.ports import display_ports
 from swarm.cli.output.tables import Column, print_list
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import natural_key
 from swarm.model.modes import mode_name
+from swarm.model.networks import ingress_ports
+from swarm.model.ports import format_ports
 from swarm.model.reference import display_image
 from swarm.model.units import truncate_id
 
@@ -60,7 +61,7 @@ def _service_row(view: api.ServiceView) -> dict[str, object]:
         "Mode": mode_name(view.spec),
         "Replicas": _format_replicas(view),
         "Image": display_image(view.spec.task.container.image),
-        "Ports": display_ports(view.service.ports),
+        "Ports": ", ".join(format_ports(ingress_ports(view.service.ports))),
     }
 
 

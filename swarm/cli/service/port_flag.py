@@ -11,8 +11,9 @@ from swarm import api
 from swarm.cli.service.values import comma_separated
 from swarm.model.docker.enum_names import PROTOCOL, PUBLISH_MODE
 from swarm.model.docker.json_values import ApiError
-from swarm.model.limits import PORT_MAX
+from swarm.model.messages import copy_with
 from swarm.model.networks import parse_host_ip
+from swarm.model.ports import format_port_range, parse_port_range
 
 _LONG_SYNTAX = r"\w+=\w+(,\w+=\w+)*"
 
@@ -20,13 +21,14 @@ _LONG_SYNTAX = r"\w+=\w+(,\w+=\w+)*"
 def parse_publish(text: str) -> list[api.PortConfig]:
     """Parse one --publish value into a list of ports, or raise ValueError.
 
-    Examples: "8080:80/tcp", "127.0.0.1:8000-8002:80-82", "target=80,mode=host".
+    Examples: "8080:80/tcp", "127.0.0.1:8000-8002:80-82", "target=80-82,mode=host".
     """
-    return [_parse_long(text)] if re.search(_LONG_SYNTAX, text) else _parse_short(text)
+    return _parse_long(text) if re.search(_LONG_SYNTAX, text) else _parse_short(text)
 
 
-def _parse_long(text: str) -> api.PortConfig:
+def _parse_long(text: str) -> list[api.PortConfig]:
     port = api.PortConfig(protocol=api.PROTOCOL_TCP, publish_mode=api.PUBLISH_MODE_INGRESS)
+    targets = published = range(0)
     for field in comma_separated(text):
         key, equals, value = field.lower().partition("=")
         if not equals or not key:
@@ -37,16 +39,16 @@ def _parse_long(text: str) -> api.PortConfig:
             case "mode":
                 port.publish_mode = _parse_mode(value)
             case "target":
-                port.target_port = _long_number("target", value)
+                targets = _parse_long_range("target", value)
             case "published":
-                port.published_port = _long_number("published", value)
+                published = _parse_long_range("published", value)
             case "host_ip":
                 port.host_ip = parse_host_ip(value)
             case _:
                 raise ValueError(f"invalid field key: {key}")
-    if not port.target_port:
+    if not any(targets):
         raise ValueError("missing mandatory field 'target'")
-    return port
+    return _expand_ranges(port, targets, published)
 
 
 def _parse_protocol(word: str, complaint: str) -> api.Protocol.ValueType:
@@ -65,12 +67,11 @@ def _parse_mode(word: str) -> api.PublishMode.ValueType:
         ) from None
 
 
-def _long_number(name: str, text: str) -> int:
-    number = _parse_port(text)
-    if number is None:
-        reason = "value out of range" if _is_digits(text) else "invalid syntax"
-        raise ValueError(f"invalid {name} port ({text}): value must be an integer: {reason}")
-    return number
+def _parse_long_range(name: str, text: str) -> range:
+    if numbers := parse_port_range(text):
+        return numbers
+    reason = "value out of range" if text.isascii() and text.isdigit() else "invalid syntax"
+    raise ValueError(f"invalid {name} port ({text}): value must be an integer: {reason}")
 
 
 def _parse_short(text: str) -> list[api.PortConfig]:
@@ -85,47 +86,27 @@ def _parse_short(text: str) -> list[api.PortConfig]:
         raise ValueError(f"no port specified: {text}<empty>")
     targets = _parse_range("containerPort", target_text)
     published = _parse_range("hostPort", published_text) if published_text else range(0)
-    return [
-        api.PortConfig(
-            protocol=protocol,
-            target_port=target,
-            published_port=number,
-            publish_mode=api.PUBLISH_MODE_INGRESS,
-            host_ip=host_ip,
-        )
-        for target, number in _pair_ports(targets, published, target_text, published_text)
-    ]
+    return _expand_ranges(api.PortConfig(protocol=protocol, host_ip=host_ip), targets, published)
 
 
-def _pair_ports(
-    targets: range, published: range, target_text: str, published_text: str
-) -> list[tuple[int, int]]:
+def _expand_ranges(port: api.PortConfig, targets: range, published: range) -> list[api.PortConfig]:
+    """Return a copy of `port` for each pair of a target port and a published port."""
     if not published:
-        return [(target, 0) for target in targets]
-    if len(targets) == len(published):
-        return list(zip(targets, published, strict=True))
-    if len(targets) == 1:
-        return [(targets[0], number) for number in published]
-    raise ValueError(
-        f"invalid ranges specified for container and host Ports: {target_text} and {published_text}"
-    )
+        pairs = [(target, 0) for target in targets]
+    elif len(targets) == len(published):
+        pairs = zip(targets, published, strict=True)
+    elif len(targets) == 1:
+        pairs = [(targets[0], number) for number in published]
+    else:
+        raise ValueError(
+            "invalid ranges specified for container and host Ports: "
+            f"{format_port_range(targets[0], targets[-1])} and "
+            f"{format_port_range(published[0], published[-1])}"
+        )
+    return [copy_with(port, target_port=target, published_port=number) for target, number in pairs]
 
 
 def _parse_range(name: str, text: str) -> range:
-    first_text, dash, last_text = text.partition("-")
-    first = _parse_port(first_text)
-    last = _parse_port(last_text) if dash else first
-    if first is None or last is None or last < first:
-        raise ValueError(f"invalid {name}: {text}")
-    return range(first, last + 1)
-
-
-def _parse_port(text: str) -> int | None:
-    if not _is_digits(text) or len(text) > 5:
-        return None
-    number = int(text)
-    return number if number <= PORT_MAX else None
-
-
-def _is_digits(text: str) -> bool:
-    return text.isascii() and text.isdigit()
+    if numbers := parse_port_range(text):
+        return numbers
+    raise ValueError(f"invalid {name}: {text}")

@@ -7,19 +7,21 @@ empty tuple if it is repeatable. Invalid values and combinations raise CliError.
 from __future__ import annotations
 
 import copy
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
 from swarm import api
 from swarm.cli.framework.errors import CliError
+from swarm.cli.service import merge
 from swarm.cli.service.flags import CREATE, FLAGS, UPDATE, Flag, ListFlag
 from swarm.cli.service.values import effective_capabilities, to_map, updated_capabilities
 from swarm.client.operations.services import scale_to
 from swarm.model import defaults
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.docker.json_values import ApiError
+from swarm.model.ports import format_port_range, group_ports
 from swarm.model.security_options import parse_security_options
 
 Flags = Mapping[str, Any]
@@ -93,6 +95,25 @@ def removals_without_effect(spec: api.ServiceSpec, flags: Flags) -> list[str]:
                 if new.ByteSize() >= spec.ByteSize():
                     unmatched.append(f"{flag.names.split()[0]}-rm {_removal_text(value)}")
     return unmatched
+
+
+def suggest_port_removals(spec: api.ServiceSpec, flags: Flags) -> Iterator[str]:
+    """Yield a hint for each --publish-rm that matches nothing, but has the number of a port."""
+    current = spec.endpoint.ports
+    for removed in flags["publish_rm"]:
+        if len(merge.ports(current, (), [removed])) < len(current):
+            continue
+        numbers = {port.target_port for port in removed}
+        meant = (port for port in current if numbers & {port.published_port, port.target_port})
+        for port, published, target in group_ports(meant):
+            protocol = PROTOCOL.name_of(port.protocol)
+            value = f"{target}/{protocol}"
+            if port.publish_mode == api.PUBLISH_MODE_HOST:
+                value = f"target={target},protocol={protocol},mode=host"
+            yield (
+                "--publish-rm takes the target port, which is the one in the container. To remove "
+                f"{published}:{target}/{protocol}, use --publish-rm {value}"
+            )
 
 
 def _apply_flag(spec: api.ServiceSpec, flag: Flag, flags: Flags, command: int) -> None:
@@ -188,6 +209,7 @@ def _removal_text(value: str | tuple[str, str] | list[api.PortConfig]) -> str:
     if isinstance(value, str):
         return value
     if isinstance(value, list):
-        return ",".join(f"{port.target_port}/{PROTOCOL.name_of(port.protocol)}" for port in value)
+        targets = format_port_range(value[0].target_port, value[-1].target_port)
+        return f"{targets}/{PROTOCOL.name_of(value[0].protocol)}"
     host, address = value
     return f"{host}:{address}" if address else host

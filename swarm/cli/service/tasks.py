@@ -10,13 +10,13 @@ import click
 
 from swarm import api
 from swarm.cli.framework import flags
-from swarm.cli.output.ports import format_port
 from swarm.cli.output.tables import Column, failed_times, print_list, time_ago, time_left
 from swarm.client import Client
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import hostnames, natural_key
 from swarm.model.docker.enum_names import TASK_STATE
 from swarm.model.docker.task_status import desired_state, error_of, host_ports
+from swarm.model.ports import format_ports
 from swarm.model.reference import display_image
 from swarm.model.restart import streak_of
 from swarm.model.tasks import health_remark, is_desired_running, task_name
@@ -129,7 +129,7 @@ def _task_row(view: api.TaskView, name: str, node: str) -> dict[str, object]:
         "DesiredState": desired_state(view).capitalize(),
         "CurrentState": _current_state(view),
         "Error": f'"{error}"' if error else "",
-        "Ports": ",".join(format_port(port) for port in host_ports(view)),
+        "Ports": ",".join(format_ports(host_ports(view))),
     }
 
 

@@ -16,7 +16,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.service import change_flags
 from swarm.cli.service.flags import UNSUPPORTED_IN_BOTH, UPDATE, spec_flags
 from swarm.cli.service.plan import show_plan
-from swarm.cli.service.spec import removals_without_effect, update_spec
+from swarm.cli.service.spec import removals_without_effect, suggest_port_removals, update_spec
 from swarm.cli.service.values import resolve_env
 from swarm.cli.service.wait import show_progress
 from swarm.client import Client
@@ -60,6 +60,7 @@ def update(session: Session, service: str, **flags: Any) -> int | None:
             f"{removal} removed nothing, because service {service} doesn't have it"
             for removal in removals_without_effect(spec, flags)
         ]
+        warnings.extend(suggest_port_removals(spec, flags))
         if flags["image"] and not flags["no_resolve_image"]:
             warnings.extend(pin_new_image(session.client, new, spec, login))
         # An identical spec resumes a paused update, so that update is awaited.

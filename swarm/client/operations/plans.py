@@ -82,14 +82,19 @@ def _as_list(value: object) -> list[Any]:
 def _compare_lists(
     path: tuple[str, ...], old: Sequence[Any], new: Sequence[Any]
 ) -> Iterator[Difference]:
-    gone = [item for item in old if item not in new]
-    come = [item for item in new if item not in old]
+    gone, come = _list_missing(old, new), _list_missing(new, old)
     if not gone and not come:
         yield Difference(_format_path(path), _format_value(path, old), _format_value(path, new))
     for item in gone:
         yield Difference(_format_path(path), _format_value(path, item), None)
     for item in come:
         yield Difference(_format_path(path), None, _format_value(path, item))
+
+
+def _list_missing(items: Sequence[Any], others: Sequence[Any]) -> list[Any]:
+    """Return the items that `others` lacks. A range of ports makes both lists long."""
+    known = {json.dumps(other, sort_keys=True) for other in others}
+    return [item for item in items if json.dumps(item, sort_keys=True) not in known]
 
 
 def _format_path(path: tuple[str, ...]) -> str:

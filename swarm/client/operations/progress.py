@@ -237,7 +237,7 @@ def progress_of(
 def describe_port_faults(service: api.ServiceView) -> list[str]:
     """Return a warning for each node that can't listen on one of the service's published ports."""
     return [
-        f"service {service.service.name}: {fault}. Stop that program, or publish another port."
+        f"service {service.service.name}: {fault}. Fix that, or publish another port."
         for fault in service.port_faults
     ]
 

@@ -22,6 +22,7 @@ from swarm.model.docker.enum_names import (
     EnumNames,
 )
 from swarm.model.docker.json_values import Json
+from swarm.model.ports import group_ports
 from swarm.model.restart import streak_of
 from swarm.model.stacks import stack_of
 from swarm.model.units import NS_PER_MS, ellipsis
@@ -116,8 +117,8 @@ def _service_row(service: api.Service) -> Json:
         "taskRevision": service.task_revision,
         "previousRevision": service.previous_revision,
         "ports": [
-            f"{port.published_port}:{port.target_port}/{PROTOCOL.name_of(port.protocol)}"
-            for port in service.ports
+            f"{published}:{target}/{PROTOCOL.name_of(port.protocol)}"
+            for port, published, target in group_ports(service.ports)
         ],
         "pending": service.pending.message,
         "isHeld": service.held,

@@ -1,7 +1,8 @@
 """A UDP proxy that keeps one flow per client.
 
-A flow ends when it is idle for too long or its backend refuses a datagram. Replies are sent from
-the address that the client used, because the client would drop them otherwise.
+A flow ends when it is idle for too long or its backend refuses a datagram. If a backend is
+replaced, its clients move with their next datagram. Replies are sent from the address that the
+client used, because the client would drop them otherwise.
 """
 
 from __future__ import annotations
@@ -11,9 +12,11 @@ import errno
 import socket
 import struct
 from collections import OrderedDict
-from collections.abc import Callable, Container, Hashable
+from collections.abc import Callable, Collection, Hashable
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
+
+from swarm.host.sockets.listener import choose_family
 
 # An idle UDP flow is closed after this long, like Linux's nf_conntrack_udp_timeout_stream.
 IDLE_S = 120.0
@@ -21,11 +24,11 @@ IDLE_S = 120.0
 FLOWS_MAX = 4096
 _BYTES_MAX = 65_535
 _PER_TURN = 64
-# After a backend is removed, its clients keep using it as long as it responds within this time.
-_ANSWERS_WITHIN_S = 1.0
 _IP_PKTINFO = 8  # Python's socket module lacks this constant
 _V4_INFO = struct.Struct("=i4s4s")
 _V6_INFO = struct.Struct("=16si")
+_DETAILS_BYTES = socket.CMSG_SPACE(_V4_INFO.size) + socket.CMSG_SPACE(_V6_INFO.size)
+_V6_MULTICAST_PREFIX = b"\xff"
 
 
 class Target(Hashable, Protocol):
@@ -37,14 +40,17 @@ class Target(Hashable, Protocol):
 
 
 def bind_datagrams(host: str, port: int) -> socket.socket:
-    """Return a bound, non-blocking UDP socket. Raise OSError if the port is in use."""
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    """Return a bound, non-blocking UDP socket. Raise OSError if the port is in use.
+
+    A wildcard address means all IPv4 and IPv6 addresses.
+    """
+    family, host = choose_family(host, dual_stack=True)
     sock = socket.socket(family, socket.SOCK_DGRAM)
     try:
+        sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
-        else:
-            sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         sock.setblocking(False)
         sock.bind((host, port))
     except BaseException:
@@ -53,13 +59,18 @@ def bind_datagrams(host: str, port: int) -> socket.socket:
     return sock
 
 
+class _FlowKey(NamedTuple):
+    client: Any
+    own_address: bytes
+    # This is set once the client has moved to another backend. The flow then carries only replies.
+    retired: socket.socket | None = None
+
+
 @dataclass(slots=True)
 class _Flow:
     sock: socket.socket
     target: Target
     spoken_at: float
-    # When the client started waiting for a response from the backend, or 0 if it isn't waiting.
-    unanswered_since: float = 0.0
 
 
 class DatagramRelay:
@@ -82,15 +93,15 @@ class DatagramRelay:
         self._failed = failed
         self._create_socket = create_socket
         self._loop = asyncio.get_running_loop()
-        # Flows are keyed by client and destination address, with the most recently used one last.
-        self._flows: OrderedDict[tuple[Any, bytes], _Flow] = OrderedDict()
-        self._wanted: Container[Target] | None = None
+        # The most recently used flow comes last.
+        self._flows: OrderedDict[_FlowKey, _Flow] = OrderedDict()
+        self._wanted: Collection[Target] = ()
         self._takes_clients = True
         self._loop.add_reader(sock, self._on_readable)
         self._sweep = self._loop.call_later(IDLE_S / 4, self._expire_flows)
 
-    def set_targets(self, targets: Container[Target]) -> None:
-        """Set the active backends. Clients keep a removed backend until it stops responding."""
+    def set_targets(self, targets: Collection[Target]) -> None:
+        """Set the active backends. Clients keep a removed backend only while there is no other."""
         self._wanted = targets
 
     def stop_accepting(self) -> None:
@@ -111,17 +122,17 @@ class DatagramRelay:
     def _on_readable(self) -> None:
         for _ in range(_PER_TURN):
             try:
-                data, details, _, client = self._sock.recvmsg(_BYTES_MAX, socket.CMSG_SPACE(20))
+                data, details, _, client = self._sock.recvmsg(_BYTES_MAX, _DETAILS_BYTES)
             except OSError:  # no datagram is waiting, or a client has gone away
                 return
-            self._forward_datagram(data, client, _own_address(details))
+            self._forward_datagram(data, _FlowKey(client, _own_address(details)))
 
-    def _forward_datagram(self, data: bytes, client: Any, own: bytes) -> None:
-        now, key = self._loop.time(), (client, own)
+    def _forward_datagram(self, data: bytes, key: _FlowKey) -> None:
+        now = self._loop.time()
         for _ in range(2):  # retry once, because only a failed send reveals a dead backend
             flow = self._flows.get(key)
-            if flow is not None and self._is_stale(flow, now):
-                self._close_flow(key)
+            if flow is not None and self._wanted and flow.target not in self._wanted:
+                self._retire_flow(key)
                 flow = None
             flow = flow or self._open_flow(key, now)
             if flow is None:
@@ -135,17 +146,17 @@ class DatagramRelay:
                     self._on_refused(key, flow)
                 continue
             flow.spoken_at = now
-            flow.unanswered_since = flow.unanswered_since or now
             self._flows.move_to_end(key)
             return
 
-    def _is_stale(self, flow: _Flow, now: float) -> bool:
-        since = flow.unanswered_since
-        if not since or now <= since + _ANSWERS_WITHIN_S:
-            return False
-        return self._wanted is not None and flow.target not in self._wanted
+    def _retire_flow(self, key: _FlowKey) -> None:
+        """Send nothing more through a flow, but keep forwarding its backend's late replies."""
+        flow = self._flows.pop(key)
+        key = key._replace(retired=flow.sock)
+        self._flows[key] = flow
+        self._loop.add_reader(flow.sock, self._forward_replies, key, flow)
 
-    def _open_flow(self, key: tuple[Any, bytes], now: float) -> _Flow | None:
+    def _open_flow(self, key: _FlowKey, now: float) -> _Flow | None:
         target = self._pick(now) if self._takes_clients else None
         if target is None:
             return None
@@ -165,8 +176,7 @@ class DatagramRelay:
         self._loop.add_reader(sock, self._forward_replies, key, flow)
         return flow
 
-    def _forward_replies(self, key: tuple[Any, bytes], flow: _Flow) -> None:
-        client, own = key
+    def _forward_replies(self, key: _FlowKey, flow: _Flow) -> None:
         for _ in range(_PER_TURN):
             try:
                 data = flow.sock.recv(_BYTES_MAX)
@@ -178,18 +188,18 @@ class DatagramRelay:
                 if error.errno != errno.EMSGSIZE:
                     self._on_refused(key, flow)
                 return
-            flow.spoken_at, flow.unanswered_since = self._loop.time(), 0.0
+            flow.spoken_at = self._loop.time()
             self._flows.move_to_end(key)
             try:
-                self._sock.sendmsg([data], _source_info(own), 0, client)
+                self._sock.sendmsg([data], _source_info(key.own_address), 0, key.client)
             except OSError:
                 return  # the client is gone, or the send buffer is full
 
-    def _on_refused(self, key: tuple[Any, bytes], flow: _Flow) -> None:
+    def _on_refused(self, key: _FlowKey, flow: _Flow) -> None:
         self._close_flow(key)
         self._failed(flow.target, self._loop.time())
 
-    def _close_flow(self, key: tuple[Any, bytes]) -> None:
+    def _close_flow(self, key: _FlowKey) -> None:
         flow = self._flows.pop(key)
         self._loop.remove_reader(flow.sock)
         flow.sock.close()
@@ -202,13 +212,15 @@ class DatagramRelay:
 
 
 def _own_address(details: list[tuple[int, int, bytes]]) -> bytes:
-    """Return a datagram's destination address from its IP_PKTINFO data."""
-    for level, _, data in details:
-        if level == socket.IPPROTO_IP:
-            return bytes(_V4_INFO.unpack(data)[1])
-        if level == socket.IPPROTO_IPV6:
-            return bytes(_V6_INFO.unpack(data)[0])
-    return b""
+    """Return the address from which to answer a datagram, or b"" to let the kernel choose."""
+    info_by_level = {level: data for level, _, data in details}
+    # An IPv4 datagram has both kinds of information. Only this one is usable after a broadcast.
+    if info := info_by_level.get(socket.IPPROTO_IP):
+        return bytes(_V4_INFO.unpack(info)[1])
+    info = info_by_level.get(socket.IPPROTO_IPV6)
+    if not info or info.startswith(_V6_MULTICAST_PREFIX):
+        return b""
+    return bytes(_V6_INFO.unpack(info)[0])
 
 
 def _source_info(own: bytes) -> list[tuple[int, int, bytes]]:

@@ -23,7 +23,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 
 from swarm.host.background import Background
 from swarm.host.sockets.connection_limit import ConnectionLimit
-from swarm.host.sockets.listener import Listener, allow_many_connections
+from swarm.host.sockets.listener import Listener, allow_many_connections, is_closed
 from swarm.model.limits import HttpLimits
 
 log = logging.getLogger(__name__)
@@ -37,6 +37,8 @@ _closed_count = itertools.count(1)
 # All connections read into this buffer, and copy the bytes immediately.
 _BUFFER = memoryview(bytearray(256 << 10))
 _UNTRUSTED_READ_BYTES = 4 << 10
+# The event loop reports nothing more about a socket once its client has stopped sending.
+_HALF_CLOSED_POLL_S = 0.2
 _CLIENT_ERRORS = (HttpProcessingError, web.RequestPayloadError, UnicodeError, ConnectionError)
 
 TlsContext = Callable[[], Awaitable[ssl.SSLContext]]
@@ -166,6 +168,25 @@ class _Connection(web.RequestHandler, asyncio.BufferedProtocol):
         # An upload can arrive before its client has been authenticated, so it isn't an error yet.
         if self._is_full and self.transport is not None:
             self.transport.pause_reading()
+
+    def eof_received(self) -> bool:  # pyright: ignore[reportIncompatibleMethodOverride]
+        """Stay open for the answer if a client such as socat has only stopped sending.
+
+        With TCP, such a client looks like one that has gone away.
+        """
+        if self._socket.family != socket.AF_UNIX or is_closed(self._socket):
+            return False
+        self.close()  # aiohttp finishes the current request first.
+        self._abort_when_closed()
+        return True
+
+    def _abort_when_closed(self) -> None:
+        if self._opened is None or self._socket.fileno() < 0:
+            return
+        if is_closed(self._socket):
+            self._opened.abort()
+        else:
+            self._loop.call_later(_HALF_CLOSED_POLL_S, self._abort_when_closed)
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self._is_trusted_or_lost.set()

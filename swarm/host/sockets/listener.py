@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import resource
+import select
 import socket
 from collections.abc import Callable
 
@@ -37,18 +38,30 @@ def enlarge_receive_buffer(sock: socket.socket) -> None:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER_BYTES)
 
 
-def bind(host: str, port: int, *, dual_stack: bool = False) -> socket.socket:
-    """Return a non-blocking TCP listening socket. Raise OSError if the port is in use.
+def is_closed(sock: socket.socket, within_s: float = 0.0) -> bool:
+    """Return True if the connection is closed in both directions."""
+    waiting = select.poll()
+    waiting.register(sock, 0)  # poll always reports POLLHUP, POLLERR and POLLNVAL
+    return bool(waiting.poll(within_s * 1000))
+
+
+def choose_family(host: str, *, dual_stack: bool) -> tuple[socket.AddressFamily, str]:
+    """Return the address family and the address for a socket that listens on `host`.
 
     With `dual_stack`, a wildcard address means all IPv4 and IPv6 addresses, as it does in gRPC.
     """
-    dual_stack = dual_stack and host in ("0.0.0.0", "::") and socket.has_dualstack_ipv6()  # noqa: S104
-    host = "::" if dual_stack else host
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    if dual_stack and host in ("0.0.0.0", "::") and socket.has_dualstack_ipv6():  # noqa: S104
+        host = "::"
+    return socket.AF_INET6 if ":" in host else socket.AF_INET, host
+
+
+def bind(host: str, port: int, *, dual_stack: bool = False) -> socket.socket:
+    """Return a non-blocking TCP listening socket. Raise OSError if the port is in use."""
+    family, host = choose_family(host, dual_stack=dual_stack)
     sock = socket.socket(family, socket.SOCK_STREAM)
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if dual_stack:
+        if dual_stack and family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
         sock.setblocking(False)
         sock.bind((host, port))

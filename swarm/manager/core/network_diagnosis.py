@@ -52,7 +52,7 @@ def list_conflicts(
     for node in nodes:
         description = node.description
         ports = (
-            f"The node {fault.message}. Service {name} can't be reached there. Stop that program, "
+            f"The node {fault.message}. Service {name} can't be reached there. Fix that, "
             "or publish another port."
             for fault in description.port_faults
             if (name := name_by_service.get(fault.service_id)) and not is_down(node)

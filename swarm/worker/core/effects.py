@@ -233,11 +233,14 @@ class ForgetConnections:
     """Delete conntrack entries so that the affected flows are load-balanced again.
 
     This covers UDP flows and unanswered TCP connections to `addresses`, and all flows to the
-    published `udp_ports`. No event reports the result.
+    published `udp_ports`. It also covers UDP flows from `ended_addresses`, because a peer's next
+    datagram to a published port would count as an answer to the ended task. No event reports the
+    result.
     """
 
     addresses: Sequence[str]
     udp_ports: Sequence[int]
+    ended_addresses: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)

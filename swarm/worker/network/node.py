@@ -238,7 +238,7 @@ async def _forget_connections(router: Router, effect: effects.ForgetConnections)
     try:
         await router.forget_unanswered(effect.addresses)
         await router.forget_udp(effect.addresses)
-        for port in effect.udp_ports:
-            await router.forget_udp_port(port)
+        await router.forget_udp_senders(effect.ended_addresses)
+        await router.forget_udp_ports(effect.udp_ports)
     except OSError as error:
         log.warning("Some clients may keep sending to tasks that have stopped: %s", error)

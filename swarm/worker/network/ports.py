@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import resource
 import socket
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -43,6 +44,8 @@ RETRY_BIND_S = 2.0
 REPLY_TIMEOUT_S = 2.0  # Time out so that tasks can stop even if the proxy hangs.
 # After the last port is unpublished, keep the proxy running this long so connections can finish.
 IDLE_EXIT_S = 60.0
+# Ports may take this share of the limit on open files. Tasks and connections need the rest.
+OPEN_FILES_SHARE = 7 / 8
 # These errors mean that the port is served by another node, which owns the address or holds the
 # localhost lock.
 _SERVED_ELSEWHERE = (errno.EADDRNOTAVAIL, errno.EWOULDBLOCK)
@@ -85,6 +88,7 @@ class NodePorts:
         self._lock = LocalhostLock(Path(localhost_lock)) if localhost_lock else None
         self._adds_localhost = bool(localhost_lock) and listen_host != LOCALHOST
         self._reason_by_failed_port: dict[Published, str] = {}
+        self._holder_lookups = 0
         # Port numbers whose sockets the agent has closed. The proxy process has its own copy of
         # each socket, which may still be open.
         self._closed_ports: set[int] = set()
@@ -125,7 +129,8 @@ class NodePorts:
             return
         touched = {port for service in changed for port in self._store_service(service)}
         self._send_command(SetRoutes(self._paths, changed))
-        for published in touched:
+        # If open files run short, ports on every address come before their copies on localhost.
+        for published in sorted(touched, key=lambda port: (port.host, port.port)):
             if published not in self._service_id_by_port:
                 self._release_port(published)
                 self._end_reservation(published)
@@ -175,8 +180,7 @@ class NodePorts:
         if task_id not in self._sockets_by_task:
             return
         for _, sock in self._sockets_by_task[task_id]:
-            self._closed_ports.add(sock.getsockname()[1])
-            sock.close()
+            self._close_socket(sock)
         self._sockets_by_task[task_id] = []
         if self._proxy is not None:
             command = ClosePorts(task_id, drain_s, cut)
@@ -251,12 +255,28 @@ class NodePorts:
 
     def _bind_port(self, published: Published) -> socket.socket:
         host = published.host or self._listen_host
-        sock = (bind_datagrams if published.is_udp else bind)(host, published.port)
+        if published.is_udp:
+            sock = bind_datagrams(host, published.port)
+        else:
+            sock = bind(host, published.port, dual_stack=True)
+        # The kernel hands out the lowest free descriptor, so its number counts the open files.
+        files_max, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        if sock.fileno() >= files_max * OPEN_FILES_SHARE:
+            sock.close()
+            reason = f"swarmd may open only {files_max} files (LimitNOFILE in systemd)"
+            raise OSError(errno.EMFILE, reason)
         if self._paths.router is not None:
             # This tells the socket from those of the machine's programs. See MACHINE_SOCKET_RULE.
             with suppress(PermissionError):
                 sock.setsockopt(socket.IPPROTO_IP, socket.IP_TRANSPARENT, 1)
         return sock
+
+    def _close_socket(self, sock: socket.socket) -> None:
+        self._closed_ports.add(sock.getsockname()[1])
+        if self._proxy is None:
+            sock.close()
+        else:
+            self._proxy.close_socket(sock)
 
     def _is_free(self, published: Published) -> bool:
         try:
@@ -351,8 +371,7 @@ class NodePorts:
             retry.cancel()
         self._set_fault(published, "")
         if sock := self._socket_by_port.pop(published, None):
-            self._closed_ports.add(published.port)
-            sock.close()
+            self._close_socket(sock)
             self._send_command(ReleasePort(published))
 
     async def _retry_port(self, published: Published) -> None:
@@ -395,13 +414,18 @@ class NodePorts:
         # that, so failing to bind it isn't an error.
         is_extra = published.host and published._replace(host="") in self._service_id_by_port
         is_expected = error.errno in _SERVED_ELSEWHERE and (published.host or self._lock)
-        if is_extra or is_expected:
+        # A range can fail with thousands of ports, and looking up each holder is slow.
+        has_room = len(self._reason_by_failed_port) + self._holder_lookups < PORT_FAULTS_MAX
+        if is_extra or is_expected or not (has_room or published in self._reason_by_failed_port):
             return
         reason = error.strerror or str(error)
         if error.errno == errno.EADDRINUSE:
-            holder = await _find_holder(
-                published._replace(host=published.host or self._listen_host)
-            )
+            self._holder_lookups += 1
+            try:
+                host = published.host or self._listen_host
+                holder = await _find_holder(published._replace(host=host))
+            finally:
+                self._holder_lookups -= 1
             reason = f"{holder} is using it"
         self._warn(
             f"Service {self._name_service(published)} can't be reached on port {published}: "

@@ -8,7 +8,7 @@ import socket
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 
 from swarm.host.background import cancel_and_wait
 from swarm.worker.network.proxy_commands import Command, Message, send_message
@@ -30,8 +30,12 @@ class ProxyProcess:
         self._supervising = asyncio.create_task(self._supervise_child(on_exit))
 
     def send_command(self, command: Command, sock: socket.socket | None = None) -> None:
-        """Queue a command for the proxy, passing along a duplicate of `sock` if given."""
-        self._sender.submit(self._write_message, Message(command, sock and sock.dup()))
+        """Queue a command for the proxy. It gets a copy of `sock`. See `close_socket`."""
+        self._sender.submit(self._write_message, Message(command, sock))
+
+    def close_socket(self, sock: socket.socket) -> None:
+        """Close our copy of a socket after all queued commands, because they may refer to it."""
+        self._sender.submit(sock.close)
 
     async def run_command(self, command: Command, timeout_s: float) -> None:
         """Send a command and wait until it completes, times out or the proxy is closed."""
@@ -56,7 +60,7 @@ class ProxyProcess:
 
     def _write_message(self, message: Message) -> None:
         # Ignore write errors if the proxy has exited. It is sent the full state when it restarts.
-        with suppress(OSError), message.sock or nullcontext():
+        with suppress(OSError):
             send_message(self._channel, message)
 
     async def _supervise_child(self, on_exit: Callable[[str], None]) -> None:

@@ -193,9 +193,15 @@ class Router:
         if addresses:
             await self._run(self._kernel.forget_udp, frozenset(addresses))
 
-    async def forget_udp_port(self, port: int) -> None:
-        """Delete the conntrack entries of a published UDP port, so that its flows are rerouted."""
-        await self._run(self._kernel.forget_udp_port, port)
+    async def forget_udp_senders(self, addresses: Collection[str]) -> None:
+        """Delete the conntrack entries of UDP flows that these tasks have started."""
+        if addresses:
+            await self._run(self._kernel.forget_udp_senders, frozenset(addresses))
+
+    async def forget_udp_ports(self, ports: Collection[int]) -> None:
+        """Delete the conntrack entries of published UDP ports, so that their flows are rerouted."""
+        if ports:
+            await self._run(self._kernel.forget_udp_ports, frozenset(ports))
 
     async def _run(self, work: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
         if self._closed:

@@ -9,12 +9,16 @@ import pytest
 
 from swarm import api
 from swarm.cli.framework.errors import CliError
-from swarm.cli.output.ports import display_ports
 from swarm.cli.service.create import create
 from swarm.cli.service.flags import FLAGS
 from swarm.cli.service.mount_flag import parse_mount
 from swarm.cli.service.port_flag import parse_publish
-from swarm.cli.service.spec import create_spec, removals_without_effect, update_spec
+from swarm.cli.service.spec import (
+    create_spec,
+    removals_without_effect,
+    suggest_port_removals,
+    update_spec,
+)
 from swarm.cli.service.update import update
 from swarm.cli.service.values import (
     effective_capabilities,
@@ -27,6 +31,7 @@ from swarm.cli.service.values import (
 from swarm.client import SwarmError
 from swarm.model.docker.mounts import parse_tmpfs
 from swarm.model.docker.service import ports_to_json, service_spec_to_json
+from swarm.model.ports import format_ports
 from tests.support.paths import ROOT
 
 
@@ -65,6 +70,7 @@ def ports(text: str) -> list[tuple[int, int]]:
         ("8000-8002:80", [(8000, 80), (8001, 80), (8002, 80)]),
         ("80-81", [(0, 80), (0, 81)]),
         ("target=80", [(0, 80)]),
+        ("mode=host,target=80-81,published=90-91", [(90, 80), (91, 81)]),
         ("published=8080,target=80", [(8080, 80)]),
     ],
 )
@@ -400,6 +406,26 @@ def test_removal_of_a_missing_item_is_reported(
     assert removals_without_effect(spec, flags) == [f"{flag} {shown}"]
 
 
+@pytest.mark.parametrize(
+    ("published", "removed", "hints"),
+    [
+        ("8080:80", "8080", ["80/tcp"]),
+        ("53:53/udp", "53", ["53/udp"]),
+        ("published=8080,target=80,mode=host", "8080", ["target=80,protocol=tcp,mode=host"]),
+        ("8080:80", "80", []),
+        ("8080:80", "9090", []),
+    ],
+)
+def test_missed_publish_rm_names_the_target_port(
+    published: str, removed: str, hints: list[str]
+) -> None:
+    spec = create_spec(flags_of(create, "-p", published, "demo:1"), "demo:1", ())
+    found = suggest_port_removals(spec, flags_of(update, "--publish-rm", removed, "web"))
+    assert [hint.rpartition("--publish-rm ")[2] for hint in found] == hints
+    for hint in hints:
+        assert not changed(f"-p {published}", "--publish-rm", hint).endpoint.ports
+
+
 def test_update_of_hosts() -> None:
     def hosts(*words: str) -> list[str]:
         spec = changed("--host x:1.0.0.2 --host x:1.0.0.1 --host y:1.0.0.1", *words)
@@ -468,11 +494,11 @@ def test_a_global_service_has_no_replicas() -> None:
         (["8000-8002:80"], "*:8000-8002->80/tcp"),
         (["80:80", "81:81", "82:80"], "*:80-81->80-81/tcp, *:82->80/tcp"),
         (["53:53/udp", "53:53"], "*:53->53/tcp, *:53->53/udp"),
-        (["published=1,target=1,mode=host"], ""),
+        (["published=1-9,target=1-9,mode=host"], "*:1-9->1-9/tcp"),
     ],
 )
 def test_ports_of_a_list(texts: list[str], shown: str) -> None:
-    assert display_ports([port for text in texts for port in parse_publish(text)]) == shown
+    assert ", ".join(format_ports(port for text in texts for port in parse_publish(text))) == shown
 
 
 def test_every_flag_names_a_field_of_the_spec() -> None:
@@ -501,7 +527,7 @@ def test_update_changes_and_removes_host_access() -> None:
 
 def test_publish_rm_with_an_address_keeps_the_others() -> None:
     spec = changed("-p 127.0.0.1:80:80 -p [::1]:80:80", "--publish-rm", "127.0.0.1::80")
-    assert display_ports(spec.endpoint.ports) == "[::1]:80->80/tcp"
+    assert format_ports(spec.endpoint.ports) == ["[::1]:80->80/tcp"]
 
 
 def test_mount_takes_a_subpath() -> None:

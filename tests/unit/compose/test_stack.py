@@ -6,6 +6,9 @@ import pytest
 from swarm import api
 from swarm.manager.core.validate import service_spec
 from swarm.manager.core.validate.errors import InvalidRequest
+from swarm.model.limits import FROM_USER
+from swarm.model.message_limits import clamp_message
+from swarm.model.ports import format_ports
 
 SECOND = 1_000_000_000
 
@@ -197,6 +200,25 @@ def test_ports_in_their_forms(files):
     assert ports == [(3000, 0), (9000, 8000), (9001, 8001), (80, 8080), (81, 81), (81, 81)]
     assert [port.host_ip for port in spec.endpoint.ports[3:]] == ["", "127.0.0.1", "::1"]
     assert spec.endpoint.ports[3].publish_mode == api.PUBLISH_MODE_HOST
+
+
+def test_large_port_ranges_pass_the_managers_limits(files):
+    spec = files.spec(
+        """\
+        services:
+          web:
+            image: x
+            ports:
+              - 10000-20000:10000-20000/udp
+              - {target: 80-81, published: 90-91, mode: host}
+        """
+    )
+    assert format_ports(spec.endpoint.ports) == [
+        "*:90-91->80-81/tcp",
+        "*:10000-20000->10000-20000/udp",
+    ]
+    assert spec.endpoint.ports[-1].publish_mode == api.PUBLISH_MODE_HOST
+    assert not clamp_message(spec, FROM_USER)
 
 
 def test_ports_are_published_where_managers_take_their_protocol(files):

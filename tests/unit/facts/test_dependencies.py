@@ -11,6 +11,8 @@ from tests.support.paths import ROOT
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 # Maps the code that nodes don't run to the extra that has its packages.
 EXTRA_BY_PATH = {"swarm/gateways/certificates": "certificates", "swarm/simulation/hunt.py": "dev"}
+# Python 3.14 adds `compression`. Older versions use a backport.
+STANDARD_MODULES = sys.stdlib_module_names | {"compression"}
 
 
 def declared(requirements: list[str]) -> set[str]:
@@ -38,7 +40,7 @@ def test_declared_packages_are_the_imported_packages() -> None:
     for path in (ROOT / "swarm").rglob("*.py"):
         extras = (name for top, name in EXTRA_BY_PATH.items() if path.is_relative_to(ROOT / top))
         imported = imported_by_extra.setdefault(next(extras, ""), set())
-        for module in imported_modules(path.read_text()) - sys.stdlib_module_names - {"swarm"}:
+        for module in imported_modules(path.read_text()) - STANDARD_MODULES - {"swarm"}:
             imported.update(map(normalize, packages_by_module.get(module, [module])))
 
     on_nodes = declared(PROJECT["dependencies"])

@@ -1,8 +1,10 @@
 """The limits of an HTTP connection, and how a handler lifts them."""
 
 import asyncio
+import socket
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager, closing, suppress
+from pathlib import Path
 
 import aiohttp
 import pytest
@@ -11,6 +13,7 @@ from aiohttp import web
 from swarm.host.sockets.http_server import serve_http, trust_client
 from swarm.host.sockets.listener import bind
 from swarm.model.limits import HttpLimits
+from tests.support.waiting import WAIT_S
 
 SMALL = HttpLimits(connections=2, received_bytes=4096, timeout_s=3600)
 
@@ -93,3 +96,34 @@ async def test_error_from_a_stranger_is_one_line(caplog: pytest.LogCaptureFixtur
     [line] = caplog.text.splitlines()
     assert "KeyError at " in line
     assert "password" not in line
+
+
+async def test_half_closed_client_is_served_until_it_closes(tmp_path: Path) -> None:
+    cancelled = asyncio.Event()
+
+    async def hang(request: web.Request) -> web.StreamResponse:
+        await asyncio.sleep(0.01)  # The client's EOF arrives before the answer.
+        await web.StreamResponse().prepare(request)
+        try:
+            return await asyncio.Future[web.StreamResponse]()
+        finally:
+            cancelled.set()
+
+    app, path = web.Application(), str(tmp_path / "s")
+    app.add_routes([web.post("/upload", upload), web.post("/hang", hang)])
+    listening = socket.create_server(path, family=socket.AF_UNIX)
+
+    async def send_request(target: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        reader, writer = await asyncio.open_unix_connection(path)
+        writer.write(f"POST {target} HTTP/1.1\r\nHost: a\r\n\r\n".encode())
+        writer.write_eof()
+        return reader, writer
+
+    async with asyncio.timeout(WAIT_S), serve_http(app, listening, SMALL, cancels_handlers=True):
+        reader, writer = await send_request("/upload")
+        assert (await reader.read()).endswith(b"\r\n\r\n0")
+        writer.close()
+        reader, writer = await send_request("/hang")
+        assert b"200" in await reader.readline()
+        writer.close()
+        await cancelled.wait()

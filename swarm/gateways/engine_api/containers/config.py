@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import PurePosixPath
 
 from swarm import api
@@ -21,7 +22,7 @@ from swarm.model.docker.original_settings import (
     update_settings,
 )
 from swarm.model.docker.restart import parse_restart
-from swarm.model.limits import DURATION_NS_MAX
+from swarm.model.limits import DURATION_NS_MAX, PORT_MAX, PORTS_PER_SERVICE_MAX
 from swarm.model.networks import (
     HOST,
     NONE,
@@ -30,6 +31,7 @@ from swarm.model.networks import (
     predefined_network_of,
 )
 from swarm.model.placeholders import escape_container
+from swarm.model.ports import parse_port_range
 from swarm.model.security_options import parse_security_options
 from swarm.model.stacks import ANONYMOUS_LABEL
 from swarm.model.units import NS_PER_SECOND, quota_to_nano_cpus
@@ -85,7 +87,8 @@ def container_spec_from_json(body: Json, image: Json) -> tuple[api.ServiceSpec, 
             raise ApiError("Links need a network that you created. Add --network.")
         joined[0].links[:] = dict.fromkeys([*joined[0].links, *links])
     warnings = _warn_of_ignored(host)
-    ports = list(_parse_ports(body, host, image))
+    # A short request can name millions of ports. One too many is enough for the managers to refuse.
+    ports = list(islice(_parse_ports(body, host, image), PORTS_PER_SERVICE_MAX + 1))
     if ports and predefined_network_of(spec.task):
         warnings.append("Published ports are discarded on the networks host and none.")
     else:
@@ -361,13 +364,20 @@ def _parse_ports(body: Json, host: Json, image: Json) -> Iterator[api.PortConfig
     for port, addresses in bindings.items():
         target, _, protocol = port.partition("/")
         for address in addresses:
-            yield api.PortConfig(
-                target_port=_parse_port(target),
-                protocol=PROTOCOL.value_of(protocol or "tcp"),
-                published_port=_parse_port(values.get_text(address, "HostPort") or "0"),
-                host_ip=parse_host_ip(values.get_text(address, "HostIp")),
-                publish_mode=api.PUBLISH_MODE_INGRESS,
-            )
+            for published in _parse_host_ports(values.get_text(address, "HostPort") or "0"):
+                yield api.PortConfig(
+                    target_port=_parse_port(target),
+                    protocol=PROTOCOL.value_of(protocol or "tcp"),
+                    published_port=published,
+                    host_ip=parse_host_ip(values.get_text(address, "HostIp")),
+                    publish_mode=api.PUBLISH_MODE_INGRESS,
+                )
+
+
+def _parse_host_ports(text: str) -> range:
+    if numbers := parse_port_range(text):
+        return numbers
+    raise ApiError(f"invalid port '{text}': it must be a number or a range, up to {PORT_MAX}")
 
 
 def _parse_port(text: str) -> int:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import queue
-import select
 import socket
 import threading
 from collections.abc import Callable, Collection, Iterator
@@ -13,6 +12,7 @@ from dataclasses import dataclass, field
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.gateways.engine_api import protocol
+from swarm.host.sockets.listener import is_closed
 from swarm.model.detach_keys import DETACH_KEYS, DetachKeys
 
 _READ_BYTES = 32 * 1024
@@ -135,7 +135,7 @@ class Relay:
                     connection.shutdown(socket.SHUT_RDWR)
             if streams.stdin:
                 self._queue_input(api.AttachInput(stdin_end=api.StdinEnd()), connection)
-            while not _is_closed(connection, _DISCONNECT_POLL_S):
+            while not is_closed(connection, _DISCONNECT_POLL_S):
                 pass
         self._client_left = True
         client.close()
@@ -147,15 +147,8 @@ class Relay:
                 self._input.put(message, timeout=_DISCONNECT_POLL_S)
                 return
             except queue.Full:
-                if _is_closed(connection):
+                if is_closed(connection):
                     raise BrokenPipeError from None
-
-
-def _is_closed(connection: socket.socket, within_s: float = 0.0) -> bool:
-    """Return True if the connection is closed in both directions."""
-    waiting = select.poll()
-    waiting.register(connection, 0)  # poll always reports POLLHUP, POLLERR and POLLNVAL
-    return bool(waiting.poll(within_s * 1000))
 
 
 def _close_gracefully(connection: socket.socket) -> None:
@@ -165,5 +158,5 @@ def _close_gracefully(connection: socket.socket) -> None:
     """
     with suppress(OSError):
         connection.shutdown(socket.SHUT_WR)
-        _is_closed(connection, _CLOSE_TIMEOUT_S)
+        is_closed(connection, _CLOSE_TIMEOUT_S)
         connection.shutdown(socket.SHUT_RDWR)

@@ -296,14 +296,15 @@ class Deployment:
         before = self.draft.spec(old.id, old.revision) if old is not None else None
         if old is None or before is None:
             return
-        released = [
-            port
-            for port in before.endpoint.ports
-            if port not in spec.endpoint.ports and port_key(port) in taken
-        ]
+        kept = {port.SerializeToString() for port in spec.endpoint.ports}
+        dropped = {port.SerializeToString() for port in before.endpoint.ports} - kept
         row = copy_with(old)
         del row.ports[:]
-        row.ports.extend(port for port in old.ports if port not in released)
+        row.ports.extend(
+            port
+            for port in old.ports
+            if port.SerializeToString() not in dropped or port_key(port) not in taken
+        )
         self.draft.replace(row)
 
     def require_own_spec(self, row: api.Service) -> api.ServiceSpec:

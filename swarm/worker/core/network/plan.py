@@ -148,7 +148,7 @@ class Plan:
     def _list_inputs(self, row: object) -> Iterator[str]:
         """Yield the IDs, addresses and ports that affect the routes for a node, task or service."""
         own_id = self.topology.node_id
-        yield from (name_port(port) for port, _ in _list_routable_ports(row) if port.host)
+        yield from (name_port(port) for port, _ in _list_routable_ports(row))
         if isinstance(row, api.PeerNode):
             yield own_id
         elif isinstance(row, LocalTask):

@@ -182,8 +182,8 @@ def _forget_outdated_connections(changes: Changes) -> list[effects.Effect]:
     client would keep sending to a removed task indefinitely (kubernetes#139628).
     """
     removed, added = changes
-    addresses = _find_balanced_addresses(removed) - _find_balanced_addresses(added)
-    addresses |= _find_routed_addresses(removed) - _find_routed_addresses(added)
+    ended = _find_routed_addresses(removed) - _find_routed_addresses(added)
+    addresses = ended | (_find_balanced_addresses(removed) - _find_balanced_addresses(added))
     udp_ports = {
         int(fact.key[1])
         for fact in removed | added
@@ -193,14 +193,14 @@ def _forget_outdated_connections(changes: Changes) -> list[effects.Effect]:
     }
     if not (addresses or udp_ports):
         return []
-    return [effects.ForgetConnections(sorted(addresses), sorted(udp_ports))]
+    return [effects.ForgetConnections(sorted(addresses), sorted(udp_ports), tuple(sorted(ended)))]
 
 
 def _find_balanced_addresses(facts: Iterable[Fact]) -> set[str]:
     return {
         str(fact.value[0])
         for fact in facts
-        if isinstance(fact, Element) and fact.map in ("slots", "port_slots")
+        if isinstance(fact, Element) and fact.map in ("slots", "port_slots", "range_slots")
     }
 
 

@@ -30,6 +30,9 @@ GUARD_TABLE = "ip swarm_forwarding"
 MACHINE_SOCKET_RULE = "socket transparent 0 return"
 # VXLAN uses its standard port inside WireGuard. Keep this in sync with the `guard` chain below.
 ENCRYPTED_VXLAN_PORT = 4789
+# The kernel forgets a connection that one side has closed after a minute of silence, and a later
+# answer is lost (moby#29655). This is the kernel's timeout for a connection that is fully open.
+HALF_CLOSED_TIMEOUT_S = 5 * 24 * 3600
 
 _UDP_HEADER_BYTES = 8
 
@@ -61,6 +64,12 @@ table ip swarm {
   map ports { type inet_proto . inet_service : verdict; }
   # The tasks behind a published port are numbered from 0: tcp . 8080 . 0 : 10.0.1.31 . 80
   map port_slots { type inet_proto . inet_service . mark : ipv4_addr . inet_service; }
+  # Each published range leads to its own chain: 10000-20000 : goto range_10000_of_3
+  # Some versions of nft can't combine a protocol with a range, so each protocol has a map.
+  map tcp_ranges { type inet_service : verdict; flags interval; }
+  map udp_ranges { type inet_service : verdict; flags interval; }
+  # The tasks behind a range are numbered from its first port: udp . 10000 : 10.0.1.31
+  map range_slots { type inet_proto . mark : ipv4_addr; }
   # Each network's subnet leads to the chain that decides what its tasks may reach.
   map nets { type ipv4_addr : verdict; flags interval; }
   # The MAC of another node's router leads to that node's mark.
@@ -108,6 +117,8 @@ table ip swarm {
   chain balance {
     type nat hook prerouting priority dstnat;
     iifname "up" meta l4proto . th dport vmap @ports
+    iifname "up" tcp dport vmap @tcp_ranges
+    iifname "up" udp dport vmap @udp_ranges
     iifname "t-*" meta mark 0 ip daddr vmap @vips
     # Tasks also reach the DNS server at Docker's address for it.
     iifname "t-*" ip daddr 127.0.0.11 dnat to 198.18.0.1
@@ -191,6 +202,23 @@ def host_table(mark: str) -> str:
     return f"inet swarm_{mark}"
 
 
+def format_timeout_rules(device: str) -> str:
+    """Return the host's rules that keep half-closed connections through `device` alive.
+
+    A sysctl would also change the timeouts of the machine's other connections.
+    """
+    return f"""
+  ct timeout half_closed {{
+    protocol tcp; l3proto ip; policy = {{ close_wait: {HALF_CLOSED_TIMEOUT_S} }};
+  }}
+  chain keep_half_closed {{
+    type filter hook forward priority filter;
+    iifname != "{device}" oifname != "{device}" accept
+    meta nfproto ipv4 meta l4proto tcp ct state new ct timeout set "half_closed"
+  }}
+"""
+
+
 def format_host_rules(
     mark: str,
     *,
@@ -200,6 +228,7 @@ def format_host_rules(
     listen_address: str,
     vxlan_port: int,
     can_match_sockets: bool,
+    can_set_timeouts: bool,
 ) -> str:
     """Return the host's nftables rules, which connect the router to external networks.
 
@@ -296,6 +325,7 @@ table {host_table(mark)} {{
     type filter hook postrouting priority srcnat + 1;
     udp sport {tunnel_ports} ct direction original ct original ip saddr {router_address} drop
   }}
+  {format_timeout_rules(device) if can_set_timeouts else ""}
 }}
 """
 
@@ -351,6 +381,9 @@ def chain_rules(name: str) -> list[str]:
         case ["port", "of", count]:
             slot = "meta l4proto . th dport . meta mark"
             return [f"{choose} {count}", f"dnat ip to {slot} map @port_slots"]
+        case ["range", first, "of", count]:
+            slot = "meta l4proto . meta mark"
+            return [f"{choose} {count} offset {first}", f"dnat to {slot} map @range_slots"]
         case ["home", address, length]:
             return [f"ip daddr != {address}/{length} meta mark set {OUTSIDE_MARK}"]
         case ["net", _, _, _]:

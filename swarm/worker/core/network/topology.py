@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.model.networks import has_networks, ip_of, parse_subnet
+from swarm.model.ports import format_port_range
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import (
     Chain,
@@ -20,8 +21,11 @@ from swarm.worker.core.network.facts import (
     Rule,
 )
 from swarm.worker.core.network.names import list_starting_namesakes
-from swarm.worker.core.network.reservations import Published
+from swarm.worker.core.network.reservations import PROTOCOL_NAMES, Published
 from swarm.worker.core.network.rules import name_home_chain, name_network_chain
+
+# Shorter ranges get entries for each port, because the kernel finds and changes those faster.
+RANGE_SPAN_MIN = 16
 
 
 @dataclass(frozen=True)
@@ -109,8 +113,7 @@ class Topology:
             yield Chain(home)
             yield Element("homes", (address,), (f"jump {home}",))
             if link.primary and address not in self.leaving_addresses:
-                for port in task.host_ports:
-                    yield from self._plan_port(port, [address])
+                yield from self._plan_ports(task.host_ports, [address])
 
     def plan_leaving(self, address: str) -> Iterator[Fact]:
         """Yield an nftables entry that blocks new connections if the address is being drained."""
@@ -133,22 +136,37 @@ class Topology:
         targets = [ip_of(link) for link in links if self._carries_ports(link)]
         # Let the kernel balance the load if it can reach every task. Otherwise use the proxy.
         if targets and len(targets) == len(backends):
-            for port in service.ports:
-                if Published.of(port) not in self.machine_ports:
+            ports = (port for port in service.ports if Published.of(port) not in self.machine_ports)
+            yield from self._plan_ports(ports, targets)
+
+    def _plan_ports(self, ports: Iterable[api.PortConfig], targets: list[str]) -> Iterator[Fact]:
+        """Yield the entries for published ports. A range lists its tasks only once."""
+        unshifted: list[api.PortConfig] = []
+        for port in ports:
+            # The kernel can't shift the ports of a range, and refuses ranges that overlap.
+            if port.published_port == port.target_port and self._count_users(port) == 1:
+                unshifted.append(port)
+            else:
+                yield from self._plan_port(port, targets)
+        for run in _list_runs(port for port in unshifted if is_routable(Published.of(port))):
+            if run[-1].published_port - run[0].published_port >= max(RANGE_SPAN_MIN, len(targets)):
+                yield from _plan_range(run, targets)
+            else:
+                for port in run:
                     yield from self._plan_port(port, targets)
+
+    def _count_users(self, port: api.PortConfig) -> int:
+        return len(self.users_by_port.get(name_port(Published.of(port)), ()))
 
     def _plan_port(self, port: api.PortConfig, targets: list[str]) -> Iterator[Fact]:
         # After DNAT, the router can't tell which host IP a client connected to. So if a port number
         # has different backends on different IPs, the userspace proxy handles it instead.
-        is_shared = len(self.users_by_port.get(name_port(Published.of(port)), ())) > 1
+        is_shared = self._count_users(port) > 1
         if not is_routable(Published.of(port)) or (port.host_ip and is_shared):
             return
-        key = ("udp" if port.protocol == api.PROTOCOL_UDP else "tcp", port.published_port)
+        key = (PROTOCOL_NAMES[port.protocol], port.published_port)
         yield Chain(f"port_of_{len(targets)}")
-        if port.host_ip:
-            yield Element("published_at", (*key, port.host_ip))
-        else:
-            yield Element("published", key)
+        yield _plan_entrance(port)
         yield Element("ports", key, (f"goto port_of_{len(targets)}",))
         for slot, target in enumerate(sorted(targets)):
             yield Element("port_slots", (*key, slot), (target, port.target_port))
@@ -242,6 +260,42 @@ def _plan_tunnel(node: api.PeerNode, device: str) -> Iterator[Fact]:
         address = facts.wireguard_address(node.number)
         yield Forward(mac, address, node.number, device)
         yield Peer(path.wireguard_key, (path.address, facts.wireguard_port(path.port)), address)
+
+
+def _list_runs(ports: Iterable[api.PortConfig]) -> list[list[api.PortConfig]]:
+    """Sort ports into runs without gaps. A number repeats if it is published on two addresses."""
+    runs: list[list[api.PortConfig]] = []
+    for port in sorted(ports, key=lambda port: (port.protocol, port.published_port)):
+        last = runs[-1][-1] if runs else None
+        if (
+            last
+            and last.protocol == port.protocol
+            and port.published_port <= last.published_port + 1
+        ):
+            runs[-1].append(port)
+        else:
+            runs.append([port])
+    return runs
+
+
+def _plan_entrance(port: api.PortConfig) -> Element:
+    """Return the entry that makes the host send a port's packets to the router."""
+    key = (PROTOCOL_NAMES[port.protocol], port.published_port)
+    if port.host_ip:
+        return Element("published_at", (*key, port.host_ip))
+    return Element("published", key)
+
+
+def _plan_range(run: list[api.PortConfig], targets: list[str]) -> Iterator[Fact]:
+    """Yield the entries for consecutive ports. There must be at least as many ports as targets."""
+    protocol, first = PROTOCOL_NAMES[run[0].protocol], run[0].published_port
+    chain = f"range_{first}_of_{len(targets)}"
+    yield Chain(chain)
+    yield from map(_plan_entrance, run)
+    numbers = format_port_range(first, run[-1].published_port)
+    yield Element(f"{protocol}_ranges", (numbers,), (f"goto {chain}",))
+    for slot, target in enumerate(sorted(targets), first):
+        yield Element("range_slots", (protocol, slot), (target,))
 
 
 def _plan_virtual_address(address: str, targets: list[str]) -> Iterator[Fact]:

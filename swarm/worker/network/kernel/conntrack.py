@@ -83,14 +83,34 @@ def forget_udp(namespace: Namespace, addresses: Collection[str]) -> None:
     )
 
 
-def forget_udp_port(namespace: Namespace, destinations: Collection[str], port: int) -> None:
-    """Delete the conntrack entries of UDP flows to `port` on any of the `destinations`."""
+def forget_udp_senders(namespace: Namespace, addresses: Collection[str]) -> None:
+    """Delete the conntrack entries of UDP flows that these tasks have started."""
     _delete_entries(
         namespace,
         lambda entry: (
-            entry.find(_ORIGINAL, _TRANSPORT, _DESTINATION_PORT) == port.to_bytes(2)
+            socket.inet_ntoa(entry.find(_ORIGINAL, _ADDRESSES, _SOURCE)) in addresses
             and entry.is_udp
-            and socket.inet_ntoa(entry.find(_ORIGINAL, _ADDRESSES, _DESTINATION)) in destinations
+        ),
+        _ONLY_UDP,
+    )
+
+
+def forget_udp_ports(
+    namespace: Namespace, destinations: Collection[str], ports: Collection[int]
+) -> None:
+    """Delete the conntrack entries of UDP flows with these ports on any of the `destinations`.
+
+    A flow can also start with a late answer from the port. It then pins its client just the same.
+    """
+    _delete_entries(
+        namespace,
+        lambda entry: (
+            entry.is_udp
+            and any(
+                int.from_bytes(entry.find(way, _TRANSPORT, _DESTINATION_PORT)) in ports
+                and socket.inet_ntoa(entry.find(way, _ADDRESSES, _DESTINATION)) in destinations
+                for way in (_ORIGINAL, _REPLY)
+            )
         ),
         _ONLY_UDP,
     )

@@ -68,12 +68,12 @@ class Table:
     def close(self) -> None:
         self._library.nft_ctx_free(self._context)
 
-    def supports_rule(self, rule: str) -> bool:
-        """Return True if the kernel has everything that this rule needs."""
+    def supports_rules(self, rules: str) -> bool:
+        """Return True if the kernel has everything that these chains and objects need."""
         # In a dry run, the kernel checks the commands and then undoes them.
         self._library.nft_ctx_set_dry_run(self._context, True)
         try:
-            self._run_commands(f"table {self._name} {{ chain probe {{ {rule}; }}; }}")
+            self._run_commands(f"table {self._name} {{\n{rules}\n}}")
         except OSError:
             return False
         finally:

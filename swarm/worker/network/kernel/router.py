@@ -50,6 +50,7 @@ _SYSCTLS = {
     # load-balanced again. The agent usually deletes the conntrack entry sooner, but can't while it
     # is restarting.
     "netfilter/nf_conntrack_tcp_timeout_syn_sent": 2,
+    "netfilter/nf_conntrack_tcp_timeout_close_wait": rules.HALF_CLOSED_TIMEOUT_S,
 }
 
 
@@ -81,7 +82,12 @@ class KernelRouter:
             self._table = stack.enter_context(closing(Table(self.namespace, rules.ROUTER_TABLE)))
             self._wireguard = WireGuard(self._host, self._router, names)
             self._forwarding = stack.enter_context(closing(Forwarding(self._host)))
-            self._can_match_sockets = self._table.supports_rule(rules.MACHINE_SOCKET_RULE)
+            self._can_match_sockets = self._table.supports_rules(
+                f"chain probe {{ {rules.MACHINE_SOCKET_RULE}; }}"
+            )
+            self._can_set_timeouts = self._host_table.supports_rules(
+                rules.format_timeout_rules("lo")
+            )
             self._machine_watch = stack.enter_context(closing(watch.watch_machine(machine)))
             self.routes = read_routes()
             self._restore_base()
@@ -192,10 +198,13 @@ class KernelRouter:
     def forget_udp(self, addresses: Collection[str]) -> None:
         conntrack.forget_udp(self.namespace, addresses)
 
-    def forget_udp_port(self, port: int) -> None:
+    def forget_udp_senders(self, addresses: Collection[str]) -> None:
+        conntrack.forget_udp_senders(self.namespace, addresses)
+
+    def forget_udp_ports(self, ports: Collection[int]) -> None:
         own = {str(each.address.ip) for each in self._host.list_addresses()}
-        conntrack.forget_udp_port(self._host.namespace, own, port)
-        conntrack.forget_udp_port(self.namespace, {self.uplink.router_address}, port)
+        conntrack.forget_udp_ports(self._host.namespace, own, ports)
+        conntrack.forget_udp_ports(self.namespace, {self.uplink.router_address}, ports)
 
     def _open_watches(self) -> list[watch.Watch]:
         _, host_table = rules.host_table(self._names.mark).split()
@@ -270,6 +279,7 @@ class KernelRouter:
                 listen_address=self._listen_address,
                 vxlan_port=int(port),
                 can_match_sockets=self._can_match_sockets,
+                can_set_timeouts=self._can_set_timeouts,
             ),
             self._repairs,
         )

@@ -95,6 +95,11 @@ def test_port_keeps_its_address_and_protocol() -> None:
     assert port.protocol == api.PROTOCOL_UDP
 
 
+def test_range_of_host_ports_leads_to_one_target() -> None:
+    ports = spec_of(PortBindings={"80/tcp": [{"HostPort": "8000-8001"}]}).endpoint.ports
+    assert [(port.published_port, port.target_port) for port in ports] == [(8000, 80), (8001, 80)]
+
+
 def test_empty_entrypoint_replaces_that_of_the_image() -> None:
     spec, _ = container_spec_from_json({"Entrypoint": [""], "Cmd": ["ls", "/"]}, {})
     assert (list(spec.task.container.command), list(spec.task.container.args)) == (["ls"], ["/"])
@@ -110,7 +115,7 @@ def test_empty_entrypoint_replaces_that_of_the_image() -> None:
         ({"NetworkMode": "container:vpn"}, "share another's network"),
         ({"PidMode": "container:db"}, "PidMode container:db is not supported"),
         ({"AutoRemove": True, "RestartPolicy": {"Name": "always"}}, "with restart policy"),
-        ({"PortBindings": {"80/tcp": [{"HostPort": "1-9"}]}}, "invalid port"),
+        ({"PortBindings": {"80/tcp": [{"HostPort": "9-1"}]}}, "invalid port"),
         ({"Memory": "much"}, "whole number"),
     ],
 )

@@ -18,6 +18,7 @@ from swarm.simulation.walk import (
 from swarm.worker.core.network import facts
 from swarm.worker.core.network.facts import Chain, Element, Fact, Route, Step, link_device, steps
 from swarm.worker.core.network.plan import Plan
+from swarm.worker.core.network.reservations import Published
 from swarm.worker.core.network.topology import Topology
 
 PORT = api.PortConfig(published_port=8080, target_port=80)
@@ -287,3 +288,40 @@ def test_random_changes_match_a_plan_from_scratch(seed: int) -> None:
     assert plan.facts == Plan("n1").facts
     assert not plan._parts_by_input
     assert not plan._ready_tasks_by_node
+
+
+def plan_range(*ranges: tuple[range, str]) -> Plan:
+    """Return the plan of a node on which `web` publishes these ranges at these addresses."""
+    plan, service = make_plans()["n1"], make_web(1, 2)
+    del service.ports[:]
+    for numbers, host_ip in ranges:
+        service.ports.extend(
+            api.PortConfig(published_port=n, target_port=n, host_ip=host_ip) for n in numbers
+        )
+    plan.apply_assignments(api.Assignments(ingress=[service]))
+    return plan
+
+
+def list_ranges(plan: Plan) -> list[str | int]:
+    return sorted(f.key[0] for f in plan.facts if isinstance(f, Element) and f.map == "tcp_ranges")
+
+
+def test_stopping_task_of_a_range_changes_few_entries() -> None:
+    plan = plan_range((range(1000, 2001), ""))
+    plan.take_changes()
+    plan.set_leaving(["10.0.1.1"])
+    assert sum(map(len, plan.take_changes())) < 20
+
+
+def test_ranges_on_two_addresses_never_overlap() -> None:
+    plan = plan_range((range(100, 200), "192.0.2.1"), (range(150, 250), "192.0.2.9"))
+    assert list_ranges(plan) == ["100-249"]
+    stale = [api.PortConfig(published_port=n, target_port=n) for n in range(200, 300)]
+    plan.set_task("stale", [make_link(9)], stale)
+    assert list_ranges(plan) == ["100-199", "250-299"]
+
+
+def test_range_skips_a_port_of_the_machine() -> None:
+    plan = plan_range((range(100, 200), ""))
+    plan.set_machine_ports(frozenset({Published(api.PROTOCOL_TCP, 150)}))
+    assert list_ranges(plan) == ["100-149", "151-199"]

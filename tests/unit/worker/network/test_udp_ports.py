@@ -11,6 +11,7 @@ from swarm import api
 from swarm.host.sockets import datagrams
 from swarm.worker.core.effects import TaskPort
 from swarm.worker.core.network import reservations
+from swarm.worker.network import ports
 from swarm.worker.network.port_holder import holder_of
 from swarm.worker.network.ports import PortError
 from swarm.worker.network.task_ports import READY
@@ -42,10 +43,11 @@ async def test_clients_of_a_task_that_ends_go_to_another(node: Node) -> None:
     node.publish(port, {"t1": ends["t1"]})
     client = node.client(LOOPBACK, port)
     assert await client.ask("1") == "a 1"
-    node.publish(port, {"t2": ends["t2"]})
-    assert await client.ask("2") == "a 2"  # The draining task still answers its client.
+    node.publish(port, {})
+    assert await client.ask("2") == "a 2"  # The draining task answers while there is no other.
     await node.ports.close_task("t1", 0, cut=True)
-    assert await client.ask("3") == "b 3"
+    node.publish(port, {"t2": ends["t2"]})
+    assert await client.ask_once("3") == "b 3"
 
 
 async def test_clients_follow_a_port_to_another_service(node: Node) -> None:
@@ -61,11 +63,7 @@ async def test_clients_follow_a_port_to_another_service(node: Node) -> None:
     assert await client.ask("2") == "b 2"
 
 
-async def test_clients_of_silent_task_move_to_another(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A powered-off node sends no errors, so only the managers can report that it is gone."""
-    monkeypatch.setattr(datagrams, "_ANSWERS_WITHIN_S", 0.05)
+async def test_replaced_task_can_still_send_a_late_answer(node: Node) -> None:
     silent = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     silent.bind((LOOPBACK, 0))
     gone = api.PortEndpoint(
@@ -74,10 +72,12 @@ async def test_clients_of_silent_task_move_to_another(
     port = free_port()
     node.publish(port, {"t1": [gone]})
     client = node.client(LOOPBACK, port)
-    client.sock.send(b"lost")
-    await asyncio.get_running_loop().run_in_executor(None, silent.recv, 10)
+    client.sock.send(b"slow")
+    _, proxy = await asyncio.to_thread(silent.recvfrom, 10)
     node.publish(port, {"t2": await node.run("t2", await node.program("b"))})
-    assert await client.ask("1") == "b 1"
+    assert await client.ask_once("1") == "b 1"
+    silent.sendto(b"late", proxy)
+    assert await client.receive() == "late"
     silent.close()
 
 
@@ -132,3 +132,12 @@ async def test_a_port_in_host_mode_is_free_once_its_task_has_ended(node: Node) -
             assert not await node.ports.open_task("t2", [udp])
             assert not closing.done()
             closing.cancel()
+
+
+async def test_ports_leave_open_files_for_the_agent(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ports, "OPEN_FILES_SHARE", 0)
+    program = await node.program("a")
+    with pytest.raises(PortError, match="swarmd may open only"):
+        await node.ports.open_task("t1", [TaskPort(TARGET, program.endpoint, free_port())])
