@@ -18,7 +18,7 @@ from swarm.model.units import parse_bytes
 from swarm.model.volumes import apply_tmpfs_option, is_named_volume
 
 _SHM = "/dev/shm"  # noqa: S108 - a path in the container
-# Docker has these mount types, but none of our runtimes supports them.
+# Docker has these mount types, but our runtimes don't. Without the mount, a task's data is lost.
 _UNSUPPORTED_TYPES = ("cluster", "image", "npipe")
 # Ignoring these options of a mount protects no less. A tmpfs has half of the memory by default.
 _HARMLESS_OPTION = re.compile(
@@ -34,11 +34,7 @@ def apply_mounts(
     for volume in fields.section_list("volumes"):
         kind = volume.node.get("type")
         if isinstance(kind, Scalar) and kind.text in _UNSUPPORTED_TYPES:
-            target = volume.text("target")
-            text = f"{kind.text} is not supported, so nothing is mounted at {target}"
-            notes.append(volume.note("type", text))
-            volume.ignore_rest()
-            continue
+            raise volume.unsupported("type", "Mount a named volume or a folder.", kind.text)
         container.mounts.append(_parse_mount(volume, project, names, notes))
     for line in fields.text_list("tmpfs"):
         container.mounts.append(_parse_tmpfs(line, fields, notes))

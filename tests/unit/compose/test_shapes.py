@@ -290,31 +290,6 @@ def test_ignored_mount_options_are_reported(files):
     ]
 
 
-def test_unsupported_mounts_are_reported(files):
-    stack = files.stack(
-        """\
-        services:
-          web:
-            image: x
-            volumes:
-              - {type: cluster, source: 'group:g', target: /srv}
-              - {type: image, source: img, target: /i, image: {subpath: p}}
-              - /data
-        """
-    )
-    assert [m.target for m in stack.services[0].task.container.mounts] == ["/data"]
-    assert [str(note) for note in stack.notes] == [
-        (
-            "compose.yml:5: services.web.volumes[0].type cluster is not supported, so "
-            "nothing is mounted at /srv"
-        ),
-        (
-            "compose.yml:6: services.web.volumes[1].type image is not supported, so nothing "
-            "is mounted at /i"
-        ),
-    ]
-
-
 def test_ignored_sections_are_reported(files):
     stack = files.stack(
         "services:\n  web:\n    image: x\n    models: [llm]\nmodels:\n  llm: {model: ai/m}\n"

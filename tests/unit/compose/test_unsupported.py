@@ -41,6 +41,7 @@ def with_network(settings: str) -> str:
         "volumes: ['./a:/a:noexec']",
         "volumes: [{type: bind, source: /a, target: /a, bind: {recursive: disabled}}]",
         "volumes: [{type: volume, target: /v, volume: {subpath: a}}]",
+        "volumes: [{type: cluster, source: 'group:g', target: /v}]",
         VOLUME % "a/../../b",
         VOLUME % "/etc",
         "volumes_from: ['vpn:readonly']",
