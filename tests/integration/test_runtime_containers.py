@@ -589,7 +589,7 @@ async def test_volume_is_in_use_while_a_task_has_its_subpath(runtime: Runtime):
     name = f"parts{next(numbers)}"
     await run_script(runtime, "mkdir /v/a; touch /v/a/mine /v/key", mounts=part_of(name))
     await runtime.remove((await runtime.list())[0].task_id)
-    run = sh("part", "true", mounts=part_of(name, "a"))
+    run = sh("part", "find /dev /v -name key -o -name mine", mounts=part_of(name, "a"))
     assert await runtime.prepare(run) == await runtime.prepare(run) == [name]
     with pytest.raises(RuntimeRefused, match="in use"):
         await runtime.volumes.remove(name)
@@ -598,6 +598,9 @@ async def test_volume_is_in_use_while_a_task_has_its_subpath(runtime: Runtime):
     archive = b"".join([part.data async for part in contents.read_files("/v", stat_only=False)])
     with tarfile.open(fileobj=io.BytesIO(archive)) as copied:
         assert copied.getnames() == ["v", "v/mine"]
+    await runtime.start("part")
+    await runtime.wait("part")
+    assert [data for _, data in await output(runtime, "part")] == [b"/v/mine\n"]
     await runtime.remove("part")
     await runtime.volumes.remove(name)
 

@@ -1,14 +1,14 @@
 """Mounts subpaths of volumes for engines before Docker 26, which would mount the whole volume.
 
-We mount the subpath on the node, and give only that to the task's container. A second container,
-which never runs, has the whole volume. It keeps the engine from pruning the volume as unused.
+We mount the subpath on the node, and give only that to the task's container. The container also
+names the whole volume, so that the engine doesn't prune it as unused.
 """
 
 from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
@@ -38,15 +38,21 @@ class Subpaths:
         mounts = list(run.container.mounts)
         if not any(mount.volume_subpath for mount in mounts) or self._engine_has_subpaths():
             return mounts
-        await self._create_holder(run, image)
-        return [await self._replace(run.task_id, m) if m.volume_subpath else m for m in mounts]
+        await self._create_volumes(run, image)
+        return [
+            *[await self._replace(run.task_id, m) if m.volume_subpath else m for m in mounts],
+            *_list_references(mounts),
+        ]
 
     async def release(self, task_id: str) -> None:
         """Undo `provide` for a task that has no container."""
         if self._mounts.is_user(task_id):
             await self._run_in_thread(self._mounts.release, task_id)
+        await self._remove_helper(task_id)
+
+    async def _remove_helper(self, task_id: str) -> None:
         try:
-            await self._docker().containers.container(self._holder_name(task_id)).delete(v=True)
+            await self._docker().containers.container(self._helper_name(task_id)).delete(v=True)
         except DockerError as error:
             if error.status != 404:
                 raise
@@ -55,23 +61,24 @@ class Subpaths:
         version = self._docker().api_version.removeprefix("v")
         return tuple(map(int, version.split("."))) >= _FIRST_API_WITH_SUBPATHS
 
-    def _holder_name(self, task_id: str) -> str:
+    def _helper_name(self, task_id: str) -> str:
         return f"swarm-volumes-{self._identity.cluster_id}-{task_id}"
 
-    async def _create_holder(self, run: TaskRun, image: str) -> None:
-        """Create the second container. The engine then creates the volumes that are missing."""
+    async def _create_volumes(self, run: TaskRun, image: str) -> None:
+        """Let the engine create and fill the task's volumes, for a container that never runs."""
         volumes = list(map(copy_with, filter(is_named_volume, run.container.mounts)))
         for number, volume in enumerate(volumes):
             if volume.volume_subpath:
                 volume.volume_subpath, volume.target = "", f"/.swarm-volume-{number}"
-        holder = TaskRun(run.task_id, "", api.ContainerSpec(command=["none"], mounts=volumes))
-        config = container_config(holder, self._identity, (), image)
+        helper = TaskRun(run.task_id, "", api.ContainerSpec(command=["none"], mounts=volumes))
+        config = container_config(helper, self._identity, (), image)
         config["Labels"] = {CLUSTER_LABEL: ""}  # The runtime must not list it as a task.
         try:
-            await self._docker().containers.create(config, name=self._holder_name(run.task_id))
+            await self._docker().containers.create(config, name=self._helper_name(run.task_id))
         except DockerError as error:
             if not is_name_conflict(error):
                 raise
+        await self._remove_helper(run.task_id)
 
     async def _replace(self, task_id: str, mount: api.Mount) -> api.Mount:
         volume = await self._docker().volumes.get(mount.source)
@@ -104,3 +111,16 @@ class Subpaths:
     async def _run_in_thread(self, function: Callable[..., _T], *arguments: object) -> _T:
         loop = asyncio.get_running_loop()
         return await loop.run_in_executor(self._mounts.threads, function, *arguments)
+
+
+def _list_references(mounts: Iterable[api.Mount]) -> Iterator[api.Mount]:
+    """Yield mounts that mark the subpaths' volumes as used, and show none of their files.
+
+    If a volume and a tmpfs with options have the same target, the engine mounts only the tmpfs.
+    """
+    for number, name in enumerate(dict.fromkeys(m.source for m in mounts if m.volume_subpath)):
+        target = f"/dev/.swarm-volume-{number}"
+        yield api.Mount(type=api.MOUNT_TYPE_VOLUME, source=name, target=target, volume_no_copy=True)
+        yield api.Mount(
+            type=api.MOUNT_TYPE_TMPFS, target=target, read_only=True, tmpfs_options=["noexec"]
+        )
