@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 import shutil
+import socket
 import tarfile
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack
@@ -185,6 +186,17 @@ async def test_image_comes_from_peers_while_registry_is_down(
     source.peers = (asker.as_peer(),)
     shutil.rmtree(source.store.layout.directory)
     await source.unpack(reference)
+
+
+async def test_tag_comes_from_a_manager_while_registry_is_silent(
+    start_node, tmp_path: Path
+) -> None:
+    holder, asker = await start_node(), await start_node()
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        tag = f"127.0.0.1:{silent.getsockname()[1]}/app:1"
+        await holder.store.keep_pulled(write_image(tmp_path), tag)
+        asker.peers = (holder.as_peer(is_manager=True),)
+        await asker.unpack(tag)
 
 
 async def test_image_comes_from_a_peer_after_the_login_expires(start_node, registry: str) -> None:

@@ -135,12 +135,11 @@ class Puller:
     async def _pull_or_copy(self, reference: str, registry_auth: str) -> str:
         manifests: Sequence[bytes] = ()
         peers_first = False
-        if parse(reference).digest:
-            try:
-                manifests = await self._resolver.read_manifests(reference, registry_auth)
-            except RegistryError:
-                # skopeo can wait forever for a silent registry. It may still know a mirror.
-                peers_first = True
+        try:
+            manifests = await self._resolver.read_manifests(reference, registry_auth)
+        except RegistryError:
+            # skopeo can wait forever for a silent registry. It may still know a mirror.
+            peers_first = True
         if peers_first and (digest := await self._copy_from_peers(reference)):
             return digest
         try:

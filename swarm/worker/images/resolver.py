@@ -55,11 +55,16 @@ class Resolver:
             return api.ResolvedImage(failure=failure, error=str(error))
 
     async def read_manifests(self, reference: str, registry_auth: str) -> list[bytes]:
-        """Return the manifests of a digest for this machine, or raise RegistryError."""
+        """Return the manifests of a digest for this machine, or raise RegistryError.
+
+        A tag has none, because it can move. Its registry must answer all the same.
+        """
         machine = go_architecture(platform.machine())
-        return await self._ask(
-            reference, registry_auth, lambda remote, image: remote.read_manifests(image, machine)
-        )
+
+        def read(remote: RemoteRegistry, image: Reference) -> list[bytes]:
+            return remote.read_manifests(image, machine) if image.digest else []
+
+        return await self._ask(reference, registry_auth, read)
 
     async def _ask(
         self, reference: str, registry_auth: str, work: Callable[[RemoteRegistry, Reference], T]
