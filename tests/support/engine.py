@@ -6,7 +6,7 @@ import contextlib
 import ipaddress
 import json
 import os
-import random
+import secrets
 import shutil
 import signal
 import socket
@@ -28,7 +28,8 @@ class Engine:
         require(*DOCKER)
         self.directory = Path(tempfile.mkdtemp(prefix="engine"))
         self.socket_path = self.directory / "docker.sock"
-        self._bridge = f"dk{random.getrandbits(40):010x}"
+        # Unit tests seed `random`, so two test processes would draw the same name from it.
+        self._bridge = f"dk{secrets.token_hex(5)}"
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
@@ -77,7 +78,7 @@ class Engine:
             for network in ipaddress.ip_network("10.254.0.0/16").subnets(new_prefix=24)
             if not any(network.overlaps(other) for other in used)
         ]
-        network = random.choice(free)
+        network = secrets.choice(free)
         _run("ip", "link", "add", self._bridge, "type", "bridge")
         _run("ip", "addr", "add", f"{network[1]}/24", "dev", self._bridge)
         _run("ip", "link", "set", self._bridge, "up")

@@ -95,7 +95,8 @@ def test_forwarding_is_switched_on_again(cloud: Lab):
     cloud.create_service("web", "-p 8080:80")
     (task,) = cloud.wait_for_tasks("web", 1)
     assert "Repaired" not in node.read_log()
-    node.shell("echo 0 >/proc/sys/net/ipv4/ip_forward")
+    # Writing 0 to `ip_forward` does the same, but only if the namespace has inherited a 1.
+    node.shell("echo 0 >/proc/sys/net/ipv4/conf/eth0/forwarding")
     until(lambda: "forwarding on eth0" in node.read_log(), WAIT_S, "the repair is logged")
     wait_for_answer(cloud, 8080, task.id)
     assert node.read_log().count("Repaired") == 1
