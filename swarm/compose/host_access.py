@@ -56,6 +56,8 @@ def parse_device_request(fields: Fields, *capabilities: str) -> api.DeviceReques
 
 def _shares_namespace(fields: Fields, key: str, notes: list[Note]) -> bool:
     mode = fields.text(key)
+    if mode == "none":
+        raise fields.unsupported(key, "Remove it to get a private namespace.", "the value none")
     if mode not in ("", "host", "private"):
         notes.append(fields.note(key, f"is {mode}, which is ignored: only host is supported"))
     return mode == "host"

@@ -29,6 +29,7 @@ def with_network(settings: str) -> str:
         "isolation: hyperv",
         "umask: 0077",
         "cgroup_parent: limited.slice",
+        "ipc: none",
         "storage_opt: {size: 1G}",
         "blkio_config: {device_write_bps: [{path: /dev/sda, rate: 1mb}]}",
         "memswap_limit: 1g",
