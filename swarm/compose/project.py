@@ -43,3 +43,5 @@ class Project:
     dialect: Dialect
     contents: Contents = field(default_factory=dict[tuple[str, str], bytes])
     notes: tuple[Note, ...] = ()
+    # The services of the active profiles that were left out, because others were selected by name.
+    unselected: tuple[str, ...] = ()

@@ -27,6 +27,8 @@ class Chosen:
     notes: tuple[Note, ...]
     # True if services were selected by name, in which case unused resources are dropped.
     partly: bool
+    # The other services of the active profiles.
+    unselected: tuple[str, ...]
 
     def filter_used(self, section: str, named: dict[str, Mapping]) -> dict[str, Mapping]:
         """If services were selected by name, drop the resources that they don't use."""
@@ -56,10 +58,10 @@ def select_services(every: dict[str, Mapping], selection: Selection) -> Chosen:
         for name, service in every.items()
         if _is_enabled(service, wanted)
     }
-    if selection.services:
-        meant = _with_dependencies(selection.services, enabled)
-        enabled = {name: service for name, service in enabled.items() if name in meant}
-    return _without_providers(enabled, partly=bool(selection.services))
+    meant = _with_dependencies(selection.services or enabled, enabled)
+    kept, notes = _without_providers({name: enabled[name] for name in enabled if name in meant})
+    unselected = tuple(name for name in enabled if name not in meant)
+    return Chosen(kept, notes, bool(selection.services), unselected)
 
 
 def inactive_services(every: dict[str, Mapping], profiles: set[str]) -> list[str]:
@@ -112,7 +114,7 @@ def _implied_depends(service: Mapping) -> Iterator[tuple[str, Place]]:
             yield shared.text.removeprefix(_SERVICE), service.place_of(key)
 
 
-def _without_providers(services: dict[str, Mapping], *, partly: bool) -> Chosen:
+def _without_providers(services: dict[str, Mapping]) -> tuple[dict[str, Mapping], tuple[Note, ...]]:
     """Drop services that use a `provider` instead of an image, and warn about each."""
     provided = {name for name, service in services.items() if _is_provided(service)}
     notes = tuple(
@@ -128,7 +130,7 @@ def _without_providers(services: dict[str, Mapping], *, partly: bool) -> Chosen:
         for name, service in services.items()
         if name not in provided
     }
-    return Chosen(kept, notes, partly)
+    return kept, notes
 
 
 def _drop_depends(provided: set[str], service: Mapping) -> Mapping:

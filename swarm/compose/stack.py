@@ -21,6 +21,7 @@ from swarm.compose.service_spec import image_of, service_spec
 from swarm.compose.tree import Mapping, Scalar, as_mapping
 from swarm.compose.workflow import Workflow
 from swarm.model.messages import copy_with
+from swarm.model.stacks import short_name
 
 _COMPLETED = "service_completed_successfully"
 
@@ -67,6 +68,8 @@ class Stack:
     places: dict[str, Place]
     # The settings for `compose` commands, keyed by the service's name in the cluster.
     workflows: dict[str, Workflow]
+    # The short names of the file's services that the user hasn't selected.
+    unselected: tuple[str, ...]
 
     @property
     def names(self) -> list[str]:
@@ -81,7 +84,9 @@ class Stack:
             spec.ClearField("depends_on")
             spec.depends_on.extend(kept)
         builds = [build for build in self.builds if f"{self.name}_{build.service}" in names]
-        return replace(self, services=services, builds=builds)
+        others = (short_name(self.name, name) for name in self.names if name not in names)
+        unselected = *self.unselected, *others
+        return replace(self, services=services, builds=builds, unselected=unselected)
 
 
 def stack_of(project: Project, name: str) -> Stack:
@@ -121,7 +126,18 @@ def stack_of(project: Project, name: str) -> Stack:
         for key, node in nodes.items():
             own, _ = names.of_resource(key, Fields(node, key))
             places[f"{noun} {own}"] = node.place
-    return Stack(name, services, networks, secrets, configs, builds, notes, places, workflows)
+    return Stack(
+        name,
+        services,
+        networks,
+        secrets,
+        configs,
+        builds,
+        notes,
+        places,
+        workflows,
+        project.unselected,
+    )
 
 
 def _awaited_services(services: dict[str, Mapping]) -> set[str]:

@@ -302,6 +302,7 @@ FROM_USER = FieldLimits(
     list_items={
         "EndpointSpec.ports": PORTS_PER_SERVICE_MAX,
         "DeployStackRequest.services": OBJECTS_PER_STACK_MAX,
+        "DeployStackRequest.unselected_services": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.secrets": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.configs": OBJECTS_PER_STACK_MAX,
         "DeployStackRequest.networks": NETWORKS_PER_STACK_MAX,

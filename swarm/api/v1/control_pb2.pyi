@@ -2402,6 +2402,7 @@ class DeployStackRequest(_message.Message):
     CHECK_INDEX_FIELD_NUMBER: _builtins.int
     REGISTRY_AUTHS_FIELD_NUMBER: _builtins.int
     NETWORKS_FIELD_NUMBER: _builtins.int
+    UNSELECTED_SERVICES_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     name: _builtins.str
     prune: _builtins.bool
@@ -2424,6 +2425,10 @@ class DeployStackRequest(_message.Message):
     def networks(self) -> _containers.RepeatedCompositeFieldContainer[_network_pb2.NetworkSpec]:
         """The stack's own networks. They are created in the same transaction as its services."""
 
+    @_builtins.property
+    def unselected_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The short names of the file's services that the user hasn't selected. They only cause warnings."""
+
     def __init__(
         self,
         *,
@@ -2437,10 +2442,11 @@ class DeployStackRequest(_message.Message):
         check_index: _builtins.int | None = ...,
         registry_auths: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         networks: _abc.Iterable[_network_pb2.NetworkSpec] | None = ...,
+        unselected_services: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "configs", b"configs", "name", b"name", "networks", b"networks", "plan", b"plan", "prune", b"prune", "registry_auths", b"registry_auths", "request_id", b"request_id", "secrets", b"secrets", "services", b"services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "configs", b"configs", "name", b"name", "networks", b"networks", "plan", b"plan", "prune", b"prune", "registry_auths", b"registry_auths", "request_id", b"request_id", "secrets", b"secrets", "services", b"services", "unselected_services", b"unselected_services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__check_index: _TypeAlias = _typing.Literal["check_index"]  # noqa: Y015
     _WhichOneofArgType__check_index: _TypeAlias = _typing.Literal["_check_index", b"_check_index"]  # noqa: Y015

@@ -129,6 +129,7 @@ def deploy_request(
         networks=stack.networks,
         secrets=stack.secrets,
         configs=stack.configs,
+        unselected_services=stack.unselected,
         prune=prune,
         plan=plan,
         check_index=check_index,

@@ -5,6 +5,7 @@ from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.requests import RequestIds
 from swarm.manager.core.validate import releases, stack, stack_rollback
+from swarm.manager.core.validate.ambiguous_names import warn_of_unselected_services
 from swarm.manager.core.validate.node_support import warn_of_missing_names
 from swarm.manager.core.validate.release_result import specs_of
 from swarm.manager.core.validate.service import find_warnings_of_all
@@ -81,7 +82,9 @@ class StackMethods(ControlRequests):
 
         async with self.subnet_lock:
             await self.commit(request.request_id, build)
-        warnings = find_warnings_of_all(self.store, [*map(self._stored_spec, request.services)])
+        specs, unselected = [*map(self._stored_spec, request.services)], request.unselected_services
+        warnings = find_warnings_of_all(self.store, specs)
+        warnings += warn_of_unselected_services(self.store, request.name, specs, unselected)
         warnings += warn_of_missing_names(self.store, request.services)
         return api.DeployStackResponse(
             changes=changes or self._current_services(request.name), warnings=warnings

@@ -30,6 +30,23 @@ def warn_of_ambiguous_names(view: View, specs: Sequence[api.ServiceSpec]) -> Ite
                     yield f"{problem} {_describe_effect(name, owner, network.network_id, members)}"
 
 
+def warn_of_unselected_services(
+    view: View, stack: str, specs: Sequence[api.ServiceSpec], names: Sequence[str]
+) -> Iterator[str]:
+    """Yield a warning for each service that the stack lacks and whose name leads to another stack.
+
+    `specs` are the stack's stored specs, and `names` the short names of its unselected services.
+    """
+    networks = {n.network_id: n for spec in specs for n in overlay_networks_of(spec.task)}
+    for name in names:
+        for network in () if view.service_by_name(f"{stack}_{name}") else networks.values():
+            if other := _find_foreign_service(view, stack, network.network_id, name.lower()):
+                yield (
+                    f"Your service {name} doesn't exist yet, so its name leads to service {other} "
+                    f"on network {network.network_name}. Run `swarmctl compose up -d {name}`."
+                )
+
+
 def _find_foreign_service(view: View, stack: str, network_id: str, name: str) -> str:
     """Return a service of another stack that has this name on the network, or ""."""
     found = (

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.model.containers import compose_container_name, resolves_to_itself
+from swarm.model.messages import copy_with
 from swarm.model.networks import ip_of, split_link
 from swarm.model.stacks import project_of
 from swarm.worker.core.network.facts import DNS_ADDRESS, DOCKER_DNS_ADDRESS, LOCAL_NETWORK
@@ -80,6 +81,8 @@ class _Record(NamedTuple):
     starting: Sequence[str] = ()
     # A program that listens on its hostname has only its primary address, from /etc/hosts.
     is_primary: bool = False
+    # The values are virtual addresses that lead to no task at the moment.
+    is_idle: bool = False
 
 
 class NameTable:
@@ -92,6 +95,9 @@ class NameTable:
         self._records: dict[_Key, dict[str, _Record]] = {}
         self._asker_by_address: dict[str, Asker] = {}
         self._asker_by_task: dict[str, Asker] = {}
+        # The names that a task's stack has lost while the task ran. No other stack gets them, so
+        # that the last requests of a stack that is being removed don't go to a foreign database.
+        self._lost_names_by_task: dict[str, set[_Key]] = {}
 
     def set_networks(self, networks: Iterable[api.Network]) -> None:
         self._networks_by_id = {network.id: network for network in networks}
@@ -108,6 +114,8 @@ class NameTable:
                 continue
             if old is not None:
                 self._remove_service(old)
+                if old.stack and (service is None or service.networks != old.networks):
+                    self._record_lost_names(old)
             if service is not None:
                 self._add_service(service)
 
@@ -121,6 +129,8 @@ class NameTable:
         if asker.addresses:
             self._asker_by_task[asker.task_id] = asker
             self._asker_by_address |= dict.fromkeys(map(ip_of, asker.addresses), asker)
+        else:
+            self._lost_names_by_task.pop(asker.task_id, None)
 
     def find_asker(self, address: str) -> Asker | None:
         """Return the local task with the given IP address, or None."""
@@ -157,45 +167,58 @@ class NameTable:
         is_local = any(each.network_id == LOCAL_NETWORK.id for each in asker.addresses)
         return is_local or any(not network.spec.internal for network in self._list_networks(asker))
 
-    def _choose_values(self, asker: Asker, keys: Iterable[_Key]) -> list[str] | None:
+    def _choose_values(self, asker: Asker, keys: Sequence[_Key]) -> list[str] | None:
         """Return the values of the best record, and of those that share the name with it."""
+        is_reserved = not self._lost_names_by_task.get(asker.task_id, set[_Key]()).isdisjoint(keys)
         found = [
             (key[0], record)
             for key in dict.fromkeys(keys)
             for record in self._records.get(key, {}).values()
-            if not self._is_foreign_twin(asker, record)
+            if record.service.stack == asker.stack
+            or not (is_reserved or self._is_outranked_twin(asker, record))
         ]
         if not found:
             return None
 
         def rank(network_id: str, record: _Record) -> tuple[bool, int, int, bool, bool]:
-            # The oldest service wins between other stacks, so a newcomer can't take a name away.
-            is_foreign = record.service.stack != asker.stack
-            age = record.service.created_at_ns if is_foreign else 0
+            is_foreign, age = _rank_stack(asker, record)
             is_clear = not self._networks_by_id[network_id].spec.encrypted
             return is_foreign, record.kind, age, is_clear, not record.is_primary
 
         best_network_id, best = min(found, key=lambda pair: rank(*pair))
-        sharing = (
+        sharing = [
             record
             for network_id, record in found
             if network_id == best_network_id
             and record.service.stack == best.service.stack
             and record.kind <= max(best.kind, _Kind.ALIAS)
-        )
-        return _merge_values(asker, sharing)
+        ]
+        serving = (record for record in sharing if not record.is_idle)
+        return _merge_values(asker, serving) or _merge_values(asker, sharing)
 
-    def _is_foreign_twin(self, asker: Asker, record: _Record) -> bool:
-        """Return True for a task of another stack whose hostnames the asker's stack has too.
+    def _is_outranked_twin(self, asker: Asker, record: _Record) -> bool:
+        """Return True for a task whose numbered hostnames belong to another stack for this asker.
 
-        Such a task must not stand in for a replica that the asker's stack lacks at the moment.
+        Such a task must not stand in for a replica that the other stack lacks at the moment.
         """
-        service = record.service
-        return (record.kind == _Kind.HOSTNAME and service.stack != asker.stack) and any(
-            other.service.stack == asker.stack
+        if record.kind != _Kind.HOSTNAME:
+            return False
+        name = record.service.first_hostname
+        twins = (
+            other
             for link in asker.addresses
-            for other in self._records.get((link.network_id, service.first_hostname), {}).values()
+            for other in self._records.get((link.network_id, name), {}).values()
         )
+        best = min(twins, key=lambda other: _rank_stack(asker, other), default=record)
+        return best.service.stack != record.service.stack
+
+    def _record_lost_names(self, service: api.IngressService) -> None:
+        without_tasks = copy_with(service)
+        without_tasks.ClearField("backends")
+        names = _build_records(without_tasks)
+        for asker in self._asker_by_task.values():
+            if asker.stack == service.stack:
+                self._lost_names_by_task.setdefault(asker.task_id, set()).update(names)
 
     def _list_networks(self, asker: Asker) -> list[api.Network]:
         known = self._networks_by_id
@@ -227,6 +250,12 @@ def list_starting_namesakes(service: api.IngressService) -> list[api.IngressBack
 
 def _is_starting(backend: api.IngressBackend) -> bool:
     return backend.desired_state == api.TASK_STATE_RUNNING and not backend.ready
+
+
+def _rank_stack(asker: Asker, record: _Record) -> tuple[bool, int]:
+    """Rank the asker's stack first, and then the oldest service, which a newcomer can't oust."""
+    is_foreign = record.service.stack != asker.stack
+    return is_foreign, record.service.created_at_ns if is_foreign else 0
 
 
 def _rank_network(network: api.Network) -> tuple[bool, str]:
@@ -277,7 +306,7 @@ def _list_task_names(
                 if shared[0]:
                     links_by_name.setdefault(shared, {}).setdefault(rank, []).append(link)
     if service.first_hostname:
-        # This record exists even without a task, for `NameTable._is_foreign_twin`.
+        # This record exists even without a task, for `NameTable._is_outranked_twin`.
         yield service.first_hostname, _Record(service, _Kind.HOSTNAME, ())
     for (name, kind), links_by_rank in links_by_name.items():
         links = links_by_rank[min(links_by_rank)]
@@ -302,7 +331,7 @@ def _list_service_names(
             yield name, _Record(service, kind, values, starting)
         else:
             virtual = _pick_links(service.addresses, network)
-            yield name, _Record(service, kind, [*map(ip_of, virtual)])
+            yield name, _Record(service, kind, [*map(ip_of, virtual)], is_idle=not ready)
 
 
 def _pick_links(

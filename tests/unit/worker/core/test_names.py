@@ -43,16 +43,21 @@ def build_service(name, networks, host, *tasks, **fields):
     return service
 
 
+def build_table(services):
+    table = NameTable()
+    table.set_networks(
+        api.Network(id=key, spec={"annotations": {"name": key}, "encrypted": key == "zvault"})
+        for key in NUMBERS
+    )
+    table.update_services(services, complete=True)
+    return table
+
+
 def resolve(name, services, asker="wiki_app", networks="proxy wiki zvault"):
     """Return the sorted answer, after checking that the order of the services doesn't matter."""
     answers = []
     for ordered in itertools.permutations(services):
-        table = NameTable()
-        table.set_networks(
-            api.Network(id=key, spec={"annotations": {"name": key}, "encrypted": key == "zvault"})
-            for key in NUMBERS
-        )
-        table.update_services(ordered, complete=True)
+        table = build_table(ordered)
         client = Asker("t", build_links(networks, 250), asker, asker.rpartition("_")[0])
         answers.append(sorted(table.resolve_name(client, name) or ()))
     assert all(answer == answers[0] for answer in answers)
@@ -110,6 +115,29 @@ def test_missing_replica_is_not_replaced_by_another_stacks():
     ours = build_service("wiki_mq", "wiki", 20, first_hostname="mq-1")
     assert resolve("mq-2", [theirs]) == ["10.0.1.11"]
     assert resolve("mq-2", [theirs, ours]) == []
+    older = build_service("blog_mq", "proxy", 5, first_hostname="mq-1")
+    assert resolve("mq-2", [theirs, older]) == []
+
+
+def test_running_task_never_gets_a_foreign_service_for_a_removed_one():
+    table = build_table([SHOP_DB, WIKI_DB])
+    old, new = (Asker(key, build_links("proxy wiki", 250), stack="wiki") for key in "ab")
+    table.set_asker(old)
+    table.update_services([SHOP_DB], complete=True)
+    table.set_asker(new)
+    assert table.resolve_name(old, "db") is table.resolve_name(old, "tasks.db") is None
+    assert table.resolve_name(old, "db.proxy") == table.resolve_name(new, "db") == ["10.0.1.10"]
+    table.update_services([WIKI_DB], complete=False)
+    assert table.resolve_name(old, "db") == ["10.0.3.30"]
+
+
+@pytest.mark.parametrize(("state", "hosts"), [(READY, [10]), (STARTING, [10, 20])])
+def test_shared_alias_leaves_out_a_stopped_service(state, hosts):
+    green = build_service("wiki_green", "wiki", 10, ("a", state))
+    blue = build_service("wiki_blue", "wiki", 20)
+    for service in green, blue:
+        service.networks[0].aliases.append("api")
+    assert resolve("api", [green, blue]) == [f"10.0.3.{host}" for host in hosts]
 
 
 @pytest.mark.parametrize("name", ["es", "tasks.es"])

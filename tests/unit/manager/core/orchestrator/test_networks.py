@@ -11,6 +11,7 @@ from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft
 from swarm.manager.core.validate import InvalidRequest, networks, service, stack
+from swarm.manager.core.validate.ambiguous_names import warn_of_unselected_services
 from swarm.model.networks import ip_of
 from swarm.model.stacks import COMPOSE_LABEL, RUN_LABEL, STACK_LABEL
 
@@ -577,6 +578,9 @@ def test_name_of_another_stack_causes_a_warning(routed, db_networks, app_network
     found = service.find_warnings_of_all(routed.store, specs)
     problem = "The name db of service wiki_db also belongs to service shop_db on network proxy."
     assert [text.startswith(f"{problem} {warning}") for text in found] == [True] * bool(warning)
+    assert not [*warn_of_unselected_services(routed.store, "wiki", specs[1:], ["db"])]
+    found = warn_of_unselected_services(routed.store, "blog", [create("blog_app", "proxy")], ["db"])
+    assert "its name leads to service shop_db on network proxy" in next(found)
 
 
 @pytest.mark.parametrize("seed", range(5))
