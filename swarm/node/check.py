@@ -316,6 +316,8 @@ def has_link_type(kind: str) -> bool:
     without modules.
     """
     command = ["unshare", "--net", "ip", "link", "add", "swarm-check", "type", kind]
+    if kind == "vxlan":
+        command += ["id", "1"]
     try:
         return subprocess.run(command, capture_output=True, check=False).returncode == 0
     except OSError:

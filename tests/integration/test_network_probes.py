@@ -11,6 +11,7 @@ from contextlib import closing
 
 import pytest
 
+from swarm.node.check import has_link_type
 from swarm.worker.core.network.facts import inner_address
 from swarm.worker.network.kernel.open_requests import has_open_requests
 from swarm.worker.network.peers import PeerWatcher
@@ -77,3 +78,8 @@ async def test_node_is_silent_only_while_it_does_not_answer(pid: int) -> None:
             assert await reports.get() == {300}
             change_node_address(pid, "add", 300)
             assert await reports.get() == set()
+
+
+def test_check_finds_the_link_types_of_the_kernel() -> None:
+    assert all(map(has_link_type, ("veth", "bridge", "vxlan")))
+    assert not has_link_type("unknown")
