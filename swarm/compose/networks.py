@@ -76,7 +76,10 @@ def parse_references(
 
 def _parse_mode(mode: str, fields: Fields, *, has_networks: bool) -> list[api.NetworkReference]:
     if mode not in (*PREDEFINED, *_BRIDGE_MODES):
-        remedy = "Use networks instead, or run programs that must share a network in one container."
+        remedy = (
+            "Run programs that must share a network in one container. Or use networks: behind a "
+            "VPN, use only internal ones, publish no port, and use a proxy in the VPN's container."
+        )
         raise fields.unsupported("network_mode", remedy, f"the value {mode}")
     if has_networks:
         raise fields.error("network_mode", "can't be used together with networks")

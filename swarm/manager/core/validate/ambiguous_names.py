@@ -70,4 +70,6 @@ def _describe_effect(
                 f"{spec.annotations.name} can't find yours under this name, so it reaches the "
                 "other one. Put both of your services on one network."
             )
-    return "Each stack gets its own. From other stacks, use the service's full name."
+    if name == owner.annotations.name.lower():
+        return "From now on, stacks without their own reach yours. To avoid this, rename it."
+    return "Each stack gets its own. Other stacks get the older one, unless they use a full name."

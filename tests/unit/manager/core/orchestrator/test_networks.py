@@ -565,7 +565,7 @@ def test_agents_get_hostnames_before_tasks_are_ready(routed, template, hostnames
 )
 def test_name_of_another_stack_causes_a_warning(routed, db_networks, app_networks, warning):
     def create(name, on):
-        stack_name, _, alias = name.partition("_")
+        stack_name, _, alias = name.rpartition("_")
         spec = service_spec(routed, name, on, aliases=[alias])
         spec.annotations.labels[STACK_LABEL] = stack_name
         commit(routed, service.create(routed.store, spec, routed.ids, ""))
@@ -581,6 +581,8 @@ def test_name_of_another_stack_causes_a_warning(routed, db_networks, app_network
     assert not [*warn_of_unselected_services(routed.store, "wiki", specs[1:], ["db"])]
     found = warn_of_unselected_services(routed.store, "blog", [create("blog_app", "proxy")], ["db"])
     assert "its name leads to service shop_db on network proxy" in next(found)
+    (text,) = service.find_warnings_of_all(routed.store, [create("db", "proxy")])
+    assert "stacks without their own reach yours" in text
 
 
 @pytest.mark.parametrize("seed", range(5))
