@@ -8,8 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from swarm import api
+from swarm.worker.runtime.port import RuntimeRefused
 from tests.integration.test_runtime_networks import (
+    Node,
     node,
+    sh,
     test_host_shares_the_network_and_none_has_loopback,
     test_task_prepared_before_a_restart_gets_its_links,
 )
@@ -55,3 +59,9 @@ def podman() -> Iterator[Path]:
         # Podman sometimes leaves the /dev/shm of a removed container mounted.
         for mount in mounts_of(folder):
             subprocess.run(["umount", mount.split()[4]], check=False)
+
+
+async def test_subpath_is_refused(node: Node) -> None:
+    mount = api.Mount(type=api.MOUNT_TYPE_VOLUME, source="data", target="/v", volume_subpath="a")
+    with pytest.raises(RuntimeRefused, match="Podman's Docker API can't mount a subpath"):
+        await node.runtime.prepare(sh("part", "true", mounts=[mount]))

@@ -21,6 +21,7 @@ from swarm.worker.network.kernel.namespace import NAMESPACES
 from swarm.worker.runtime.docker.engine_networks import remove_if_unused
 from swarm.worker.runtime.docker.errors import engine_errors
 from swarm.worker.runtime.docker.network_driver import NetworkDriver, endpoint_config, listener_pid
+from swarm.worker.runtime.docker.podman import is_podman
 from swarm.worker.runtime.namespaces import TaskNamespaces
 from swarm.worker.runtime.port import Identity, RuntimeFailed, TaskLinks, TaskNetwork, TaskRun
 
@@ -42,15 +43,14 @@ class DockerNetworks:
 
     async def use_router(self, links: TaskLinks, engine_url: str) -> str:
         """Set up overlay networking, and return "" on success or the reason for failure."""
-        components: list[dict[str, Any]] = (await self._docker().version()).get("Components") or []
-        is_podman = any("Podman" in component["Name"] for component in components)
+        on_podman = await is_podman(self._docker())
         pid = listener_pid(engine_url.removeprefix("unix://"))
         if not pid:
             return f"Docker at {engine_url} doesn't run directly on this machine"
         self._driver.links = links
-        if not is_podman:
+        if not on_podman:
             await self._driver.serve()
-        needed = NAMESPACES if is_podman else self._driver.socket_path
+        needed = NAMESPACES if on_podman else self._driver.socket_path
         if not _is_visible_to(pid, needed):
             await self._driver.close()
             return f"Docker can't see {needed}, as happens when it runs without root"

@@ -19,6 +19,7 @@ from swarm.model.messages import copy_with
 from swarm.model.volumes import is_named_volume
 from swarm.worker.runtime.docker.container_config import container_config
 from swarm.worker.runtime.docker.errors import is_name_conflict
+from swarm.worker.runtime.docker.podman import is_podman
 from swarm.worker.runtime.mounts import read_host_mounts
 from swarm.worker.runtime.oci.volume_mounts import VolumeMounts
 from swarm.worker.runtime.port import CLUSTER_LABEL, Identity, RuntimeRefused, TaskRun
@@ -36,7 +37,15 @@ class Subpaths:
     async def provide(self, run: TaskRun, image: str) -> list[api.Mount]:
         """Return the task's mounts in a form that the engine knows, or raise RuntimeRefused."""
         mounts = list(run.container.mounts)
-        if not any(mount.volume_subpath for mount in mounts) or self._engine_has_subpaths():
+        if not any(mount.volume_subpath for mount in mounts):
+            return mounts
+        if await is_podman(self._docker()):
+            raise RuntimeRefused(
+                "Podman's Docker API can't mount a subpath of a volume. Use a volume of its own, "
+                "or start swarmd with `--runtime oci`.",
+                "mounts",
+            )
+        if self._engine_has_subpaths():
             return mounts
         await self._create_volumes(run, image)
         return [

@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 from swarm import api
 from swarm.worker.runtime.docker.container_config import container_config
@@ -13,7 +14,7 @@ from tests.support.task_runs import make_run
 async def test_current_engine_gets_the_subpath() -> None:
     mount = api.Mount(type=api.MOUNT_TYPE_VOLUME, source="data", target="/v", volume_subpath="a")
     run, identity = make_run("t", "t", "image", mounts=[mount]), Identity("c", "n")
-    engine: Any = SimpleNamespace(api_version="v1.45")
+    engine: Any = SimpleNamespace(api_version="v1.45", version=AsyncMock(return_value={}))
     assert await Subpaths(lambda: engine, identity).provide(run, "image") == [mount]
     (sent,) = container_config(run, identity, (), "image")["HostConfig"]["Mounts"]
     assert sent["VolumeOptions"]["Subpath"] == "a"
