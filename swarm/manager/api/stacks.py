@@ -82,9 +82,11 @@ class StackMethods(ControlRequests):
 
         async with self.subnet_lock:
             await self.commit(request.request_id, build)
-        specs, unselected = [*map(self._stored_spec, request.services)], request.unselected_services
+        specs = [*map(self._stored_spec, request.services)]
         warnings = find_warnings_of_all(self.store, specs)
-        warnings += warn_of_unselected_services(self.store, request.name, specs, unselected)
+        warnings += warn_of_unselected_services(
+            self.store, request.name, specs, request.unselected_services
+        )
         warnings += warn_of_missing_names(self.store, request.services)
         return api.DeployStackResponse(
             changes=changes or self._current_services(request.name), warnings=warnings

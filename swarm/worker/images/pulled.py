@@ -138,7 +138,7 @@ class Puller:
         try:
             manifests = await self._resolver.read_manifests(reference, registry_auth)
         except RegistryError:
-            # skopeo can wait forever for a silent registry. It may still know a mirror.
+            # skopeo can hang on a silent registry. It is still tried last, as it may use a mirror.
             peers_first = True
         if peers_first and (digest := await self._copy_from_peers(reference)):
             return digest

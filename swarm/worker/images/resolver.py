@@ -57,7 +57,7 @@ class Resolver:
     async def read_manifests(self, reference: str, registry_auth: str) -> list[bytes]:
         """Return the manifests of a digest for this machine, or raise RegistryError.
 
-        A tag has none, because it can move. Its registry must answer all the same.
+        For a tag, only check that the registry answers, and return an empty list.
         """
         machine = go_architecture(platform.machine())
 

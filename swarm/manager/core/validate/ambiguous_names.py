@@ -19,8 +19,7 @@ def warn_of_ambiguous_names(view: View, specs: Sequence[api.ServiceSpec]) -> Ite
         specs_by_stack.setdefault(project_of(spec), []).append(spec)
     for stack, members in specs_by_stack.items():
         owner_by_name = {name: spec for spec in members for _, name in dns_names_of(spec)}
-        networks = {n.network_id: n for spec in members for n in overlay_networks_of(spec.task)}
-        for network in networks.values():
+        for network in _list_networks(members):
             for name, owner in owner_by_name.items():
                 if other := _find_foreign_service(view, stack, network.network_id, name):
                     problem = (
@@ -37,14 +36,21 @@ def warn_of_unselected_services(
 
     `specs` are the stack's stored specs, and `names` the short names of its unselected services.
     """
-    networks = {n.network_id: n for spec in specs for n in overlay_networks_of(spec.task)}
+    networks = _list_networks(specs)
     for name in names:
-        for network in () if view.service_by_name(f"{stack}_{name}") else networks.values():
+        if view.service_by_name(f"{stack}_{name}"):
+            continue
+        for network in networks:
             if other := _find_foreign_service(view, stack, network.network_id, name.lower()):
                 yield (
                     f"Your service {name} doesn't exist yet, so its name leads to service {other} "
                     f"on network {network.network_name}. Run `swarmctl compose up -d {name}`."
                 )
+
+
+def _list_networks(specs: Sequence[api.ServiceSpec]) -> list[api.NetworkReference]:
+    by_id = {each.network_id: each for spec in specs for each in overlay_networks_of(spec.task)}
+    return list(by_id.values())
 
 
 def _find_foreign_service(view: View, stack: str, network_id: str, name: str) -> str:

@@ -197,9 +197,9 @@ class NameTable:
         return _merge_values(asker, serving) or _merge_values(asker, sharing)
 
     def _is_outranked_twin(self, asker: Asker, record: _Record) -> bool:
-        """Return True for a task whose numbered hostnames belong to another stack for this asker.
+        """Return True if a stack that the asker prefers has the same numbered hostnames.
 
-        Such a task must not stand in for a replica that the other stack lacks at the moment.
+        If `mq-1` leads to one stack, `mq-2` must not lead to another, even if the first lacks it.
         """
         if record.kind != _Kind.HOSTNAME:
             return False
@@ -253,7 +253,7 @@ def _is_starting(backend: api.IngressBackend) -> bool:
 
 
 def _rank_stack(asker: Asker, record: _Record) -> tuple[bool, int]:
-    """Rank the asker's stack first, and then the oldest service, which a newcomer can't oust."""
+    """Return a sort key that puts the asker's stack first, and other services oldest first."""
     is_foreign = record.service.stack != asker.stack
     return is_foreign, record.service.created_at_ns if is_foreign else 0
 

@@ -74,7 +74,7 @@ class Subpaths:
         return f"swarm-volumes-{self._identity.cluster_id}-{task_id}"
 
     async def _create_volumes(self, run: TaskRun, image: str) -> None:
-        """Let the engine create and fill the task's volumes, for a container that never runs."""
+        """Make the engine create and fill the task's volumes, by creating a temporary container."""
         volumes = list(map(copy_with, filter(is_named_volume, run.container.mounts)))
         for number, volume in enumerate(volumes):
             if volume.volume_subpath:
