@@ -5,25 +5,36 @@ They are labels of the service, so Compose files and Docker's own clients carry 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
 from difflib import get_close_matches
 from typing import Any, Generic, TypeVar
 
 from swarm import api
+from swarm.model.modes import mode_name
 from swarm.model.units import ellipsis, parse_duration
 
 _Value = TypeVar("_Value")
 _SHOWN_LENGTH_MAX = 80
+# A word that is at least this similar to one of ours is taken for a typo, such as "shedule".
+_TYPO_SIMILARITY = 0.8
+# This add-on for Docker Swarm has labels that only look like a typo.
+_FOREIGN_PREFIX = "swarm.autoscaler"
 
 
 @dataclass(frozen=True, slots=True)
 class Setting(Generic[_Value]):
-    """A label with its default. `parse` raises ValueError if a value is invalid."""
+    """A label with its default. `parse` raises ValueError if a value is invalid.
+
+    Errors suggest `example`, or else the default. If `modes` isn't empty, only services with one of
+    these modes may have the label. They are named as in `service ls`.
+    """
 
     label: str
     default: str
     parse: Callable[[str], _Value]
+    example: str = ""
+    modes: tuple[str, ...] = ()
 
     def value_in(self, spec: api.ServiceSpec) -> _Value:
         return self.parse(spec.annotations.labels.get(self.label, self.default))
@@ -53,19 +64,26 @@ MULTI_WRITER = Setting("swarm.volumes.multi-writer", "false", _parse_switch)
 # These volumes and folders are the same on every node, so they tie no task to a node.
 SHARED_VOLUMES = Setting("swarm.volumes.shared", "", _parse_names)
 
-_SETTING_BY_LABEL: Mapping[str, Setting[Any]] = {
-    setting.label: setting for setting in (RESTART_MAX_DELAY, MULTI_WRITER, SHARED_VOLUMES)
-}
-_PREFIXES = ("swarm.restart.", "swarm.volumes.")
+_SETTINGS: tuple[Setting[Any], ...] = (
+    RESTART_MAX_DELAY,
+    MULTI_WRITER,
+    SHARED_VOLUMES,
+)
+_SETTING_BY_LABEL = {setting.label: setting for setting in _SETTINGS}
+_TOPICS = frozenset(label.split(".")[1] for label in _SETTING_BY_LABEL)
 
 
 def is_setting(label: str) -> bool:
     """Return True if the label is reserved for settings, even if it is misspelled."""
-    return label.startswith(_PREFIXES)
+    if not label.startswith("swarm.") or label.startswith(_FOREIGN_PREFIX):
+        return False
+    topic = label[:_SHOWN_LENGTH_MAX].split(".")[1]
+    return bool(get_close_matches(topic, _TOPICS, cutoff=_TYPO_SIMILARITY))
 
 
-def check_settings(labels: Mapping[str, str]) -> None:
-    """Raise ValueError if a setting is unknown or has an invalid value."""
+def check_settings(spec: api.ServiceSpec) -> None:
+    """Raise ValueError if a setting is unknown, is invalid, or doesn't fit the service's mode."""
+    labels = spec.annotations.labels
     for label in sorted(filter(is_setting, labels)):
         if label not in _SETTING_BY_LABEL:
             shown = ellipsis(label, _SHOWN_LENGTH_MAX)
@@ -75,6 +93,12 @@ def check_settings(labels: Mapping[str, str]) -> None:
         try:
             setting.parse(labels[label])
         except ValueError as error:
+            example = setting.example or setting.default
             raise ValueError(
-                f"The label {label} is invalid: {error}. Use a value such as {setting.default}."
+                f"The label {label} is invalid: {error}. Use a value such as {example}."
             ) from None
+        if setting.modes and mode_name(spec) not in setting.modes:
+            modes = " or ".join(mode.replace(" ", "-") for mode in setting.modes)
+            raise ValueError(
+                f"The label {label} needs the mode {modes}. Change the mode, or remove the label."
+            )

@@ -91,12 +91,19 @@ class Reconciler:
     It runs only on the leader.
     Call `start` once the first entry of the term is applied. Then call `handle` with the changes of
     every applied entry, and whenever `next_wakeup` is reached. `raft_status` is called only for
-    membership decisions.
+    membership decisions. Without `autopilot`, it starts nothing that only the time or the load
+    causes. A dry run needs that, because it skips through time.
     """
 
     def __init__(
-        self, ids: Ids, raft_status: Callable[[], Status], budget: Budget | None = None
+        self,
+        ids: Ids,
+        raft_status: Callable[[], Status],
+        budget: Budget | None = None,
+        *,
+        autopilot: bool = True,
     ) -> None:
+        self._autopilot = autopilot
         self._ids = ids
         self._raft_status = raft_status
         self._budget = budget or Budget()

@@ -2,7 +2,12 @@
 
 import pytest
 
+from swarm import api
 from swarm.model.settings import check_settings
+
+
+def labelled(labels: dict[str, str]) -> api.ServiceSpec:
+    return api.ServiceSpec(annotations=api.Annotations(labels=labels))
 
 
 @pytest.mark.parametrize(
@@ -14,6 +19,6 @@ from swarm.model.settings import check_settings
     ],
 )
 def test_wrong_setting_is_refused_with_a_remedy(label, value, error):
-    check_settings({"swarm.restart.max-delay": "0", "swarm.cronjob.enable": "true"})
+    check_settings(labelled({"swarm.restart.max-delay": "0", "swarm.cronjob.enable": "true"}))
     with pytest.raises(ValueError, match=error):
-        check_settings({label: value})
+        check_settings(labelled({label: value}))

@@ -47,7 +47,7 @@ class DryRun:
         # The names of the services whose completion the planned change waits for.
         self._awaited: set[str] = set()
         self._now, self._began_ns = 0.0, now_ns
-        self._reconciler = Reconciler(ids, self._raft_status)
+        self._reconciler = Reconciler(ids, self._raft_status, autopilot=False)
         self._reconciler.start(store, self._now)
         for node in store.nodes():
             if node.status.state == api.NODE_STATE_READY:

@@ -80,7 +80,7 @@ def _restart_warnings(policy: api.RestartPolicy) -> list[str]:
 
 def _check_settings(spec: api.ServiceSpec) -> None:
     try:
-        settings.check_settings(spec.annotations.labels)
+        settings.check_settings(spec)
     except ValueError as error:
         raise InvalidRequest(str(error)) from None
 
