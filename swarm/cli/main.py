@@ -44,6 +44,7 @@ _VERBS = (
         "cluster.diagnose:diagnose",
         "Collect information for a bug report, without secrets",
     ),
+    lazy_verb("drill", "drill:drill", "Show what the loss of a node or a zone would break"),
     lazy_verb("events", "events:events", "Get real time events from the server"),
     lazy_verb("images", "image.group:ls", "List images"),
     lazy_verb("info", "cluster.system:info", "Display system-wide information"),

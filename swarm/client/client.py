@@ -412,6 +412,10 @@ class Cluster(_Calls):
     def explain(self, request: api.ExplainRequest) -> api.ExplainResponse:
         return self._connection.call(lambda s: s.control.Explain, request)
 
+    def drill(self, request: api.DrillRequest) -> Iterator[api.DrillResponse]:
+        """Yield an overview, and then what each loss of nodes would break."""
+        return self._connection.follow(lambda s: s.control.Drill, request, resume=False)
+
     def watch(
         self, request: api.WatchRequest | Callable[[], api.WatchRequest]
     ) -> Iterator[api.WatchResponse]:

@@ -53,10 +53,18 @@ def _parse_switch(text: str) -> bool:
     return text == "true"
 
 
+def _parse_drill_choice(text: str) -> str:
+    if text not in ("check", "accept"):
+        raise ValueError("it must be check or accept")
+    return text
+
+
 def _parse_names(text: str) -> frozenset[str]:
     return frozenset(name.strip().rstrip("/") for name in text.split(","))
 
 
+# With "accept", the drill lists the service's findings, but doesn't fail because of them.
+DRILL = Setting("swarm.drill", "check", _parse_drill_choice, example="accept")
 # A longer limit would keep an application down long after its database is back (KEP-4603).
 RESTART_MAX_DELAY = Setting("swarm.restart.max-delay", "1m", _parse_delay_ns)
 # If true, the service's program can share a volume with other writers.
@@ -65,6 +73,7 @@ MULTI_WRITER = Setting("swarm.volumes.multi-writer", "false", _parse_switch)
 SHARED_VOLUMES = Setting("swarm.volumes.shared", "", _parse_names)
 
 _SETTINGS: tuple[Setting[Any], ...] = (
+    DRILL,
     RESTART_MAX_DELAY,
     MULTI_WRITER,
     SHARED_VOLUMES,

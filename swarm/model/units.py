@@ -7,6 +7,7 @@ Sources: Go's `time.ParseDuration`, docker/go-units, docker/cli `opts.NanoCPUs`.
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from unicodedata import east_asian_width
 
 NS_PER_US = 1_000
@@ -207,6 +208,12 @@ def ellipsis(text: str, width: int) -> str:
             break
         kept += 1
     return text[:kept] + "…"
+
+
+def join_names(names: Sequence[str], shown: int = 5) -> str:
+    """Return a text such as "a, b, c and 4 more"."""
+    more = f" and {len(names) - shown} more" if len(names) > shown else ""
+    return ", ".join(names[:shown]) + more
 
 
 def _escape_char(char: str) -> str:

@@ -32,6 +32,7 @@ from swarm.manager.errors import Unavailable
 from swarm.manager.image_nodes import ImageNodes
 from swarm.manager.logs import LogBroker
 from swarm.manager.manager import Manager, RemovedFromCluster
+from swarm.manager.rehearsals import Rehearsals
 from swarm.manager.storage.raft_disk import RaftDisk
 from swarm.model.networks import join_address_of
 from swarm.node.addresses import LOOPBACK, Addresses, is_local_address
@@ -101,6 +102,7 @@ class ManagerServer:
         self._attached = AttachBroker(self.manager, self._open_channel)
         agents = Agents(self.manager, self._open_node_channel)
         self._image_nodes = ImageNodes(self.manager, agents, self._bundle)
+        rehearsals = Rehearsals(self.manager)
         self.control = ControlApi(
             self.manager,
             self.forwarding,
@@ -111,6 +113,7 @@ class ManagerServer:
             agents=agents,
             usages=Usages(agents),
             node_volumes=NodeVolumes(agents),
+            rehearsals=rehearsals,
         )
         self.metrics: ManagerMetrics | None = None
         if config.metrics_addr:

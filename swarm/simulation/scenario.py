@@ -112,6 +112,7 @@ WORKLOADS = {
     "reservations": 4,
     "health_checks": 3,
     "drains": 4,
+    "drills": 2,
     "refusals": 3,
     "inspections": 3,
     "networks": 3,

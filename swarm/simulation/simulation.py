@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from swarm.simulation.cluster import Cluster
 from swarm.simulation.convergence import why_not_converged
 from swarm.simulation.databases import DatabaseUser, follow_advice
+from swarm.simulation.drills import check_drill
 from swarm.simulation.invariants import files, ingress
 from swarm.simulation.invariants.refusals import check_indexes
 from swarm.simulation.loop import spawn
@@ -123,6 +124,8 @@ def _run_scenario(cluster: Cluster, nemesis: Nemesis) -> None:
     cluster.invariants.history.check_linearizable()
     for host in cluster.managers():
         check_indexes(host.store)
+    if "drills" in scenario.workloads:
+        check_drill(cluster)
 
 
 def _await_convergence(cluster: Cluster, asked: Callable[[], bool]) -> None:

@@ -67,6 +67,7 @@ BUGS = {
     "acknowledged-on-change": Bug(*ACKNOWLEDGED),
     "acknowledged-on-receipt": Bug(*ACKNOWLEDGED),
     "acknowledged-when-relayed": Bug(*ACKNOWLEDGED),
+    "drill-ignores-volumes": Bug("a drill predicts which services stay down", needs="drills"),
     "address-freed-early": Bug("an address has one owner", needs="networks"),
     "agent-trusts-manager": Bug(
         "an agent gives only the host access that it allows", needs="host_access"

@@ -8,6 +8,7 @@ from swarm.api.v1 import calls_pb2 as swarm_dot_api_dot_v1_dot_calls__pb2
 from swarm.api.v1 import container_pb2 as swarm_dot_api_dot_v1_dot_container__pb2
 from swarm.api.v1 import control_pb2 as swarm_dot_api_dot_v1_dot_control__pb2
 from swarm.api.v1 import disk_pb2 as swarm_dot_api_dot_v1_dot_disk__pb2
+from swarm.api.v1 import drill_pb2 as swarm_dot_api_dot_v1_dot_drill__pb2
 from swarm.api.v1 import image_pb2 as swarm_dot_api_dot_v1_dot_image__pb2
 from swarm.api.v1 import registry_pb2 as swarm_dot_api_dot_v1_dot_registry__pb2
 
@@ -129,6 +130,11 @@ class ControlStub:
                 '/swarm.api.v1.Control/Explain',
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.ExplainRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.ExplainResponse.FromString,
+                _registered_method=True)
+        self.Drill = channel.unary_stream(
+                '/swarm.api.v1.Control/Drill',
+                request_serializer=swarm_dot_api_dot_v1_dot_drill__pb2.DrillRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_drill__pb2.DrillResponse.FromString,
                 _registered_method=True)
         self.CreateSecret = channel.unary_unary(
                 '/swarm.api.v1.Control/CreateSecret',
@@ -524,6 +530,12 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Explain(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Drill(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -972,6 +984,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.Explain,
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.ExplainRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.ExplainResponse.SerializeToString,
+            ),
+            'Drill': grpc.unary_stream_rpc_method_handler(
+                    servicer.Drill,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_drill__pb2.DrillRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_drill__pb2.DrillResponse.SerializeToString,
             ),
             'CreateSecret': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateSecret,
@@ -1745,6 +1762,33 @@ class Control:
             '/swarm.api.v1.Control/Explain',
             swarm_dot_api_dot_v1_dot_control__pb2.ExplainRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_control__pb2.ExplainResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Drill(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/swarm.api.v1.Control/Drill',
+            swarm_dot_api_dot_v1_dot_drill__pb2.DrillRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_drill__pb2.DrillResponse.FromString,
             options,
             channel_credentials,
             insecure,

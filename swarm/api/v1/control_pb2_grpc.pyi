@@ -12,6 +12,7 @@ from swarm.api.v1 import calls_pb2 as _calls_pb2
 from swarm.api.v1 import container_pb2 as _container_pb2
 from swarm.api.v1 import control_pb2 as _control_pb2
 from swarm.api.v1 import disk_pb2 as _disk_pb2
+from swarm.api.v1 import drill_pb2 as _drill_pb2
 from swarm.api.v1 import image_pb2 as _image_pb2
 from swarm.api.v1 import registry_pb2 as _registry_pb2
 import abc as _abc_1
@@ -58,6 +59,7 @@ class ControlStub:
     ServiceHistory: _grpc.UnaryUnaryMultiCallable[_control_pb2.ServiceHistoryRequest, _control_pb2.ServiceHistoryResponse]
     Plan: _grpc.UnaryUnaryMultiCallable[_control_pb2.PlanRequest, _control_pb2.PlanResponse]
     Explain: _grpc.UnaryUnaryMultiCallable[_control_pb2.ExplainRequest, _control_pb2.ExplainResponse]
+    Drill: _grpc.UnaryStreamMultiCallable[_drill_pb2.DrillRequest, _drill_pb2.DrillResponse]
     CreateSecret: _grpc.UnaryUnaryMultiCallable[_control_pb2.CreateSecretRequest, _control_pb2.CreateSecretResponse]
     GetSecret: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetSecretRequest, _control_pb2.GetSecretResponse]
     ListSecrets: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListSecretsRequest, _control_pb2.ListSecretsResponse]
@@ -148,6 +150,7 @@ class ControlAsyncStub(ControlStub):
     ServiceHistory: _aio.UnaryUnaryMultiCallable[_control_pb2.ServiceHistoryRequest, _control_pb2.ServiceHistoryResponse]  # type: ignore[assignment]
     Plan: _aio.UnaryUnaryMultiCallable[_control_pb2.PlanRequest, _control_pb2.PlanResponse]  # type: ignore[assignment]
     Explain: _aio.UnaryUnaryMultiCallable[_control_pb2.ExplainRequest, _control_pb2.ExplainResponse]  # type: ignore[assignment]
+    Drill: _aio.UnaryStreamMultiCallable[_drill_pb2.DrillRequest, _drill_pb2.DrillResponse]  # type: ignore[assignment]
     CreateSecret: _aio.UnaryUnaryMultiCallable[_control_pb2.CreateSecretRequest, _control_pb2.CreateSecretResponse]  # type: ignore[assignment]
     GetSecret: _aio.UnaryUnaryMultiCallable[_control_pb2.GetSecretRequest, _control_pb2.GetSecretResponse]  # type: ignore[assignment]
     ListSecrets: _aio.UnaryUnaryMultiCallable[_control_pb2.ListSecretsRequest, _control_pb2.ListSecretsResponse]  # type: ignore[assignment]
@@ -343,6 +346,13 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.ExplainRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.ExplainResponse, _abc.Awaitable[_control_pb2.ExplainResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def Drill(
+        self,
+        request: _drill_pb2.DrillRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_drill_pb2.DrillResponse], _abc.AsyncIterator[_drill_pb2.DrillResponse]]: ...
 
     @_abc_1.abstractmethod
     def CreateSecret(

@@ -29,6 +29,8 @@ swarmctl service create --name web --replicas 3 -p 8080:8000 swarm/demo
 swarmctl service ps web
 # List the services, and how many copies of each are running
 swarmctl service ls
+# Check if the cluster would survive the loss of n2
+swarmctl drill --lose n2
 # Run five copies
 swarmctl service scale web=5
 # Set a variable. The copies are replaced one after another

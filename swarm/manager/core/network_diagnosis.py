@@ -12,8 +12,8 @@ from functools import cache
 from swarm import api
 from swarm.manager.core.store.objects import is_down
 from swarm.model.networks import describe_overlaps, has_networks
+from swarm.model.units import join_names
 
-_NAMES_SHOWN = 5
 _OVERLAPS_SHOWN = 5
 
 Reports = Mapping[str, api.ExamineNetworkResponse]
@@ -37,7 +37,7 @@ def list_faults(
     for symptom in api.PathSymptom.values():
         for node_id, peer_ids, fault in _blame_nodes(reports, symptom):
             if node_id in focus or peer_ids & focus:
-                peers = _join_names(sorted(hostnames[key] for key in peer_ids))
+                peers = join_names(sorted(hostnames[key] for key in peer_ids))
                 problem = f"Tests with {peers} failed. {fault.problem}"
                 faults.append(_build_fault(hostnames[node_id], problem, fault.command))
     return sorted(faults, key=lambda fault: fault.hostname)
@@ -111,11 +111,6 @@ def _blame_nodes(
     for node_id, peer_ids in peers.items():
         if any(suspicion.get(peer, (0, False)) <= suspicion[node_id] for peer in peer_ids):
             yield node_id, peer_ids, failures[node_id].fault
-
-
-def _join_names(names: Sequence[str]) -> str:
-    more = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""
-    return ", ".join(names[:_NAMES_SHOWN]) + more
 
 
 def _build_fault(hostname: str, problem: str, command: str) -> api.NetworkFault:

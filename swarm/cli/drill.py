@@ -1,0 +1,157 @@
+"""`swarmctl drill`: says what the loss of a node or a zone would break."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+import textwrap
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+
+import click
+
+from swarm import api
+from swarm.cli.framework import flags
+from swarm.cli.framework.command import docker_command
+from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.session import Session
+from swarm.cli.output.tables import Column, print_list
+from swarm.model.units import NS_PER_SECOND, format_duration, join_names
+
+EXIT_NOT_SURVIVED = 2
+_WORD_BY_RESULT = {
+    api.DRILL_RESULT_SURVIVES: "survives",
+    api.DRILL_RESULT_ACCEPTED: "accepted",
+    api.DRILL_RESULT_GAP: "gap",
+    api.DRILL_RESULT_STAYS_DOWN: "stays down",
+}
+_COLUMNS = (Column("Lose", "LOSE"), Column("Result", "RESULT"), Column("Findings", "FINDINGS"))
+# In a longer drill, the losses without findings are only counted.
+_LOSSES_LISTED_MAX = 10
+_RESULT_WIDTH = len("STAYS DOWN   ")
+_TEXT_WIDTH_MIN = 40
+
+
+@docker_command(
+    "drill",
+    help="Show what the loss of a node or a zone would break",
+    epilog="The drill runs on a copy of the cluster's state, and changes nothing. It exits with 2 "
+    "if something would stay down.",
+)
+@click.option(
+    "--by",
+    type=flags.STRING,
+    help="Lose all nodes with the same value of a label, such as node.labels.zone",
+)
+@flags.format_option()
+@flags.list_option("--lose", help="Try only the loss of these nodes together, such as n1,n2")
+@flags.docker_bool_option("--strict", help="Also exit with 2 if a service would have a gap")
+@click.option("--timeout", type=flags.DURATION, default="1m", help="Give up after this time")
+@click.pass_obj
+def drill(
+    session: Session,
+    by: str | None,
+    format: str | None,
+    lose: Sequence[str],
+    strict: bool,
+    timeout: int,
+) -> None:
+    deadline = time.monotonic() + timeout / NS_PER_SECOND
+    names = [name for value in lose for name in value.split(",")]
+    responses = session.client.cluster.drill(api.DrillRequest(by=by, lose=names))
+    overview = next(responses)
+    losses: list[api.Loss] = []
+    for response in responses:
+        losses += response.losses
+        if time.monotonic() > deadline:
+            break
+    if format:
+        print_list(map(_to_row, losses), _COLUMNS, format=format)
+    else:
+        click.echo("\n".join([*_format_table(losses), "", _summarize(losses)]))
+    for note in overview.notes:
+        click.echo(note, err=bool(format))
+    if len(losses) < overview.losses_planned:
+        raise CliError(
+            f"The drill tried only {len(losses)} of {overview.losses_planned} losses within "
+            f"{format_duration(timeout)}. Raise --timeout."
+        )
+    failing = api.DRILL_RESULT_GAP if strict else api.DRILL_RESULT_STAYS_DOWN
+    if any(loss.result >= failing for loss in losses):
+        raise click.exceptions.Exit(EXIT_NOT_SURVIVED)
+
+
+def _to_row(loss: api.Loss) -> dict[str, object]:
+    findings = [
+        {
+            "Service": finding.service_name,
+            "Result": _WORD_BY_RESULT[finding.result],
+            "Problem": finding.problem,
+            "Remedy": finding.remedy,
+            "Accepted": finding.accepted,
+        }
+        for finding in loss.findings
+    ]
+    result = _WORD_BY_RESULT[loss.result]
+    return {"Lose": loss.name, "NodeIDs": [*loss.node_ids], "Result": result, "Findings": findings}
+
+
+def _format_table(losses: Sequence[api.Loss]) -> Iterator[str]:
+    """Yield the lines of a table in which each result stands next to its own findings."""
+    is_short = len(losses) <= _LOSSES_LISTED_MAX
+    shown = sorted((loss for loss in losses if is_short or loss.findings), key=lambda x: x.name)
+    width = max(map(len, ["LOSE", *(loss.name for loss in shown)])) + 3
+    if shown:
+        yield f"{'LOSE':{width}}{'RESULT':{_RESULT_WIDTH}}WHY"
+    for loss in shown:
+        name, previous = loss.name, ""
+        for word, text in _merge_findings(loss.findings) or [(_WORD_BY_RESULT[loss.result], "")]:
+            head = f"{name:{width}}{word if word != previous else '':{_RESULT_WIDTH}}"
+            yield _wrap(head, text).rstrip()
+            name, previous = "", word
+
+
+def _merge_findings(findings: Sequence[api.DrillFinding]) -> list[tuple[str, str]]:
+    """Return (result, text) pairs. Services with the same finding share a text."""
+    names_by_finding: dict[tuple[str, str], list[str]] = {}
+    for finding in findings:
+        word = _WORD_BY_RESULT[finding.result]
+        key = (
+            word.upper() if finding.result == api.DRILL_RESULT_STAYS_DOWN else word,
+            f"{finding.problem} {finding.remedy}",
+        )
+        if finding.accepted:
+            key = ("accepted", finding.problem)
+        names_by_finding.setdefault(key, []).append(finding.service_name)
+    return [
+        (word, f"{join_names(names)}: {text}" if any(names) else text)
+        for (word, text), names in names_by_finding.items()
+    ]
+
+
+def _wrap(head: str, text: str) -> str:
+    """Join a row's first columns and its text. On a terminal, wrap the text within its column."""
+    if not (text and sys.stdout.isatty()):
+        return head + text
+    width = max(shutil.get_terminal_size().columns, len(head) + _TEXT_WIDTH_MIN)
+    indent = " " * (len(head) + 2)
+    return textwrap.fill(
+        text, width, initial_indent=head, subsequent_indent=indent, break_on_hyphens=False
+    )
+
+
+def _summarize(losses: Sequence[api.Loss]) -> str:
+    counts = Counter(loss.result for loss in losses)
+    survived = len(losses) - counts[api.DRILL_RESULT_STAYS_DOWN]
+    exceptions = [
+        f"{count} with {what}"
+        for count, what in (
+            (counts[api.DRILL_RESULT_GAP], "a gap"),
+            (counts[api.DRILL_RESULT_ACCEPTED], "accepted findings"),
+        )
+        if count
+    ]
+    noun = "loss" if len(losses) == 1 else "losses"
+    remark = f", {' and '.join(exceptions)}" if exceptions else ""
+    return f"The cluster survives {survived} of {len(losses)} {noun}{remark}."

@@ -1,0 +1,23 @@
+"""Count how many more managers the cluster can lose."""
+
+from collections.abc import Container
+from typing import NamedTuple
+
+from swarm.manager.core.store import View, is_down
+
+
+class Voters(NamedTuple):
+    up: int
+    total: int
+
+    @property
+    def spare(self) -> int:
+        """The number of voters that may still fail. It is negative if the quorum is lost."""
+        return self.up - (self.total // 2 + 1)
+
+
+def count_voters(view: View, lost_node_ids: Container[str] = ()) -> Voters:
+    """Count the voting managers, and those whose node is neither down nor lost."""
+    node_ids = [m.node_id for m in view.members() if not m.removed and not m.learner]
+    up = sum(key not in lost_node_ids and not is_down(view.node(key)) for key in node_ids)
+    return Voters(up, len(node_ids))

@@ -1,0 +1,144 @@
+"""Implement `drill`: predict what the loss of nodes would break (decision 54).
+
+Each loss marks its nodes as down in a copy of the store, and lets the real reconciler react.
+Ganeti's N+1 check (hcheck) answers the same question for virtual machines.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from difflib import get_close_matches
+
+from swarm import api
+from swarm.manager.core.planning.dry_run import DryRun
+from swarm.manager.core.planning.findings import Aftermath, running_tasks
+from swarm.manager.core.scheduler.constraint import label_key, value_of
+from swarm.manager.core.store import Ids, Store, View, is_down
+from swarm.manager.core.store.objects import hostname_of, replacement_of
+from swarm.manager.core.validate import InvalidRequest, resolve
+from swarm.manager.core.volumes.records import current_spec, unique_name
+from swarm.model.messages import copy_with
+from swarm.model.units import ellipsis, join_names
+
+_SHOWN_LENGTH_MAX = 80
+
+
+class Drill:
+    """A drill on a disposable copy of the store.
+
+    Creating it lets unfinished work end. `losses` then holds the losses to try, busiest first.
+    Raise InvalidRequest if the request is invalid, or if the cluster doesn't come to rest.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        request: api.DrillRequest,
+        ids: Ids,
+        now_ns: int,
+        is_awaited: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self._store, self._ids = store, ids
+        self.losses = _choose_losses(store, request)
+        self._now_ns = _run_to_rest(store, ids, now_ns, is_awaited)
+        self._image = store.snapshot(store.applied_index, 0, api.ConfState())
+        self.losses.sort(key=lambda loss: (-len(self._tasks_on(loss.node_ids)), loss.name))
+        self.notes = list(_describe_limits(store, request))
+
+    def try_loss(self, loss: api.Loss, is_awaited: Callable[[], bool] = lambda: True) -> api.Loss:
+        """Return a copy of the loss with its result and findings."""
+        tasks, after = self._tasks_on(loss.node_ids), self._store
+        if tasks:
+            after = Store.from_image(self._image)
+            _mark_down(after, loss.node_ids, self._now_ns)
+            _run_to_rest(after, self._ids, self._now_ns, is_awaited)
+        aftermath = Aftermath(self._store, after, frozenset(loss.node_ids))
+        findings = aftermath.list_findings({task.service_id for task in tasks})
+        findings.sort(key=lambda finding: (-_counted_result(finding), finding.service_name))
+        tried = copy_with(loss, result=_counted_result(findings[0]) if findings else 0)
+        tried.findings.extend(findings)
+        return tried
+
+    def _tasks_on(self, node_ids: Collection[str]) -> list[api.Task]:
+        view = self._store
+        return [task for key in node_ids for task in running_tasks(view, view.tasks_of_node(key))]
+
+
+def _counted_result(finding: api.DrillFinding) -> api.DrillResult.ValueType:
+    return api.DRILL_RESULT_ACCEPTED if finding.accepted else finding.result
+
+
+def _run_to_rest(store: Store, ids: Ids, now_ns: int, is_awaited: Callable[[], bool]) -> int:
+    """Let the reconciler finish its work on the store, and return the simulated time."""
+    dry_run = DryRun(store, ids, now_ns, is_awaited)
+    if not dry_run.run_until_idle():
+        raise InvalidRequest(
+            "The cluster has too much unfinished work for a drill. Try again when its updates "
+            "have ended."
+        )
+    return dry_run.now_ns
+
+
+def _mark_down(store: Store, node_ids: Collection[str], now_ns: int) -> None:
+    transaction = api.Transaction()
+    for node in filter(None, map(store.node, node_ids)):
+        lost = copy_with(node)
+        lost.status.state, lost.status.changed_at_ns = api.NODE_STATE_DOWN, now_ns
+        transaction.changes.append(replacement_of(lost))
+    payload = api.LogPayload(proposed_at_ns=now_ns, transactions=[transaction])
+    store.apply(store.applied_index + 1, 0, payload)
+
+
+def _choose_losses(view: View, request: api.DrillRequest) -> list[api.Loss]:
+    if request.by and request.lose:
+        raise InvalidRequest("Use either --by or --lose.")
+    if request.lose:
+        found = (resolve.node(view, reference) for reference in request.lose)
+        name_by_id = {node.id: unique_name(view, node) for node in found}
+        return [api.Loss(name=",".join(name_by_id.values()), node_ids=name_by_id)]
+    key = _check_label(view, request.by) if request.by else ""
+    loss_by_group: dict[tuple[str, str], api.Loss] = {}
+    for node in view.nodes():
+        if not is_down(node):
+            value = (key and value_of(key, node)) or ""
+            loss = api.Loss(name=value or unique_name(view, node))
+            group = (value, "" if value else node.id)
+            loss_by_group.setdefault(group, loss).node_ids.append(node.id)
+    return list(loss_by_group.values())
+
+
+def _check_label(view: View, text: str) -> str:
+    """Return the key of the label that `text` names. Raise InvalidRequest if no node has it."""
+    known = {f"node.labels.{k}" for node in view.nodes() for k in node.spec.annotations.labels}
+    known |= {f"engine.labels.{k}" for node in view.nodes() for k in node.description.engine.labels}
+    if (key := label_key(text)) in known:
+        return key
+    shown = ellipsis(key or f"node.labels.{text}", _SHOWN_LENGTH_MAX)
+    nearest = get_close_matches(shown, known, n=1, cutoff=0)
+    advice = "Add one with `swarmctl node update --label-add zone=a NODE`."
+    raise InvalidRequest(
+        f"No node has the label {ellipsis(text, _SHOWN_LENGTH_MAX)}. "
+        + (f"Did you mean {nearest[0]}?" if nearest else advice)
+    )
+
+
+def _describe_limits(view: View, request: api.DrillRequest) -> Iterator[str]:
+    """Yield what is broken before any loss, and what the drill can't know."""
+    if down := sorted(hostname_of(node) for node in view.nodes() if is_down(node)):
+        yield f"Down already: {join_names(down)}. Each loss comes on top of that."
+    if waiting := sorted({task.service_name for task in view.tasks_unassigned()}):
+        yield (
+            f"Short of tasks already: {join_names(waiting)}. See why with "
+            f"`swarmctl explain service {waiting[0]}`."
+        )
+    key = label_key(request.by)
+    if key and (rest := [n for n in view.nodes() if not is_down(n) and not value_of(key, n)]):
+        names = join_names(sorted(map(hostname_of, rest)))
+        yield f"Each node without {key} is a loss of its own: {names}."
+    specs = [current_spec(view, service.id) for service in view.services()]
+    movable = [spec for spec in specs if spec.replicated.replicas]
+    if count := sum(not spec.task.resources.reservations.memory_bytes for spec in movable):
+        yield (
+            f"No memory is reserved for {count} of {len(movable)} replicated services, so the "
+            "drill assumes that their tasks fit anywhere."
+        )

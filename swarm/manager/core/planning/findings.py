@@ -1,0 +1,258 @@
+"""Compare the cluster before and after a drilled loss, and say how to mend what broke."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+
+from swarm import api
+from swarm.manager.core.membership.quorum import count_voters
+from swarm.manager.core.orchestrator.image_placement import serves_images
+from swarm.manager.core.planning.explanation import count_nodes, node_name
+from swarm.manager.core.scheduler import explain
+from swarm.manager.core.scheduler.demand import Demand
+from swarm.manager.core.scheduler.filters import Reason, first_rejection
+from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
+from swarm.manager.core.scheduler.scheduler import needs_node
+from swarm.manager.core.scheduler.volume_affinity import affinity_of
+from swarm.manager.core.store import View, is_down
+from swarm.manager.core.store.kinds import image_id_of
+from swarm.manager.core.store.objects import hostname_of
+from swarm.manager.core.volumes import records
+from swarm.model.containers import is_container
+from swarm.model.modes import is_job, is_per_node
+from swarm.model.reference import display_image
+from swarm.model.settings import DRILL, SHARED_VOLUMES
+from swarm.model.tasks import data_of, is_desired_running
+from swarm.model.units import join_names
+from swarm.model.volumes import describe_volume
+
+# Every node has these paths, so a task that mounts one can start anywhere.
+_SYSTEM_PATHS = (
+    *("/dev/", "/proc/", "/sys/", "/run/", "/var/run/"),
+    *("/etc/localtime/", "/etc/timezone/", "/etc/ssl/certs/"),
+)
+_ACCEPT = f"accept this with the label {DRILL.label}=accept"
+
+
+def running_tasks(view: View, tasks: Iterable[api.Task]) -> list[api.Task]:
+    """Return the tasks that run on a node that is up, and are meant to."""
+    return [
+        task
+        for task in tasks
+        if task.status.state == api.TASK_STATE_RUNNING
+        and is_desired_running(task)
+        and not is_down(view.node(task.node_id))
+    ]
+
+
+@dataclass(frozen=True)
+class Aftermath:
+    """The cluster at rest before and after the nodes in `lost_ids` went down."""
+
+    before: View
+    after: View
+    lost_ids: frozenset[str]
+
+    def list_findings(self, service_ids: Collection[str]) -> list[api.DrillFinding]:
+        """Return the findings about the quorum, and about the services that have lost tasks."""
+        services = list(filter(None, map(self.before.service, sorted(service_ids))))
+        findings = list(filter(None, map(self._examine_service, services)))
+        voters = count_voters(self.before, self.lost_ids)
+        if voters.spare >= 0:
+            return findings
+        # The other findings would remain after the user has added managers, so they are kept.
+        findings = [each for each in findings if each.result == api.DRILL_RESULT_STAYS_DOWN]
+        replicated = (s.name for s in services if not is_per_node(self._spec_of(s)))
+        names = join_names(sorted(replicated))
+        quorum = _stays_down(
+            f"The managers lose their quorum, because {voters.up} of {voters.total} "
+            f"{'is' if voters.up == 1 else 'are'} left. Nothing can be changed"
+            + (f", and the lost tasks of {names} aren't replaced." if names else "."),
+            self._advise_on_quorum(voters.total),
+        )
+        return [quorum, *findings]
+
+    def _advise_on_quorum(self, total: int) -> str:
+        if count_voters(self.before).up < total:
+            return "Bring back the managers that are down."
+        if total < 3:
+            return "Run three managers. Promote a worker with `swarmctl node promote NODE`."
+        return "Place the managers so that fewer than half of them can fail together."
+
+    def _spec_of(self, service: api.Service) -> api.ServiceSpec:
+        return records.current_spec(self.before, service.id)
+
+    def _examine_service(self, service: api.Service) -> api.DrillFinding | None:
+        spec = self._spec_of(service)
+        old = running_tasks(self.before, self.before.tasks_of_service(service.id))
+        new = running_tasks(self.after, self.after.tasks_of_service(service.id))
+        if is_per_node(spec):
+            finding = None if new or is_job(spec) else _lost_last_task()
+        else:
+            finding = self._examine_replicas(spec, old, new)
+        if finding is not None:
+            finding.service_id, finding.service_name = service.id, service.name
+            finding.accepted = DRILL.value_in(spec) == "accept"
+        return finding
+
+    def _examine_replicas(
+        self, spec: api.ServiceSpec, old: Sequence[api.Task], new: Sequence[api.Task]
+    ) -> api.DrillFinding | None:
+        slots = {task.slot for task in old}
+        if missing := slots - {task.slot for task in new}:
+            finding = self._explain_missing(old[0].service_id, min(missing))
+            if len(slots) > 1:
+                finding.problem = f"{len(missing)} of {len(slots)} tasks: {finding.problem}"
+            return finding
+        moved = [task for task in new if self.before.task(task.id) is None]
+        if not moved:
+            return None
+        kept = [task for task in old if task.node_id not in self.lost_ids]
+        finding = self._check_image(moved[0], kept)
+        if finding is None and not kept and not is_job(spec):
+            finding = self._describe_gap(spec, moved)
+        return finding or self._check_folders(moved, old)
+
+    def _explain_missing(self, service_id: str, slot: int) -> api.DrillFinding:
+        """Say why the replica has no running task after the loss."""
+        view, nodes = self.after, self._nodes
+        task = next(filter(needs_node, view.tasks_of_slot(service_id, slot)), None)
+        if task is None:
+            advice = "See `swarmctl explain service`."
+            return _stays_down("its task isn't replaced while the node is down.", advice)
+        if shortage := explain.address_shortage(view, nodes, task):
+            return _stays_down(f"{shortage.rstrip('.')}.", f"Free an address, or {_ACCEPT}.")
+        candidates = [info for info in nodes if not is_down(info.node)]
+        affinity = affinity_of(view, nodes, task)
+        if affinity is not None and affinity.restricts:
+            candidates = [info for info in candidates if info.node.id in affinity.node_ids]
+            if not candidates:
+                return self._explain_data(task, affinity.node_ids_by_volume)
+        return _explain_placement(task, nodes.demand(view, service_id, task.revision), candidates)
+
+    def _explain_data(
+        self, task: api.Task, node_ids_by_volume: dict[str, list[str]]
+    ) -> api.DrillFinding:
+        for name, node_ids in node_ids_by_volume.items():
+            if all(is_down(self.after.node(node_id)) for node_id in node_ids):
+                holders = join_names([node_name(self.after, node_id) for node_id in node_ids])
+                return _stays_down(
+                    f"its {describe_volume(name)} is only on {holders}.",
+                    f"Keep the data on a file server, or back it up and {_ACCEPT}.",
+                )
+        advice = explain.advice_for(self.after, self._nodes, task, ())
+        return _stays_down("its data ties it to the lost node.", advice)
+
+    def _check_image(self, task: api.Task, kept: Collection[api.Task]) -> api.DrillFinding | None:
+        """Return a finding if no node is left with the task's image, and no registry has it."""
+        container = self._container_of(task)
+        image = self.before.image(image_id_of(container))
+        if image is None or any(other.revision == task.revision for other in kept):
+            return None
+        left = [n for n in self.before.nodes() if serves_images(n) and n.id not in self.lost_ids]
+        if any(image.id in node.description.images.digests for node in left):
+            return None
+        is_copied = any(node.id in image.keeper_node_ids for node in left)
+        return _stays_down(
+            f"no other node has its image {display_image(container.image)}.",
+            "The cluster is copying it. Try again in a minute."
+            if is_copied
+            else "Run a replica on another node, or use an image from a registry.",
+        )
+
+    def _describe_gap(self, spec: api.ServiceSpec, moved: Sequence[api.Task]) -> api.DrillFinding:
+        if is_container(spec):
+            problem = "the container starts again elsewhere, without the files that it has written."
+            return _gap(problem, "Run it as a service with two replicas.")
+        if len(moved) == 1:
+            return _gap("its only task starts again on another node.", "Add a replica.")
+        remedy = "Limit them with --replicas-max-per-node, or check the constraints."
+        if len(self.lost_ids) > 1:
+            remedy = "Spread them with --placement-pref spread=LABEL."
+        return _gap("all its tasks are lost together, and start again elsewhere.", remedy)
+
+    def _check_folders(
+        self, moved: Iterable[api.Task], old: Iterable[api.Task]
+    ) -> api.DrillFinding | None:
+        """Return a finding if a task moves to a node that may lack a path that it mounts."""
+        proven = {task.node_id for task in old}
+        for task in (task for task in moved if task.node_id not in proven):
+            shared = records.shared_sources(self.before, task.service_id)
+            for mount in self._container_of(task).mounts:
+                path = mount.source.rstrip("/")
+                is_known = path in ("", *shared, *data_of(task)) or f"{path}/".startswith(
+                    _SYSTEM_PATHS
+                )
+                if mount.type == api.MOUNT_TYPE_BIND and not is_known:
+                    return _gap(
+                        f"a task moves to {node_name(self.after, task.node_id)}, and needs "
+                        f"{path} there.",
+                        f"If every node has it, set the label {SHARED_VOLUMES.label}={path}.",
+                    )
+        return None
+
+    def _container_of(self, task: api.Task) -> api.ContainerSpec:
+        return (self.after.spec(task.service_id, task.revision) or api.ServiceSpec()).task.container
+
+    @cached_property
+    def _nodes(self) -> NodeSet:
+        return count_nodes(self.after)
+
+
+def _explain_placement(
+    task: api.Task, demand: Demand, candidates: Sequence[NodeInfo]
+) -> api.DrillFinding:
+    """Say why none of the nodes takes the task, using the node that comes closest."""
+    allowed = [info for info in candidates if demand.meets_constraints(info.node)]
+    if not candidates:
+        return _stays_down("no node is left.", "Add a node.")
+    if not allowed:
+        constraints = " and ".join(map(str, demand.constraints))
+        remedy = f"Let another node meet it, or {_ACCEPT}."
+        return _stays_down(f"no other node meets {constraints}.", remedy)
+
+    def closeness(info: NodeInfo) -> tuple[bool, bool, float]:
+        shares = [info.free_memory_bytes / demand.memory_bytes] if demand.memory_bytes else []
+        shares += [info.free_nano_cpus / demand.nano_cpus] if demand.nano_cpus else []
+        return explain.why_unfit(info.node, demand) is None, info.available, min(shares, default=0)
+
+    closest = max(allowed, key=closeness)
+    name = hostname_of(closest.node)
+    match first_rejection(closest, task.service_id, demand):
+        case Reason.RESOURCES:
+            return _stays_down(
+                f"no node has room. A task reserves {explain.format_reservations(demand)}, and "
+                f"{name} has the most left, {_format_free(closest, demand)}.",
+                "Add a node, or reserve less.",
+            )
+        case Reason.MAX_REPLICAS | Reason.HOST_PORT:
+            remedy = f"Add a node, run fewer replicas, or {_ACCEPT}."
+        case _:
+            remedy = f"Change that on {name}, or add a node."
+    reason = explain.explain_rejection(closest, task.service_id, demand)
+    return _stays_down(f"no other node can take it. {name} {reason or 'is busy'}.", remedy)
+
+
+def _format_free(info: NodeInfo, demand: Demand) -> str:
+    """Format how much the node has left of the resources that the task reserves."""
+    free = Demand(
+        nano_cpus=max(0, info.free_nano_cpus) if demand.nano_cpus else 0,
+        memory_bytes=max(0, info.free_memory_bytes) if demand.memory_bytes else 0,
+        generic=tuple((kind, info.free_generic.get(kind, 0)) for kind, _ in demand.generic),
+    )
+    return explain.format_reservations(free) or "nothing"
+
+
+def _lost_last_task() -> api.DrillFinding:
+    remedy = f"Let another node meet its constraints, or {_ACCEPT}."
+    return _stays_down("it is a global service, and runs on no other node.", remedy)
+
+
+def _stays_down(problem: str, remedy: str) -> api.DrillFinding:
+    return api.DrillFinding(result=api.DRILL_RESULT_STAYS_DOWN, problem=problem, remedy=remedy)
+
+
+def _gap(problem: str, remedy: str) -> api.DrillFinding:
+    return api.DrillFinding(result=api.DRILL_RESULT_GAP, problem=problem, remedy=remedy)

@@ -1,0 +1,66 @@
+"""Runs plans, explanations and drills in a thread, so that they don't delay Raft."""
+
+import asyncio
+import random
+import time
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from typing import TypeVar
+
+from swarm import api
+from swarm.manager.core.planning.drill import Drill
+from swarm.manager.core.store import Ids, RandomIds, Store
+from swarm.manager.manager import Manager
+
+_Answer = TypeVar("_Answer")
+# Returns False once nobody waits for the answer.
+IsAwaited = Callable[[], bool]
+
+
+class Rehearsals:
+    """Runs one job at a time, to limit memory use.
+
+    Jobs slow down the event loop, so each is followed by a pause as long as the job itself.
+    """
+
+    def __init__(self, manager: Manager) -> None:
+        self._manager = manager
+        self._lock = asyncio.Semaphore()
+        self.ids: Ids = RandomIds(random.SystemRandom().getrandbits)
+
+    async def run_on_copy(self, work: Callable[[Store, IsAwaited], _Answer]) -> _Answer:
+        """Run `work` on a copy of the store as it is when the job's turn has come."""
+
+        def prepare() -> Callable[[IsAwaited], _Answer]:
+            store = self._manager.store
+            image = store.snapshot(store.applied_index, 0, api.ConfState())
+            return lambda is_awaited: work(Store.from_image(image), is_awaited)
+
+        return await self._run_in_turn(prepare)
+
+    async def run_drill(self, request: api.DrillRequest) -> AsyncIterator[api.DrillResponse]:
+        """Yield the drill's overview, and then each loss. Other jobs can run between two losses."""
+        drill = await self.run_on_copy(
+            lambda store, is_awaited: Drill(store, request, self.ids, time.time_ns(), is_awaited)
+        )
+        yield api.DrillResponse(losses_planned=len(drill.losses), notes=drill.notes)
+        for loss in drill.losses:
+            tried = await self._run_in_turn(lambda loss=loss: partial(drill.try_loss, loss))
+            yield api.DrillResponse(losses=[tried])
+
+    async def _run_in_turn(self, prepare: Callable[[], Callable[[IsAwaited], _Answer]]) -> _Answer:
+        """Wait for a turn, call `prepare` on the event loop, and run its result in a thread."""
+        await self._lock.acquire()
+        awaited = [True]
+        running: asyncio.Future[_Answer] | None = None
+        began = time.monotonic()
+        try:
+            running = asyncio.ensure_future(asyncio.to_thread(prepare(), lambda: bool(awaited)))
+            return await asyncio.shield(running)
+        finally:
+            awaited.clear()
+            if running is not None and not running.done():
+                await asyncio.wait({running})
+                running.exception()  # retrieve the exception so that asyncio doesn't log it
+            took_s = time.monotonic() - began
+            asyncio.get_running_loop().call_later(took_s, self._lock.release)

@@ -1,0 +1,178 @@
+"""The drill's findings. Each prediction is compared with what the loss really does."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.planning.drill import Drill
+from swarm.manager.core.store import Store
+from swarm.manager.core.validate import InvalidRequest
+from swarm.model.containers import new_container_spec
+from tests.support.small_cluster import GIB, SmallCluster
+
+STAYS_DOWN, GAP = api.DRILL_RESULT_STAYS_DOWN, api.DRILL_RESULT_GAP
+IMAGE_ID = "sha256:" + "a" * 64
+spec = SmallCluster.spec
+
+
+@pytest.fixture
+def cluster(cluster):
+    set_managers(cluster, "abc")
+    return cluster
+
+
+def set_managers(cluster, names: str) -> None:
+    def write(draft) -> None:
+        for number, name in enumerate("abc", 1):
+            if cluster.store.member(number) and name not in names:
+                draft.delete(api.TABLE_MEMBER, str(number))
+            elif not cluster.store.member(number):
+                draft.create(api.Member(id=str(number), raft_id=number, node_id=name))
+
+    cluster.propose(write)
+
+
+def start_drill(cluster, **request) -> Drill:
+    copy = Store.from_image(cluster.store.snapshot(1, 1, api.ConfState()))
+    return Drill(copy, api.DrillRequest(**request), cluster.ids, cluster.now_ns)
+
+
+def drill(cluster, **request) -> dict[str, api.Loss]:
+    started = start_drill(cluster, **request)
+    return {loss.name: started.try_loss(loss) for loss in started.losses}
+
+
+def start_on_a(cluster, service: api.ServiceSpec) -> None:
+    """Run the service web on node a, without tying it to that node."""
+    for name in "bc":
+        cluster.set_availability(name, api.NODE_AVAILABILITY_PAUSE)
+    cluster.create_service("web", service)
+    cluster.obey()
+    for name in "bc":
+        cluster.set_availability(name, api.NODE_AVAILABILITY_ACTIVE)
+    cluster.obey()
+
+
+def mounting(kind, source: str, *, read_only: bool = False, replicas: int = 1) -> api.ServiceSpec:
+    service = spec(replicas)
+    service.task.container.mounts.add(type=kind, source=source, target="/x", read_only=read_only)
+    return service
+
+
+def pinned(replicas: int | None) -> api.ServiceSpec:
+    return spec(replicas, placement={"constraints": ["node.hostname==a"]})
+
+
+def container() -> api.ServiceSpec:
+    service = new_container_spec()
+    service.task.container.image = "nginx"
+    return service
+
+
+@pytest.mark.parametrize(
+    ("service", "result", "problem"),
+    [
+        (spec(1), GAP, "its only task starts again on another node."),
+        (spec(3), GAP, "all its tasks are lost together"),
+        (container(), GAP, "the container starts again elsewhere"),
+        (pinned(1), STAYS_DOWN, "no other node meets node.hostname==a."),
+        (pinned(None), STAYS_DOWN, "runs on no other node"),
+        (mounting(api.MOUNT_TYPE_VOLUME, "data"), STAYS_DOWN, "its volume data is only on a."),
+    ],
+)
+def test_loss_has_the_predicted_outcome(cluster, service, result, problem):
+    start_on_a(cluster, service)
+    version = cluster.store.store_version
+    losses = drill(cluster)
+    assert [*losses] == ["a", "b", "c"]
+    assert cluster.store.store_version == version
+    assert not losses["b"].findings
+    (finding,) = losses["a"].findings
+    assert (losses["a"].result, finding.service_name) == (result, "web")
+    assert problem in finding.problem
+    assert finding.remedy
+    cluster.say_goodbye("a")
+    cluster.pass_time(10)
+    assert (cluster.store.task_count("web").running == 0) == (result == STAYS_DOWN)
+
+
+def test_spread_services_survive_every_loss(cluster):
+    cluster.create_service("web", spec(3))
+    cluster.create_service("agent", spec(None))
+    cluster.obey()
+    assert not any(loss.result for loss in drill(cluster).values())
+
+
+def test_task_without_room_names_the_closest_node(cluster):
+    cluster.change_node("b", lambda n: setattr(n.description.resources, "memory_bytes", 9 * GIB))
+    cluster.create_service("web", spec(3, resources={"reservations": {"memory_bytes": 5 * GIB}}))
+    cluster.obey()
+    assert drill(cluster)["a"].findings[0].problem == (
+        "1 of 3 tasks: no node has room. A task reserves 5GiB of memory, and b has the most "
+        "left, 4GiB of memory."
+    )
+
+
+def test_folder_with_data_keeps_its_task_down(cluster):
+    cluster.unnamed_data["web"] = ["/srv/data"]
+    start_on_a(cluster, mounting(api.MOUNT_TYPE_BIND, "/srv/data"))
+    assert drill(cluster)["a"].findings[0].problem == "its folder /srv/data is only on a."
+
+
+@pytest.mark.parametrize(
+    ("path", "shared", "result"), [("/srv/conf", "", GAP), ("/srv/conf", "/srv/conf", 0)]
+)
+def test_task_that_moves_may_miss_a_path(cluster, path, shared, result):
+    service = mounting(api.MOUNT_TYPE_BIND, path, read_only=True, replicas=2)
+    service.task.container.mounts.add(type=api.MOUNT_TYPE_BIND, source="/var/run/docker.sock")
+    service.annotations.labels["swarm.volumes.shared"] = shared
+    cluster.create_service("web", service)
+    cluster.obey()
+    assert max(loss.result for loss in drill(cluster).values()) == result
+
+
+@pytest.mark.parametrize(("holders", "result"), [("a", STAYS_DOWN), ("ab", GAP)])
+def test_cluster_image_needs_another_copy(cluster, holders, result):
+    cluster.propose(lambda draft: draft.create(api.Image(id=IMAGE_ID)))
+    for name in "abc":
+        images = api.NodeImages(address=name, digests=[IMAGE_ID] if name in holders else [])
+        cluster.change_node(name, lambda node, new=images: node.description.images.CopyFrom(new))
+    start_on_a(cluster, spec(1, f"shop@{IMAGE_ID}"))
+    assert drill(cluster)["a"].result == result
+
+
+def test_accepted_finding_is_listed_but_does_not_count(cluster):
+    service = pinned(1)
+    service.annotations.labels["swarm.drill"] = "accept"
+    start_on_a(cluster, service)
+    loss = drill(cluster)["a"]
+    assert (loss.result, loss.findings[0].result) == (api.DRILL_RESULT_ACCEPTED, STAYS_DOWN)
+
+
+def test_only_manager_takes_the_quorum_with_it(cluster):
+    set_managers(cluster, "a")
+    start_on_a(cluster, spec(1))
+    (finding,) = drill(cluster)["a"].findings
+    assert "the lost tasks of web aren't replaced" in finding.problem
+    assert "Run three managers" in finding.remedy
+
+
+def test_losses_come_on_top_of_what_is_down(cluster):
+    start_on_a(cluster, pinned(1))
+    cluster.say_goodbye("a")
+    down, short, _ = start_drill(cluster).notes
+    assert "Down already: a." in down
+    assert "Short of tasks already: web." in short
+    losses = drill(cluster)
+    assert [*losses] == ["b", "c"]
+    assert [f.remedy for f in losses["b"].findings] == ["Bring back the managers that are down."]
+
+
+def test_zone_with_two_of_three_managers_is_found(cluster):
+    for name in "ab":
+        cluster.change_node(name, lambda node: node.spec.annotations.labels.update(zone="east"))
+    losses = drill(cluster, by="node.labels.zone")
+    assert {name: loss.result for name, loss in losses.items()} == {"east": STAYS_DOWN, "c": 0}
+    assert drill(cluster, lose=["a", "b", "a"])["a,b"].findings == losses["east"].findings
+    for typo in ("zone", "node.labels.zoen"):
+        with pytest.raises(InvalidRequest, match=r"Did you mean node\.labels\.zone\?"):
+            drill(cluster, by=typo)
