@@ -67,7 +67,7 @@ def play_failover(cluster: Cluster, page: Page) -> None:
     leader = cluster.leader()
     page.wait_for_timeout(REST_MS)
     cluster.do("local", "kill", leader)
-    page.locator(".problems > li:only-child", has_text="went down").wait_for()
+    page.locator(".problems", has_text="went down", has_not_text="task ").wait_for()
     page.wait_for_timeout(REST_MS)
 
 

@@ -59,7 +59,7 @@ def drill(
 ) -> None:
     deadline = time.monotonic() + timeout / NS_PER_SECOND
     names = [name for value in lose for name in value.split(",")]
-    responses = session.client.cluster.drill(api.DrillRequest(by=by, lose=names))
+    responses = session.client.cluster.drill(api.DrillRequest(by=by or "", lose=names))
     overview = next(responses)
     losses: list[api.Loss] = []
     for response in responses:

@@ -13,8 +13,9 @@ from swarm.cli.output.tables import failed_times, time_ago, time_left
 from swarm.cli.service.plan import replica_name, waiting_lines
 from swarm.client import Client, SwarmError
 from swarm.model import units
-from swarm.model.conditions import conditions_of, describe_condition
+from swarm.model.conditions import conditions_of
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_STATE, TASK_STATE
+from swarm.model.problems import describe_problem
 
 _LOG_LINES = 5
 _LOG_LINE_LETTERS_MAX = 1000
@@ -23,6 +24,13 @@ _LOGS_MAX = 3
 
 
 explain = DockerGroup("explain", help="Find out why something doesn't run")
+
+
+@explain.command("cluster", help="List everything that needs attention")
+@click.pass_obj
+def cluster(session: Session) -> None:
+    problems = next(session.client.cluster.watch_problems()).problems
+    click.echo("\n".join(map(describe_problem, problems)) or "Nothing needs attention.")
 
 
 @explain.command("service", help="Show where the tasks of a service run, and why others don't")
@@ -59,12 +67,10 @@ def node(session: Session, reference: str) -> None:
     availability = AVAILABILITY.name_of(found.spec.availability)
     run = f"{answer.running} of {answer.wanted} tasks run"
     lines = [f"node {answer.name}: {state}, {availability}, {run}"]
-    if answer.quarantine:
-        lines.append(f"  {answer.quarantine}")
+    lines += [f"  {problem.text}" for problem in answer.problems]
     if answer.note:
         lines.append(f"  {answer.note}")
     conditions = conditions_of(found)
-    lines += [f"  {describe_condition(condition)}" for condition in conditions]
     if answer.node.refusal not in ("", *(condition.message for condition in conditions)):
         lines.append(f"  gets no new tasks, because it {answer.node.refusal}")
     lines += [f"  {_format_usage(use)}" for use in answer.node.resources]
@@ -84,8 +90,8 @@ def _show_tasks(client: Client, answer: api.ExplainResponse, head: str) -> None:
     lines = [head]
     if answer.quarantine:
         lines += ["", f"The service is {answer.quarantine}.", "See the leader's log."]
-    if answer.note:
-        lines += ["", answer.note]
+    if notes := [*(problem.text for problem in answer.problems), *answer.note.splitlines()]:
+        lines += ["", *notes]
     if answer.waits_for:
         first = answer.waits_for[0].partition(" ")[0]
         lines += ["", f"It waits for {' and '.join(answer.waits_for)}."]

@@ -28,6 +28,7 @@ _GROUPS = (
     lazy_group("local", "local", "Manage a test cluster on this machine"),
     lazy_group("network", "network.group", "Manage networks"),
     lazy_group("node", "node.group", "Manage Swarm nodes"),
+    lazy_group("notify", "notify", "Manage where the cluster reports its problems"),
     lazy_group("registry", "image.registry", "Manage the registry that CI pushes images to"),
     lazy_group("secret", "secrets_configs", "Manage Swarm secrets"),
     lazy_group("service", "service.group", "Manage Swarm services"),

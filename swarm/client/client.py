@@ -29,6 +29,7 @@ _START_TIMEOUT_S = 120.0
 _LEAVE_TIMEOUT_S = 24 * 3600.0
 _RESTORE_TIMEOUT_S = 600.0
 _LOAD_TIMEOUT_S = 3600.0
+_SEND_TIMEOUT_S = 60.0
 # A new node is ready once its agent has started a test container, which takes about a second.
 _READY_TIMEOUT_S = 20.0
 _READY_POLL_S = 0.05
@@ -60,6 +61,7 @@ class Client(Connection):
         self.images = Images(self)
         self.registry = Registry(self)
         self.volumes = Volumes(self)
+        self.channels = Channels(self, "Channel")
         self.cluster = Cluster(self)
         self.daemon = Daemon(self)
 
@@ -181,6 +183,19 @@ class Networks(Collection[api.Network]):
     def diagnose(self, service: str = "") -> Sequence[api.NetworkFault]:
         """Check connectivity between nodes and return the faults, optionally for one service."""
         return self._call("DiagnoseNetworks", service=service).faults
+
+
+class Channels(Collection[api.Channel]):
+    def create(self, name: str, url: str, *, stack: str = "") -> api.Channel:
+        """Add a channel for all problems, or only for a stack's. `url` is a URL of apprise."""
+        return self._call("CreateChannel", name=name, url=url, stack=stack).channel
+
+    def test(self, reference: str) -> str:
+        """Send one message to the channel, and return the hostname of the manager that sent it."""
+        request = api.TestChannelRequest(reference=reference)
+        return self._connection.call_once(
+            lambda s: s.control.TestChannel(request, _SEND_TIMEOUT_S), current=True
+        ).hostname
 
 
 class Tasks(_Calls):
@@ -415,6 +430,11 @@ class Cluster(_Calls):
     def drill(self, request: api.DrillRequest) -> Iterator[api.DrillResponse]:
         """Yield an overview, and then what each loss of nodes would break."""
         return self._connection.follow(lambda s: s.control.Drill, request, resume=False)
+
+    def watch_problems(self, *, with_drill: bool = False) -> Iterator[api.WatchProblemsResponse]:
+        """Yield the list of problems, at first and whenever it changes."""
+        request = api.WatchProblemsRequest(with_drill=with_drill)
+        return self._connection.follow(lambda s: s.control.WatchProblems, request, resume=False)
 
     def watch(
         self, request: api.WatchRequest | Callable[[], api.WatchRequest]

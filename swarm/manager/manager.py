@@ -26,7 +26,7 @@ from swarm.manager.core.membership import admission
 from swarm.manager.core.raft.errors import RaftCorrupt
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store, StoreChange
-from swarm.manager.core.store.objects import UnknownOperation, replacement_of
+from swarm.manager.core.store.objects import UnknownOperation, hostname_of, replacement_of
 from swarm.manager.errors import Unavailable
 from swarm.manager.garbage import NewRows, freeze_heap
 from swarm.manager.node_log import log_node_change
@@ -198,6 +198,12 @@ class Manager:
         """A counter that increases whenever the cluster is recreated, or 0 if not known yet."""
         cluster = self.store.cluster()
         return cluster.incarnation if cluster is not None else 0
+
+    @property
+    def hostname(self) -> str:
+        """The name by which messages call this manager's node."""
+        node_id = (self.store.member(self.core.raft_id) or api.Member()).node_id
+        return hostname_of(self.store.node(node_id) or api.Node(id=node_id))
 
     @property
     def connected_nodes(self) -> int:

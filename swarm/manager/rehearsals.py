@@ -43,7 +43,7 @@ class Rehearsals:
         drill = await self.run_on_copy(
             lambda store, is_awaited: Drill(store, request, self.ids, time.time_ns(), is_awaited)
         )
-        yield api.DrillResponse(losses_planned=len(drill.losses), notes=drill.notes)
+        yield drill.overview
         for loss in drill.losses:
             tried = await self._run_in_turn(lambda loss=loss: partial(drill.try_loss, loss))
             yield api.DrillResponse(losses=[tried])

@@ -277,6 +277,12 @@ class FieldLimits:
     message_bytes: dict[str, int] = field(default_factory=dict[str, int])
 
 
+# Each channel's message is sent by a process of its own.
+CHANNELS_MAX = 16
+CHANNEL_URL_LENGTH_MAX = 4 << 10
+# A list of problems, and a channel's row, hold at most this many.
+PROBLEMS_MAX = 1_000
+
 FROM_USER = FieldLimits(
     # Leave room for the longest argument or environment variable that Linux allows (128 KiB).
     text_length=256 << 10,
@@ -298,6 +304,7 @@ FROM_USER = FieldLimits(
         "ps_args": 512,
         # These digests are stored with an image.
         "build_digests": 128,
+        "CreateChannelRequest.url": CHANNEL_URL_LENGTH_MAX,
     },
     list_items={
         "EndpointSpec.ports": PORTS_PER_SERVICE_MAX,

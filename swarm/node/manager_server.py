@@ -25,6 +25,8 @@ from swarm.manager.api.join import CertificatesApi, JoinApi, renew_certificate
 from swarm.manager.api.managers import ManagersApi
 from swarm.manager.api.raft import RaftApi
 from swarm.manager.attach import AttachBroker
+from swarm.manager.attention.monitor import ProblemMonitor
+from swarm.manager.attention.notifier import Notifier
 from swarm.manager.core.consensus import Timing
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import RandomIds
@@ -102,7 +104,10 @@ class ManagerServer:
         self._attached = AttachBroker(self.manager, self._open_channel)
         agents = Agents(self.manager, self._open_node_channel)
         self._image_nodes = ImageNodes(self.manager, agents, self._bundle)
+        self._background = Background()
         rehearsals = Rehearsals(self.manager)
+        problems = ProblemMonitor(self.manager, rehearsals, self._background)
+        self._notifier = Notifier(self.manager, problems, self._background)
         self.control = ControlApi(
             self.manager,
             self.forwarding,
@@ -114,12 +119,12 @@ class ManagerServer:
             usages=Usages(agents),
             node_volumes=NodeVolumes(agents),
             rehearsals=rehearsals,
+            problems=problems,
         )
         self.metrics: ManagerMetrics | None = None
         if config.metrics_addr:
             self._enable_metrics()
         self._serve_registry = partial(serve_registry, addresses, config.socket, folder.worker)
-        self._background = Background()
         self._folder = folder
         self._listeners = AsyncExitStack()
         self.has_ended = asyncio.Event()
@@ -147,6 +152,7 @@ class ManagerServer:
         await self.manager.start(known_members)
         self._background.spawn(self._catch_up())
         self._background.spawn(self._serve_registry())
+        self._background.spawn(self._notifier.run())
 
     async def _catch_up(self) -> None:
         """Wait until the store has caught up with the leader after a restart."""

@@ -17,6 +17,7 @@ from swarm.simulation.loop import EPOCH_NS, Clock, Loop
 from swarm.simulation.machine import Machine
 from swarm.simulation.manager_host import ManagerHost
 from swarm.simulation.network import Network
+from swarm.simulation.notices import Receiver
 from swarm.simulation.poison import Poison
 from swarm.simulation.scenario import POISON, Scenario, Streams
 from swarm.simulation.specs import first_zone
@@ -41,6 +42,7 @@ class Cluster:
         self.poison = Poison(scenario.seed, share)
         self.invariants = Invariants(self)
         self.container_user = ContainerUser(self)
+        self.receiver = Receiver(self)
         self.behaviour = Behaviour()
         self.starts: dict[str, str] = {}
         self.check_mutation = scenario.check_mutation

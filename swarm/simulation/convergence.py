@@ -41,6 +41,8 @@ def why_not_converged(cluster: Cluster) -> str | None:
     if leader is None:
         return "there is no leader"
     problem = _managers_problem(cluster, leader) or _tasks_problem(cluster, leader.store)
+    if not problem and "notices" in cluster.scenario.workloads:
+        problem = cluster.receiver.find_fault(leader)
     if problem or not cluster.scenario.has_networks:
         return problem
     return next(find_routing_problems(cluster, leader.store), None)

@@ -113,6 +113,7 @@ WORKLOADS = {
     "health_checks": 3,
     "drains": 4,
     "drills": 2,
+    "notices": 3,
     "refusals": 3,
     "inspections": 3,
     "networks": 3,

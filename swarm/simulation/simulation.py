@@ -98,6 +98,8 @@ def _run_scenario(cluster: Cluster, nemesis: Nemesis) -> None:
         spawn(loop, client.run(scenario.fault_period_s))
     if "containers" in scenario.workloads:
         spawn(loop, cluster.container_user.run(scenario.fault_period_s))
+    if "notices" in scenario.workloads:
+        spawn(loop, cluster.receiver.run())
     users: list[ReleaseUser | DatabaseUser] = []
     if "releases" in scenario.workloads:
         users.append(ReleaseUser(cluster))

@@ -49,6 +49,7 @@ class MadeUpCluster:
     def serve(self, socket: Path) -> Generator[dict[str, str]]:
         """Listen on the socket, and yield an environment that points swarmctl to it."""
         streams = {"Watch": _serve(self._watch), "WatchManagers": _serve(self._watch_managers)}
+        streams["WatchProblems"] = _serve(lambda: iter([api.WatchProblemsResponse()]))
         empty_answer = grpc.unary_unary_rpc_method_handler(lambda *_: b"")
         with ThreadPoolExecutor(8) as threads:
             server = grpc.server(threads)

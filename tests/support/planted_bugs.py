@@ -68,6 +68,10 @@ BUGS = {
     "acknowledged-on-receipt": Bug(*ACKNOWLEDGED),
     "acknowledged-when-relayed": Bug(*ACKNOWLEDGED),
     "drill-ignores-volumes": Bug("a drill predicts which services stay down", needs="drills"),
+    "notice-marked-unsent": Bug(CONVERGES, needs="notices"),
+    "sent-notice-unmarked": Bug(
+        "a notice is repeated only if its leader was lost", needs="notices"
+    ),
     "address-freed-early": Bug("an address has one owner", needs="networks"),
     "agent-trusts-manager": Bug(
         "an agent gives only the host access that it allows", needs="host_access"

@@ -17,6 +17,7 @@ from swarm.api.v1 import logs_pb2 as _logs_pb2
 from swarm.api.v1 import managers_pb2 as _managers_pb2
 from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import node_pb2 as _node_pb2
+from swarm.api.v1 import problem_pb2 as _problem_pb2
 from swarm.api.v1 import release_pb2 as _release_pb2
 from swarm.api.v1 import secret_pb2 as _secret_pb2
 from swarm.api.v1 import service_pb2 as _service_pb2
@@ -1646,6 +1647,7 @@ class ExplainResponse(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     WAITS_FOR_FIELD_NUMBER: _builtins.int
     NOTE_FIELD_NUMBER: _builtins.int
+    PROBLEMS_FIELD_NUMBER: _builtins.int
     QUARANTINE_FIELD_NUMBER: _builtins.int
     index: _builtins.int
     """The store version that the explanation is based on."""
@@ -1653,7 +1655,7 @@ class ExplainResponse(_message.Message):
     running: _builtins.int
     wanted: _builtins.int
     note: _builtins.str
-    """Says that the service's update is paused or was rolled back, or that a job's run was skipped.
+    """Remarks on a service, one on each line, such as that a job's run was skipped.
     For a node that is restarting or down, it says what happens to the tasks.
     """
     quarantine: _builtins.str
@@ -1674,6 +1676,10 @@ class ExplainResponse(_message.Message):
     def waits_for(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The dependencies that the service still waits for, such as "db to be healthy"."""
 
+    @_builtins.property
+    def problems(self) -> _containers.RepeatedCompositeFieldContainer[_problem_pb2.Problem]:
+        """The problems of a service or node, except those that the other fields describe in detail."""
+
     def __init__(
         self,
         *,
@@ -1687,11 +1693,12 @@ class ExplainResponse(_message.Message):
         node: Global___NodeUse | None = ...,
         waits_for: _abc.Iterable[_builtins.str] | None = ...,
         note: _builtins.str = ...,
+        problems: _abc.Iterable[_problem_pb2.Problem] | None = ...,
         quarantine: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["node", b"node"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing", b"failing", "index", b"index", "name", b"name", "node", b"node", "note", b"note", "placed", b"placed", "quarantine", b"quarantine", "running", b"running", "waiting", b"waiting", "waits_for", b"waits_for", "wanted", b"wanted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failing", b"failing", "index", b"index", "name", b"name", "node", b"node", "note", b"note", "placed", b"placed", "problems", b"problems", "quarantine", b"quarantine", "running", b"running", "waiting", b"waiting", "waits_for", b"waits_for", "wanted", b"wanted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

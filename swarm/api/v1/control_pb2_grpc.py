@@ -10,6 +10,7 @@ from swarm.api.v1 import control_pb2 as swarm_dot_api_dot_v1_dot_control__pb2
 from swarm.api.v1 import disk_pb2 as swarm_dot_api_dot_v1_dot_disk__pb2
 from swarm.api.v1 import drill_pb2 as swarm_dot_api_dot_v1_dot_drill__pb2
 from swarm.api.v1 import image_pb2 as swarm_dot_api_dot_v1_dot_image__pb2
+from swarm.api.v1 import problem_pb2 as swarm_dot_api_dot_v1_dot_problem__pb2
 from swarm.api.v1 import registry_pb2 as swarm_dot_api_dot_v1_dot_registry__pb2
 
 GRPC_GENERATED_VERSION = '1.85.1'
@@ -135,6 +136,36 @@ class ControlStub:
                 '/swarm.api.v1.Control/Drill',
                 request_serializer=swarm_dot_api_dot_v1_dot_drill__pb2.DrillRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_drill__pb2.DrillResponse.FromString,
+                _registered_method=True)
+        self.WatchProblems = channel.unary_stream(
+                '/swarm.api.v1.Control/WatchProblems',
+                request_serializer=swarm_dot_api_dot_v1_dot_problem__pb2.WatchProblemsRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_problem__pb2.WatchProblemsResponse.FromString,
+                _registered_method=True)
+        self.CreateChannel = channel.unary_unary(
+                '/swarm.api.v1.Control/CreateChannel',
+                request_serializer=swarm_dot_api_dot_v1_dot_problem__pb2.CreateChannelRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_problem__pb2.CreateChannelResponse.FromString,
+                _registered_method=True)
+        self.GetChannel = channel.unary_unary(
+                '/swarm.api.v1.Control/GetChannel',
+                request_serializer=swarm_dot_api_dot_v1_dot_problem__pb2.GetChannelRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_problem__pb2.GetChannelResponse.FromString,
+                _registered_method=True)
+        self.ListChannels = channel.unary_unary(
+                '/swarm.api.v1.Control/ListChannels',
+                request_serializer=swarm_dot_api_dot_v1_dot_problem__pb2.ListChannelsRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_problem__pb2.ListChannelsResponse.FromString,
+                _registered_method=True)
+        self.RemoveChannel = channel.unary_unary(
+                '/swarm.api.v1.Control/RemoveChannel',
+                request_serializer=swarm_dot_api_dot_v1_dot_problem__pb2.RemoveChannelRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_problem__pb2.RemoveChannelResponse.FromString,
+                _registered_method=True)
+        self.TestChannel = channel.unary_unary(
+                '/swarm.api.v1.Control/TestChannel',
+                request_serializer=swarm_dot_api_dot_v1_dot_problem__pb2.TestChannelRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_problem__pb2.TestChannelResponse.FromString,
                 _registered_method=True)
         self.CreateSecret = channel.unary_unary(
                 '/swarm.api.v1.Control/CreateSecret',
@@ -536,6 +567,43 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Drill(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def WatchProblems(self, request, context):
+        """Streams the list of problems, at first and whenever it changes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CreateChannel(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetChannel(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListChannels(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveChannel(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def TestChannel(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -989,6 +1057,36 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.Drill,
                     request_deserializer=swarm_dot_api_dot_v1_dot_drill__pb2.DrillRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_drill__pb2.DrillResponse.SerializeToString,
+            ),
+            'WatchProblems': grpc.unary_stream_rpc_method_handler(
+                    servicer.WatchProblems,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_problem__pb2.WatchProblemsRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_problem__pb2.WatchProblemsResponse.SerializeToString,
+            ),
+            'CreateChannel': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateChannel,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_problem__pb2.CreateChannelRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_problem__pb2.CreateChannelResponse.SerializeToString,
+            ),
+            'GetChannel': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetChannel,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_problem__pb2.GetChannelRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_problem__pb2.GetChannelResponse.SerializeToString,
+            ),
+            'ListChannels': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListChannels,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_problem__pb2.ListChannelsRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_problem__pb2.ListChannelsResponse.SerializeToString,
+            ),
+            'RemoveChannel': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveChannel,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_problem__pb2.RemoveChannelRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_problem__pb2.RemoveChannelResponse.SerializeToString,
+            ),
+            'TestChannel': grpc.unary_unary_rpc_method_handler(
+                    servicer.TestChannel,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_problem__pb2.TestChannelRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_problem__pb2.TestChannelResponse.SerializeToString,
             ),
             'CreateSecret': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateSecret,
@@ -1789,6 +1887,168 @@ class Control:
             '/swarm.api.v1.Control/Drill',
             swarm_dot_api_dot_v1_dot_drill__pb2.DrillRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_drill__pb2.DrillResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def WatchProblems(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/swarm.api.v1.Control/WatchProblems',
+            swarm_dot_api_dot_v1_dot_problem__pb2.WatchProblemsRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_problem__pb2.WatchProblemsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CreateChannel(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/CreateChannel',
+            swarm_dot_api_dot_v1_dot_problem__pb2.CreateChannelRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_problem__pb2.CreateChannelResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetChannel(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/GetChannel',
+            swarm_dot_api_dot_v1_dot_problem__pb2.GetChannelRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_problem__pb2.GetChannelResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListChannels(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/ListChannels',
+            swarm_dot_api_dot_v1_dot_problem__pb2.ListChannelsRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_problem__pb2.ListChannelsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveChannel(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/RemoveChannel',
+            swarm_dot_api_dot_v1_dot_problem__pb2.RemoveChannelRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_problem__pb2.RemoveChannelResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def TestChannel(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/TestChannel',
+            swarm_dot_api_dot_v1_dot_problem__pb2.TestChannelRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_problem__pb2.TestChannelResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -14,6 +14,7 @@ from swarm.api.v1 import control_pb2 as _control_pb2
 from swarm.api.v1 import disk_pb2 as _disk_pb2
 from swarm.api.v1 import drill_pb2 as _drill_pb2
 from swarm.api.v1 import image_pb2 as _image_pb2
+from swarm.api.v1 import problem_pb2 as _problem_pb2
 from swarm.api.v1 import registry_pb2 as _registry_pb2
 import abc as _abc_1
 import grpc as _grpc
@@ -60,6 +61,13 @@ class ControlStub:
     Plan: _grpc.UnaryUnaryMultiCallable[_control_pb2.PlanRequest, _control_pb2.PlanResponse]
     Explain: _grpc.UnaryUnaryMultiCallable[_control_pb2.ExplainRequest, _control_pb2.ExplainResponse]
     Drill: _grpc.UnaryStreamMultiCallable[_drill_pb2.DrillRequest, _drill_pb2.DrillResponse]
+    WatchProblems: _grpc.UnaryStreamMultiCallable[_problem_pb2.WatchProblemsRequest, _problem_pb2.WatchProblemsResponse]
+    """Streams the list of problems, at first and whenever it changes."""
+    CreateChannel: _grpc.UnaryUnaryMultiCallable[_problem_pb2.CreateChannelRequest, _problem_pb2.CreateChannelResponse]
+    GetChannel: _grpc.UnaryUnaryMultiCallable[_problem_pb2.GetChannelRequest, _problem_pb2.GetChannelResponse]
+    ListChannels: _grpc.UnaryUnaryMultiCallable[_problem_pb2.ListChannelsRequest, _problem_pb2.ListChannelsResponse]
+    RemoveChannel: _grpc.UnaryUnaryMultiCallable[_problem_pb2.RemoveChannelRequest, _problem_pb2.RemoveChannelResponse]
+    TestChannel: _grpc.UnaryUnaryMultiCallable[_problem_pb2.TestChannelRequest, _problem_pb2.TestChannelResponse]
     CreateSecret: _grpc.UnaryUnaryMultiCallable[_control_pb2.CreateSecretRequest, _control_pb2.CreateSecretResponse]
     GetSecret: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetSecretRequest, _control_pb2.GetSecretResponse]
     ListSecrets: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListSecretsRequest, _control_pb2.ListSecretsResponse]
@@ -151,6 +159,13 @@ class ControlAsyncStub(ControlStub):
     Plan: _aio.UnaryUnaryMultiCallable[_control_pb2.PlanRequest, _control_pb2.PlanResponse]  # type: ignore[assignment]
     Explain: _aio.UnaryUnaryMultiCallable[_control_pb2.ExplainRequest, _control_pb2.ExplainResponse]  # type: ignore[assignment]
     Drill: _aio.UnaryStreamMultiCallable[_drill_pb2.DrillRequest, _drill_pb2.DrillResponse]  # type: ignore[assignment]
+    WatchProblems: _aio.UnaryStreamMultiCallable[_problem_pb2.WatchProblemsRequest, _problem_pb2.WatchProblemsResponse]  # type: ignore[assignment]
+    """Streams the list of problems, at first and whenever it changes."""
+    CreateChannel: _aio.UnaryUnaryMultiCallable[_problem_pb2.CreateChannelRequest, _problem_pb2.CreateChannelResponse]  # type: ignore[assignment]
+    GetChannel: _aio.UnaryUnaryMultiCallable[_problem_pb2.GetChannelRequest, _problem_pb2.GetChannelResponse]  # type: ignore[assignment]
+    ListChannels: _aio.UnaryUnaryMultiCallable[_problem_pb2.ListChannelsRequest, _problem_pb2.ListChannelsResponse]  # type: ignore[assignment]
+    RemoveChannel: _aio.UnaryUnaryMultiCallable[_problem_pb2.RemoveChannelRequest, _problem_pb2.RemoveChannelResponse]  # type: ignore[assignment]
+    TestChannel: _aio.UnaryUnaryMultiCallable[_problem_pb2.TestChannelRequest, _problem_pb2.TestChannelResponse]  # type: ignore[assignment]
     CreateSecret: _aio.UnaryUnaryMultiCallable[_control_pb2.CreateSecretRequest, _control_pb2.CreateSecretResponse]  # type: ignore[assignment]
     GetSecret: _aio.UnaryUnaryMultiCallable[_control_pb2.GetSecretRequest, _control_pb2.GetSecretResponse]  # type: ignore[assignment]
     ListSecrets: _aio.UnaryUnaryMultiCallable[_control_pb2.ListSecretsRequest, _control_pb2.ListSecretsResponse]  # type: ignore[assignment]
@@ -353,6 +368,49 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _drill_pb2.DrillRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_drill_pb2.DrillResponse], _abc.AsyncIterator[_drill_pb2.DrillResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def WatchProblems(
+        self,
+        request: _problem_pb2.WatchProblemsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_problem_pb2.WatchProblemsResponse], _abc.AsyncIterator[_problem_pb2.WatchProblemsResponse]]:
+        """Streams the list of problems, at first and whenever it changes."""
+
+    @_abc_1.abstractmethod
+    def CreateChannel(
+        self,
+        request: _problem_pb2.CreateChannelRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_problem_pb2.CreateChannelResponse, _abc.Awaitable[_problem_pb2.CreateChannelResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def GetChannel(
+        self,
+        request: _problem_pb2.GetChannelRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_problem_pb2.GetChannelResponse, _abc.Awaitable[_problem_pb2.GetChannelResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def ListChannels(
+        self,
+        request: _problem_pb2.ListChannelsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_problem_pb2.ListChannelsResponse, _abc.Awaitable[_problem_pb2.ListChannelsResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def RemoveChannel(
+        self,
+        request: _problem_pb2.RemoveChannelRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_problem_pb2.RemoveChannelResponse, _abc.Awaitable[_problem_pb2.RemoveChannelResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def TestChannel(
+        self,
+        request: _problem_pb2.TestChannelRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_problem_pb2.TestChannelResponse, _abc.Awaitable[_problem_pb2.TestChannelResponse]]: ...
 
     @_abc_1.abstractmethod
     def CreateSecret(

@@ -142,14 +142,16 @@ Global___Loss: _TypeAlias = Loss  # noqa: Y015
 
 @_typing.final
 class DrillResponse(_message.Message):
-    """The first response of a stream has `losses_planned` and `notes`. Each later one has one loss."""
+    """The first response of a stream has all fields except `losses`. Each later one has one loss."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     LOSSES_PLANNED_FIELD_NUMBER: _builtins.int
     NOTES_FIELD_NUMBER: _builtins.int
     LOSSES_FIELD_NUMBER: _builtins.int
+    HAS_DOWN_NODES_FIELD_NUMBER: _builtins.int
     losses_planned: _builtins.int
+    has_down_nodes: _builtins.bool
     @_builtins.property
     def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Says what is broken already, and what the drill can't know."""
@@ -162,10 +164,11 @@ class DrillResponse(_message.Message):
         losses_planned: _builtins.int = ...,
         notes: _abc.Iterable[_builtins.str] | None = ...,
         losses: _abc.Iterable[Global___Loss] | None = ...,
+        has_down_nodes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["losses", b"losses", "losses_planned", b"losses_planned", "notes", b"notes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_down_nodes", b"has_down_nodes", "losses", b"losses", "losses_planned", b"losses_planned", "notes", b"notes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -15,6 +15,7 @@ from swarm.api.v1 import config_pb2 as _config_pb2
 from swarm.api.v1 import image_pb2 as _image_pb2
 from swarm.api.v1 import network_pb2 as _network_pb2
 from swarm.api.v1 import node_pb2 as _node_pb2
+from swarm.api.v1 import problem_pb2 as _problem_pb2
 from swarm.api.v1 import raft_pb2 as _raft_pb2
 from swarm.api.v1 import release_pb2 as _release_pb2
 from swarm.api.v1 import secret_pb2 as _secret_pb2
@@ -49,6 +50,7 @@ class _TableEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Table.ValueType
     TABLE_VOLUME: _Table.ValueType  # 8
     TABLE_RELEASE: _Table.ValueType  # 9
     TABLE_VOLUME_RECORD: _Table.ValueType  # 10
+    TABLE_CHANNEL: _Table.ValueType  # 11
     TABLE_SECRET: _Table.ValueType  # 20
     TABLE_CONFIG: _Table.ValueType  # 21
     TABLE_IMAGE: _Table.ValueType  # 30
@@ -66,6 +68,7 @@ TABLE_NETWORK: Table.ValueType  # 7
 TABLE_VOLUME: Table.ValueType  # 8
 TABLE_RELEASE: Table.ValueType  # 9
 TABLE_VOLUME_RECORD: Table.ValueType  # 10
+TABLE_CHANNEL: Table.ValueType  # 11
 TABLE_SECRET: Table.ValueType  # 20
 TABLE_CONFIG: Table.ValueType  # 21
 TABLE_IMAGE: Table.ValueType  # 30
@@ -120,6 +123,7 @@ class Object(_message.Message):
     VOLUME_FIELD_NUMBER: _builtins.int
     RELEASE_FIELD_NUMBER: _builtins.int
     VOLUME_RECORD_FIELD_NUMBER: _builtins.int
+    CHANNEL_FIELD_NUMBER: _builtins.int
     SECRET_FIELD_NUMBER: _builtins.int
     CONFIG_FIELD_NUMBER: _builtins.int
     IMAGE_FIELD_NUMBER: _builtins.int
@@ -144,6 +148,8 @@ class Object(_message.Message):
     @_builtins.property
     def volume_record(self) -> _volume_pb2.VolumeRecord: ...
     @_builtins.property
+    def channel(self) -> _problem_pb2.Channel: ...
+    @_builtins.property
     def secret(self) -> _secret_pb2.Secret: ...
     @_builtins.property
     def config(self) -> _config_pb2.Config: ...
@@ -162,15 +168,16 @@ class Object(_message.Message):
         volume: _volume_pb2.Volume | None = ...,
         release: _release_pb2.Release | None = ...,
         volume_record: _volume_pb2.VolumeRecord | None = ...,
+        channel: _problem_pb2.Channel | None = ...,
         secret: _secret_pb2.Secret | None = ...,
         config: _config_pb2.Config | None = ...,
         image: _image_pb2.Image | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "volume", b"volume", "volume_record", b"volume_record"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "volume", b"volume", "volume_record", b"volume_record"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "volume", b"volume", "volume_record", b"volume_record"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "volume", b"volume", "volume_record", b"volume_record"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["cluster", "node", "service", "service_revision", "task", "member", "network", "volume", "release", "volume_record", "secret", "config", "image"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["cluster", "node", "service", "service_revision", "task", "member", "network", "volume", "release", "volume_record", "channel", "secret", "config", "image"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 

@@ -31,6 +31,8 @@ swarmctl service ps web
 swarmctl service ls
 # Check if the cluster would survive the loss of n2
 swarmctl drill --lose n2
+# List the nodes and services that need attention
+swarmctl explain cluster
 # Run five copies
 swarmctl service scale web=5
 # Set a variable. The copies are replaced one after another

@@ -12,7 +12,14 @@ from itertools import cycle
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.errors import UnavailableError
-from swarm.gateways.dashboard.rows import WATCHED_TABLES, Mirror, Tables, manager_row
+from swarm.gateways.dashboard.rows import (
+    WATCHED_TABLES,
+    Mirror,
+    Tables,
+    loss_row,
+    manager_row,
+    problem_row,
+)
 from swarm.gateways.dashboard.threads import iterate_in_thread
 from swarm.model.units import NS_PER_MS
 
@@ -33,8 +40,8 @@ _LEADER_CHANGES_KEPT = 200
 class Feed:
     """Keeps a copy of the cluster's rows up to date. Call `run` to start it.
 
-    Besides the rows of stored objects, the table "cluster" has two rows. "managers" is the latest
-    report on the managers, and "problem" says why the other rows may be out of date.
+    Besides the rows of stored objects, the table "cluster" has four rows. "managers", "problems"
+    and "drill" are the managers' latest reports, and "problem" says why rows may be out of date.
     """
 
     def __init__(self, client: Client) -> None:
@@ -83,6 +90,7 @@ class Feed:
                     async with asyncio.TaskGroup() as streams:
                         streams.create_task(self._watch_store(client))
                         streams.create_task(self._watch_managers(client))
+                        streams.create_task(self._watch_problems(client))
                 except* SwarmError as errors:
                     self._mirror.put_row(
                         "cluster", "problem", _describe_problem(errors.exceptions[0])
@@ -98,6 +106,14 @@ class Feed:
             if response.current:
                 self._mirror.put_row("cluster", "problem", None)
         raise SwarmError(f"The manager at {self._endpoint.name} has stopped.")
+
+    async def _watch_problems(self, client: Client) -> None:
+        async for response in iterate_in_thread(client.cluster.watch_problems(with_drill=True)):
+            self._mirror.put_row("cluster", "problems", list(map(problem_row, response.problems)))
+            if response.HasField("drill"):
+                losses = list(map(loss_row, response.drill.losses))
+                row = {"lossesPlanned": response.drill.losses_planned, "losses": losses}
+                self._mirror.put_row("cluster", "drill", row)
 
     async def _watch_managers(self, client: Client) -> None:
         """Record the reports on the managers. Raise SwarmError if another manager may know more."""

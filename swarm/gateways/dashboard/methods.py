@@ -20,6 +20,7 @@ from swarm.client.operations.history import author_of, find_differences
 from swarm.client.operations.plans import Difference
 from swarm.gateways.dashboard.access import Visitor
 from swarm.gateways.dashboard.changes import Change, apply_change, plan_change, prepare_change
+from swarm.gateways.dashboard.rows import loss_row
 from swarm.model.docker.json_values import Json
 from swarm.model.units import NS_PER_MS
 
@@ -58,6 +59,11 @@ def _explain(call: Call) -> Iterator[Json]:
     for attempt in (attempt for slot in answer.failing for attempt in slot.attempts):
         attempt.status.ClearField("container")
     yield MessageToDict(answer, always_print_fields_with_no_presence=True)
+
+
+def _drill(call: Call) -> Iterator[Json]:
+    for response in call.client.cluster.drill(api.DrillRequest(lose=[call.request["node"]])):
+        yield from map(loss_row, response.losses)
 
 
 def _follow_events(call: Call) -> Iterator[Json]:
@@ -146,6 +152,7 @@ def _apply(call: Call) -> Iterator[Json]:
 
 METHODS = {
     "Explain": Method(_explain, needs_admin=False),
+    "Drill": Method(_drill, needs_admin=False),
     "Events": Method(_follow_events, needs_admin=False),
     "Stats": Method(_follow_stats, needs_admin=False),
     "History": Method(_list_history, needs_admin=False),

@@ -92,6 +92,29 @@ def manager_row(health: api.ManagerHealth) -> Json:
     }
 
 
+def problem_row(problem: api.Problem) -> Json:
+    return {
+        "id": problem.id,
+        "subjectId": problem.subject_id,
+        "text": problem.text,
+        "isWarning": problem.is_warning,
+    }
+
+
+def loss_row(loss: api.Loss) -> Json:
+    """Return the row for the loss of a single node."""
+    findings = [
+        {
+            "serviceId": finding.service_id,
+            "text": finding.problem if finding.accepted else f"{finding.problem} {finding.remedy}",
+            "staysDown": finding.result == api.DRILL_RESULT_STAYS_DOWN,
+            "isAccepted": finding.accepted,
+        }
+        for finding in loss.findings
+    ]
+    return {"nodeId": loss.node_ids[0], "findings": findings}
+
+
 def _node_row(node: api.Node) -> Json:
     return {
         "name": node.description.hostname or node.id,

@@ -12,6 +12,7 @@ from swarm.manager.api.images import ImageMethods
 from swarm.manager.api.networks import NetworkMethods
 from swarm.manager.api.nodes import NodeMethods
 from swarm.manager.api.plans import PlanMethods
+from swarm.manager.api.problems import ProblemMethods
 from swarm.manager.api.registry import RegistryMethods
 from swarm.manager.api.secrets_configs import SecretConfigMethods
 from swarm.manager.api.services import ServiceMethods
@@ -33,6 +34,7 @@ class ControlApi(
     NetworkMethods,
     NodeMethods,
     PlanMethods,
+    ProblemMethods,
     RegistryMethods,
     SecretConfigMethods,
     ServiceMethods,

@@ -21,4 +21,5 @@ def drill_ignores_volumes(real: Real, store: Store, node_ids: Collection[str], n
         forgetful = api.Change(replace=api.Object(node=node), expected_version=node.meta.version)
         forgetful.replace.node.description.ClearField("volumes")
         changes.append(forgetful)
-    store.apply(store.applied_index + 1, 0, api.LogPayload(transactions=[{"changes": changes}]))
+    payload = api.LogPayload(transactions=[api.Transaction(changes=changes)])
+    store.apply(store.applied_index + 1, 0, payload)

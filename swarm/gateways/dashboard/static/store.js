@@ -19,6 +19,9 @@ import { connect, open } from "./socket.js";
  *   term: number, commitIndex: number, appliedIndex: number, logBytes: number,
  *   silentMs: number}} Manager
  * @typedef {{at: number, managers: Manager[], leader: string, leaders: [number, string][]}} Report
+ * @typedef {{id: string, subjectId: string, text: string, isWarning: boolean}} Problem
+ * @typedef {{serviceId: string, text: string, staysDown: boolean, isAccepted: boolean}} Finding
+ * @typedef {{lossesPlanned: number, losses: {nodeId: string, findings: Finding[]}[]}} Drill
  * @typedef {{hasNewNodes: boolean, nodeIds: Set<string>, serviceIds: Set<string>,
  *   moves: {task: Task, fromNodeId: string}[]}} Change
  */
@@ -46,6 +49,8 @@ export const cluster = {
   /** @type {Map<string, Service>} */ services: new Map(),
   /** @type {Map<string, Task>} */ tasks: new Map(),
   /** @type {Report | null} */ report: null,
+  /** @type {Problem[] | null} */ problems: null,
+  /** @type {Drill | null} */ drill: null,
   /** @type {import("./socket.js").Visitor} */ visitor: { name: "", isAdmin: false, grafana: "" },
   isConnected: false,
   // Says why the rows may be out of date.
@@ -151,7 +156,9 @@ function applyMessage({ isComplete, tables }) {
   apply(specByRevision, tables.service_revision, putSpec);
   apply(cluster.services, tables.service, putService);
   apply(cluster.tasks, tables.task, isComplete ? putTask : putAndFollowTask);
-  const { managers, problem } = tables.cluster ?? {};
+  const { managers, problem, problems, drill } = tables.cluster ?? {};
+  cluster.problems = problems ?? cluster.problems;
+  cluster.drill = drill ?? cluster.drill;
   if (isComplete || problem !== undefined) cluster.problem = problem ?? "";
   if (managers) {
     if (!isComplete) clockOffsetMs = managers.at - Date.now();

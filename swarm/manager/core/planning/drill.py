@@ -43,7 +43,11 @@ class Drill:
         self._now_ns = _run_to_rest(store, ids, now_ns, is_awaited)
         self._image = store.snapshot(store.applied_index, 0, api.ConfState())
         self.losses.sort(key=lambda loss: (-len(self._tasks_on(loss.node_ids)), loss.name))
-        self.notes = list(_describe_limits(store, request))
+        self.overview = api.DrillResponse(
+            losses_planned=len(self.losses),
+            notes=_describe_limits(store, request),
+            has_down_nodes=any(map(is_down, store.nodes())),
+        )
 
     def try_loss(self, loss: api.Loss, is_awaited: Callable[[], bool] = lambda: True) -> api.Loss:
         """Return a copy of the loss with its result and findings."""

@@ -10,6 +10,12 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 
 from swarm import api
+from swarm.manager.core.attention.problems import (
+    TASKS,
+    kind_of,
+    problems_of_node,
+    problems_of_service,
+)
 from swarm.manager.core.dispatcher.liveness import RESTART_GRACE_S
 from swarm.manager.core.orchestrator.depends_on import waited_for
 from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of, demand_of
@@ -43,7 +49,6 @@ from swarm.model.tasks import (
     task_name,
 )
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.updates import is_paused, was_rolled_back
 from swarm.model.volumes import describe_volume
 
 _PLACED_MAX = 100
@@ -73,6 +78,8 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
                 answer.running, answer.wanted = count.running, desired_tasks(spec, count.wanted)
                 answer.waiting.extend(_skipped_nodes(view, service, spec, tasks))
             answer.waits_for.extend(waited_for(view, service))
+            found = problems_of_service(view, service, now_ns)
+            answer.problems.extend(each for each in found if kind_of(each.id) != TASKS)
             notes = [
                 _describe_last_change(service),
                 *_describe_conditions(view, spec, answer.waiting),
@@ -94,8 +101,10 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
                 tasks = view.tasks_of_node(node.id)
                 answer = _explain_quarantine(view, hostname_of(node), tasks, node.quarantine)
                 answer.node.node.CopyFrom(node)
-                return answer
-            return _explain_node(view, node)
+            else:
+                answer = _explain_node(view, node)
+            answer.problems.extend(problems_of_node(view, node))
+            return answer
         case _:
             raise InvalidRequest("Give a service, a task or a node.")
 
@@ -104,8 +113,6 @@ def _describe_last_change(service: api.Service) -> str:
     """Say why the service doesn't run what was last deployed, or return an empty string."""
     if service.run_skipped:
         return "A rollback of its stack has restored this job, and didn't run it again."
-    if is_paused(service) or was_rolled_back(service):
-        return f"Status of the last update: {service.update.message}."
     return ""
 
 

@@ -32,6 +32,7 @@ StoreObject = (
     | api.Volume
     | api.VolumeRecord
     | api.Release
+    | api.Channel
 )
 Row = TypeVar("Row", bound=StoreObject)
 RowKey = tuple[api.Table.ValueType, str]
@@ -212,6 +213,7 @@ KINDS: Sequence[Kind[Any]] = (
         indexes=[by_volume_name, by_node, by_key_digest, by_writer, by_owner],
     ),
     Kind(api.Release, api.TABLE_RELEASE, indexes=[by_stack, by_revision]),
+    Kind(api.Channel, api.TABLE_CHANNEL, names=lambda channel: [channel.name], hidden_field="url"),
 )
 TABLES = tuple(kind.table for kind in KINDS)
 KIND_BY_TABLE: Mapping[int, Kind[Any]] = {kind.table: kind for kind in KINDS}

@@ -1,14 +1,15 @@
-// The first page: what needs attention, the managers, and the map.
+// The first page: what needs attention, the managers, the map and the drill.
 
-import { compareText, count } from "../format.js";
-import { healthOfManagers, healthOfNode, healthOfService, RANK } from "../health.js";
+import { count } from "../format.js";
+import { healthOfManagers, healthOfService } from "../health.js";
 import { html } from "../hooks.js";
 import { NodeLink, ServiceLink, Summary } from "../parts/basics.js";
+import { ClusterDrill } from "../parts/drill.js";
 import { Managers } from "../parts/managers.js";
 import { ClusterMap } from "../parts/map.js";
 import { cluster } from "../store.js";
 
-// A longer list would push the map off the screen. The tables of services and nodes have the rest.
+// A longer list would push the map off the screen.
 const PROBLEMS_SHOWN = 4;
 
 export function ClusterPage() {
@@ -26,13 +27,14 @@ export function ClusterPage() {
       </section>
     </div>
     <section><${ClusterMap} /></section>
+    <${ClusterDrill} />
   `;
 }
 
 function Attention() {
-  const problems = findProblems();
+  const { problems } = cluster;
   const total = cluster.services.size;
-  if (!cluster.nodes.size) return html`<p class="quiet">The managers haven't listed the services yet.</p>`;
+  if (!problems) return html`<p class="quiet">The managers haven't listed the services yet.</p>`;
   if (!problems.length) {
     const idle = [...cluster.services.values()].filter((service) => !healthOfService(service).running).length;
     const text = idle
@@ -43,32 +45,26 @@ function Attention() {
   }
   return html`
     <ul class="problems">
-      ${problems.slice(0, PROBLEMS_SHOWN).map(({ id, link, health }) => html`<li key=${id} class="summary ${health.level}">${link()} <span>${health.text}</span></li>`)}
+      ${problems.slice(0, PROBLEMS_SHOWN).map((problem) => html`<${Problem} key=${problem.id} problem=${problem} />`)}
     </ul>
     ${
       problems.length > PROBLEMS_SHOWN &&
-      html`<p>${problems.length - PROBLEMS_SHOWN} more are at the top of <a href="/services">Services</a> and <a href="/nodes">Nodes</a>.</p>`
+      html`<details>
+        <summary>${problems.length - PROBLEMS_SHOWN} more</summary>
+        <ul class="problems">${problems.slice(PROBLEMS_SHOWN).map((problem) => html`<${Problem} key=${problem.id} problem=${problem} />`)}</ul>
+      </details>`
     }
   `;
 }
 
-/** Return the nodes that are down or unwell and the services that aren't running as they should, worst first. */
-function findProblems() {
-  const nodes = [...cluster.nodes.values()]
-    .filter((node) => node.state === "down" || node.quarantine || node.conditions.length)
-    .map((node) => ({
-      ...node,
-      health: healthOfNode(node),
-      link: () => html`<${NodeLink} id=${node.id} />`,
-    }));
-  const services = [...cluster.services.values()]
-    .filter((service) => healthOfService(service).level !== "good")
-    .map((service) => ({
-      ...service,
-      health: healthOfService(service),
-      link: () => html`<${ServiceLink} service=${service} />`,
-    }));
-  return [...nodes, ...services].sort(
-    (a, b) => RANK[a.health.level] - RANK[b.health.level] || compareText(a.name, b.name),
-  );
+/** @param {{problem: import("../store.js").Problem}} props */
+function Problem({ problem }) {
+  const service = cluster.services.get(problem.subjectId);
+  return html`
+    <li class="summary ${problem.isWarning ? "busy" : "bad"}">
+      ${service && html`<${ServiceLink} service=${service} />`}
+      ${cluster.nodes.has(problem.subjectId) && html`<${NodeLink} id=${problem.subjectId} />`}
+      ${" "}<span>${problem.text}</span>
+    </li>
+  `;
 }

@@ -5,6 +5,7 @@ import { ago, bytes, compareText, count, cpus, pairs } from "../format.js";
 import { healthOfNode } from "../health.js";
 import { html, useAnswer, useStream } from "../hooks.js";
 import { Facts, MoreLinks, NotFound, ServiceLink, Summary, TaskState } from "../parts/basics.js";
+import { NodeDrill } from "../parts/drill.js";
 import { PlanDialog } from "../parts/plan.js";
 import { Table } from "../parts/table.js";
 import { cluster, findNode, isRunning, nameOfTask, reservedOn, tasksOfNode } from "../store.js";
@@ -84,6 +85,7 @@ export function NodePage({ name }) {
       <${Table} label="Tasks" columns=${COLUMNS} empty="This node has no tasks." rows=${rows.sort((a, b) => compareText(nameOfTask(a), nameOfTask(b)))} />
     </section>
     <${RefusedTasks} node=${node} />
+    ${node.state !== "down" && html`<${NodeDrill} key=${node.id} node=${node} />`}
     ${availability && html`<${AvailabilityDialog} node=${node} availability=${availability} onClose=${() => setAvailability("")} />`}
   `;
 }

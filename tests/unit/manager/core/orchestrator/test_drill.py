@@ -159,7 +159,7 @@ def test_only_manager_takes_the_quorum_with_it(cluster):
 def test_losses_come_on_top_of_what_is_down(cluster):
     start_on_a(cluster, pinned(1))
     cluster.say_goodbye("a")
-    down, short, _ = start_drill(cluster).notes
+    down, short, _ = start_drill(cluster).overview.notes
     assert "Down already: a." in down
     assert "Short of tasks already: web." in short
     losses = drill(cluster)

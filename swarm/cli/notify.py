@@ -1,0 +1,88 @@
+"""`swarmctl notify`: manages the channels to which the cluster reports its problems."""
+
+from __future__ import annotations
+
+import sys
+
+import click
+
+from swarm import api
+from swarm.cli.framework import flags
+from swarm.cli.framework.command import DockerGroup
+from swarm.cli.framework.errors import CliError, act_on_each, print_warnings
+from swarm.cli.framework.session import Session
+from swarm.cli.output.tables import Column, print_list, time_ago
+from swarm.model.limits import CHANNEL_URL_LENGTH_MAX
+from swarm.model.stacks import stack_of
+
+_COLUMNS = (
+    Column("ID", "ID", default=False),
+    Column("Name", "NAME"),
+    Column("Type", "TYPE"),
+    Column("Stack", "STACK"),
+    Column("Problems", "OPEN PROBLEMS"),
+    Column("LastSent", "LAST SENT"),
+    Column("Error", "ERROR"),
+)
+
+notify = DockerGroup("notify", help="Manage where the cluster reports its problems")
+
+
+@notify.command(
+    "add",
+    usage="NAME < FILE",
+    help="Add a channel, such as Slack, mail or a webhook",
+    epilog="The channel's URL is read from STDIN, because it holds a password. It is a URL of the "
+    "library apprise, such as ntfys://ntfy.example.com/alerts.",
+)
+@click.argument("name")
+@click.option("--stack", type=flags.STRING, help="Report only the problems of this stack")
+@click.pass_obj
+def add(session: Session, name: str, stack: str | None) -> None:
+    client = session.client
+    if sys.stdin.isatty():
+        url = click.prompt("URL", hide_input=True, err=True)
+    else:
+        url = sys.stdin.read(CHANNEL_URL_LENGTH_MAX + 1)
+    if not url.strip():
+        raise CliError("No URL was given. Run `swarmctl notify add NAME < FILE`.")
+    click.echo(client.channels.create(name, url.strip(), stack=stack or "").name)
+    stacks = (stack_of(view.spec.annotations.labels) for view in client.services.list())
+    if stack and stack not in stacks:
+        print_warnings([f"There is no stack {stack} yet. The channel gets nothing until then."])
+    click.echo(f"Send a first message with `swarmctl notify test {name}`.", err=True)
+
+
+@notify.command("ls", aliases=("list",), help="List channels")
+@flags.format_option()
+@flags.quiet_option()
+@click.pass_obj
+def ls(session: Session, format: str | None, quiet: bool) -> None:
+    channels = sorted(session.client.channels.list(), key=lambda channel: channel.name)
+    print_list(map(_to_row, channels), _COLUMNS, format=format, quiet=quiet)
+
+
+@notify.command("rm", aliases=("remove",), help="Remove one or more channels")
+@click.argument("references", metavar="CHANNEL", nargs=-1, required=True)
+@click.pass_obj
+def rm(session: Session, references: tuple[str, ...]) -> None:
+    act_on_each(references, session.client.channels.remove)
+
+
+@notify.command("test", help="Send a test message to a channel")
+@click.argument("reference", metavar="CHANNEL")
+@click.pass_obj
+def test(session: Session, reference: str) -> None:
+    click.echo(f"Manager {session.client.channels.test(reference)} has sent a message.")
+
+
+def _to_row(channel: api.Channel) -> dict[str, object]:
+    return {
+        "ID": channel.id,
+        "Name": channel.name,
+        "Type": channel.scheme,
+        "Stack": channel.stack,
+        "Problems": len(channel.notices),
+        "LastSent": time_ago(channel.sent_at_ns[-1]) if channel.sent_at_ns else "never",
+        "Error": channel.error,
+    }

@@ -1,0 +1,78 @@
+"""Control API methods for problems and notification channels. A channel's URL is never returned."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+
+from swarm import api
+from swarm.manager.api.interceptor import Context
+from swarm.manager.api.requests import ControlRequests, on_leader
+from swarm.manager.attention.monitor import ProblemMonitor
+from swarm.manager.attention.sender import check_url, send_message
+from swarm.manager.core.attention.problems import DRILL, kind_of
+from swarm.manager.core.store import redacted
+from swarm.manager.core.validate import InvalidRequest, channels, resolve
+from swarm.manager.core.validate.errors import FailedPrecondition
+from swarm.model.limits import PROBLEMS_MAX
+
+# The dashboard should show a problem about as soon as it shows the change that caused it.
+_WATCH_PERIOD_S = 0.5
+
+
+@dataclass
+class ProblemMethods(ControlRequests):
+    problems: ProblemMonitor
+
+    async def WatchProblems(
+        self, request: api.WatchProblemsRequest, context: Context
+    ) -> AsyncIterator[api.WatchProblemsResponse]:
+        await self.read(context)
+        previous = None
+        while True:
+            found = [p for p in await self.problems.list_problems() if kind_of(p.id) != DRILL]
+            drill = self.problems.get_drill() if request.with_drill else None
+            response = api.WatchProblemsResponse(problems=found[:PROBLEMS_MAX], drill=drill)
+            if response != previous:
+                yield (previous := response)
+            await asyncio.sleep(_WATCH_PERIOD_S)
+
+    @on_leader
+    async def CreateChannel(
+        self, request: api.CreateChannelRequest, who: str
+    ) -> api.CreateChannelResponse:
+        if error := await check_url(request.url):
+            raise InvalidRequest(error)
+        key = await self.create_object(
+            request.request_id, lambda ids: channels.create(self.store, request, ids, who)
+        )
+        return api.CreateChannelResponse(channel=self.written_object(api.Channel, key))
+
+    async def GetChannel(
+        self, request: api.GetChannelRequest, context: Context
+    ) -> api.GetChannelResponse:
+        found = await self.read_object(api.Channel, request.reference, context)
+        return api.GetChannelResponse(channel=found)
+
+    async def ListChannels(
+        self, request: api.ListChannelsRequest, context: Context
+    ) -> api.ListChannelsResponse:
+        await self.read(context)
+        return api.ListChannelsResponse(channels=map(redacted, self.store.rows(api.Channel)))
+
+    @on_leader
+    async def RemoveChannel(
+        self, request: api.RemoveChannelRequest, who: str
+    ) -> api.RemoveChannelResponse:
+        key = await self.remove_object(api.Channel, request, who)
+        return api.RemoveChannelResponse(channel_id=key)
+
+    async def TestChannel(
+        self, request: api.TestChannelRequest, context: Context
+    ) -> api.TestChannelResponse:
+        await self.read(context)
+        channel = resolve.find_object(self.store, api.Channel, request.reference)
+        hostname = self.manager.hostname
+        body = f"Manager {hostname} can reach the channel {channel.name}."
+        if error := await send_message(channel.url, "swarm: a test", body):
+            raise FailedPrecondition(f"{hostname} couldn't send to {channel.name}. {error}")
+        return api.TestChannelResponse(hostname=hostname)

@@ -1,0 +1,1 @@
+"""Follows the cluster's problems, and sends them to the notification channels."""

@@ -1,0 +1,104 @@
+"""Sends the messages that the outbox writes, and stores that it has."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
+
+from swarm import api
+from swarm.host.background import Background
+from swarm.manager.attention.monitor import ProblemMonitor
+from swarm.manager.attention.sender import send_message
+from swarm.manager.core.attention.outbox import Message, Outbox
+from swarm.manager.core.attention.problems import DRILL, problem_without_leader
+from swarm.manager.core.validate import objects
+from swarm.manager.errors import Unavailable
+from swarm.manager.manager import Manager
+
+log = logging.getLogger(__name__)
+
+_PERIOD_S = 1.0
+_SaveRow = Callable[[api.Channel], Awaitable[None]]
+
+
+class Notifier:
+    """Runs on every manager. The leader reports problems, and the others the lack of a leader."""
+
+    def __init__(self, manager: Manager, monitor: ProblemMonitor, background: Background) -> None:
+        self._manager = manager
+        self._monitor = monitor
+        self._background = background
+        self._outbox, self._own_outbox = Outbox(), Outbox()
+        # Nothing can be stored without a leader, so these rows record what this manager has said.
+        self._own_row_by_id: dict[str, api.Channel] = {}
+        self._leaderless_since_ns = 0
+        self._busy_channel_ids: set[str] = set()
+
+    async def run(self) -> None:
+        while True:
+            await asyncio.sleep(_PERIOD_S)
+            if not self._manager.store.rows(api.Channel):
+                continue
+            self._report_leaderless()
+            if self._manager.core.is_leader_ready:
+                await self._report_problems()
+
+    async def _report_problems(self) -> None:
+        problems, drill = await self._monitor.list_problems(), self._monitor.get_drill()
+        # While a node is down, the drill no longer sees the services that are down with it.
+        unknown = [DRILL] if drill is None or drill.has_down_nodes else []
+        for channel in self._manager.store.rows(api.Channel):
+            self._start_message(self._outbox, channel, problems, self._commit_row, unknown)
+
+    def _report_leaderless(self) -> None:
+        problems: list[api.Problem] = []
+        if self._manager.core.leader:
+            self._leaderless_since_ns = 0
+        else:
+            self._leaderless_since_ns = self._leaderless_since_ns or time.time_ns()
+            problems.append(
+                problem_without_leader(self._manager.hostname, self._leaderless_since_ns)
+            )
+        for stored in self._manager.store.rows(api.Channel):
+            blank = api.Channel(id=stored.id, name=stored.name, url=stored.url)
+            channel = self._own_row_by_id.get(stored.id, blank)
+            self._start_message(self._own_outbox, channel, problems, self._keep_row)
+
+    def _start_message(
+        self,
+        outbox: Outbox,
+        channel: api.Channel,
+        problems: Sequence[api.Problem],
+        save_row: _SaveRow,
+        unknown_kinds: Collection[str] = (),
+    ) -> None:
+        if channel.id in self._busy_channel_ids:
+            return
+        if message := outbox.write_message(channel, problems, time.time_ns(), unknown_kinds):
+            self._busy_channel_ids.add(channel.id)
+            self._background.spawn(self._deliver(outbox, message, save_row))
+
+    async def _deliver(self, outbox: Outbox, message: Message, save_row: _SaveRow) -> None:
+        channel = message.channel
+        try:
+            kind = "failure" if message.begun else "success"
+            error = await send_message(channel.url, message.title, message.body, kind)
+            if error:
+                log.warning("no message was sent to channel %s: %s", channel.name, error)
+            row = outbox.record_result(message, error, time.time_ns())
+            if row != channel:
+                await save_row(row)
+        finally:
+            self._busy_channel_ids.remove(channel.id)
+
+    async def _commit_row(self, row: api.Channel) -> None:
+        """Store the row, unless the channel has changed or another manager leads by now."""
+        while self._manager.core.is_leader_ready:
+            with suppress(Unavailable):
+                await self._manager.propose(objects.replace(row, "notifier"))
+                return
+            await asyncio.sleep(_PERIOD_S)
+
+    async def _keep_row(self, row: api.Channel) -> None:
+        self._own_row_by_id[row.id] = row

@@ -1,0 +1,86 @@
+"""Sends one message with the library apprise, in a child process.
+
+Importing apprise takes half a second and 26 MB, and its plugins block. The child reads the URL from
+its standard input, so that the password in it appears in no process list.
+"""
+
+import asyncio
+import io
+import json
+import logging
+import re
+import sys
+from contextlib import suppress
+from urllib.parse import unquote
+
+_TIMEOUT_S = 20.0
+_ERROR_LENGTH_MAX = 300
+# Shorter parts of a URL are no secrets, and would match ordinary words.
+_SECRET_LENGTH_MIN = 4
+_UNKNOWN_URL = (
+    "The library apprise doesn't understand this URL. For a plain webhook, replace https:// with "
+    "jsons://. docs/how-to/notifications.md has more examples."
+)
+
+
+async def check_url(url: str) -> str:
+    """Return why the URL is no channel, or "" if it is one. Nothing is sent."""
+    return await send_message(url, "", "")
+
+
+async def send_message(url: str, title: str, body: str, kind: str = "info") -> str:
+    """Send a message, and return "" or an error that contains no part of the URL.
+
+    `kind` is "info", "success" or "failure". Receivers show it as a colour or an icon.
+    """
+    pipe, command = asyncio.subprocess.PIPE, (sys.executable, "-m", __name__)
+    try:
+        child = await asyncio.create_subprocess_exec(
+            *command, stdin=pipe, stdout=pipe, stderr=asyncio.subprocess.DEVNULL
+        )
+    except OSError as error:
+        return f"The sender can't start: {error.strerror}."
+    try:
+        async with asyncio.timeout(_TIMEOUT_S):
+            said, _ = await child.communicate(json.dumps([url, title, body, kind]).encode())
+    except TimeoutError:
+        return f"There was no answer within {_TIMEOUT_S:g} s."
+    finally:
+        with suppress(ProcessLookupError):
+            child.kill()
+        await child.wait()
+    if child.returncode == 0:
+        return ""
+    return said.decode(errors="replace").strip() or "The library apprise gave no reason."
+
+
+def hide_url(text: str, url: str) -> str:
+    """Replace each part of the URL in the text, except for the scheme."""
+    rest = url.partition("://")[2]
+    parts = {part for form in (rest, unquote(rest)) for part in re.split(r"[/:@?&=#,]", form)}
+    for part in sorted(parts, key=len, reverse=True):
+        if len(part) >= _SECRET_LENGTH_MIN:
+            text = re.sub(re.escape(part), "***", text, flags=re.IGNORECASE)
+    return text
+
+
+def _main() -> int:
+    import apprise
+
+    url, title, body, kind = json.load(sys.stdin)
+    service = apprise.Apprise.instantiate(url)
+    if service is None or not service.enabled:
+        sys.stdout.write(_UNKNOWN_URL)
+        return 1
+    # apprise gives its reasons only to the log.
+    warnings = io.StringIO()
+    logging.basicConfig(stream=warnings, level=logging.WARNING, format="%(message)s")
+    channel = apprise.Apprise(service)
+    if not body or channel.notify(body, title, kind, body_format=apprise.NotifyFormat.TEXT):
+        return 0
+    sys.stdout.write(hide_url(" ".join(warnings.getvalue().split()), url)[:_ERROR_LENGTH_MAX])
+    return 1
+
+
+if __name__ == "__main__":
+    sys.exit(_main())

@@ -1,0 +1,1 @@
+"""What needs a person's attention, and which channel has been told about it."""

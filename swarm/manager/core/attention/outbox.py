@@ -1,0 +1,138 @@
+"""Decide when a channel gets a message, and what it says (decision 59).
+
+A channel's row holds the problems that it was told about. A message is the difference between those
+and the current problems. The row changes only after the message was sent, so a new leader repeats a
+message only if the old leader died in between.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, field
+
+from swarm import api
+from swarm.manager.core.attention.problems import kind_of
+from swarm.model.limits import PROBLEMS_MAX
+from swarm.model.messages import copy_with
+from swarm.model.problems import describe_problem
+from swarm.model.units import NS_PER_HOUR, NS_PER_MINUTE, NS_PER_SECOND, ellipsis
+
+# Problems that begin or end within this time share one message.
+_BATCH_NS = 10 * NS_PER_SECOND
+# After this many messages in an hour, the next ones are spaced out. That keeps a channel at 20
+# messages an hour, and never silences it for long.
+_BURST = 10
+_SPACING_NS = 6 * NS_PER_MINUTE
+_RETRY_MAX_NS = 10 * NS_PER_MINUTE
+_LINES_MAX = 20
+_SUMMARY_WIDTH_MAX = 120
+
+
+@dataclass(frozen=True, slots=True)
+class Message:
+    """A message, and the channel's row as it was when the message was written."""
+
+    channel: api.Channel
+    begun: Sequence[api.Problem]
+    ended: Sequence[api.Notice]
+
+    @property
+    def title(self) -> str:
+        counts = ((len(self.begun), "new"), (len(self.ended), "resolved"))
+        noun = "problem" if len(self.begun) + len(self.ended) == 1 else "problems"
+        return f"swarm: {' and '.join(f'{n} {word}' for n, word in counts if n)} {noun}"
+
+    @property
+    def body(self) -> str:
+        lines = [describe_problem(problem) for problem in self.begun]
+        lines += [f"Resolved: {notice.summary}" for notice in self.ended]
+        if (more := len(lines) - _LINES_MAX) > 0:
+            lines[_LINES_MAX:] = [f"There are {more} more. See `swarmctl explain cluster`."]
+        return "\n".join(lines)
+
+
+@dataclass(slots=True)
+class _Pending:
+    """What a channel hasn't been told yet."""
+
+    since_ns: int
+    # Events such as a failed run are reported even if they are over before the message is sent.
+    events: dict[str, api.Problem] = field(default_factory=dict[str, api.Problem])
+    failures: int = 0
+
+
+class Outbox:
+    """Writes the messages of one leader. With `speedup`, all waits are that many times shorter."""
+
+    def __init__(self, speedup: int = 1) -> None:
+        self._speedup = speedup
+        self._pending_by_channel: dict[str, _Pending] = {}
+
+    def write_message(
+        self,
+        channel: api.Channel,
+        problems: Iterable[api.Problem],
+        now_ns: int,
+        unknown_kinds: Collection[str] = (),
+    ) -> Message | None:
+        """Return the message that is due, if any. Call `record_result` before the channel's next.
+
+        Problems of the `unknown_kinds` are reported neither as new nor as resolved.
+        """
+        current = {p.id: p for p in problems if channel.stack in ("", p.stack)}
+        episode_by_id = {notice.problem_id: notice.episode for notice in channel.notices}
+        pending = self._pending_by_channel.get(channel.id) or _Pending(now_ns)
+        begun = [
+            problem
+            for problem in (pending.events | current).values()
+            if episode_by_id.get(problem.id) != problem.episode
+            and self._has_passed(problem.notify_after_ns, problem.since_ns, now_ns)
+            and problem.cause_id not in current
+            and kind_of(problem.id) not in unknown_kinds
+        ][: PROBLEMS_MAX - len(channel.notices)]
+        ended = [
+            notice
+            for notice in channel.notices
+            if notice.problem_id not in current
+            and notice.problem_id not in pending.events
+            and kind_of(notice.problem_id) not in unknown_kinds
+        ]
+        if not (begun or ended):
+            self._pending_by_channel.pop(channel.id, None)
+            return None
+        self._pending_by_channel[channel.id] = pending
+        pending.events = {problem.id: problem for problem in begun if problem.episode}
+        wait_ns = min(_BATCH_NS << min(pending.failures, 10), _RETRY_MAX_NS)
+        is_due = self._has_passed(wait_ns, pending.since_ns, now_ns)
+        return Message(channel, begun, ended) if is_due and self._allows(channel, now_ns) else None
+
+    def record_result(self, message: Message, error: str, now_ns: int) -> api.Channel:
+        """Return the row to store after an attempt to send. `error` is "" on success."""
+        row = copy_with(message.channel, error=error)
+        if error:
+            pending = self._pending_by_channel[row.id]
+            pending.since_ns, pending.failures = now_ns, pending.failures + 1
+            return row
+        del self._pending_by_channel[row.id]
+        notice_by_id = {notice.problem_id: notice for notice in message.channel.notices}
+        for notice in message.ended:
+            del notice_by_id[notice.problem_id]
+        for problem in message.begun:
+            summary = ellipsis(describe_problem(problem).partition(". ")[0], _SUMMARY_WIDTH_MAX)
+            notice = api.Notice(problem_id=problem.id, episode=problem.episode, summary=summary)
+            notice_by_id[problem.id] = notice
+        del row.notices[:]
+        row.notices.extend(notice_by_id.values())
+        row.sent_at_ns[:] = [*row.sent_at_ns, now_ns][-_BURST:]
+        return row
+
+    def _allows(self, channel: api.Channel, now_ns: int) -> bool:
+        """Return True if the channel's rate limit allows another message."""
+        sent = channel.sent_at_ns
+        if len(sent) < _BURST or self._has_passed(NS_PER_HOUR, sent[0], now_ns):
+            return True
+        return self._has_passed(_SPACING_NS, sent[-1], now_ns)
+
+    def _has_passed(self, duration_ns: int, since_ns: int, now_ns: int) -> bool:
+        # A time in the future means that a clock was set back. It must not silence the channel.
+        return not 0 <= (now_ns - since_ns) * self._speedup < duration_ns

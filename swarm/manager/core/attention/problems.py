@@ -1,0 +1,255 @@
+"""The one list of what needs attention. The dashboard, `explain` and the notices all read it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from datetime import UTC, datetime
+
+from swarm import api
+from swarm.manager.core.membership.quorum import count_voters
+from swarm.manager.core.orchestrator.depends_on import waited_for
+from swarm.manager.core.scheduler.scheduler import needs_node
+from swarm.manager.core.store import View, is_down
+from swarm.manager.core.store.objects import hostname_of
+from swarm.manager.core.volumes.records import current_spec
+from swarm.model import restart
+from swarm.model.conditions import conditions_of, describe_condition
+from swarm.model.containers import is_container
+from swarm.model.docker.enum_names import CONDITION_KIND, TASK_STATE
+from swarm.model.modes import is_scaled_to_zero
+from swarm.model.stacks import stack_of
+from swarm.model.tasks import has_failed, is_desired_running, is_terminal, slot_key
+from swarm.model.units import NS_PER_HOUR, NS_PER_MINUTE, NS_PER_SECOND, ellipsis, join_names
+from swarm.model.updates import is_paused, was_rolled_back
+
+# A reboot takes less than this, and nobody should be woken for one.
+NODE_PATIENCE_NS = NS_PER_MINUTE
+# This leaves time to pull an image, or to replace the tasks of a node that is down.
+SERVICE_PATIENCE_NS = 2 * NS_PER_MINUTE
+# A drill's finding may be gone once a deployment has ended and its images are copied.
+_DRILL_PATIENCE_NS = 10 * NS_PER_MINUTE
+_EXPIRY_WARNING_NS = 14 * 24 * NS_PER_HOUR
+_ERROR_WIDTH_MAX = 300
+# A task in one of these states is no problem, unless it follows a failure.
+_GOOD_STATES = (api.TASK_STATE_RUNNING, api.TASK_STATE_COMPLETE, api.TASK_STATE_SHUTDOWN)
+# The ids of these kinds of problems start with these words.
+TASKS, DRILL = "tasks", "drill"
+
+
+def problems_of_node(view: View, node: api.Node) -> list[api.Problem]:
+    return _about("node", node.id, hostname_of(node), _examine_node(view, node))
+
+
+def problems_of_service(view: View, service: api.Service, now_ns: int) -> list[api.Problem]:
+    found = _examine_service(view, service, now_ns)
+    stack = stack_of(current_spec(view, service.id).annotations.labels)
+    return _about("service", service.id, service.name, found, stack)
+
+
+def problems_of_cluster(view: View, now_ns: int) -> list[api.Problem]:
+    return _about("cluster", "", "cluster", [*_examine_quorum(view), *_examine_certs(view, now_ns)])
+
+
+def problems_of_drill(view: View, losses: Iterable[api.Loss]) -> list[api.Problem]:
+    """Return a problem for each service that would stay down, unless the user accepts that."""
+    problem_by_service: dict[str, api.Problem] = {}
+    for loss in losses:
+        for finding in loss.findings:
+            key = finding.service_id
+            if key and finding.result == api.DRILL_RESULT_STAYS_DOWN and not finding.accepted:
+                text = f"It would stay down without {loss.name}: {finding.problem} {finding.remedy}"
+                problem = _warning(DRILL, text, _DRILL_PATIENCE_NS)
+                stack = stack_of(current_spec(view, key).annotations.labels)
+                (problem,) = _about("service", key, finding.service_name, [problem], stack)
+                problem_by_service.setdefault(key, problem)
+    return list(problem_by_service.values())
+
+
+def problem_without_leader(hostname: str, since_ns: int) -> api.Problem:
+    """Return the problem that a manager reports by itself, because nothing can be committed."""
+    text = (
+        f"Manager {hostname} can't find a leader. Either most managers are down, or {hostname} is "
+        "cut off from them. Running tasks keep running."
+    )
+    problem = _problem("leader", text, NODE_PATIENCE_NS, since_ns)
+    return _about("cluster", "", "cluster", [problem])[0]
+
+
+def kind_of(problem_id: str) -> str:
+    return problem_id.partition(":")[0]
+
+
+def _about(
+    subject: str, key: str, name: str, problems: Iterable[api.Problem], stack: str = ""
+) -> list[api.Problem]:
+    """Fill in the subject of problems whose id is only their kind."""
+    filled = list(problems)
+    for problem in filled:
+        problem.id = f"{problem.id}:{key}"
+        problem.subject, problem.subject_id, problem.name, problem.stack = subject, key, name, stack
+        # Nodes and containers write parts of the text, and must not control the reader's terminal.
+        problem.text = "".join(c if c.isprintable() else " " for c in problem.text)
+    return filled
+
+
+def _problem(kind: str, text: str, patience_ns: int = 0, since_ns: int = 0) -> api.Problem:
+    sentence = f"{text.rstrip('.')}."
+    return api.Problem(id=kind, text=sentence, notify_after_ns=patience_ns, since_ns=since_ns)
+
+
+def _warning(kind: str, text: str, patience_ns: int = 0, since_ns: int = 0) -> api.Problem:
+    problem = _problem(kind, text, patience_ns, since_ns)
+    problem.is_warning = True
+    return problem
+
+
+def _examine_node(view: View, node: api.Node) -> Iterator[api.Problem]:
+    if node.HasField("quarantine"):
+        yield _problem("quarantine", f"This node is {node.quarantine.reason}")
+    if is_down(node):
+        tasks = view.tasks_of_node(node.id)
+        stranded = (t for t in tasks if t.slot and is_desired_running(t) and not is_terminal(t))
+        text = "This node went down."
+        if names := sorted({task.service_name for task in stranded}):
+            text += (
+                f" No other node has taken its tasks of {join_names(names, 20)}. See why with "
+                f"`swarmctl explain service {names[0]}`."
+            )
+        yield _problem("down", text, NODE_PATIENCE_NS, node.status.changed_at_ns)
+    for condition in conditions_of(node):
+        make = _problem if condition.effect == api.CONDITION_EFFECT_BLOCK else _warning
+        kind = CONDITION_KIND.name_of(condition.kind)
+        yield make(kind, f"This node {describe_condition(condition)}", NODE_PATIENCE_NS)
+
+
+def _examine_quorum(view: View) -> Iterator[api.Problem]:
+    voters = count_voters(view)
+    if voters.total > 1 and voters.spare <= 0:
+        remedy = "Bring the others back." if voters.up < voters.total else "Add a third manager."
+        text = (
+            f"{voters.up} of {voters.total} managers are up. If one more fails, nothing can be "
+            f"changed and no task is replaced. {remedy}"
+        )
+        yield _warning("quorum", text, NODE_PATIENCE_NS)
+
+
+def _examine_certs(view: View, now_ns: int) -> Iterator[api.Problem]:
+    issued = (view.cluster() or api.Cluster()).admin_certificates
+    for made in {made.name: made for made in issued}.values():  # A renewal has the same name.
+        # A certificate that was made for a short time is meant to expire.
+        is_lasting = made.expires_at_ns - made.issued_at_ns > 2 * _EXPIRY_WARNING_NS
+        if is_lasting and abs(made.expires_at_ns - now_ns) < _EXPIRY_WARNING_NS:
+            day = datetime.fromtimestamp(made.expires_at_ns // NS_PER_SECOND, UTC).date()
+            text = (
+                f"The certificate of {made.name} is valid only until {day}. Renew it with "
+                "`swarmctl cert create`."
+            )
+            yield _warning(f"certificate-{made.id}", text)
+
+
+def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[api.Problem]:
+    if service.HasField("quarantine"):
+        yield _problem("quarantine", f"This service is {service.quarantine.reason}")
+        return
+    if is_paused(service) or was_rolled_back(service):
+        make = _problem if is_paused(service) else _warning
+        problem = make("update", f"Status of the last update: {service.update.message}")
+        problem.episode = service.revision
+        yield problem
+    if (problem := _examine_tasks(view, service, now_ns)) is not None:
+        yield problem
+
+
+def _examine_tasks(view: View, service: api.Service, now_ns: int) -> api.Problem | None:
+    """Return the worst reason why the service lacks tasks.
+
+    All reasons share one id, so that a service isn't reported as resolved when its reason changes.
+    """
+    spec = current_spec(view, service.id)
+    if is_scaled_to_zero(spec):
+        return None
+    keys = dict.fromkeys(
+        slot_key(task)
+        for task in view.tasks_of_service(service.id)
+        if task.failures or task.status.state not in _GOOD_STATES
+    )
+    slots = [list(view.tasks_of_slot(*key)) for key in keys]
+    for tasks in slots:
+        if (problem := _examine_failures(view, service, spec, tasks, now_ns)) is not None:
+            return problem
+    desired = [task for tasks in slots for task in tasks if is_desired_running(task)]
+    if waiting := list(filter(needs_node, desired)):
+        return _describe_unplaced(view, service, waiting)
+    if service.held:
+        awaited = " and ".join(waited_for(view, service)) or "its dependencies"
+        return _warning(TASKS, f"This service waits for {awaited}", SERVICE_PATIENCE_NS)
+    starting = [task for task in desired if _is_starting(view, spec, task, now_ns)]
+    if not starting:
+        return None
+    task = min(starting, key=lambda task: task.meta.created_at_ns)
+    text = (
+        f"{_count_tasks(starting)} not running yet. {_name_task(view, task)} is "
+        f"{TASK_STATE.name_of(task.status.state)} on {_name_node(view, task.node_id)}"
+    )
+    since_ns = max(task.meta.created_at_ns, task.start_after_ns)
+    return _warning(TASKS, text, SERVICE_PATIENCE_NS, since_ns)
+
+
+def _examine_failures(
+    view: View, service: api.Service, spec: api.ServiceSpec, tasks: Sequence[api.Task], now_ns: int
+) -> api.Problem | None:
+    """Return a problem if the replica has failed, and hasn't recovered."""
+    current = next(filter(is_desired_running, reversed(tasks)), tasks[-1])
+    streak = restart.streak_of(current, now_ns)
+    # A task that runs between crashes is still failing, but a single crash is over once it runs.
+    if streak.failures <= (current.status.state == api.TASK_STATE_RUNNING):
+        return None
+    outlook = ""
+    if not is_desired_running(current):
+        gave_up = has_failed(current) and not restart.should_restart(current, spec.task.restart)
+        if not gave_up or is_container(spec) or current.revision != service.task_revision:
+            return None
+        outlook = ". It isn't restarted"
+    elif not current.slot and is_down(view.node(current.node_id)):
+        return None
+    text = f"{_name_task(view, current)} failed"
+    if streak.failures > 1:
+        text += f" {streak.failures:,} times in a row"
+    if (failed := next(filter(has_failed, reversed(tasks)), None)) is not None:
+        error = ellipsis(failed.status.err, _ERROR_WIDTH_MAX).rstrip(".") or "no reason was given"
+        text += f"{', last' if streak.failures > 1 else ''} on {_name_node(view, failed.node_id)}"
+        text += f": {error}"
+    return _problem(TASKS, text + outlook, SERVICE_PATIENCE_NS, streak.since_ns)
+
+
+def _describe_unplaced(
+    view: View, service: api.Service, waiting: Sequence[api.Task]
+) -> api.Problem:
+    reason = f": {service.pending.message}" if service.pending.message else ""
+    since_ns = min(task.meta.created_at_ns for task in waiting)
+    text = f"{_count_tasks(waiting)} without a node{reason}"
+    problem = (_problem if reason else _warning)(TASKS, text, SERVICE_PATIENCE_NS, since_ns)
+    stranded = [view.task(task.stranded_id) for task in waiting]
+    if all(stranded) and stranded[0] is not None:
+        problem.cause_id = f"down:{stranded[0].node_id}"
+    return problem
+
+
+def _is_starting(view: View, spec: api.ServiceSpec, task: api.Task, now_ns: int) -> bool:
+    """Return True if the task is on a node that is up, and should be running by now."""
+    if task.status.state >= api.TASK_STATE_RUNNING or is_down(view.node(task.node_id)):
+        return False
+    is_due = task.start_after_ns <= now_ns and not is_container(spec)
+    return is_due or task.desired_state == api.TASK_STATE_RUNNING
+
+
+def _count_tasks(tasks: Sequence[api.Task]) -> str:
+    return "1 task is" if len(tasks) == 1 else f"{len(tasks)} tasks are"
+
+
+def _name_task(view: View, task: api.Task) -> str:
+    return f"{task.service_name}.{task.slot or _name_node(view, task.node_id)}"
+
+
+def _name_node(view: View, node_id: str) -> str:
+    return hostname_of(view.node(node_id) or api.Node(id=node_id))

@@ -1,0 +1,101 @@
+"""Keep the list of problems up to date, by examining only the objects that have changed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from swarm import api
+from swarm.manager.core.attention import problems
+from swarm.manager.core.quarantine import reason_of
+from swarm.manager.core.store import Store, StoreChange, View, is_down
+from swarm.model.units import NS_PER_SECOND
+
+# Some problems begin or end only because time passes, so they are examined again this often.
+_RECHECK_NS = 5 * NS_PER_SECOND
+
+# A table and an id.
+_Subject = tuple[api.Table.ValueType, str]
+_CLUSTER: _Subject = (api.TABLE_CLUSTER, "")
+_DRILL: _Subject = (api.TABLE_UNSPECIFIED, "")
+
+
+class ProblemTracker:
+    def __init__(self) -> None:
+        self._problems_by_subject: dict[_Subject, list[api.Problem]] = {}
+        self._dirty: dict[_Subject, None] = {}
+        self._store_version: int | None = None
+        self._rechecked_at_ns = 0
+
+    def list_problems(self) -> list[api.Problem]:
+        """Return the problems as of the last refresh, worst first."""
+        found = (problem for each in self._problems_by_subject.values() for problem in each)
+        return sorted(found, key=lambda p: (p.is_warning, p.subject, p.name, p.id))
+
+    def refresh(self, store: Store, now_ns: int) -> Iterator[None]:
+        """Examine the changed objects. Yield after each, so that the caller can do other work."""
+        known = self._store_version
+        changes = None if known is None else store.changes_since(known)
+        self._store_version = store.store_version
+        if changes is None:
+            self._mark_dirty((api.TABLE_NODE, node.id) for node in store.nodes())
+            self._mark_dirty((api.TABLE_SERVICE, service.id) for service in store.services())
+        if changes is None or not 0 <= now_ns - self._rechecked_at_ns < _RECHECK_NS:
+            self._rechecked_at_ns = now_ns
+            self._mark_dirty([_CLUSTER, *(s for s in self._problems_by_subject if s != _DRILL)])
+        for change in changes or ():
+            self._mark_dirty(_affected_by(change, store))
+            yield
+        for subject in list(self._dirty):
+            self._record(subject, _examine(store, subject, now_ns), now_ns)
+            del self._dirty[subject]
+            yield
+
+    def record_drill(self, view: View, losses: Iterable[api.Loss], now_ns: int) -> None:
+        self._record(_DRILL, problems.problems_of_drill(view, losses), now_ns)
+
+    def _mark_dirty(self, subjects: Iterable[_Subject]) -> None:
+        self._dirty.update(dict.fromkeys(subjects))
+
+    def _record(self, subject: _Subject, found: list[api.Problem], now_ns: int) -> None:
+        old = self._problems_by_subject.pop(subject, ())
+        since_by_id = {problem.id: problem.since_ns for problem in old}
+        for problem in found:
+            # The store doesn't date every problem, and an earlier leader's clock may be ahead.
+            if not 0 < problem.since_ns <= now_ns:
+                problem.since_ns = min(since_by_id.get(problem.id, now_ns), now_ns)
+        if found:
+            self._problems_by_subject[subject] = found
+
+
+def _affected_by(change: StoreChange, view: View) -> Iterator[_Subject]:
+    match row := change.row:
+        case api.Task():
+            yield api.TABLE_SERVICE, row.service_id
+            if row.node_id and is_down(view.node(row.node_id)):
+                yield api.TABLE_NODE, row.node_id
+        case api.Service():
+            yield api.TABLE_SERVICE, row.id
+        case api.Node():
+            yield from ((api.TABLE_NODE, row.id), _CLUSTER)
+            if not isinstance(change.old, api.Node) or is_down(change.old) != is_down(row):
+                yield from ((api.TABLE_SERVICE, t.service_id) for t in view.tasks_of_node(row.id))
+        case api.Cluster() | api.Member():
+            yield _CLUSTER
+        case _:
+            pass
+
+
+def _examine(view: View, subject: _Subject, now_ns: int) -> list[api.Problem]:
+    table, key = subject
+    try:
+        if table == api.TABLE_NODE:
+            node = view.node(key)
+            return problems.problems_of_node(view, node) if node else []
+        if table == api.TABLE_SERVICE:
+            service = view.service(key)
+            return problems.problems_of_service(view, service, now_ns) if service else []
+        return problems.problems_of_cluster(view, now_ns)
+    except Exception as error:
+        # One bad object must not hide the problems of all others.
+        text = f"The managers can't examine {key or 'the cluster'}: {reason_of(error)}."
+        return [api.Problem(id=f"error:{key}", subject="cluster", name="cluster", text=text)]
