@@ -95,7 +95,8 @@ def _show_tasks(client: Client, answer: api.ExplainResponse, head: str) -> None:
     if answer.waits_for:
         first = answer.waits_for[0].partition(" ")[0]
         lines += ["", f"It waits for {' and '.join(answer.waits_for)}."]
-        lines.append(f"See whether {first} is slow or has failed with `swarmctl explain {first}`.")
+        command = f"swarmctl explain service {first}"
+        lines.append(f"See whether {first} is slow or has failed with `{command}`.")
     if answer.waiting:
         lines += ["", *waiting_lines(answer.waiting, "")]
         lines.append("It starts as soon as one of these nodes can run it.")

@@ -44,7 +44,7 @@ def check_new_logs(path_by_node: Mapping[str, Path]) -> Generator[None]:
 
 
 def remove_objects(client: Client, kill_tasks: Callable[[], None] = lambda: None) -> None:
-    """Remove all services, secrets, configs and networks, and wait until all tasks are gone.
+    """Remove all services, secrets, configs, channels and networks, and wait for the tasks.
 
     `kill_tasks` is called during the wait, and can cut the tasks' grace period short.
     """
@@ -56,7 +56,7 @@ def remove_objects(client: Client, kill_tasks: Callable[[], None] = lambda: None
         return not client.tasks.list()
 
     until(are_tasks_gone, saying="all tasks are gone")
-    for collection in (client.secrets, client.configs):
+    for collection in (client.secrets, client.configs, client.channels):
         for row in collection.list():
             collection.remove(row.id)
     for network in client.networks.list():

@@ -40,6 +40,15 @@ swarmctl service update --env-add COLOUR=blue web
 # Undo the last update
 swarmctl service rollback web
 
+# Report the cluster's problems to a webhook. `< url.txt` keeps a URL out of the shell's history
+echo json://localhost:8080/alerts | swarmctl notify add ops
+# List the channels, and see if their last message arrived
+swarmctl notify ls
+# Send a message to the channel ops
+swarmctl notify test ops
+# Stop reporting to the channel ops
+swarmctl notify rm ops
+
 # Show the last lines of each copy. Add -f to see new lines as they come
 swarmctl service logs --tail 3 web
 # Show the settings of a service

@@ -57,7 +57,8 @@ async def send_message(url: str, title: str, body: str, kind: str = "info") -> s
 def hide_url(text: str, url: str) -> str:
     """Replace each part of the URL in the text, except for the scheme."""
     rest = url.partition("://")[2]
-    parts = {part for form in (rest, unquote(rest)) for part in re.split(r"[/:@?&=#,]", form)}
+    parts = set(re.split(r"[/:@?&=#,]", rest))
+    parts.update([unquote(part) for part in parts])
     for part in sorted(parts, key=len, reverse=True):
         if len(part) >= _SECRET_LENGTH_MIN:
             text = re.sub(re.escape(part), "***", text, flags=re.IGNORECASE)
