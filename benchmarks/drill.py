@@ -56,7 +56,7 @@ async def measure(arguments: argparse.Namespace, report: Report) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.drill", description=__doc__)
     parser.add_argument("--workers", type=int, default=100)
     parser.add_argument("--tasks", type=int, default=3_000)
     parser.add_argument("--services", type=int, default=100)

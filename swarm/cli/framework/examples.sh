@@ -41,7 +41,7 @@ swarmctl service update --env-add COLOUR=blue web
 swarmctl service rollback web
 
 # Report the cluster's problems to a webhook. `< url.txt` keeps a URL out of the shell's history
-echo json://localhost:8080/alerts | swarmctl notify add ops
+echo json://localhost:8080 | swarmctl notify add ops
 # List the channels, and see if their last message arrived
 swarmctl notify ls
 # Send a message to the channel ops

@@ -294,7 +294,7 @@ def describe_halted_update(service: api.Service) -> list[str]:
     why = "still waits for its dependencies" if service.held else "is still paused"
     effect = ", so new tasks run the old version" if service.stable_revision else ""
     name = service.name
-    return [f"The update of service {name} {why}{effect}. See `swarmctl explain {name}`."]
+    return [f"The update of service {name} {why}{effect}. See `swarmctl explain service {name}`."]
 
 
 def _describe_pause(state: ServiceState) -> str:

@@ -146,7 +146,7 @@ def _why_nothing_runs(service: api.ServiceView, tasks: Iterable[api.Task], *, as
         return ""
     return (
         f"Service {name} can't start: {service.no_node.rstrip('.')}. It starts as soon as a node "
-        f"can run it. See `swarmctl explain {name}`."
+        f"can run it. See `swarmctl explain service {name}`."
     )
 
 
@@ -229,7 +229,7 @@ def progress_of(
     if any(view.left_as_is and is_desired_running(view.task) for view in views):
         warnings.append(
             f"Some nodes keep the old version of service {name}, because they can't take the new "
-            f"one. See `swarmctl explain {name}`."
+            f"one. See `swarmctl explain service {name}`."
         )
     return seen._replace(warnings=warnings)
 
@@ -389,5 +389,5 @@ def timeout_message(name: str, seen: Convergence, timeout_s: float) -> str:
     why = " ".join(reason.split()).rstrip(".")
     return (
         f"Service {name} is not ready after {waited}: {view.running} of {view.total} tasks "
-        f"are {done}: {why}. It keeps trying. See `swarmctl explain {name}`."
+        f"are {done}: {why}. It keeps trying. See `swarmctl explain service {name}`."
     )

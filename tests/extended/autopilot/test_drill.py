@@ -7,7 +7,7 @@ import json
 import pytest
 from playwright.sync_api import expect
 
-from tests.support.browser import open_dashboard, press
+from tests.support.browser import press
 from tests.support.cluster import Cluster, Clusters
 from tests.support.waiting import until
 
@@ -55,7 +55,7 @@ def kill_and_compare(cluster: Cluster, node: str, healthy: dict[str, int]) -> se
 
 
 @pytest.mark.timeout(600)
-def test_drill_predicts_real_losses(clusters: Clusters) -> None:
+def test_drill_predicts_real_losses(clusters: Clusters, open_dashboard) -> None:
     cluster = clusters.up(3, 1, "oci", detects_failures=True)
     for node, zone in ZONES.items():
         cluster.do("node", "update", "--label-add", f"zone={zone}", node)

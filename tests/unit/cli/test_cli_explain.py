@@ -75,7 +75,7 @@ def test_held_service_lists_its_dependencies(manager, cluster, swarmctl) -> None
         "service web: 0 of 0 tasks run\n"
         "\n"
         "It waits for db to be healthy and migrate to complete.\n"
-        "See whether db is slow or has failed with `swarmctl explain db`.\n"
+        "See whether db is slow or has failed with `swarmctl explain service db`.\n"
     )
 
 

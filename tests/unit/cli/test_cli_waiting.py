@@ -84,7 +84,7 @@ def test_pending_reason_is_shown_and_service_is_kept(manager, cluster, swarmctl)
     assert f"pending: {reason}\n" in result.out
     assert result.err == (
         f"Service web is not ready after 300ms: 0 of 1 tasks are running: "
-        f"{reason}. It keeps trying. See `swarmctl explain web`.\n"
+        f"{reason}. It keeps trying. See `swarmctl explain service web`.\n"
     )
 
 

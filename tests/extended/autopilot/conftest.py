@@ -1,0 +1,5 @@
+"""The test of the drill also looks at the dashboard."""
+
+from tests.support.browser_fixtures import browser, enter_quiet_network, open_dashboard
+
+__all__ = ["browser", "enter_quiet_network", "open_dashboard"]
