@@ -40,7 +40,7 @@ swarmctl service update --env-add COLOUR=blue web
 # Undo the last update
 swarmctl service rollback web
 
-# Report the cluster's problems to a webhook. `< url.txt` keeps a URL out of the shell's history
+# Report the cluster's problems to a webhook
 echo json://localhost:8080 | swarmctl notify add ops
 # List the channels, and see if their last message arrived
 swarmctl notify ls
