@@ -153,6 +153,14 @@ class Services(Collection[api.ServiceView]):
         """Remove a service, unless its spec changed after the store version `check_index`."""
         self._call("RemoveService", reference=reference, check_index=check_index)
 
+    def promote(self, reference: str) -> None:
+        """Let an update continue beyond its canary, without waiting for its tasks."""
+        self._call("EndCanaries", service=reference, promote=True)
+
+    def abort(self, reference: str) -> None:
+        """Return a service with a canary to its old version, without waiting for its tasks."""
+        self._call("EndCanaries", service=reference)
+
     def history(self, reference: str) -> api.ServiceHistoryResponse:
         return self._call("ServiceHistory", reference=reference)
 
@@ -294,6 +302,16 @@ class Stacks(_Calls):
         """Return a stack to an earlier release, without waiting for its tasks."""
         return self._connection.call(lambda s: s.control.RollbackStack, request)
 
+    def promote(self, name: str) -> api.EndCanariesResponse:
+        """Promote all canaries of a stack, without waiting for its tasks."""
+        request = api.EndCanariesRequest(stack=name, promote=True)
+        return self._connection.call(lambda s: s.control.EndCanaries, request)
+
+    def abort(self, name: str) -> api.EndCanariesResponse:
+        """Undo a release that has canaries, without waiting for its tasks."""
+        request = api.EndCanariesRequest(stack=name)
+        return self._connection.call(lambda s: s.control.EndCanaries, request)
+
     def remove(self, name: str) -> Sequence[api.StackChange]:
         request = api.RemoveStackRequest(name=name)
         return self._connection.call(lambda s: s.control.RemoveStack, request).changes
@@ -423,6 +441,10 @@ class Cluster(_Calls):
     def plan(self, changes: Iterable[api.PlannedChange]) -> api.PlanResponse:
         """Return what the changes would do, without applying them."""
         return self._connection.call(lambda s: s.control.Plan, api.PlanRequest(changes=changes))
+
+    def end_canaries(self, request: api.EndCanariesRequest) -> api.EndCanariesResponse:
+        """Promote or abort like the methods of `services` and `stacks`, with all options."""
+        return self._connection.call(lambda s: s.control.EndCanaries, request)
 
     def explain(self, request: api.ExplainRequest) -> api.ExplainResponse:
         return self._connection.call(lambda s: s.control.Explain, request)

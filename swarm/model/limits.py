@@ -23,6 +23,8 @@ class Rate:
 
 # Durations are capped so that adding two of them to the current time can't overflow an int64.
 DURATION_NS_MAX = 100 * _YEAR_NS
+# The leader looks at all canaries of a service whenever one of its tasks changes.
+CANARIES_MAX = 100
 # Heartbeats can be at most an hour apart. At that rate, it takes 4.5 hours to detect a dead node.
 HEARTBEAT_PERIOD_NS_MAX = NS_PER_HOUR
 # The latest nanosecond timestamp that fits in an int64, which is in the year 2262.

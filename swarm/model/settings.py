@@ -11,6 +11,7 @@ from difflib import get_close_matches
 from typing import Any, Generic, TypeVar
 
 from swarm import api
+from swarm.model.limits import CANARIES_MAX, DURATION_NS_MAX
 from swarm.model.modes import mode_name
 from swarm.model.units import ellipsis, parse_duration
 
@@ -47,6 +48,22 @@ def _parse_delay_ns(text: str) -> int:
     return delay_ns
 
 
+def _parse_canaries(text: str) -> int:
+    if text not in map(str, range(CANARIES_MAX + 1)):
+        raise ValueError(f"it must be a number of replicas from 0 to {CANARIES_MAX}")
+    return int(text)
+
+
+def _parse_trial_ns(text: str) -> int:
+    """Parse how long canaries are tried. Return 0 for "never"."""
+    if text == "never":
+        return 0
+    trial_ns = parse_duration(text)
+    if not 0 < trial_ns <= DURATION_NS_MAX:
+        raise ValueError("it must be never, or a time above 0 and up to 100 years")
+    return trial_ns
+
+
 def _parse_switch(text: str) -> bool:
     if text not in ("true", "false"):
         raise ValueError("it must be true or false")
@@ -71,12 +88,19 @@ RESTART_MAX_DELAY = Setting("swarm.restart.max-delay", "1m", _parse_delay_ns)
 MULTI_WRITER = Setting("swarm.volumes.multi-writer", "false", _parse_switch)
 # These volumes and folders are the same on every node, so they tie no task to a node.
 SHARED_VOLUMES = Setting("swarm.volumes.shared", "", _parse_names)
+# An update replaces this many replicas, and then waits until it is promoted or aborted.
+CANARY = Setting("swarm.canary", "0", _parse_canaries, "1", ("replicated",))
+CANARY_PROMOTE_AFTER = Setting(
+    "swarm.canary.promote-after", "never", _parse_trial_ns, "10m", ("replicated",)
+)
 
 _SETTINGS: tuple[Setting[Any], ...] = (
     DRILL,
     RESTART_MAX_DELAY,
     MULTI_WRITER,
     SHARED_VOLUMES,
+    CANARY,
+    CANARY_PROMOTE_AFTER,
 )
 _SETTING_BY_LABEL = {setting.label: setting for setting in _SETTINGS}
 _TOPICS = frozenset(label.split(".")[1] for label in _SETTING_BY_LABEL)

@@ -4,7 +4,10 @@ from collections.abc import Iterable
 
 from swarm import api
 from swarm.model.containers import has_started
+from swarm.model.messages import copy_with
 from swarm.model.tasks import has_process
+
+UPDATING_MESSAGE = "update in progress"
 
 
 def in_progress(service: api.Service) -> bool:
@@ -20,6 +23,40 @@ def is_paused(service: api.Service) -> bool:
 def is_waiting(service: api.Service) -> bool:
     """Return True if the service's update must reach no further replica for now."""
     return service.held or is_paused(service)
+
+
+def is_withheld(service: api.Service, slot: int) -> bool:
+    """Return True if the service's update must not reach this replica for now."""
+    return is_waiting(service) or (has_canary(service) and slot not in service.canary.slots)
+
+
+def has_canary(service: api.Service) -> bool:
+    """Return True if the service's update is limited to a few replicas until it is promoted."""
+    return service.HasField("canary")
+
+
+def is_canary_waiting(service: api.Service) -> bool:
+    """Return True if all canaries run, so that the update only waits for its promotion."""
+    return service.canary.running_since_ns > 0 and not is_waiting(service)
+
+
+def awaits_promotion(service: api.Service) -> bool:
+    """Return True if the canaries run, and only a user can let the update continue."""
+    return is_canary_waiting(service) and not service.canary.promote_after_ns
+
+
+def describe_canary(service: api.Service) -> str:
+    """Return sentences about the service's canary, or "" if none has begun."""
+    return service.update.message if has_canary(service) and in_progress(service) else ""
+
+
+def without_canary(service: api.Service) -> api.Service:
+    """Return a copy of the service whose update may reach all replicas."""
+    promoted = copy_with(service)
+    promoted.ClearField("canary")
+    if in_progress(service):
+        promoted.update.message = UPDATING_MESSAGE
+    return promoted
 
 
 def is_frozen(service: api.Service) -> bool:

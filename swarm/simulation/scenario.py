@@ -104,6 +104,7 @@ WORKLOADS = {
     "runs": 3,
     "containers": 2,
     "releases": 2,
+    "canaries": 2,
     "volumes": 4,
     "databases": 3,
     "secrets": 4,

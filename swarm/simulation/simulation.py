@@ -9,6 +9,7 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
+from swarm.simulation.canaries import CanaryUser
 from swarm.simulation.cluster import Cluster
 from swarm.simulation.convergence import why_not_converged
 from swarm.simulation.databases import DatabaseUser, follow_advice
@@ -100,9 +101,11 @@ def _run_scenario(cluster: Cluster, nemesis: Nemesis) -> None:
         spawn(loop, cluster.container_user.run(scenario.fault_period_s))
     if "notices" in scenario.workloads:
         spawn(loop, cluster.receiver.run())
-    users: list[ReleaseUser | DatabaseUser] = []
+    users: list[ReleaseUser | CanaryUser | DatabaseUser] = []
     if "releases" in scenario.workloads:
         users.append(ReleaseUser(cluster))
+    if "canaries" in scenario.workloads:
+        users.append(CanaryUser(cluster))
     if "databases" in scenario.workloads:
         users.append(DatabaseUser(cluster))
     awaited = [spawn(loop, user.run(scenario.fault_period_s)) for user in users]

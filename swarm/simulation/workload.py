@@ -14,7 +14,7 @@ from swarm.model.containers import is_container
 from swarm.model.modes import is_job, is_per_node, with_replicas
 from swarm.model.settings import MULTI_WRITER
 from swarm.model.units import NS_PER_SECOND
-from swarm.simulation import control, host_access, overlays, specs, volume_removal
+from swarm.simulation import canaries, control, host_access, overlays, specs, volume_removal
 from swarm.simulation.containers import BROKEN_IMAGE, LONG_GRACE_S
 from swarm.simulation.doomed import draw_doomed
 from swarm.simulation.files import ClientFiles
@@ -465,7 +465,9 @@ class Client:
 
 
 def _is_own(spec: api.ServiceSpec) -> bool:
-    """Return False for the containers, stack and database that other simulated users look after."""
+    """Return False for the services and containers that other simulated users look after."""
+    if spec.annotations.name == canaries.SERVICE:
+        return False
     return not (is_container(spec) or release_of(spec) or ORDERS in spec.annotations.labels)
 
 

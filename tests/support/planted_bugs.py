@@ -56,6 +56,7 @@ HELD = (
 )
 ACKNOWLEDGED = ("an acknowledged status is committed", CONVERGES)
 PAUSED = "a paused update reaches no further replica"
+CANARY = "an update with a canary reaches no further replica"
 MIGRATED = "no task of a release starts before its job has succeeded"
 UPDATED = ("an update respects its parallelism", CONVERGES)
 
@@ -79,6 +80,7 @@ BUGS = {
     "any-acknowledgement-counts": Bug(*ACKNOWLEDGED),
     "assigned-anew": Bug(*STARTED),
     "build-link-removed": Bug("a running task keeps its links", needs="builds"),
+    "canary-spreads": Bug(CANARY, needs="canaries"),
     "carried-anywhere": Bug("a task kept in place matches the new spec", needs="placement"),
     "cleanup-takes-containers": Bug(
         "a cleanup removes only tasks that can't run again", needs="containers disk_cleanup"
@@ -173,7 +175,7 @@ BUGS = {
     "removed-node-kept": Bug(CONVERGES, needs="visiting_node"),
     "repair-adds-everything": Bug("a restart changes no router", needs="networks"),
     "repair-removes-nothing": Bug(UNROUTED, CONVERGES, needs="networks"),
-    "replacement-gets-newest-spec": Bug(PAUSED),
+    "replacement-gets-newest-spec": Bug(PAUSED, CANARY),
     "request-forgotten-in-snapshot": Bug("equal tables at an equal index"),
     "request-twice": Bug(
         "a request takes effect once",
@@ -191,6 +193,7 @@ BUGS = {
     "rollback-of-a-rollback": Bug("a rollback is never rolled back", needs="rollbacks"),
     "run-goes-by-creation": Bug("a finished service does not expire early", needs="runs"),
     "run-goes-early": Bug("a service expires only after it has run", needs="runs"),
+    "scaling-promotes": Bug(CANARY, needs="canaries"),
     "scaling-resumes": Bug(PAUSED, needs="scaling"),
     "secret-goes-with-first": Bug(*HELD, needs="secrets"),
     "secret-in-use-goes": Bug(*IN_USE, needs="secrets"),

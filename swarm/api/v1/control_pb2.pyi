@@ -1135,6 +1135,7 @@ class PlannedChange(_message.Message):
     CHOOSE_VOLUMES_FIELD_NUMBER: _builtins.int
     DEPLOY_STACK_FIELD_NUMBER: _builtins.int
     ROLLBACK_STACK_FIELD_NUMBER: _builtins.int
+    END_CANARIES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def create_service(self) -> Global___CreateServiceRequest: ...
     @_builtins.property
@@ -1151,6 +1152,8 @@ class PlannedChange(_message.Message):
     def deploy_stack(self) -> Global___DeployStackRequest: ...
     @_builtins.property
     def rollback_stack(self) -> Global___RollbackStackRequest: ...
+    @_builtins.property
+    def end_canaries(self) -> Global___EndCanariesRequest: ...
     def __init__(
         self,
         *,
@@ -1162,12 +1165,13 @@ class PlannedChange(_message.Message):
         choose_volumes: Global___ChooseVolumesRequest | None = ...,
         deploy_stack: Global___DeployStackRequest | None = ...,
         rollback_stack: Global___RollbackStackRequest | None = ...,
+        end_canaries: Global___EndCanariesRequest | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["choose_volumes", b"choose_volumes", "create_service", b"create_service", "deploy_stack", b"deploy_stack", "kind", b"kind", "remove_node", b"remove_node", "remove_service", b"remove_service", "rollback_stack", b"rollback_stack", "update_node", b"update_node", "update_service", b"update_service"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["choose_volumes", b"choose_volumes", "create_service", b"create_service", "deploy_stack", b"deploy_stack", "end_canaries", b"end_canaries", "kind", b"kind", "remove_node", b"remove_node", "remove_service", b"remove_service", "rollback_stack", b"rollback_stack", "update_node", b"update_node", "update_service", b"update_service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["choose_volumes", b"choose_volumes", "create_service", b"create_service", "deploy_stack", b"deploy_stack", "kind", b"kind", "remove_node", b"remove_node", "remove_service", b"remove_service", "rollback_stack", b"rollback_stack", "update_node", b"update_node", "update_service", b"update_service"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["choose_volumes", b"choose_volumes", "create_service", b"create_service", "deploy_stack", b"deploy_stack", "end_canaries", b"end_canaries", "kind", b"kind", "remove_node", b"remove_node", "remove_service", b"remove_service", "rollback_stack", b"rollback_stack", "update_node", b"update_node", "update_service", b"update_service"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["create_service", "update_service", "remove_service", "update_node", "remove_node", "choose_volumes", "deploy_stack", "rollback_stack"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["create_service", "update_service", "remove_service", "update_node", "remove_node", "choose_volumes", "deploy_stack", "rollback_stack", "end_canaries"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -2625,6 +2629,80 @@ class RollbackStackResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RollbackStackResponse: _TypeAlias = RollbackStackResponse  # noqa: Y015
+
+@_typing.final
+class EndCanariesRequest(_message.Message):
+    """Promotes or aborts the canary of a service, or all canaries of a stack atomically."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    STACK_FIELD_NUMBER: _builtins.int
+    PROMOTE_FIELD_NUMBER: _builtins.int
+    CHECK_INDEX_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    service: _builtins.str
+    stack: _builtins.str
+    promote: _builtins.bool
+    """If false, the canaries are aborted."""
+    check_index: _builtins.int
+    """The request is rejected if one of the services changed after this store version."""
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        service: _builtins.str = ...,
+        stack: _builtins.str = ...,
+        promote: _builtins.bool = ...,
+        check_index: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "service", b"service", "stack", b"stack", "target", b"target"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_check_index", b"_check_index", "check_index", b"check_index", "promote", b"promote", "request_id", b"request_id", "service", b"service", "stack", b"stack", "target", b"target"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__check_index: _TypeAlias = _typing.Literal["check_index"]  # noqa: Y015
+    _WhichOneofArgType__check_index: _TypeAlias = _typing.Literal["_check_index", b"_check_index"]  # noqa: Y015
+    _WhichOneofReturnType_target: _TypeAlias = _typing.Literal["service", "stack"]  # noqa: Y015
+    _WhichOneofArgType_target: _TypeAlias = _typing.Literal["target", b"target"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__check_index) -> _WhichOneofReturnType__check_index | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_target) -> _WhichOneofReturnType_target | None: ...
+
+Global___EndCanariesRequest: _TypeAlias = EndCanariesRequest  # noqa: Y015
+
+@_typing.final
+class EndCanariesResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CHANGES_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    NOTES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___StackChange]: ...
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[_service_pb2.ServiceSpec]:
+        """The specs of the services to wait for."""
+
+    @_builtins.property
+    def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Sentences about how far an abort goes back."""
+
+    def __init__(
+        self,
+        *,
+        changes: _abc.Iterable[Global___StackChange] | None = ...,
+        services: _abc.Iterable[_service_pb2.ServiceSpec] | None = ...,
+        notes: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "notes", b"notes", "services", b"services"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EndCanariesResponse: _TypeAlias = EndCanariesResponse  # noqa: Y015
 
 @_typing.final
 class RemoveStackRequest(_message.Message):

@@ -257,6 +257,11 @@ class ControlStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RollbackStackRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RollbackStackResponse.FromString,
                 _registered_method=True)
+        self.EndCanaries = channel.unary_unary(
+                '/swarm.api.v1.Control/EndCanaries',
+                request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.EndCanariesRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.EndCanariesResponse.FromString,
+                _registered_method=True)
         self.RemoveStack = channel.unary_unary(
                 '/swarm.api.v1.Control/RemoveStack',
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveStackRequest.SerializeToString,
@@ -712,6 +717,12 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def RollbackStack(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def EndCanaries(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1177,6 +1188,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.RollbackStack,
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RollbackStackRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RollbackStackResponse.SerializeToString,
+            ),
+            'EndCanaries': grpc.unary_unary_rpc_method_handler(
+                    servicer.EndCanaries,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.EndCanariesRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.EndCanariesResponse.SerializeToString,
             ),
             'RemoveStack': grpc.unary_unary_rpc_method_handler(
                     servicer.RemoveStack,
@@ -2535,6 +2551,33 @@ class Control:
             '/swarm.api.v1.Control/RollbackStack',
             swarm_dot_api_dot_v1_dot_control__pb2.RollbackStackRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_control__pb2.RollbackStackResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def EndCanaries(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/EndCanaries',
+            swarm_dot_api_dot_v1_dot_control__pb2.EndCanariesRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_control__pb2.EndCanariesResponse.FromString,
             options,
             channel_credentials,
             insecure,

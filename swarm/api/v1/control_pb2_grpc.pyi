@@ -86,6 +86,7 @@ class ControlStub:
     DeployStack: _grpc.UnaryUnaryMultiCallable[_control_pb2.DeployStackRequest, _control_pb2.DeployStackResponse]
     StackHistory: _grpc.UnaryUnaryMultiCallable[_control_pb2.StackHistoryRequest, _control_pb2.StackHistoryResponse]
     RollbackStack: _grpc.UnaryUnaryMultiCallable[_control_pb2.RollbackStackRequest, _control_pb2.RollbackStackResponse]
+    EndCanaries: _grpc.UnaryUnaryMultiCallable[_control_pb2.EndCanariesRequest, _control_pb2.EndCanariesResponse]
     RemoveStack: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveStackRequest, _control_pb2.RemoveStackResponse]
     GetRegistry: _grpc.UnaryUnaryMultiCallable[_registry_pb2.GetRegistryRequest, _registry_pb2.GetRegistryResponse]
     UpdateRegistry: _grpc.UnaryUnaryMultiCallable[_registry_pb2.UpdateRegistryRequest, _registry_pb2.UpdateRegistryResponse]
@@ -184,6 +185,7 @@ class ControlAsyncStub(ControlStub):
     DeployStack: _aio.UnaryUnaryMultiCallable[_control_pb2.DeployStackRequest, _control_pb2.DeployStackResponse]  # type: ignore[assignment]
     StackHistory: _aio.UnaryUnaryMultiCallable[_control_pb2.StackHistoryRequest, _control_pb2.StackHistoryResponse]  # type: ignore[assignment]
     RollbackStack: _aio.UnaryUnaryMultiCallable[_control_pb2.RollbackStackRequest, _control_pb2.RollbackStackResponse]  # type: ignore[assignment]
+    EndCanaries: _aio.UnaryUnaryMultiCallable[_control_pb2.EndCanariesRequest, _control_pb2.EndCanariesResponse]  # type: ignore[assignment]
     RemoveStack: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveStackRequest, _control_pb2.RemoveStackResponse]  # type: ignore[assignment]
     GetRegistry: _aio.UnaryUnaryMultiCallable[_registry_pb2.GetRegistryRequest, _registry_pb2.GetRegistryResponse]  # type: ignore[assignment]
     UpdateRegistry: _aio.UnaryUnaryMultiCallable[_registry_pb2.UpdateRegistryRequest, _registry_pb2.UpdateRegistryResponse]  # type: ignore[assignment]
@@ -537,6 +539,13 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.RollbackStackRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.RollbackStackResponse, _abc.Awaitable[_control_pb2.RollbackStackResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def EndCanaries(
+        self,
+        request: _control_pb2.EndCanariesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.EndCanariesResponse, _abc.Awaitable[_control_pb2.EndCanariesResponse]]: ...
 
     @_abc_1.abstractmethod
     def RemoveStack(

@@ -1390,6 +1390,44 @@ class UpdateStatus(_message.Message):
 Global___UpdateStatus: _TypeAlias = UpdateStatus  # noqa: Y015
 
 @_typing.final
+class Canary(_message.Message):
+    """The part of an update that tries the new spec on a few replicas. `UpdateStatus.message` describes
+    it for users.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    SLOTS_FIELD_NUMBER: _builtins.int
+    RUNNING_SINCE_NS_FIELD_NUMBER: _builtins.int
+    PROMOTE_AFTER_NS_FIELD_NUMBER: _builtins.int
+    replicas: _builtins.int
+    """The number of canaries that the update needs. At least one replica is left out."""
+    running_since_ns: _builtins.int
+    """The time since which all canaries have run, or 0 while one of them doesn't."""
+    promote_after_ns: _builtins.int
+    """The update continues by itself once the canaries have run this long. 0 means never."""
+    @_builtins.property
+    def slots(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The replicas that get the new spec. The new tasks of all others get the stable revision."""
+
+    def __init__(
+        self,
+        *,
+        replicas: _builtins.int = ...,
+        slots: _abc.Iterable[_builtins.int] | None = ...,
+        running_since_ns: _builtins.int = ...,
+        promote_after_ns: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["promote_after_ns", b"promote_after_ns", "replicas", b"replicas", "running_since_ns", b"running_since_ns", "slots", b"slots"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Canary: _TypeAlias = Canary  # noqa: Y015
+
+@_typing.final
 class Service(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1406,6 +1444,7 @@ class Service(_message.Message):
     ABSENT_DEPENDENCIES_FIELD_NUMBER: _builtins.int
     HELD_SINCE_VERSION_FIELD_NUMBER: _builtins.int
     STABLE_REVISION_FIELD_NUMBER: _builtins.int
+    CANARY_FIELD_NUMBER: _builtins.int
     RUN_SKIPPED_FIELD_NUMBER: _builtins.int
     REGISTRY_AUTH_FIELD_NUMBER: _builtins.int
     QUARANTINE_FIELD_NUMBER: _builtins.int
@@ -1434,7 +1473,7 @@ class Service(_message.Message):
     """The store's version when the wait began. A dependency's update that failed earlier is ignored."""
     stable_revision: _builtins.int
     """The task revision that an unfinished update replaces, or 0 if there is none. New tasks get this
-    revision while the update is held or paused.
+    revision while the update is held, is paused or has a canary.
     """
     run_skipped: _builtins.bool
     """True if a stack's rollback has restored this job. It has succeeded with this spec before, so it
@@ -1467,6 +1506,10 @@ class Service(_message.Message):
         """The names of the dependencies that didn't exist when the wait began. They aren't awaited."""
 
     @_builtins.property
+    def canary(self) -> Global___Canary:
+        """Set until the update is promoted or aborted, if it has a canary."""
+
+    @_builtins.property
     def quarantine(self) -> _types_pb2.Quarantine:
         """Set while the service is in quarantine. Its tasks stay as they are."""
 
@@ -1494,6 +1537,7 @@ class Service(_message.Message):
         absent_dependencies: _abc.Iterable[_builtins.str] | None = ...,
         held_since_version: _builtins.int = ...,
         stable_revision: _builtins.int = ...,
+        canary: Global___Canary | None = ...,
         run_skipped: _builtins.bool = ...,
         registry_auth: _builtins.str = ...,
         quarantine: _types_pb2.Quarantine | None = ...,
@@ -1502,9 +1546,9 @@ class Service(_message.Message):
         transition: Global___Transition.ValueType = ...,
         start_error: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "pending", b"pending", "quarantine", b"quarantine", "update", b"update"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "meta", b"meta", "pending", b"pending", "quarantine", b"quarantine", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "meta", b"meta", "name", b"name", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run_skipped", b"run_skipped", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "meta", b"meta", "name", b"name", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run_skipped", b"run_skipped", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -24,10 +24,12 @@ stack = DockerGroup(
     help="Manage Swarm stacks",
     unsupported=("--orchestrator",),
     lazy=(
+        lazy_verb("abort", "service.canary:abort_stack"),
         lazy_verb("config", "compose.stack_deploy:config"),
         lazy_verb("deploy", "compose.stack_deploy:deploy", aliases=("up",)),
         lazy_verb("diff", "compose.stack_deploy:diff"),
         lazy_verb("history", "compose.releases:history"),
+        lazy_verb("promote", "service.canary:promote_stack"),
         lazy_verb("rollback", "compose.releases:rollback"),
         lazy_verb("rm", "compose.stack_deploy:rm", aliases=("remove", "down")),
     ),

@@ -188,7 +188,7 @@ class Startup:
 
     def _print_progress(self, state: ServiceState) -> None:
         view = self._progress(state).view
-        message = view.message
+        message = self._progress(state).canary or view.message
         if state.name in self._started and not message:
             message = "" if state.is_scaled_to_zero else "started"
         elif state.name in self.running_before and not message:

@@ -69,6 +69,8 @@ def _format_replicas(view: api.ServiceView) -> str:
     text = f"{view.running_tasks}/{view.desired_tasks}"
     if view.service.HasField("quarantine"):
         return f"{text} (quarantine)"
+    if view.service.canary.slots:
+        return f"{text} ({len(view.service.canary.slots)} canary)"
     if view.spec.HasField("replicated_job"):
         total = view.spec.replicated_job.total_completions
         return f"{text} ({view.completed_tasks}/{total} completed)"

@@ -76,12 +76,17 @@ def show_stack_progress(
             _finish_display(display, left.pop(0), progress, quiet=quiet)
 
     with _explain_interrupt(f"stack ps {stack}"):
-        wait_for_services(
+        progress_by_name = wait_for_services(
             client,
             names,
             timeout_s=wait_limit_s(timeout_ns),
             rollback_requested=rollback_requested,
             on_progress=show,
+        )
+    if not quiet and any(progress.canary for progress in progress_by_name.values()):
+        click.echo(
+            f"For the whole stack, run `swarmctl stack promote {stack}` or "
+            f"`swarmctl stack abort {stack}`."
         )
 
 
@@ -94,9 +99,10 @@ def _new_display(*, quiet: bool) -> ProgressDisplay:
 def _finish_display(
     display: ProgressDisplay, name: str, progress: Convergence, *, quiet: bool
 ) -> None:
-    display.finish("job complete" if progress.view.job else f"verify: Service {name} converged")
-    if quiet and progress.view.message:
-        click.echo(f"service {name}: {progress.view.message}", err=True)
+    done = "job complete" if progress.view.job else f"verify: Service {name} converged"
+    display.finish(progress.canary or done)
+    if quiet and (message := progress.canary or progress.view.message):
+        click.echo(f"service {name}: {message}", err=True)
     print_warnings(progress.warnings)
 
 

@@ -33,7 +33,15 @@ from swarm.model.tasks import (
     slot_key,
 )
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.updates import awaited_to_complete, in_progress, is_paused, is_rolling_back
+from swarm.model.updates import (
+    awaited_to_complete,
+    describe_canary,
+    has_canary,
+    in_progress,
+    is_canary_waiting,
+    is_paused,
+    is_rolling_back,
+)
 
 # The wait ends after this many failures in a row of a replica that would be restarted forever.
 _JOB_FAILURES_MAX = 3
@@ -61,7 +69,8 @@ class DeploymentMonitor:
 
     A new task must stay up for the service's `--update-monitor`. `verify_s` shortens that time for
     replicas that haven't failed. With `scaling`, the change has left the tasks' spec alone, so it
-    needn't wait for an update that is paused or held.
+    needn't wait for an update that is paused, held or has a canary. An update whose canaries run
+    has converged, and so have the services that wait for it.
     """
 
     def __init__(
@@ -141,13 +150,17 @@ class DeploymentMonitor:
     def _judge(self, state: ServiceState, now_ns: int) -> Convergence:
         must_complete = state.name in self.completing_names
         is_halted = self._scaling and _is_update_halted(state.view.service)
+        canary = self._describe_canary_wait(state)
+        any_version = is_halted or bool(canary)
         progress = progress_of(
-            state.view, state.task_views, must_complete=must_complete, any_version=is_halted
+            state.view, state.task_views, must_complete=must_complete, any_version=any_version
         )
+        if canary and state.view.service.held and not is_halted:
+            return progress._replace(converged=True, ended="", canary=canary)
         warnings = [*progress.warnings, *_describe_lost_tasks(state.task_views)]
-        if is_halted:
+        if is_halted and not canary:
             warnings += describe_halted_update(state.view.service)
-        progress = progress._replace(warnings=warnings)
+        progress = progress._replace(warnings=warnings, canary=canary)
         verified_ns = self._verified_at_ns(state, now_ns)
         if not progress.converged or progress.view.job or verified_ns <= now_ns:
             return progress
@@ -155,6 +168,14 @@ class DeploymentMonitor:
         seconds = math.ceil((verified_ns - now_ns) / NS_PER_SECOND)
         view = progress.view._replace(verify_seconds=seconds)
         return progress._replace(converged=False, view=view)
+
+    def _describe_canary_wait(self, state: ServiceState) -> str:
+        """Say which canary must be promoted before the service's update continues, if any."""
+        for other in self._with_dependencies([state.name]):
+            if is_canary_waiting(other.view.service):
+                held = f"Service {state.name} waits until the canary of {other.name} is promoted."
+                return describe_canary(other.view.service) if other is state else held
+        return ""
 
     def _verified_at_ns(self, state: ServiceState, now_ns: int) -> int:
         """Return the time at which all running tasks will have stayed up long enough."""
@@ -168,7 +189,8 @@ class DeploymentMonitor:
             # The leader's clock may differ from ours, so it is used only if there is no other way.
             first_ns = min(task.running_at_ns, now_ns) if self._is_first_reading else now_ns
             since_ns = self._running_since_ns_by_task.setdefault(task.id, first_ns)
-            if task.failures or slot_key(task) in failed_slots:
+            is_canary = task.slot in state.view.service.canary.slots
+            if task.failures or slot_key(task) in failed_slots or is_canary:
                 verified_ns = max(verified_ns, since_ns + monitor_ns)
             elif task.status.container.health != "healthy":
                 verified_ns = max(verified_ns, since_ns + short_ns)
@@ -284,14 +306,16 @@ def describe_lost_task(task: api.Task) -> str:
 
 
 def _is_update_halted(service: api.Service) -> bool:
-    return is_paused(service) or (service.held and service.stable_revision > 0)
+    is_held = service.held and service.stable_revision > 0
+    return is_paused(service) or is_held or has_canary(service)
 
 
 def describe_halted_update(service: api.Service) -> list[str]:
-    """Return a warning if the service's update is paused or waits for a dependency."""
+    """Return a warning if the service's update is paused, held or has a canary."""
     if not _is_update_halted(service):
         return []
-    why = "still waits for its dependencies" if service.held else "is still paused"
+    why = "is still paused" if is_paused(service) else "still has a canary"
+    why = "still waits for its dependencies" if service.held else why
     effect = ", so new tasks run the old version" if service.stable_revision else ""
     name = service.name
     return [f"The update of service {name} {why}{effect}. See `swarmctl explain service {name}`."]

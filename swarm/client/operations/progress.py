@@ -59,7 +59,8 @@ class Convergence(NamedTuple):
 
     `failure` is the latest error from a replica that isn't running. `ended` says why the service
     will never converge, for example because a job has given up. Both may be empty. `warnings` say
-    what is amiss even if the service converges.
+    what is amiss even if the service converges. `canary` isn't empty if the update has only come as
+    far as a canary lets it, and says how to continue.
     """
 
     view: ServiceProgress
@@ -67,6 +68,7 @@ class Convergence(NamedTuple):
     failure: str = ""
     ended: str = ""
     warnings: Sequence[str] = ()
+    canary: str = ""
 
 
 def check_convergence(
@@ -97,7 +99,7 @@ def check_convergence(
     if as_job:
         seen = _check_job(service, all_tasks)
     else:
-        seen = _check_service(service, all_tasks, left_as_is)
+        seen = _check_service(service, all_tasks, left_as_is, any_version=any_version)
     if service.service.HasField("quarantine"):
         return seen._replace(ended=f"service {name}: {service.service.quarantine.reason}")
     if nowhere := _why_nothing_runs(service, all_tasks, as_job=as_job):
@@ -151,7 +153,11 @@ def _why_nothing_runs(service: api.ServiceView, tasks: Iterable[api.Task], *, as
 
 
 def _check_service(
-    service: api.ServiceView, all_tasks: Sequence[api.Task], left_as_is: Collection[str]
+    service: api.ServiceView,
+    all_tasks: Sequence[api.Task],
+    left_as_is: Collection[str],
+    *,
+    any_version: bool,
 ) -> Convergence:
     wanted = [task for task in all_tasks if is_desired_running(task)]
     is_global = service.spec.HasField("global_service")
@@ -168,7 +174,7 @@ def _check_service(
         shown, total, is_global, _exit_reasons(of_spec) | _stopping_slots(all_tasks)
     )
     update = service.service.update
-    is_updating = in_progress(service.service)
+    is_updating = in_progress(service.service) and not any_version
     pending = service.service.pending.message
     unplaced = _count_unplaced(current) if running and pending and update.state in _COMPLETED else 0
     all_run = running + unplaced == len(wanted)

@@ -26,7 +26,7 @@ from swarm.model.ports import group_ports
 from swarm.model.restart import streak_of
 from swarm.model.stacks import stack_of
 from swarm.model.units import NS_PER_MS, ellipsis
-from swarm.model.updates import writes_data
+from swarm.model.updates import describe_canary, writes_data
 
 WATCHED_TABLES = (api.TABLE_NODE, api.TABLE_SERVICE, api.TABLE_SERVICE_REVISION, api.TABLE_TASK)
 # Thousands of tasks may fail with the same long error, so rows hold only its beginning.
@@ -146,6 +146,7 @@ def _service_row(service: api.Service) -> Json:
         "pending": service.pending.message,
         "isHeld": service.held,
         "quarantine": service.quarantine.reason,
+        "canary": describe_canary(service),
         "updateState": UPDATE_STATE.name_of(service.update.state),
         "updateStartedAt": service.update.started_at_ns // NS_PER_MS,
         "updateCompletedAt": service.update.completed_at_ns // NS_PER_MS,

@@ -1,14 +1,17 @@
 """Control API methods for stacks."""
 
+import time
+
 from swarm import api
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests, on_leader
 from swarm.manager.core.requests import RequestIds
-from swarm.manager.core.validate import releases, stack, stack_rollback
+from swarm.manager.core.validate import canaries, releases, stack, stack_rollback
 from swarm.manager.core.validate.ambiguous_names import warn_of_unselected_services
 from swarm.manager.core.validate.node_support import warn_of_missing_names
 from swarm.manager.core.validate.release_result import specs_of
 from swarm.manager.core.validate.service import find_warnings_of_all
+from swarm.manager.core.volumes.records import current_spec
 from swarm.model.login import restrict_to_registry
 
 
@@ -54,6 +57,25 @@ class StackMethods(ControlRequests):
             services=specs_of(self.store, newest).values(),
             notes=[stack_rollback.DATA_NOTE],
         )
+
+    @on_leader
+    async def EndCanaries(
+        self, request: api.EndCanariesRequest, who: str
+    ) -> api.EndCanariesResponse:
+        answers: list[api.EndCanariesResponse] = []
+
+        def build() -> api.Transaction:
+            ids = RequestIds(request.request_id)
+            transaction, answer = canaries.end(self.store, request, ids, time.time_ns(), who)
+            answers.append(answer)
+            return transaction
+
+        await self.commit(request.request_id, build)
+        if answers:
+            return answers[-1]
+        # The client has retried a request that had already succeeded.
+        rows = canaries.services_named(self.store, request)
+        return api.EndCanariesResponse(services=[current_spec(self.store, row.id) for row in rows])
 
     @on_leader
     async def RemoveStack(

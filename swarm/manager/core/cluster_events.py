@@ -9,6 +9,7 @@ from swarm.manager.core.container_events import container_events
 from swarm.manager.core.store import StoreChange, View, noun_of
 from swarm.model.conditions import is_blocked, list_kinds
 from swarm.model.containers import is_container
+from swarm.model.updates import describe_canary, has_canary, is_canary_waiting, was_rolled_back
 
 # Only these task states produce an event. The others are too brief to interest users.
 _TASK_STATES = (
@@ -123,6 +124,10 @@ def _service_diff(old: api.Service | None, new: api.Service, view: View) -> Attr
         _add_diff(found, "replicas", _replica_count(before), _replica_count(after))
         _add_diff(found, "image", before.task.container.image, after.task.container.image)
     _add_diff(found, "updatestate", _update_state(old), _update_state(new))
+    if has_canary(old) and not has_canary(new):
+        found["canary"] = new.update.message if was_rolled_back(new) else "ended"
+    elif is_canary_waiting(new) and not is_canary_waiting(old):
+        found["canary"] = describe_canary(new)
     if new.pending.message != old.pending.message:
         found["pending"] = new.pending.message
     _add_diff(found, "quarantine", old.quarantine.reason, new.quarantine.reason)

@@ -29,7 +29,7 @@ from swarm.manager.core.orchestrator.services import (
     release_if_ready,
 )
 from swarm.manager.core.orchestrator.update import Rollouts
-from swarm.manager.core.orchestrator.update_status import was_paused, was_resumed
+from swarm.manager.core.orchestrator.update_status import canary_changed, was_paused, was_resumed
 from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
 from swarm.manager.core.quarantine import Failure, Quarantine, subject_of
 from swarm.manager.core.raft import Status
@@ -111,7 +111,7 @@ class Reconciler:
         self.liveness = Liveness(self._quarantine)
         self._scheduler = Scheduler(self._quarantine)
         self._work_queue = WorkQueue()
-        self._rollouts = Rollouts()
+        self._rollouts = Rollouts(autopilot=autopilot)
         self._drains = Drains()
         self._image_placement = ImagePlacement(self._quarantine)
         self._recorder = Recorder(self._quarantine)
@@ -402,6 +402,7 @@ class Reconciler:
             or old.transition != new.transition
             or was_resumed(old, new)
             or was_paused(old, new)
+            or canary_changed(old, new)
         ):
             self._work_queue.add_service(service_id)
             self._prune[service_id] = None

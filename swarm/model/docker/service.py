@@ -18,6 +18,7 @@ from swarm.model.docker.json_values import (
     without_empty,
 )
 from swarm.model.modes import is_job
+from swarm.model.updates import awaits_promotion
 
 _MODES = ("replicated", "global", "replicatedjob", "globaljob")
 
@@ -42,6 +43,9 @@ def service_to_json(view: api.ServiceView, *, with_status: bool = False) -> Json
         }
     elif service.update.state:
         shown["UpdateStatus"] = _update_status_to_json(service.update)
+        if awaits_promotion(service):
+            # Docker's CLI then shows the message, and doesn't wait forever.
+            shown["UpdateStatus"]["State"] = UPDATE_STATE.name_of(api.UPDATE_STATE_PAUSED)
     if is_job(view.spec):
         shown["JobStatus"] = {
             "JobIteration": job_iteration(service.task_revision),

@@ -10,6 +10,7 @@ from swarm.manager.core import effects as fx
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store
+from swarm.simulation.invariants.canaries import CanaryInvariants
 from swarm.simulation.invariants.conditions import check_conditions
 from swarm.simulation.invariants.delays import DelayInvariants
 from swarm.simulation.invariants.drains import DrainInvariants
@@ -52,6 +53,7 @@ class Invariants:
         self.ports = PortInvariants(mirror)
         self.files = FileInvariants()
         self.updates = UpdateInvariants(mirror)
+        self.canaries = CanaryInvariants(mirror)
         self.releases = ReleaseInvariants(mirror)
         self.jobs = JobInvariants(mirror)
         self.drains = DrainInvariants(mirror)
@@ -125,6 +127,7 @@ class Invariants:
             check.check_entry(changes)
         self.outages.check_entry(changes)
         self.releases.check_entry(changes)
+        self.canaries.check_entry(changes)
         self.networks.check_entry(changes)
         self.ports.check_entry()
         self.statuses.check_entry(changes)

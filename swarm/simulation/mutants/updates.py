@@ -16,9 +16,11 @@ from swarm.simulation.patching import Patch, Real, mutant, patched, stub
 
 
 @mutant(Rollout.next_batch)
-def parallelism_off_by_one(real: Real, self: Rollout, parallelism: int) -> list[SlotKey]:
+def parallelism_off_by_one(
+    real: Real, self: Rollout, parallelism: int, *rest: Any
+) -> list[SlotKey]:
     """Plant a bug that updates one more replica at a time than the parallelism setting allows."""
-    return real(self, parallelism + 1 if parallelism else 0)
+    return real(self, parallelism + 1 if parallelism else 0, *rest)
 
 
 @mutant(update_status._apply_failure_action)

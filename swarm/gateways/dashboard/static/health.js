@@ -146,6 +146,7 @@ function describeProgress(
   /** @type {Task[]} */ wanted,
 ) {
   if (service.isHeld) return ["busy", "This service waits for the services that it depends on."];
+  if (service.canary) return ["busy", service.canary.replaceAll("`", "")];
   if (service.updateState === "updating" || service.updateState === "rollback_started") {
     const done = wanted.filter((task) => isRunning(task) && task.revision === service.taskRevision).length;
     const what = service.updateState === "updating" ? "An update" : "A rollback";

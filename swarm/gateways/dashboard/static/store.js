@@ -9,7 +9,8 @@ import { connect, open } from "./socket.js";
  *   isBlocked: boolean}} Node
  * @typedef {{id: string, name: string, revision: number, taskRevision: number,
  *   previousRevision: number, ports: string[], pending: string, isHeld: boolean, quarantine: string,
- *   updateState: string, updateStartedAt: number, updateCompletedAt: number, hue: number}} Service
+ *   canary: string, updateState: string, updateStartedAt: number, updateCompletedAt: number,
+ *   hue: number}} Service
  * @typedef {{stack: string, image: string, mode: string, isContainer: boolean, writesData: boolean, replicas: number,
  *   nanoCpus: number, memoryBytes: number, monitorMs: number, createdAt: number}} Spec
  * @typedef {{id: string, serviceId: string, slot: number, nodeId: string, revision: number,

@@ -13,16 +13,18 @@ from swarm.model.containers import is_container, is_stopped
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
 from swarm.model.networks import ingress_ports, predefined_network_of
+from swarm.model.settings import CANARY, CANARY_PROMOTE_AFTER
 from swarm.model.tasks import is_desired_running
-from swarm.model.updates import is_frozen, is_paused
+from swarm.model.updates import has_canary, is_frozen, is_paused
 
 
 def next_revision(
-    view: View, current: api.Service, spec: api.ServiceSpec, who: str
+    view: View, current: api.Service, spec: api.ServiceSpec, who: str, *, is_rollback: bool = False
 ) -> tuple[api.Service, api.ServiceRevision]:
     """Return the updated service and the new revision that holds `spec`.
 
-    Raise PortUnavailable or AddressUnavailable if a port or a virtual address can't be allocated.
+    A rollback has no canary. Raise PortUnavailable or AddressUnavailable if a port or a virtual
+    address can't be allocated.
     """
     number = max(view.revisions_of_service(current.id)) + 1
     service = with_endpoints(view, current, spec)
@@ -30,7 +32,7 @@ def next_revision(
     service.revision = number
     service.task_revision = number if is_job(spec) else task_revision(view, current.id, spec)
     service.task_revision = service.task_revision or number
-    _record_update(view, current, service)
+    _record_update(view, current, service, spec, is_rollback=is_rollback)
     if _stays_paused(view, current, service, spec):
         service.update.CopyFrom(current.update)
     return service, revision_row(view, service.id, number, spec, who)
@@ -44,21 +46,77 @@ def same_revision(view: View, current: api.Service, spec: api.ServiceSpec) -> ap
     AddressUnavailable if a port or an address can't be allocated.
     """
     service = with_endpoints(view, current, spec)
-    _record_update(view, current, service)
+    _record_update(view, current, service, spec, is_rollback=False)
     return service
 
 
-def _record_update(view: View, current: api.Service, service: api.Service) -> None:
+def _record_update(
+    view: View,
+    current: api.Service,
+    service: api.Service,
+    spec: api.ServiceSpec,
+    *,
+    is_rollback: bool,
+) -> None:
     """Set the revisions that `service` can return to, and clear the last update's status."""
     if not _keeps_rollback_target(view, current, service):
         service.previous_revision = current.revision
     service.ClearField("update")
     if service.task_revision != current.task_revision:
-        service.stable_revision = _stable_revision(view, current, service)
+        service.stable_revision = _stable_revision(view, current, service, spec)
         service.run_skipped = False
+    if not is_rollback and _needs_canary(view, current, service, spec):
+        _set_canary(view, current, service, spec)
+    else:
+        service.ClearField("canary")
 
 
-def _stable_revision(view: View, current: api.Service, service: api.Service) -> int:
+def _needs_canary(
+    view: View, current: api.Service, service: api.Service, spec: api.ServiceSpec
+) -> bool:
+    """Return True if the change to `spec` begins a canary, or continues the present one."""
+    stable = view.spec(service.id, service.stable_revision)
+    if stable is None or not CANARY.value_in(spec):
+        return False
+    if service.task_revision == current.task_revision:
+        return has_canary(current)
+    # A forced restart tries nothing new.
+    restarted = copy_with(stable)
+    restarted.task.force_update = spec.task.force_update
+    has_room = spec.replicated.replicas > 1 or has_canary(current)
+    return has_room and not _run_the_same(restarted, spec)
+
+
+def _set_canary(
+    view: View, current: api.Service, service: api.Service, spec: api.ServiceSpec
+) -> None:
+    """Fit the service's canary to `spec`. The replicas that are canaries already stay so."""
+    canary = service.canary
+    canary.SetInParent()
+    canary.replicas = max(0, min(CANARY.value_in(spec), spec.replicated.replicas - 1))
+    canary.promote_after_ns = CANARY_PROMOTE_AFTER.value_in(spec)
+    is_continued = service.task_revision == current.task_revision and not is_paused(current)
+    if is_continued and current.HasField("update"):
+        service.update.CopyFrom(current.update)
+    if not is_continued or canary.replicas > len(canary.slots):
+        canary.running_since_ns = 0
+    if not has_canary(current):
+        # An abort is a rollback, and must lead to the tasks of the stable revision.
+        service.previous_revision = _newest_like(view, service.id, service.stable_revision)
+
+
+def _newest_like(view: View, service_id: str, revision: int) -> int:
+    """Return the newest revision that creates the same tasks as `revision`."""
+    wanted = view.spec(service_id, revision)
+    specs = {
+        number: view.spec(service_id, number) for number in view.revisions_of_service(service_id)
+    }
+    return max(n for n, spec in specs.items() if wanted and spec and _run_the_same(wanted, spec))
+
+
+def _stable_revision(
+    view: View, current: api.Service, service: api.Service, new_spec: api.ServiceSpec
+) -> int:
     """Return the revision that new tasks get if the update to `service` has to wait, or 0."""
     spec = view.spec(current.id, current.revision)
     if spec is None or is_job(spec) or is_container(spec) or is_frozen(current):
@@ -66,7 +124,8 @@ def _stable_revision(view: View, current: api.Service, service: api.Service) -> 
     if not any(map(is_desired_running, view.tasks_of_service(current.id))):
         return 0
     stable = current.stable_revision
-    if not stable or (is_paused(current) and _runs_everywhere(view, current)):
+    may_advance = (is_paused(current) or CANARY.value_in(new_spec)) and not has_canary(current)
+    if not stable or (may_advance and _runs_everywhere(view, current)):
         stable = current.task_revision
     return 0 if stable == service.task_revision else stable
 
@@ -86,14 +145,17 @@ def _stays_paused(
 def _keeps_rollback_target(view: View, current: api.Service, service: api.Service) -> bool:
     """Return True if a later rollback should skip the spec that is now being replaced.
 
-    A spec is skipped if its rollout failed or never began. It is also skipped if its rollout is
-    unfinished and the new spec runs the same tasks, as when the service is only scaled.
+    A spec is skipped if its rollout failed, never began or has a canary. It is also skipped if its
+    rollout is unfinished and the new spec runs the same tasks, as when the service is only scaled.
     """
     state, same_tasks = current.update.state, service.task_revision == current.task_revision
     failed = state == api.UPDATE_STATE_PAUSED and not _runs_everywhere(view, current)
     never_began = current.held and current.stable_revision > 0
     return current.previous_revision > 0 and (
-        failed or never_began or (state == api.UPDATE_STATE_UPDATING and same_tasks)
+        failed
+        or never_began
+        or has_canary(current)
+        or (state == api.UPDATE_STATE_UPDATING and same_tasks)
     )
 
 

@@ -20,7 +20,7 @@ from swarm.model.modes import is_scaled_to_zero
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import has_failed, is_desired_running, is_terminal, slot_key
 from swarm.model.units import NS_PER_HOUR, NS_PER_MINUTE, NS_PER_SECOND, ellipsis, join_names
-from swarm.model.updates import is_paused, was_rolled_back
+from swarm.model.updates import awaits_promotion, describe_canary, is_paused, was_rolled_back
 
 # A reboot takes less than this, and nobody should be woken for one.
 NODE_PATIENCE_NS = NS_PER_MINUTE
@@ -155,6 +155,10 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
         make = _problem if is_paused(service) else _warning
         problem = make("update", f"Status of the last update: {service.update.message}")
         problem.episode = service.revision
+        yield problem
+    if awaits_promotion(service):
+        problem = _warning("canary", describe_canary(service), 0, service.canary.running_since_ns)
+        problem.episode = service.task_revision
         yield problem
     if (problem := _examine_tasks(view, service, now_ns)) is not None:
         yield problem

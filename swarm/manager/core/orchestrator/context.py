@@ -19,7 +19,7 @@ from swarm.model.modes import is_job
 from swarm.model.restart import FailureStreak, backoff_ns
 from swarm.model.settings import RESTART_MAX_DELAY
 from swarm.model.tasks import SlotKey
-from swarm.model.updates import is_waiting, last_started, writes_data
+from swarm.model.updates import is_withheld, last_started, writes_data
 
 PENDING_MESSAGE = "pending task scheduling"
 ORPHANED_MESSAGE = "its node was removed"
@@ -62,13 +62,14 @@ class PassContext:
     def target_revision(self, key: SlotKey) -> int:
         """Return the revision for a replica's new tasks.
 
-        While an update waits, this is the stable revision. But a replica with data keeps the
-        revision that started last, because an older program could damage newer files.
+        While an update is withheld from the replica, this is the stable revision. But a replica
+        with data keeps the revision that started last, because an older program could damage
+        newer files.
         """
         # Read the service again, because this pass may just have paused its update.
         service = self.draft.service(key.service_id)
         assert service is not None, "only an existing service gets tasks"
-        if not (service.stable_revision and is_waiting(service)):
+        if not (service.stable_revision and is_withheld(service, key.slot)):
             return service.task_revision
         last = last_started(self.draft.tasks_of_slot(*key))
         spec = self.draft.spec(service.id, last.revision) if last is not None else None

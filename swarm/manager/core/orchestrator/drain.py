@@ -18,7 +18,7 @@ from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
 from swarm.manager.core.store import is_down
 from swarm.model import restart
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
-from swarm.model.updates import in_progress
+from swarm.model.updates import in_progress, is_withheld
 
 
 class Drains:
@@ -87,7 +87,7 @@ def must_move(
     live = [task for task in tasks if is_desired_running(task)]
     if len(live) != 1 or not slots.may_await_drain(ctx, live[0]) or is_down(ctx.node_of(live[0])):
         return False
-    outdated = live[0].revision != service.task_revision
+    outdated = live[0].revision != service.task_revision and not is_withheld(service, live[0].slot)
     return spec.HasField("replicated") and not (outdated and in_progress(service))
 
 

@@ -52,7 +52,8 @@ def plan_slots(service: api.Service, spec: api.ServiceSpec) -> Plan:
         # Replicas with data leave in the reverse order of their arrival, as in a StatefulSet.
         # Otherwise scaling down and up again could exchange one replica's data for another's.
         has_data = records.has_data(ctx.draft, service, spec)
-        going = sorted(occupants)[-surplus:] if has_data else _slots_to_remove(occupants, surplus)
+        order = sorted(occupants) if has_data else _canaries_first(service, _keep_order(occupants))
+        going = order[-surplus:]
         for numbers in in_slices(going):
             yield _make_slice(service, numbers, Intent.REMOVE)
     unused = filterfalse(occupants.__contains__, count(1))
@@ -163,8 +164,16 @@ def reconcile_current(
         slots.start_if_due(ctx, service, key, current)
 
 
-def _slots_to_remove(occupants: dict[int, _Occupant], surplus: int) -> Sequence[int]:
-    """Choose the replicas to remove when scaling down.
+def _canaries_first(service: api.Service, order: list[int]) -> list[int]:
+    """Move the canaries to the front, so that they stay. Those that are too many go to the end."""
+    canaries = set(service.canary.slots)
+    found = [number for number in order if number in canaries]
+    others = [number for number in order if number not in canaries]
+    return [*found[: service.canary.replicas], *others, *found[service.canary.replicas :]]
+
+
+def _keep_order(occupants: dict[int, _Occupant]) -> list[int]:
+    """Order the replicas for scaling down, which removes them from the end.
 
     Unscheduled replicas are removed first, then those on the nodes with the most replicas. Running
     replicas are kept if possible. See slotsByRunningState and slotsByIndex in SwarmKit.
@@ -186,5 +195,4 @@ def _slots_to_remove(occupants: dict[int, _Occupant], surplus: int) -> Sequence[
         if layer == len(layers):
             layers.append([])
         layers[layer].append(number)
-    # Running and low-numbered replicas come first in the list, so remove from the end.
-    return [*chain(*layers), *without][-surplus:]
+    return [*chain(*layers), *without]

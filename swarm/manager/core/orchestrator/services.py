@@ -26,7 +26,7 @@ from swarm.manager.core.store import precondition
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job, is_per_node
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
-from swarm.model.updates import in_progress, is_frozen, is_waiting, last_started
+from swarm.model.updates import in_progress, is_frozen, is_withheld, last_started
 
 
 def plan_service(ctx: PassContext, rollouts: Rollouts, drains: Drains, service_id: str) -> None:
@@ -74,7 +74,7 @@ def reconcile_slot(
         with ctx.draft.group(key):
             slots.clean_up_stopped(ctx, tasks)
         return
-    if intent is Intent.UPDATE and is_waiting(service):
+    if intent is Intent.UPDATE and is_withheld(service, key.slot):
         intent = Intent.CHECK
     before, stored = ctx.changes, slots.stored_tasks_of(ctx, key)
     preconditions = [precondition(service)]

@@ -48,7 +48,7 @@ from swarm.model.limits import time_after
 from swarm.model.networks import fixed_addresses_of
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, is_yet_to_start, slot_key
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.updates import is_waiting
+from swarm.model.updates import is_withheld
 from swarm.model.volumes import describe_volume
 
 # Extra time allowed for stopping a task that never started (see SwarmKit's restart.go).
@@ -388,7 +388,7 @@ def start_if_due(ctx: PassContext, service: api.Service, key: SlotKey, current: 
         return
     tasks = tasks_of(ctx, key)
     if current.revision != ctx.target_revision(key) and (
-        is_filled(ctx, key, tasks) or (service.stable_revision and is_waiting(service))
+        is_filled(ctx, key, tasks) or (service.stable_revision and is_withheld(service, key.slot))
     ):
         replace_task(ctx, service, key, current)
         return
@@ -533,7 +533,11 @@ def keep_in_place(
     replica's tasks. See IsTaskDirty in SwarmKit's orchestrator/task.go.
     """
     current = newest_desired(tasks)
-    if current is None or current.revision == service.task_revision or is_waiting(service):
+    if (
+        current is None
+        or current.revision == service.task_revision
+        or is_withheld(service, current.slot)
+    ):
         return tasks
     if is_filled(ctx, slot_key(current), tasks) or not _fits_new_placement(ctx, service, current):
         return tasks

@@ -14,8 +14,8 @@ from enum import Enum
 from itertools import chain, islice
 
 from swarm import api
+from swarm.manager.core.orchestrator import canary, update_status
 from swarm.manager.core.orchestrator import slot as slots
-from swarm.manager.core.orchestrator import update_status
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.work_queue import Intent
 from swarm.manager.core.scheduler.explain import why_unfit
@@ -24,7 +24,7 @@ from swarm.model.containers import is_stopped
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
 from swarm.model.tasks import SlotKey, is_desired_running, is_yet_to_start
-from swarm.model.updates import in_progress, is_waiting
+from swarm.model.updates import has_canary, in_progress, is_waiting, without_canary
 
 # At most this many replicas are queued for update at once, even if parallelism is unlimited.
 BATCH_SLOTS_MAX = 500
@@ -68,10 +68,11 @@ class Rollout:
             else:
                 slots_of[key] = None
 
-    def next_batch(self, parallelism: int) -> list[SlotKey]:
-        """Return the next replicas to update and mark them as in progress."""
+    def next_batch(self, parallelism: int, only: Sequence[SlotKey] | None = None) -> list[SlotKey]:
+        """Return the next replicas to update, out of all or `only`, and mark them as begun."""
         free = BATCH_SLOTS_MAX if not parallelism else parallelism - len(self.in_flux)
-        in_order = chain(self.broken, self.outdated, self.waiting)
+        queues = (self.broken, self.outdated, self.waiting)
+        in_order = chain(*queues) if only is None else (k for q in queues for k in only if k in q)
         keys = list(islice(in_order, max(0, min(free, BATCH_SLOTS_MAX))))
         for key in keys:
             self.set_progress(key, Progress.IN_FLUX)
@@ -79,15 +80,16 @@ class Rollout:
 
 
 class Rollouts:
-    """Tracks the rolling updates of all services."""
+    """Tracks the rolling updates of all services. Only `autopilot` promotes a canary on time."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, autopilot: bool = True) -> None:
+        self._autopilot = autopilot
         self._rollouts: dict[str, Rollout] = {}
         self._dirty: dict[str, None] = {}
         # Services that were just rolled back. Their tasks must be scanned again before any are
         # replaced.
         self._suspended: dict[str, None] = {}
-        # When to stop watching each updated service for failures, in Unix nanoseconds.
+        # When to stop watching each updated service or canary for failures, in Unix nanoseconds.
         self._complete_at: dict[str, int] = {}
 
     def forget_service(self, service_id: str) -> None:
@@ -145,11 +147,35 @@ class Rollouts:
         if spec is None:
             return
         with ctx.draft.group(("update", service_id), [precondition(service)]):
-            if rollout.to_update or rollout.in_flux:
+            if has_canary(service) and not is_waiting(service):
+                self._advance_canary(ctx, service, spec, rollout)
+            elif rollout.to_update or rollout.in_flux:
                 self._complete_at.pop(service_id, None)
                 _queue_batch(ctx, service, spec, rollout)
             elif self._complete_if_due(ctx, service, spec):
                 self.forget_service(service_id)
+
+    def _advance_canary(
+        self, ctx: PassContext, service: api.Service, spec: api.ServiceSpec, rollout: Rollout
+    ) -> None:
+        """Take a canary's next step. A step that changes the service has it scanned again."""
+        watched_until_ns = self._complete_at.pop(service.id, None)
+        if not in_progress(service):
+            outdated = rollout.to_update + len(rollout.in_flux)
+            service = update_status.start_update(ctx, service, outdated)
+        if not has_canary(service) or canary.review_canaries(ctx, service, spec):
+            self.suspend_service(service.id)
+            return
+        keys = [SlotKey(service.id, number, "") for number in service.canary.slots]
+        taken = rollout.next_batch(update_status.config_of(service, spec).parallelism, keys)
+        ctx.work_queue.add_intents(service.id, dict.fromkeys(taken, Intent.UPDATE))
+        if self._autopilot and (due_ns := canary.promotion_due_ns(service)):
+            # The remembered time is preferred, because it follows jumps of the clock.
+            due_ns = watched_until_ns or due_ns
+            if ctx.now_ns < due_ns:
+                self._complete_at[service.id] = due_ns
+            else:
+                ctx.replace_service(without_canary(service))
 
     def _complete_if_due(
         self, ctx: PassContext, service: api.Service, spec: api.ServiceSpec

@@ -18,7 +18,15 @@ from swarm.model import defaults
 from swarm.model.messages import copy_with
 from swarm.model.tasks import has_failed, is_excused, task_name
 from swarm.model.units import NS_PER_SECOND
-from swarm.model.updates import in_progress, is_paused, is_rolling_back, was_rolled_back
+from swarm.model.updates import (
+    UPDATING_MESSAGE,
+    has_canary,
+    in_progress,
+    is_paused,
+    is_rolling_back,
+    was_rolled_back,
+    without_canary,
+)
 
 _ENDED_BY_ITSELF = (api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED, api.TASK_STATE_REJECTED)
 _DEFAULT_CONFIG = api.UpdateConfig(parallelism=defaults.UPDATE_PARALLELISM)
@@ -48,11 +56,11 @@ def start_update(ctx: PassContext, service: api.Service, outdated: int) -> api.S
     status = copy_with(service.update, slots=outdated)
     if status.state == api.UPDATE_STATE_NONE:
         status.state = api.UPDATE_STATE_UPDATING
-        status.message = "update in progress"
+        status.message = UPDATING_MESSAGE
         status.started_at_ns = ctx.now_ns
     if service.stable_revision and not _has_worked(ctx, service):
         # If the update pauses, retrying its spec is better than returning to one that never worked.
-        service = copy_with(service, stable_revision=0)
+        service = copy_with(without_canary(service), stable_revision=0)
     return _write_status(ctx, service, status)
 
 
@@ -82,20 +90,23 @@ def complete_update(ctx: PassContext, service: api.Service) -> None:
 def count_failure(ctx: PassContext, task: api.Task) -> None:
     """Count a task's unexpected exit against the update that created it.
 
-    Too many failures pause the update or roll it back. A failing rollback is paused. Call this in
-    the transaction that stops the task, so that each failure counts once.
+    Too many failures pause the update or roll it back. A failing rollback is paused, and a failing
+    canary is aborted. Call this in the transaction that stops the task, so that each failure
+    counts once.
     """
     service = ctx.draft.service(task.service_id)
     spec = ctx.draft.spec(service.id, service.revision) if service is not None else None
     if service is None or spec is None or not in_progress(service) or _is_expected_exit(ctx, task):
         return
+    if is_migration(ctx.draft, service) or is_excused(task):
+        return
+    if has_canary(service):
+        if task.revision == service.task_revision and task.status.state in _ENDED_BY_ITSELF:
+            abort_canary(ctx, service, task, _why_ended(task))
+        return
     config = config_of(service, spec)
-    if (
-        config.failure_action == api.UPDATE_FAILURE_ACTION_CONTINUE
-        or not _is_monitored(service, task, config)
-        or is_migration(ctx.draft, service)
-        or is_excused(task)
-    ):
+    is_ignored = config.failure_action == api.UPDATE_FAILURE_ACTION_CONTINUE
+    if is_ignored or not _is_monitored(service, task, config):
         return
     status = copy_with(service.update)
     status.failures += 1
@@ -106,6 +117,24 @@ def count_failure(ctx: PassContext, task: api.Task) -> None:
         _apply_failure_action(ctx, service, status, config, task)
     else:
         _write_status(ctx, service, status)
+
+
+def abort_canary(ctx: PassContext, service: api.Service, task: api.Task, reason: str) -> None:
+    """Roll the service back because of one of its canaries, or pause if that isn't possible."""
+    because, status = _blame_task(task, reason), copy_with(service.update)
+    if problem := _roll_back(ctx, service, status, f"canary aborted {because}"):
+        status.state, status.message = api.UPDATE_STATE_PAUSED, f"update paused {because}{problem}"
+        _write_status(ctx, service, status)
+
+
+def _why_ended(task: api.Task) -> str:
+    error = " ".join(task.status.err.split()).rstrip(".")
+    return error or ("it failed" if has_failed(task) else "its command ended with exit code 0")
+
+
+def _blame_task(task: api.Task, reason: str) -> str:
+    # Docker's message names only the task's id. This one must stay useful when the task is gone.
+    return f"due to failure or early termination of task {task_name(task)}: {reason}"
 
 
 def _is_expected_exit(ctx: PassContext, task: api.Task) -> bool:
@@ -155,10 +184,7 @@ def _apply_failure_action(
     config: api.UpdateConfig,
     task: api.Task,
 ) -> None:
-    # Docker's message names only the task's id. This one must stay useful when the task is gone.
-    error = " ".join(task.status.err.split()).rstrip(".")
-    reason = error or ("it failed" if has_failed(task) else "its command ended with exit code 0")
-    because = f"due to failure or early termination of task {task_name(task)}: {reason}"
+    because = _blame_task(task, _why_ended(task))
     status.state, status.message = api.UPDATE_STATE_PAUSED, f"update paused {because}"
     if service.update.state == api.UPDATE_STATE_ROLLBACK_STARTED:
         status.state = api.UPDATE_STATE_ROLLBACK_PAUSED
@@ -179,7 +205,7 @@ def _roll_back(
     if previous is None:
         return ". It can't be rolled back, because the service has no previous version"
     try:
-        restored, row = next_revision(ctx.draft, service, previous, "reconciler")
+        restored, row = next_revision(ctx.draft, service, previous, "reconciler", is_rollback=True)
     except (PortUnavailable, AddressUnavailable) as error:
         return f". It can't be rolled back: {error}"
     restored.previous_revision = 0
@@ -206,3 +232,9 @@ def was_resumed(old: api.Service, new: api.Service) -> bool:
 def was_paused(old: api.Service, new: api.Service) -> bool:
     """Return True if the service's rolling update became paused between `old` and `new`."""
     return in_progress(old) and is_paused(new)
+
+
+def canary_changed(old: api.Service, new: api.Service) -> bool:
+    """Return True if the service's canary has ended, or has changed in any other way."""
+    is_ended = not has_canary(new)
+    return has_canary(old) and (is_ended or old.canary != new.canary or old.update != new.update)

@@ -49,6 +49,7 @@ from swarm.model.tasks import (
     task_name,
 )
 from swarm.model.units import NS_PER_SECOND
+from swarm.model.updates import awaits_promotion, describe_canary
 from swarm.model.volumes import describe_volume
 
 _PLACED_MAX = 100
@@ -113,7 +114,8 @@ def _describe_last_change(service: api.Service) -> str:
     """Say why the service doesn't run what was last deployed, or return an empty string."""
     if service.run_skipped:
         return "A rollback of its stack has restored this job, and didn't run it again."
-    return ""
+    # A canary that needs the user is among the problems.
+    return "" if awaits_promotion(service) else describe_canary(service)
 
 
 def _describe_conditions(

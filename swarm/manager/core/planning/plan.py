@@ -17,6 +17,7 @@ from swarm.manager.core.store import Ids, Store, View
 from swarm.manager.core.store.capacity import check_capacity
 from swarm.manager.core.validate import (
     InvalidRequest,
+    canaries,
     node,
     resolve,
     service,
@@ -29,6 +30,7 @@ from swarm.manager.core.validate.objects import remove
 from swarm.manager.core.validate.release_result import result_of
 from swarm.manager.core.volumes.records import current_spec
 from swarm.model.messages import copy_with
+from swarm.model.updates import has_canary
 
 # A plan lists at most this many tasks. The rest are only counted.
 _LISTED_MAX = 5_000
@@ -84,7 +86,7 @@ def plan(
         waiting=waiting_groups(store, _newly_waiting(store, waited, objects.services)),
         cut_off=not complete,
         stack_changes=objects.stack_changes,
-        notes=objects.notes,
+        notes=[*objects.notes, *_describe_canaries(store, objects)],
         warnings=[*objects.warnings, *_service_warnings(store, objects)],
         volumes=objects.volumes,
     )
@@ -116,6 +118,16 @@ def _describe_unfinished(view: View, changes: Iterable[api.PlannedChange]) -> It
         for release in view.releases_of(change.deploy_stack.name)[-1:]:
             if result_of(view, release).state == api.RELEASE_STATE_IN_PROGRESS:
                 yield f"Release {release.number} is still in progress. The plan leaves it out."
+
+
+def _describe_canaries(view: View, objects: _Objects) -> Iterator[str]:
+    for row in filter(None, map(view.service, objects.services)):
+        if has_canary(row) and not row.held:
+            replicas = current_spec(view, row.id).replicated.replicas
+            yield (
+                f"The plan ends at the canary of {row.name}, which is {len(row.canary.slots)} of "
+                f"{replicas} replicas. The others are updated once it is promoted."
+            )
 
 
 def _apply_change(dry_run: DryRun, change: api.PlannedChange, ids: Ids, objects: _Objects) -> None:
@@ -151,6 +163,11 @@ def _apply_change(dry_run: DryRun, change: api.PlannedChange, ids: Ids, objects:
             transaction, answer = stack_rollback.rollback(store, change.rollback_stack, ids, _WHO)
             objects.notes += [f"The rollback restores release {answer.rollback_to}.", *answer.notes]
             _change_stack(dry_run, transaction, answer.changes, objects)
+            return
+        case "end_canaries":
+            transaction, ended = canaries.end(store, change.end_canaries, ids, now_ns, _WHO)
+            objects.notes += ended.notes
+            _change_stack(dry_run, transaction, ended.changes, objects)
             return
         case _:
             raise InvalidRequest("a change of a kind that this version can't plan")

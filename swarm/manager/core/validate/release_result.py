@@ -12,7 +12,7 @@ from swarm.model import defaults
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job, is_per_node, is_scaled_to_zero, replicas_of
 from swarm.model.tasks import has_failed, is_desired_running, slot_key
-from swarm.model.updates import awaited_to_complete, in_progress, is_paused
+from swarm.model.updates import awaited_to_complete, has_canary, in_progress, is_paused
 
 _SUCCEEDED = api.ReleaseResult(state=api.RELEASE_STATE_SUCCEEDED)
 
@@ -83,6 +83,8 @@ def _judge_service(
         return _failed(f"the update of {name} paused")
     if service.held:
         return _in_progress(f"{name} waits for its dependencies")
+    if has_canary(service):
+        return _in_progress(f"the canary of {name} isn't promoted")
     tasks = _present_tasks(view, service, is_one_shot=is_one_shot)
     # The service may have been scaled since. Replicas that were added don't count.
     smaller = min(released, current, key=replicas_of)

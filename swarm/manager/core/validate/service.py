@@ -35,6 +35,8 @@ from swarm.manager.core.validate.errors import (
 from swarm.model import defaults
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job
+from swarm.model.settings import CANARY
+from swarm.model.updates import has_canary
 
 _LOGIN_BYTES_MAX = 64 << 10
 
@@ -69,23 +71,28 @@ def update(
     spec: api.ServiceSpec,
     who: str,
     check_index: int | None = None,
+    *,
+    is_rollback: bool = False,
 ) -> api.Transaction:
     """Build a transaction that gives a service a new spec.
 
     An unchanged spec creates no revision, but resumes an update that a failure has halted. Scaling
-    doesn't resume it. A job gets a new revision and runs again on every update. Raise
-    InvalidRequest if `check_version` fails or the spec is invalid.
+    doesn't resume it. A job gets a new revision and runs again on every update. A stack's rollback
+    passes `is_rollback`, and gets no canary. Raise InvalidRequest if `check_version` fails or the
+    spec is invalid.
     """
     current = check_version(view, service_id, version, check_index)
     old_spec = view.spec(service_id, current.revision)
     assert old_spec is not None, "a service's current revision is never pruned"
     spec = normalize_spec(view, spec, old_spec)
     _check_unchangeable(old_spec, spec)
+    if not is_rollback:
+        _check_fits_canary(current, old_spec, spec)
     volume_writers.check_scaling(view, old_spec, spec)
     if spec.annotations.name != current.name:
         objects.check_name_free(view, api.Service, spec.annotations.name)
     if spec != old_spec or is_job(spec):
-        service, row = next_revision(view, current, spec, who)
+        service, row = next_revision(view, current, spec, who, is_rollback=is_rollback)
         service.held = must_wait(view, current, service, spec)
     else:
         service, row = same_revision(view, current, spec), None
@@ -108,8 +115,9 @@ def rollback(
 ) -> api.Transaction:
     """Build a transaction that restores the spec of revision `to` as a new revision.
 
-    If `to` is 0, the previous revision is restored, so a second rollback undoes the first. Raise
-    InvalidRequest if `check_version` fails or the revision can't be restored.
+    If `to` is 0, the previous revision is restored, so a second rollback undoes the first. This
+    also aborts a canary, which can't be undone. Raise InvalidRequest if `check_version` fails or
+    the revision can't be restored.
     """
     current = check_version(view, service_id, version, check_index)
     earlier = _spec_of(view, current, to) if to else _previous_spec(view, current)
@@ -117,16 +125,16 @@ def rollback(
     secret_config_references.check_exist(view, current, revision, earlier)
     networks.check_exist(view, current, revision, earlier)
     images.check_exists(view, current, revision)
-    service, row = next_revision(view, current, earlier, who)
-    service.previous_revision = current.revision
+    service, row = next_revision(view, current, earlier, who, is_rollback=True)
+    is_abort = has_canary(current) and revision == current.previous_revision
+    service.previous_revision = 0 if is_abort else current.revision
     # A rollback is an emergency exit, so it never begins a wait for dependencies.
     service.held &= must_wait(view, current, service, earlier)
+    message = "manually requested rollback" + (f" to revision {to}" if to else "")
     status = api.UpdateStatus(
         state=api.UPDATE_STATE_ROLLBACK_STARTED,
         started_at_ns=now_ns,
-        message=f"manually requested rollback to revision {to}"
-        if to
-        else "manually requested rollback",
+        message=f"canary aborted by {who}" if is_abort else message,
     )
     if not is_job(earlier):
         service.update.CopyFrom(status)
@@ -208,7 +216,7 @@ def _replace_service(
         changes += [
             deletion_of(api.TABLE_SERVICE_REVISION, revision_id(service.id, number))
             for number in prunable_revisions(view, service.id, coming=1)
-            if number != service.task_revision
+            if number not in (service.task_revision, service.previous_revision)
         ]
     preconditions = _preconditions_of(view, spec)
     # The tasks may keep running an older revision, so require that revision to still exist at
@@ -258,6 +266,15 @@ def _check_unchangeable(old: api.ServiceSpec, new: api.ServiceSpec) -> None:
     if new.WhichOneof("mode") != old.WhichOneof("mode"):
         raise InvalidRequest(
             "service mode change is not allowed. Create another service with the new mode."
+        )
+
+
+def _check_fits_canary(current: api.Service, old: api.ServiceSpec, new: api.ServiceSpec) -> None:
+    is_tried = CANARY.value_in(new) and (new.replicated.replicas > 1 or has_canary(current))
+    if is_tried and (old.endpoint, old.task.networks) != (new.endpoint, new.task.networks):
+        raise InvalidRequest(
+            "A canary can't try other ports or networks, because they belong to the whole "
+            f"service. Set the label {CANARY.label} to 0 for this update."
         )
 
 

@@ -66,7 +66,28 @@ def warnings_about(spec: api.ServiceSpec) -> list[str]:
         for label in sorted(filter(settings.is_setting, spec.task.container.labels))
         if label not in spec.annotations.labels
     ]
-    return [*ignored, *modes, *misplaced, *_restart_warnings(spec.task.restart)]
+    return [
+        *ignored,
+        *modes,
+        *misplaced,
+        *_restart_warnings(spec.task.restart),
+        *_canary_warnings(spec),
+    ]
+
+
+def _canary_warnings(spec: api.ServiceSpec) -> list[str]:
+    canary, after = settings.CANARY, settings.CANARY_PROMOTE_AFTER
+    labels, replicas = spec.annotations.labels, spec.replicated.replicas
+    if after.label in labels and canary.label not in labels:
+        return [f"The label {after.label} has no effect without {canary.label}."]
+    if not 0 < replicas <= canary.value_in(spec):
+        return []
+    effect = (
+        f"only {replicas - 1} of {replicas} can be canaries"
+        if replicas > 1
+        else "a service with one replica gets a normal update"
+    )
+    return [f"The label {canary.label} leaves one replica on the old version, so {effect}."]
 
 
 def _restart_warnings(policy: api.RestartPolicy) -> list[str]:

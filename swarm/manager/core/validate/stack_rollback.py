@@ -138,7 +138,7 @@ def _restore_service(
         if is_same and is_one_shot:
             # A new revision ends the run that has failed or hangs.
             spec.task.force_update = before.task.force_update + 1
-        part = service.update(draft, old.id, old.meta.version, spec, work.who)
+        part = service.update(draft, old.id, old.meta.version, spec, work.who, is_rollback=True)
         row = part.changes[0].replace.service
     if has_succeeded:
         row.run_skipped = is_one_shot

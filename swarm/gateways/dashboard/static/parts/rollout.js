@@ -22,7 +22,8 @@ export function Rollout({ service, slots }) {
     (at, slot) => Math.max(at, slot.tasks.findLast((task) => task.createdAt >= started)?.createdAt ?? 0),
     started,
   );
-  const latest = service.updateState.endsWith("paused") ? Math.min(now(), reached + PAUSED_SPAN_MS) : now();
+  const isHalted = service.updateState.endsWith("paused") || service.canary;
+  const latest = isHalted ? Math.min(now(), reached + PAUSED_SPAN_MS) : now();
   const margin = Math.max(500, ((service.updateCompletedAt || latest) - started) / 12);
   const from = started - margin,
     to = service.updateCompletedAt ? service.updateCompletedAt + margin : latest;

@@ -1,0 +1,82 @@
+"""The `promote` and `abort` commands of `swarmctl service` and `swarmctl stack`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from swarm import api
+from swarm.cli.compose.deploy import await_deployment, print_changes
+from swarm.cli.framework.command import docker_command
+from swarm.cli.framework.session import Session
+from swarm.cli.service import change_flags
+from swarm.cli.service.plan import show_plan
+from swarm.cli.service.wait import show_progress
+
+
+@docker_command("promote", help="Continue an update that waits at its canary")
+@change_flags.waiting_flags
+@change_flags.plan_flags
+@click.argument("service")
+@click.pass_obj
+def promote(session: Session, service: str, **flags: Any) -> int | None:
+    return _end_canaries(session, api.EndCanariesRequest(service=service, promote=True), flags)
+
+
+@docker_command("abort", help="Return a service's canary to the old version")
+@change_flags.waiting_flags
+@change_flags.plan_flags
+@click.argument("service")
+@click.pass_obj
+def abort(session: Session, service: str, **flags: Any) -> int | None:
+    return _end_canaries(session, api.EndCanariesRequest(service=service), flags)
+
+
+@docker_command("promote", help="Continue all updates of a stack that wait at a canary")
+@change_flags.waiting_flags
+@change_flags.plan_flags
+@click.argument("stack")
+@click.pass_obj
+def promote_stack(session: Session, stack: str, **flags: Any) -> int | None:
+    return _end_canaries(session, api.EndCanariesRequest(stack=stack, promote=True), flags)
+
+
+@docker_command("abort", help="Undo a stack's release that waits at a canary")
+@change_flags.waiting_flags
+@change_flags.plan_flags
+@click.argument("stack")
+@click.pass_obj
+def abort_stack(session: Session, stack: str, **flags: Any) -> int | None:
+    return _end_canaries(session, api.EndCanariesRequest(stack=stack), flags)
+
+
+def _end_canaries(
+    session: Session, request: api.EndCanariesRequest, flags: dict[str, Any]
+) -> int | None:
+    change_flags.check_format(flags["plan"], flags["format"])
+    client, quiet, timeout_ns = session.client, flags["quiet"], flags["wait_timeout"]
+    if flags["check_index"] is not None:
+        request.check_index = flags["check_index"]
+    if flags["plan"]:
+        return show_plan(client, [api.PlannedChange(end_canaries=request)], flags["format"])
+    answer = client.cluster.end_canaries(request)
+    if request.service:
+        click.echo(request.service)
+    elif not quiet:
+        print_changes(answer.changes)
+    for note in answer.notes:
+        click.echo(note, err=True)
+    change_flags.warn_of_unused_timeout(timeout_ns, detach=flags["detach"])
+    if flags["detach"]:
+        return None
+    if request.service:
+        view = client.services.get(request.service)
+        show_progress(client, view, request.service, quiet=quiet, timeout_ns=timeout_ns)
+        return None
+    # The rollback of an updated service would count as a failure, but an abort asks for it.
+    changes = [c for c in answer.changes if request.promote or c.action != api.STACK_ACTION_UPDATED]
+    await_deployment(
+        client, request.stack, answer.services, changes, quiet=quiet, timeout_ns=timeout_ns
+    )
+    return None

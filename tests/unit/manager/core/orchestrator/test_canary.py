@@ -1,0 +1,218 @@
+"""Tests for canaries: what keeps an update on them, and what promotes or aborts it."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.validate import InvalidRequest, canaries, service
+from swarm.model.docker.service import service_to_json
+from swarm.model.updates import describe_canary, has_canary, is_canary_waiting, was_rolled_back
+from tests.unit.manager.core.validate.test_releases import SUCCEEDED, Shop, spec, with_migration
+
+AFTER = "swarm.canary.promote-after"
+
+
+def web(image, replicas=6, canary=1, name="web", labels=(), **fields) -> api.ServiceSpec:
+    made = spec(name, image, replicas, **fields)
+    made.annotations.labels.update({"swarm.canary": str(canary), **dict(labels)})
+    return made
+
+
+class Trial(Shop):
+    def row(self, name="web") -> api.Service:
+        return self.store.service_by_name(name)
+
+    def versions(self, name="web") -> list[str]:
+        return sorted(map(self.image_of, self.running(self.row(name).id)))
+
+    def canary(self) -> api.Task:
+        (task,) = (t for t in self.running(self.row().id) if t.slot in self.row().canary.slots)
+        return task
+
+    def end(self, **fields) -> api.EndCanariesResponse:
+        request = api.EndCanariesRequest(**fields)
+        transaction, answer = canaries.end(self.store, request, self.ids, self.now_ns, "ben")
+        self.submit(transaction)
+        self.pass_time(20)
+        return answer
+
+
+@pytest.fixture
+def shop() -> Trial:
+    """Return a cluster in which one of six replicas tries the image v2."""
+    made = Trial()
+    made.add_node("b")
+    made.deploy(web("v1"))
+    made.deploy(web("v2"))
+    return made
+
+
+def mixed(old: int, new: int, image="v2") -> list[str]:
+    return ["v1"] * old + [image] * new
+
+
+def test_update_waits_at_its_canary_and_says_so(shop):
+    assert shop.versions() == mixed(5, 1)
+    assert describe_canary(shop.row()) == (
+        "1 of 6 replicas runs v2:latest as a canary (web.1). Run `swarmctl service promote web` "
+        "to continue, or `swarmctl service abort web` to go back."
+    )
+    assert [each.text for each in shop.explain("web").problems] == [describe_canary(shop.row())]
+    status = service_to_json(api.ServiceView(service=shop.row()))["UpdateStatus"]
+    assert (status["State"], status["Message"]) == ("paused", describe_canary(shop.row()))
+    assert shop.results()[2] == api.RELEASE_STATE_IN_PROGRESS
+
+
+@pytest.mark.parametrize("node", ["a", "b"])
+def test_lost_node_and_leader_change_no_version(shop, node):
+    shop.silent.add(node)
+    shop.fail_over()
+    shop.pass_time(60)
+    assert node not in shop.spread(shop.row().id)
+    assert shop.versions() == mixed(5, 1)
+    assert is_canary_waiting(shop.row())
+
+
+def test_failed_old_task_returns_with_the_old_version(shop):
+    old = next(task for task in shop.running(shop.row().id) if task != shop.canary())
+    shop.report(old, api.TASK_STATE_FAILED)
+    shop.pass_time(20)
+    assert shop.versions() == mixed(5, 1)
+
+
+@pytest.mark.parametrize("node", ["a", "b"])
+def test_rolling_drain_moves_old_tasks_and_canaries(shop, node):
+    def drain(row: api.Node) -> None:
+        row.spec.availability = api.NODE_AVAILABILITY_DRAIN
+        row.spec.drain.max_unavailable = 1
+
+    shop.change_node(node, drain)
+    shop.pass_time(20)
+    assert node not in shop.spread(shop.row().id)
+    assert shop.versions() == mixed(5, 1)
+
+
+def test_scaling_neither_promotes_nor_aborts(shop):
+    for replicas, new in ((8, 1), (8, 1), (2, 1), (1, 0), (0, 0), (3, 1)):
+        shop.deploy(web("v2", replicas))
+        assert shop.versions() == mixed(replicas - new, new)
+        assert is_canary_waiting(shop.row())
+
+
+def test_higher_count_adds_canaries_but_leaves_one_replica(shop):
+    shop.deploy(web("v2", canary=9))
+    assert shop.versions() == mixed(1, 5)
+
+
+def test_newer_spec_replaces_the_canary_and_abort_skips_both(shop):
+    shop.deploy(web("v3"))
+    assert shop.versions() == mixed(5, 1, "v3")
+    shop.end(service="web")
+    assert shop.versions() == mixed(6, 0)
+
+
+@pytest.mark.parametrize("target", [{"service": "web"}, {"stack": "shop"}])
+def test_promotion_finishes_without_a_revision(shop, target):
+    shop.end(promote=True, **target)
+    assert (shop.versions(), shop.row().revision) == (mixed(0, 6), 2)
+    assert shop.results() == {1: SUCCEEDED, 2: SUCCEEDED}
+    with pytest.raises(InvalidRequest, match="has no canary"):
+        shop.end(**target)
+
+
+@pytest.mark.parametrize("promoted", [web("v2", canary=0), spec("web", "v2", 6)])
+def test_label_promotes_and_rollback_has_no_canary(shop, promoted):
+    shop.deploy(promoted)
+    assert shop.versions() == mixed(0, 6)
+    shop.roll_back(shop.row().id)
+    shop.pass_time(20)
+    assert shop.versions() == mixed(6, 0)
+
+
+def test_second_rollback_does_not_spread_an_aborted_canary(shop):
+    shop.roll_back(shop.row().id)
+    shop.pass_time(20)
+    assert shop.versions() == mixed(6, 0)
+    with pytest.raises(InvalidRequest, match="previous spec"):
+        shop.roll_back(shop.row().id)
+
+
+@pytest.mark.parametrize(
+    ("state", "health"), [(api.TASK_STATE_FAILED, ""), (api.TASK_STATE_RUNNING, "unhealthy")]
+)
+def test_late_failure_of_a_canary_aborts(shop, state, health):
+    shop.report(shop.canary(), state, health=health)
+    shop.pass_time(20)
+    assert shop.versions() == mixed(6, 0)
+    assert was_rolled_back(shop.row())
+    assert "canary aborted due to" in shop.row().update.message
+    assert shop.results()[2] == api.RELEASE_STATE_FAILED
+
+
+def test_promote_after_counts_across_leaders(shop):
+    shop.deploy(web("v3", labels={AFTER: "1m"}), seconds=40)
+    shop.fail_over()
+    shop.pass_time(15)
+    assert shop.versions() == mixed(5, 1, "v3")
+    shown = service_to_json(api.ServiceView(service=shop.row()))
+    assert shown["UpdateStatus"]["State"] == "updating"
+    shop.pass_time(10)
+    assert shop.versions() == mixed(0, 6, "v3")
+
+
+def test_plan_ends_at_the_canary(shop):
+    request = api.DeployStackRequest(name="shop", services=[web("v3", labels={AFTER: "1s"})])
+    answer = shop.plan(deploy_stack=request)
+    assert (answer.tasks_started, answer.cut_off) == (1, False)
+    assert "ends at the canary of web, which is 1 of 6" in answer.notes[-1]
+    promotion = api.EndCanariesRequest(service="web", promote=True)
+    assert shop.plan(end_canaries=promotion).tasks_started == 5
+
+
+def test_other_ports_are_refused(shop):
+    changed = web("v3")
+    changed.endpoint.ports.add(target_port=80)
+    with pytest.raises(InvalidRequest, match=r"Set the label swarm\.canary to 0"):
+        shop.deploy(changed)
+
+
+def test_single_replica_and_restart_get_no_canary():
+    shop = Trial()
+    shop.deploy(web("v1", 1), web("v1", 2, name="api"))
+    restarted = web("v1", 2, name="api")
+    restarted.task.force_update = 1
+    shop.deploy(web("v2", 1), restarted)
+    assert (shop.versions(), has_canary(shop.row("api"))) == (["v2"], False)
+    assert "gets a normal update" in service.find_warnings(shop.store, web("v2", 1))[0]
+
+
+def release(image: str) -> list[api.ServiceSpec]:
+    _, migrate, needy = with_migration(image)
+    front = spec("front", image)
+    front.depends_on.add(service_name="web")
+    return [migrate, spec("cache", image), web(image, 3, depends_on=needy.depends_on), front]
+
+
+def test_stack_abort_undoes_the_whole_release():
+    shop = Trial()
+    shop.deploy(*release("v1"))
+    shop.deploy(*release("v2"))
+    assert (shop.versions("cache"), shop.versions("front")) == (["v2"], ["v1"])
+    shop.started.clear()
+    assert shop.end(stack="shop").notes[0] == "Stack shop returns to release 1."
+    assert set(shop.started) == {("cache", "v1"), ("web", "v1")}
+    assert shop.results() == {1: SUCCEEDED, 2: api.RELEASE_STATE_UNFINISHED, 3: SUCCEEDED}
+
+
+def test_stack_promote_releases_the_dependents():
+    shop = Trial()
+    shop.deploy(*release("v1"))
+    shop.deploy(*release("v2"))
+    shop.end(stack="shop", promote=True)
+    assert (shop.versions(), shop.versions("front")) == (mixed(0, 3), ["v2"])
+
+
+def test_stack_abort_keeps_the_release_before_a_manual_canary(shop):
+    shop.end(stack="shop", promote=True)
+    shop.update(web("v3"))
+    assert "Only the canaries go back" in shop.end(stack="shop").notes[0]
+    assert shop.versions() == mixed(0, 6)
