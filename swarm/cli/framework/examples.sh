@@ -39,6 +39,13 @@ swarmctl service scale web=5
 swarmctl service update --env-add COLOUR=blue web
 # Undo the last update
 swarmctl service rollback web
+swarmctl service update --label-add swarm.canary=1 --env-add COLOUR=red web
+# Return to the old version, after the label swarm.canary has tried a new one
+swarmctl service abort web
+swarmctl service update --label-add swarm.canary=1 --env-add COLOUR=green web
+# Update all copies, after the label swarm.canary has tried the update on one
+swarmctl service promote web
+swarmctl service update --label-rm swarm.canary web
 
 # Report the cluster's problems to a webhook
 echo json://localhost:8080 | swarmctl notify add ops
@@ -290,6 +297,13 @@ swarmctl stack logs --tail 3 shop
 swarmctl stack history shop
 # Show what a return to the first release would change
 swarmctl stack rollback --to 1 --plan shop
+swarmctl service create --name shop_site --replicas 2 --label com.docker.stack.namespace=shop swarm/demo
+swarmctl service update --label-add swarm.canary=1 --env-add COLOUR=red shop_site
+# Undo a release whose canaries wait
+swarmctl stack abort shop
+swarmctl service update --label-add swarm.canary=1 --env-add COLOUR=green shop_site
+# Let all updates continue whose canaries wait
+swarmctl stack promote shop
 # Remove a stack. Its volumes stay
 swarmctl stack rm shop
 

@@ -7,6 +7,7 @@ from swarm.client.operations.deployment_monitor import DeploymentError, Deployme
 from swarm.client.operations.service_states import ServiceState
 from swarm.manager.api.views import service_view, task_view
 from swarm.manager.core.validate import service as validate
+from swarm.manager.core.validate import stack
 from tests.support.small_cluster import SmallCluster
 
 NEVER = api.RestartPolicy(condition=api.RESTART_CONDITION_NONE)
@@ -189,3 +190,32 @@ def test_scaling_down_waits_unless_the_node_is_down(shop):
     assert shop.has_converged("web")
     (warning,) = shop.monitor.progress_by_name["web"].warnings
     assert "is down" in warning
+
+
+def begin_canary(shop):
+    """Update "web", which has a canary, and "front", which waits for it."""
+    for image in ("one", "two"):
+        shop.pass_time(20)
+        web, front = shop.spec(3, image), shop.spec(1, image)
+        web.annotations.name, front.annotations.name = "web", "front"
+        web.annotations.labels["swarm.canary"] = "1"
+        front.depends_on.add(service_name="web")
+        request = api.DeployStackRequest(name="shop", services=[web, front])
+        shop.request(stack.deploy(shop.store, request, shop.ids, "user")[0])
+    shop.begin_wait(verify_s=0)
+
+
+def test_wait_ends_once_the_canary_has_stayed_up(shop):
+    begin_canary(shop)
+    assert not shop.wait(3, "web")
+    assert shop.wait(3, "web", "front")
+    progress = shop.monitor.progress_by_name
+    assert "1 of 3 replicas runs two" in progress["web"].canary
+    assert "until the canary of web is promoted" in progress["front"].canary
+
+
+def test_crashing_canary_fails_the_wait(shop):
+    begin_canary(shop)
+    shop.end_newest("web")
+    with pytest.raises(DeploymentError, match="rolled back: exit 3"):
+        shop.wait(20, "web", "front")
