@@ -33,7 +33,7 @@ services:
   front:
     image: swarm/demo
     environment: [VERSION={version}]
-    depends_on: [web]
+    depends_on: {{web: {{condition: service_healthy}}}}
     deploy: {{update_config: {{monitor: 1s}}}}
 """
 
@@ -119,7 +119,7 @@ def test_canary_stays_one_replica_until_it_ends(shop: Shop) -> None:
 
 def test_crashing_version_does_not_spread(shop: Shop) -> None:
     assert "rolled back" in shop.deploy(2, crashes=True)
-    assert "canary aborted" in shop.cluster.do("explain", WEB)
+    assert "canary aborted" in shop.cluster.do("explain", "service", WEB)
     assert (len(shop.running(1)), len({task.slot for task in shop.tasks(2)})) == (6, 1)
 
     assert "update paused" in shop.deploy(3, canaries=0, crashes=True)

@@ -86,9 +86,10 @@ def _describe_absence(request: api.EndCanariesRequest, rows: Sequence[api.Servic
     if held := next(filter(has_canary, rows), None):
         return (
             f"The canary of {held.name} hasn't started, because the service waits for its "
-            f"dependencies. See `swarmctl explain {held.name}`."
+            f"dependencies. See `swarmctl explain service {held.name}`."
         )
     if request.stack:
         name = request.stack
         return f"Stack {name} has no canary. See `swarmctl stack history {name}`."
-    return f"Service {rows[0].name} has no canary. See `swarmctl explain {rows[0].name}`."
+    name = rows[0].name
+    return f"Service {name} has no canary. See `swarmctl explain service {name}`."
