@@ -149,6 +149,10 @@ class Services(Collection[api.ServiceView]):
 
         return retry_on_conflict(attempt)
 
+    def run(self, reference: str, *, replace: bool = False) -> api.ServiceView:
+        """Start a run of a scheduled job, without waiting. `replace` stops one that still works."""
+        return self._call("RunService", reference=reference, replace=replace).service
+
     def remove(self, reference: str, *, check_index: int | None = None) -> None:
         """Remove a service, unless its spec changed after the store version `check_index`."""
         self._call("RemoveService", reference=reference, check_index=check_index)

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from swarm import api
 from swarm.model import defaults
 from swarm.model.modes import is_job
+from swarm.model.schedules import is_scheduled
 from swarm.model.tasks import SlotKey, has_failed, is_excused, is_terminal, slot_key
 from swarm.model.units import NS_PER_SECOND
 
@@ -54,6 +55,8 @@ def has_run(service: api.Service, spec: api.ServiceSpec, tasks: Iterable[api.Tas
     of_service = list(tasks)
     if not all(map(is_terminal, of_service)):
         return False
+    if is_scheduled(service):
+        return service.schedule.suspended
     if service.run_skipped:
         return True
     last = furthest_per_slot(t for t in of_service if t.revision == service.task_revision)

@@ -11,6 +11,7 @@ from difflib import get_close_matches
 from typing import Any, Generic, TypeVar
 
 from swarm import api
+from swarm.model.cron import load_zone, parse_expression
 from swarm.model.limits import CANARIES_MAX, DURATION_NS_MAX
 from swarm.model.modes import mode_name
 from swarm.model.units import ellipsis, parse_duration
@@ -76,6 +77,12 @@ def _parse_drill_choice(text: str) -> str:
     return text
 
 
+def _parse_overlap(text: str) -> str:
+    if text not in ("skip", "replace"):
+        raise ValueError("it must be skip or replace")
+    return text
+
+
 def _parse_names(text: str) -> frozenset[str]:
     return frozenset(name.strip().rstrip("/") for name in text.split(","))
 
@@ -93,6 +100,13 @@ CANARY = Setting("swarm.canary", "0", _parse_canaries, "1", ("replicated",))
 CANARY_PROMOTE_AFTER = Setting(
     "swarm.canary.promote-after", "never", _parse_trial_ns, "10m", ("replicated",)
 )
+_JOBS = ("replicated job", "global job")
+SCHEDULE = Setting("swarm.schedule", "manual", parse_expression, '"30 2 * * *" or @daily', _JOBS)
+SCHEDULE_TIMEZONE = Setting("swarm.schedule.timezone", "UTC", load_zone, "Europe/Berlin", _JOBS)
+# Says what happens if a run is due while the last one is still working.
+SCHEDULE_OVERLAP = Setting("swarm.schedule.overlap", "skip", _parse_overlap, modes=_JOBS)
+# A run that was missed starts at most this late.
+SCHEDULE_CATCH_UP = Setting("swarm.schedule.catch-up", "1h", _parse_delay_ns, modes=_JOBS)
 
 _SETTINGS: tuple[Setting[Any], ...] = (
     DRILL,
@@ -101,9 +115,17 @@ _SETTINGS: tuple[Setting[Any], ...] = (
     SHARED_VOLUMES,
     CANARY,
     CANARY_PROMOTE_AFTER,
+    SCHEDULE,
+    SCHEDULE_TIMEZONE,
+    SCHEDULE_OVERLAP,
+    SCHEDULE_CATCH_UP,
 )
 _SETTING_BY_LABEL = {setting.label: setting for setting in _SETTINGS}
 _TOPICS = frozenset(label.split(".")[1] for label in _SETTING_BY_LABEL)
+
+
+def has_schedule(spec: api.ServiceSpec) -> bool:
+    return SCHEDULE.label in spec.annotations.labels
 
 
 def is_setting(label: str) -> bool:

@@ -13,6 +13,7 @@ from swarm.manager.core.scheduler.demand import amounts_of, demand_of, names_of
 from swarm.manager.core.store import Store, View
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job
+from swarm.model.schedules import is_run_active, is_scheduled
 from swarm.model.tasks import SlotKey, has_failed, is_desired_running, is_terminal, slot_key
 from swarm.model.updates import in_progress, is_paused
 from swarm.simulation.containers import JOB_IMAGE
@@ -219,6 +220,8 @@ def _job_problem(service: api.Service, spec: api.ServiceSpec, view: View) -> str
     tasks = list(view.tasks_of_service(service.id))
     if any(is_desired_running(task) for task in tasks):
         return "still has something to run"
+    if is_scheduled(service):
+        return f"hasn't ended run {service.run.number}" if is_run_active(service) else None
     slots: dict[SlotKey, list[api.Task]] = {}
     for task in tasks:
         slots.setdefault(slot_key(task), []).append(task)

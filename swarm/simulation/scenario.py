@@ -101,6 +101,7 @@ WORKLOADS = {
     "removals": 5,
     "global_services": 3,
     "jobs": 3,
+    "schedules": 3,
     "runs": 3,
     "containers": 2,
     "releases": 2,

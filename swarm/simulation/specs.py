@@ -8,7 +8,13 @@ from copy import deepcopy
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.model.host_access import needed_access
-from swarm.model.settings import MULTI_WRITER, RESTART_MAX_DELAY
+from swarm.model.settings import (
+    MULTI_WRITER,
+    RESTART_MAX_DELAY,
+    SCHEDULE,
+    SCHEDULE_CATCH_UP,
+    SCHEDULE_OVERLAP,
+)
 from swarm.model.stacks import STACK_LABEL
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import is_paused
@@ -172,6 +178,23 @@ def change_job(rng: random.Random, spec: api.ServiceSpec) -> None:
     if spec.HasField("replicated_job") and rng.random() < 0.7:
         spec.replicated_job.total_completions = rng.randint(0, _COMPLETIONS_MAX)
         spec.replicated_job.max_concurrent = rng.randint(1, 3)
+
+
+def draw_schedule(rng: random.Random, spec: api.ServiceSpec) -> None:
+    """Give a job a random schedule, or sometimes none."""
+    remove_schedule(spec)
+    if rng.random() < 0.9:
+        labels = spec.annotations.labels
+        labels[SCHEDULE.label] = rng.choice(
+            ("* * * * * *", "*/2 * * * * *", "*/5 * * * * *", "manual")
+        )
+        labels[SCHEDULE_OVERLAP.label] = rng.choice(("skip", "skip", "replace"))
+        labels[SCHEDULE_CATCH_UP.label] = rng.choice(("0s", "1h"))
+
+
+def remove_schedule(spec: api.ServiceSpec) -> None:
+    for setting in (SCHEDULE, SCHEDULE_OVERLAP, SCHEDULE_CATCH_UP):
+        spec.annotations.labels.pop(setting.label, None)
 
 
 def draw_run(rng: random.Random, spec: api.ServiceSpec) -> None:

@@ -12,7 +12,7 @@ from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import node, objects, service, volume_choices
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job, is_per_node, with_replicas
-from swarm.model.settings import MULTI_WRITER
+from swarm.model.settings import MULTI_WRITER, SCHEDULE, has_schedule
 from swarm.model.units import NS_PER_SECOND
 from swarm.simulation import canaries, control, host_access, overlays, specs, volume_removal
 from swarm.simulation.containers import BROKEN_IMAGE, LONG_GRACE_S
@@ -40,7 +40,7 @@ _SHARED_NAMES = ("shared-1", "shared-2")
 # The order matters. For example, "jobs" removes the ports and health checks that a job can't have.
 _PARTS_OF_NEW_SPEC = (
     *("secrets", "ports", "health_checks", FLAPPING_HEALTH, "long_stops", "global_services"),
-    *("jobs", "placement", "reservations", HOST_ACCESS, "runs", "volumes", "networks"),
+    *("jobs", "schedules", "placement", "reservations", HOST_ACCESS, "runs", "volumes", "networks"),
 )
 
 # A service's ID, version and spec, as a client has read them.
@@ -112,6 +112,7 @@ class Client:
                 lambda chosen: self._remove_service(chosen[0], chosen[2].annotations.name)
             ],
             "jobs": [update()],
+            "schedules": [update("schedules"), lambda chosen: self._run_job(chosen[0])],
             "volumes": [
                 update("volumes"),
                 lambda _: self.choose_some_volume(),
@@ -196,6 +197,8 @@ class Client:
         spec = deepcopy(old)
         if is_job(spec):
             specs.change_job(self._rng_of("jobs"), spec)
+            if "schedules" in concerns and self._rng_of("schedules").random() < 0.3:
+                specs.draw_schedule(self._rng_of("schedules"), spec)
         else:
             self._draw_parts(spec, concerns)
         yield from self._replace_spec(service_id, version, spec)
@@ -231,6 +234,9 @@ class Client:
                     spec.global_service.SetInParent()
                 case "jobs" if rng.random() < 0.6:
                     specs.draw_job(rng, spec)
+                case "schedules" if not writer_of(spec) and rng.random() < 0.6:
+                    specs.draw_job(rng, spec)
+                    specs.draw_schedule(rng, spec)
                 case "runs" if not is_job(spec) and rng.random() < 0.6:
                     specs.draw_run(rng, spec)
                 case "placement":
@@ -253,6 +259,15 @@ class Client:
             "updates",
             lambda view, _ids, _ns: service.update(view, service_id, version, spec, self.name),
             intent,
+        )
+
+    def _run_job(self, service_id: str) -> control.Steps:
+        replace = self._rng_of("schedules").random() < 0.3
+        yield from self._write(
+            "runs",
+            lambda view, _, now_ns: service.run(
+                view, service_id, now_ns, self.name, replace=replace
+            ),
         )
 
     def _roll_back(self, service_id: str) -> control.Steps:
@@ -400,6 +415,10 @@ class Client:
                 overlays.leave_small_network(spec)
                 specs.relax_max_replicas(spec)
                 specs.fit_on_one_node(spec)
+                if spec != old:
+                    specs.remove_schedule(spec)  # A run would keep the spec that doesn't fit.
+                elif has_schedule(spec):
+                    spec.annotations.labels[SCHEDULE.label] = "manual"
                 everywhere = specs.is_demanding(old) and is_per_node(old)
                 if reserving > _RESERVING_MAX or (everywhere and not on_every_node):
                     surplus.append((service_id, version, old, True))

@@ -107,6 +107,9 @@ BUGS = {
         needs="drains",
     ),
     "dropped-snapshot-chunk": Bug("equal tables at an equal index"),
+    "due-time-only-in-memory": Bug(
+        "no due time starts two runs", "each due time is run or reported", needs="schedules"
+    ),
     "elements-before-routes": Bug(UNROUTED, needs="networks"),
     "encryption-ignored": Bug(CONVERGES, needs="networks"),
     "ended-taken-for-created": Bug(*STARTED),
@@ -136,6 +139,7 @@ BUGS = {
     "internal-network-open": Bug(CONVERGES, needs="networks"),
     "killed-container-restarts": Bug(CONVERGES, needs="containers"),
     "learner-counts": Bug(*LOST),
+    "left-out-runs-unreported": Bug("each due time is run or reported", needs="schedules"),
     "log-counted-in-entries": Bug(CONVERGES, needs="hostile_worker"),
     "lost-disk-comes-back": Bug("a lost or damaged log is refused", *LOST, needs="lost_disk"),
     "machine-port-taken": Bug(CONVERGES, needs="machine_ports ports"),
@@ -230,6 +234,9 @@ BUGS = {
     "undo-leaves-revision": Bug(*NO_TRACES),
     "update-delay-by-worker": Bug(*UPDATED),
     "update-delay-from-creation": Bug(*UPDATED),
+    "update-starts-run": Bug(
+        "only a due time or a request starts a scheduled job", needs="schedules"
+    ),
     "volume-freed-early": Bug("a volume in use is never removed", needs="volumes"),
     "ended-writer-forgotten": Bug(WITH_DATA, needs="databases"),
     "global-volume-counts": Bug(WITH_DATA, needs="databases"),

@@ -175,7 +175,7 @@ class ServiceView(_message.Message):
     completed_tasks: _builtins.int
     """The number of completed tasks in a job's current run. It is 0 for other services."""
     spec_created_at_ns: _builtins.int
-    """When the current spec was written. For a job, this is the start of its last run."""
+    """When the current spec was written. For a job without a schedule, its last run started then."""
     no_node: _builtins.str
     """Explains why no node could run the service even if it were idle. Only GetService sets this."""
     no_network: _builtins.str
@@ -1075,6 +1075,54 @@ class ServiceHistoryResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ServiceHistoryResponse: _TypeAlias = ServiceHistoryResponse  # noqa: Y015
+
+@_typing.final
+class RunServiceRequest(_message.Message):
+    """Starts a run of a scheduled job."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    REFERENCE_FIELD_NUMBER: _builtins.int
+    REPLACE_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    reference: _builtins.str
+    replace: _builtins.bool
+    """Stop a run that is still working, even if the job's overlap setting is "skip"."""
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        reference: _builtins.str = ...,
+        replace: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["reference", b"reference", "replace", b"replace", "request_id", b"request_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RunServiceRequest: _TypeAlias = RunServiceRequest  # noqa: Y015
+
+@_typing.final
+class RunServiceResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def service(self) -> Global___ServiceView: ...
+    def __init__(
+        self,
+        *,
+        service: Global___ServiceView | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RunServiceResponse: _TypeAlias = RunServiceResponse  # noqa: Y015
 
 @_typing.final
 class RemoveServiceRequest(_message.Message):

@@ -112,6 +112,11 @@ class ControlStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.UpdateServiceRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.UpdateServiceResponse.FromString,
                 _registered_method=True)
+        self.RunService = channel.unary_unary(
+                '/swarm.api.v1.Control/RunService',
+                request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RunServiceRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RunServiceResponse.FromString,
+                _registered_method=True)
         self.RemoveService = channel.unary_unary(
                 '/swarm.api.v1.Control/RemoveService',
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RemoveServiceRequest.SerializeToString,
@@ -542,6 +547,12 @@ class ControlServicer:
         raise NotImplementedError('Method not implemented!')
 
     def UpdateService(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RunService(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1043,6 +1054,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.UpdateService,
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.UpdateServiceRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.UpdateServiceResponse.SerializeToString,
+            ),
+            'RunService': grpc.unary_unary_rpc_method_handler(
+                    servicer.RunService,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.RunServiceRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.RunServiceResponse.SerializeToString,
             ),
             'RemoveService': grpc.unary_unary_rpc_method_handler(
                     servicer.RemoveService,
@@ -1768,6 +1784,33 @@ class Control:
             '/swarm.api.v1.Control/UpdateService',
             swarm_dot_api_dot_v1_dot_control__pb2.UpdateServiceRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_control__pb2.UpdateServiceResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RunService(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/RunService',
+            swarm_dot_api_dot_v1_dot_control__pb2.RunServiceRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_control__pb2.RunServiceResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -56,6 +56,7 @@ class ControlStub:
     GetService: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetServiceRequest, _control_pb2.GetServiceResponse]
     ListServices: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListServicesRequest, _control_pb2.ListServicesResponse]
     UpdateService: _grpc.UnaryUnaryMultiCallable[_control_pb2.UpdateServiceRequest, _control_pb2.UpdateServiceResponse]
+    RunService: _grpc.UnaryUnaryMultiCallable[_control_pb2.RunServiceRequest, _control_pb2.RunServiceResponse]
     RemoveService: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveServiceRequest, _control_pb2.RemoveServiceResponse]
     ServiceHistory: _grpc.UnaryUnaryMultiCallable[_control_pb2.ServiceHistoryRequest, _control_pb2.ServiceHistoryResponse]
     Plan: _grpc.UnaryUnaryMultiCallable[_control_pb2.PlanRequest, _control_pb2.PlanResponse]
@@ -155,6 +156,7 @@ class ControlAsyncStub(ControlStub):
     GetService: _aio.UnaryUnaryMultiCallable[_control_pb2.GetServiceRequest, _control_pb2.GetServiceResponse]  # type: ignore[assignment]
     ListServices: _aio.UnaryUnaryMultiCallable[_control_pb2.ListServicesRequest, _control_pb2.ListServicesResponse]  # type: ignore[assignment]
     UpdateService: _aio.UnaryUnaryMultiCallable[_control_pb2.UpdateServiceRequest, _control_pb2.UpdateServiceResponse]  # type: ignore[assignment]
+    RunService: _aio.UnaryUnaryMultiCallable[_control_pb2.RunServiceRequest, _control_pb2.RunServiceResponse]  # type: ignore[assignment]
     RemoveService: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveServiceRequest, _control_pb2.RemoveServiceResponse]  # type: ignore[assignment]
     ServiceHistory: _aio.UnaryUnaryMultiCallable[_control_pb2.ServiceHistoryRequest, _control_pb2.ServiceHistoryResponse]  # type: ignore[assignment]
     Plan: _aio.UnaryUnaryMultiCallable[_control_pb2.PlanRequest, _control_pb2.PlanResponse]  # type: ignore[assignment]
@@ -335,6 +337,13 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.UpdateServiceRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.UpdateServiceResponse, _abc.Awaitable[_control_pb2.UpdateServiceResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def RunService(
+        self,
+        request: _control_pb2.RunServiceRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_control_pb2.RunServiceResponse, _abc.Awaitable[_control_pb2.RunServiceResponse]]: ...
 
     @_abc_1.abstractmethod
     def RemoveService(

@@ -150,6 +150,29 @@ UPDATE_STATE_ROLLBACK_PAUSED: UpdateState.ValueType  # 5
 UPDATE_STATE_ROLLBACK_COMPLETED: UpdateState.ValueType  # 6
 Global___UpdateState: _TypeAlias = UpdateState  # noqa: Y015
 
+class _RunState:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _RunStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RunState.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    RUN_STATE_NONE: _RunState.ValueType  # 0
+    RUN_STATE_RUNNING: _RunState.ValueType  # 1
+    RUN_STATE_SUCCEEDED: _RunState.ValueType  # 2
+    RUN_STATE_FAILED: _RunState.ValueType  # 3
+    RUN_STATE_STOPPED: _RunState.ValueType  # 4
+    """The next run replaced it, or the job was scaled to 0."""
+
+class RunState(_RunState, metaclass=_RunStateEnumTypeWrapper): ...
+
+RUN_STATE_NONE: RunState.ValueType  # 0
+RUN_STATE_RUNNING: RunState.ValueType  # 1
+RUN_STATE_SUCCEEDED: RunState.ValueType  # 2
+RUN_STATE_FAILED: RunState.ValueType  # 3
+RUN_STATE_STOPPED: RunState.ValueType  # 4
+"""The next run replaced it, or the job was scaled to 0."""
+Global___RunState: _TypeAlias = RunState  # noqa: Y015
+
 class _Transition:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -1428,6 +1451,126 @@ class Canary(_message.Message):
 Global___Canary: _TypeAlias = Canary  # noqa: Y015
 
 @_typing.final
+class Run(_message.Message):
+    """One run of a scheduled job."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NUMBER_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    DUE_NS_FIELD_NUMBER: _builtins.int
+    STARTED_AT_NS_FIELD_NUMBER: _builtins.int
+    ENDED_AT_NS_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    number: _builtins.int
+    """Runs are counted from 1."""
+    state: Global___RunState.ValueType
+    due_ns: _builtins.int
+    """The time of the schedule that started the run. It is 0 after `service run`."""
+    started_at_ns: _builtins.int
+    ended_at_ns: _builtins.int
+    reason: _builtins.str
+    """Explains why the run failed or was stopped."""
+    def __init__(
+        self,
+        *,
+        number: _builtins.int = ...,
+        state: Global___RunState.ValueType = ...,
+        due_ns: _builtins.int = ...,
+        started_at_ns: _builtins.int = ...,
+        ended_at_ns: _builtins.int = ...,
+        reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["due_ns", b"due_ns", "ended_at_ns", b"ended_at_ns", "number", b"number", "reason", b"reason", "started_at_ns", b"started_at_ns", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Run: _TypeAlias = Run  # noqa: Y015
+
+@_typing.final
+class LeftOutRuns(_message.Message):
+    """Consecutive times of a schedule that started no run."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FIRST_NS_FIELD_NUMBER: _builtins.int
+    LAST_NS_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    AFTER_RUN_FIELD_NUMBER: _builtins.int
+    first_ns: _builtins.int
+    last_ns: _builtins.int
+    reason: _builtins.str
+    """The end of a sentence, such as "skipped, because run 4 was still working"."""
+    after_run: _builtins.int
+    """The number of the job's latest run at that time."""
+    def __init__(
+        self,
+        *,
+        first_ns: _builtins.int = ...,
+        last_ns: _builtins.int = ...,
+        reason: _builtins.str = ...,
+        after_run: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_run", b"after_run", "first_ns", b"first_ns", "last_ns", b"last_ns", "reason", b"reason"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LeftOutRuns: _TypeAlias = LeftOutRuns  # noqa: Y015
+
+@_typing.final
+class Schedule(_message.Message):
+    """The state of a job that has the label swarm.schedule."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EXPRESSION_FIELD_NUMBER: _builtins.int
+    TIMEZONE_FIELD_NUMBER: _builtins.int
+    SUSPENDED_FIELD_NUMBER: _builtins.int
+    DUE_NS_FIELD_NUMBER: _builtins.int
+    NEXT_NS_FIELD_NUMBER: _builtins.int
+    PREVIOUS_RUN_FIELD_NUMBER: _builtins.int
+    LEFT_OUT_FIELD_NUMBER: _builtins.int
+    expression: _builtins.str
+    """The cron expression of the newest spec. It is empty if only `service run` starts the job."""
+    timezone: _builtins.str
+    suspended: _builtins.bool
+    """True while the job is scaled to 0."""
+    due_ns: _builtins.int
+    """All times up to this one have been handled, so none of them starts another run."""
+    next_ns: _builtins.int
+    """The schedule's first time after `due_ns`. It is 0 until the leader has planned it."""
+    @_builtins.property
+    def previous_run(self) -> Global___Run:
+        """The run before `Service.run`."""
+
+    @_builtins.property
+    def left_out(self) -> Global___LeftOutRuns:
+        """The latest times that were skipped or missed. They are kept until a later run succeeds."""
+
+    def __init__(
+        self,
+        *,
+        expression: _builtins.str = ...,
+        timezone: _builtins.str = ...,
+        suspended: _builtins.bool = ...,
+        due_ns: _builtins.int = ...,
+        next_ns: _builtins.int = ...,
+        previous_run: Global___Run | None = ...,
+        left_out: Global___LeftOutRuns | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["left_out", b"left_out", "previous_run", b"previous_run"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["due_ns", b"due_ns", "expression", b"expression", "left_out", b"left_out", "next_ns", b"next_ns", "previous_run", b"previous_run", "suspended", b"suspended", "timezone", b"timezone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Schedule: _TypeAlias = Schedule  # noqa: Y015
+
+@_typing.final
 class Service(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1446,6 +1589,8 @@ class Service(_message.Message):
     STABLE_REVISION_FIELD_NUMBER: _builtins.int
     CANARY_FIELD_NUMBER: _builtins.int
     RUN_SKIPPED_FIELD_NUMBER: _builtins.int
+    SCHEDULE_FIELD_NUMBER: _builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
     REGISTRY_AUTH_FIELD_NUMBER: _builtins.int
     QUARANTINE_FIELD_NUMBER: _builtins.int
     ADDRESSES_FIELD_NUMBER: _builtins.int
@@ -1510,6 +1655,14 @@ class Service(_message.Message):
         """Set until the update is promoted or aborted, if it has a canary."""
 
     @_builtins.property
+    def schedule(self) -> Global___Schedule:
+        """Set for a scheduled job. Its `task_revision` advances only when a run begins."""
+
+    @_builtins.property
+    def run(self) -> Global___Run:
+        """The latest run of a scheduled job. Only its number stays if the schedule is removed."""
+
+    @_builtins.property
     def quarantine(self) -> _types_pb2.Quarantine:
         """Set while the service is in quarantine. Its tasks stay as they are."""
 
@@ -1539,6 +1692,8 @@ class Service(_message.Message):
         stable_revision: _builtins.int = ...,
         canary: Global___Canary | None = ...,
         run_skipped: _builtins.bool = ...,
+        schedule: Global___Schedule | None = ...,
+        run: Global___Run | None = ...,
         registry_auth: _builtins.str = ...,
         quarantine: _types_pb2.Quarantine | None = ...,
         addresses: _abc.Iterable[_network_pb2.NetworkAddress] | None = ...,
@@ -1546,9 +1701,9 @@ class Service(_message.Message):
         transition: Global___Transition.ValueType = ...,
         start_error: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "meta", b"meta", "pending", b"pending", "quarantine", b"quarantine", "update", b"update"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "meta", b"meta", "pending", b"pending", "quarantine", b"quarantine", "run", b"run", "schedule", b"schedule", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "meta", b"meta", "name", b"name", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run_skipped", b"run_skipped", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "meta", b"meta", "name", b"name", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "schedule", b"schedule", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

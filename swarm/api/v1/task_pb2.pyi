@@ -242,6 +242,7 @@ class Task(_message.Message):
     FAILURES_FIELD_NUMBER: _builtins.int
     FAILING_SINCE_NS_FIELD_NUMBER: _builtins.int
     OUTGOING_FIELD_NUMBER: _builtins.int
+    RUN_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
     STRANDED_ID_FIELD_NUMBER: _builtins.int
     HOSTNAME_FIELD_NUMBER: _builtins.int
@@ -277,6 +278,8 @@ class Task(_message.Message):
     """True if a stop-first update stops this task as soon as its successor is prepared. The two never
     run together, so the successor may be assigned this task's resources and host ports.
     """
+    run: _builtins.int
+    """The number of the scheduled job's run that the task belongs to."""
     stranded_id: _builtins.str
     """While this task has no node, the id of the task on a down node that it replaces. That task is
     stopped when this one is assigned. If its node returns first, this task is deleted.
@@ -335,13 +338,14 @@ class Task(_message.Message):
         failures: _builtins.int = ...,
         failing_since_ns: _builtins.int = ...,
         outgoing: _builtins.bool = ...,
+        run: _builtins.int = ...,
         volumes: _abc.Iterable[Global___TaskVolume] | None = ...,
         stranded_id: _builtins.str = ...,
         hostname: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "status", b"status", "stop", b"stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "assigned_generic", b"assigned_generic", "by_update", b"by_update", "desired_state", b"desired_state", "evicted", b"evicted", "failing_since_ns", b"failing_since_ns", "failures", b"failures", "hostname", b"hostname", "id", b"id", "meta", b"meta", "node_id", b"node_id", "outgoing", b"outgoing", "replaces", b"replaces", "restarts_at_ns", b"restarts_at_ns", "revision", b"revision", "running_at_ns", b"running_at_ns", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "start_after_ns", b"start_after_ns", "status", b"status", "stop", b"stop", "stranded_id", b"stranded_id", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "assigned_generic", b"assigned_generic", "by_update", b"by_update", "desired_state", b"desired_state", "evicted", b"evicted", "failing_since_ns", b"failing_since_ns", "failures", b"failures", "hostname", b"hostname", "id", b"id", "meta", b"meta", "node_id", b"node_id", "outgoing", b"outgoing", "replaces", b"replaces", "restarts_at_ns", b"restarts_at_ns", "revision", b"revision", "run", b"run", "running_at_ns", b"running_at_ns", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "start_after_ns", b"start_after_ns", "status", b"status", "stop", b"stop", "stranded_id", b"stranded_id", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

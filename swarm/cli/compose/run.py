@@ -39,6 +39,7 @@ from swarm.compose.names import Names
 from swarm.compose.project import Project
 from swarm.model.containers import REMOVE_AFTER_NS
 from swarm.model.detach_keys import DETACH_KEYS, DetachKeys
+from swarm.model.settings import SCHEDULE
 from swarm.model.stacks import CONTAINER_NAME_LABEL, ONE_OFF_OF_LABEL, RUN_LABEL
 
 # A generated name is the service name plus "-run-" and 8 random characters. The service name is
@@ -129,7 +130,9 @@ def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.Servi
         flags["name"] or f"{service[:_NAME_START_MAX]}-run-{secrets.token_hex(4)}"
     )
     spec.annotations.labels.update({RUN_LABEL: "true", ONE_OFF_OF_LABEL: service})
-    spec.annotations.labels.pop(CONTAINER_NAME_LABEL, "")
+    for label in original.annotations.labels:
+        if label == CONTAINER_NAME_LABEL or label.startswith(SCHEDULE.label):
+            del spec.annotations.labels[label]
     spec.replicated.replicas = 1
     spec.task.restart.CopyFrom(api.RestartPolicy(condition=api.RESTART_CONDITION_NONE))
     if flags["rm"]:

@@ -21,6 +21,7 @@ from swarm.client.operations.service_states import (
     follow_states,
     get_existing,
 )
+from swarm.model.schedules import is_scheduled
 from swarm.model.tasks import has_exited, has_failed, is_healthy, slot_key
 
 
@@ -120,6 +121,8 @@ class Startup:
                     self._check_dependency(state_by_name[needed.service_name], needed.condition)
 
     def _has_started(self, state: ServiceState) -> bool:
+        if is_scheduled(state.view.service):
+            return self._progress(state).converged
         is_update = state.name in self.running_before
         for task in self._failed_tasks(state, must_be_healthy=self._must_run or is_update):
             is_old = task.id in self._known_task_ids and _runs_unhealthy(task)
@@ -190,8 +193,8 @@ class Startup:
         view = self._progress(state).view
         message = self._progress(state).canary or view.message
         if state.name in self._started and not message:
-            message = "" if state.is_scaled_to_zero else "started"
-        elif state.name in self.running_before and not message:
+            message = "" if state.is_scaled_to_zero else view.schedule or "started"
+        elif state.name in self.running_before and not (message or view.schedule):
             message = f"{view.running} of {view.total} tasks are up to date"
         if message and message != self._message_by_service.get(state.name) and not self._quiet:
             click.echo(f"{state.name}: {message}", err=True)

@@ -46,6 +46,10 @@ swarmctl service update --label-add swarm.canary=1 --env-add COLOUR=green web
 # Update all copies, after the label swarm.canary has tried the update on one
 swarmctl service promote web
 swarmctl service update --label-rm swarm.canary web
+# Create a job that runs every night at 02:30 UTC
+swarmctl service create --name report --mode replicated-job --label "swarm.schedule=30 2 * * *" swarm/demo true
+# Run a scheduled job now, and wait for its result
+swarmctl service run report
 
 # Report the cluster's problems to a webhook
 echo json://localhost:8080 | swarmctl notify add ops
@@ -78,8 +82,8 @@ swarmctl inspect web
 swarmctl events --since 1h --until 0s
 # Show what happened to one service in the last hour
 swarmctl system events --filter service=web --since 1h --until 0s
-# Stop a service and remove it
-swarmctl service rm web
+# Stop services and remove them
+swarmctl service rm web report
 
 # Run a database in the background, with its data in a volume
 swarmctl run -d --name db -p 5432:8000 -v db_data:/data swarm/demo

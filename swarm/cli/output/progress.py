@@ -36,6 +36,8 @@ _UNLIMITED_WIDTH = 1000
 
 def render(view: ServiceProgress, width: int = 80, *, bars: bool = True) -> list[str]:
     """Return the lines of the progress display, truncated to `width`."""
+    if view.schedule:
+        return []
     bar_length = _bar_length(width) if bars else 0
     longest = _LONGEST_ERROR if bars else _UNLIMITED_WIDTH
     lines = _job_lines(view, bar_length) if view.job else [_overall_line(view)]

@@ -17,6 +17,7 @@ service = DockerGroup(
         lazy_verb("ps", "service.ps:ps"),
         lazy_verb("rm", "service.remove:rm", aliases=("remove",)),
         lazy_verb("rollback", "service.update:rollback"),
+        lazy_verb("run", "service.run:run"),
         lazy_verb("scale", "service.scale:scale"),
         lazy_verb("update", "service.update:update"),
     ),

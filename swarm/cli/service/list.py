@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable
 
 import click
@@ -17,7 +18,8 @@ from swarm.model.modes import mode_name
 from swarm.model.networks import ingress_ports
 from swarm.model.ports import format_ports
 from swarm.model.reference import display_image
-from swarm.model.units import truncate_id
+from swarm.model.schedules import has_times, is_run_active, is_scheduled, last_ended_run, state_name
+from swarm.model.units import human_duration, truncate_id
 
 _COLUMNS = (
     Column("ID", "ID", truncate_id),
@@ -71,6 +73,8 @@ def _format_replicas(view: api.ServiceView) -> str:
         return f"{text} (quarantine)"
     if view.service.canary.slots:
         return f"{text} ({len(view.service.canary.slots)} canary)"
+    if is_scheduled(view.service):
+        return f"{text} ({_format_schedule(view.service, time.time_ns())})"
     if view.spec.HasField("replicated_job"):
         total = view.spec.replicated_job.total_completions
         return f"{text} ({view.completed_tasks}/{total} completed)"
@@ -80,3 +84,22 @@ def _format_replicas(view: api.ServiceView) -> str:
     maximum = view.spec.task.placement.max_replicas_per_node
     is_replicated = mode_name(view.spec) == "replicated"
     return f"{text} (max {maximum} per node)" if maximum and is_replicated else text
+
+
+def _format_schedule(service: api.Service, now_ns: int) -> str:
+    """Return a text such as "last run succeeded 3 hours ago, next in 21 hours"."""
+
+    def format_span(span_ns: int) -> str:
+        return human_duration(max(0, span_ns)).lower()
+
+    schedule, run = service.schedule, last_ended_run(service)
+    parts = ["running"] if is_run_active(service) else []
+    if run.state:
+        parts.append(f"last run {state_name(run)} {format_span(now_ns - run.ended_at_ns)} ago")
+    if schedule.HasField("left_out"):
+        parts.append("runs were left out")
+    if has_times(schedule):
+        parts.append(f"next in {format_span(schedule.next_ns - now_ns)}")
+    else:
+        parts.append("suspended" if schedule.suspended else "manual")
+    return ", ".join(parts)

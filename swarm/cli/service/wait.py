@@ -31,8 +31,8 @@ def show_progress(
 
     `wait_for_service` describes `scaling` and the errors.
     """
-    display = _new_display(quiet=quiet)
-    with _explain_interrupt(f"service ps {name}"):
+    display = new_display(quiet=quiet)
+    with explain_interrupt(f"service ps {name}"):
         progress = wait_for_service(
             client,
             view.service.id,
@@ -59,7 +59,7 @@ def show_stack_progress(
 
     `wait_for_services` describes `rollback_requested` and the errors.
     """
-    display, left, shown_name = _new_display(quiet=quiet), list(names), ""
+    display, left, shown_name = new_display(quiet=quiet), list(names), ""
 
     def show(progress_by_name: Mapping[str, Convergence]) -> None:
         nonlocal shown_name
@@ -75,7 +75,7 @@ def show_stack_progress(
                 return
             _finish_display(display, left.pop(0), progress, quiet=quiet)
 
-    with _explain_interrupt(f"stack ps {stack}"):
+    with explain_interrupt(f"stack ps {stack}"):
         progress_by_name = wait_for_services(
             client,
             names,
@@ -90,7 +90,7 @@ def show_stack_progress(
         )
 
 
-def _new_display(*, quiet: bool) -> ProgressDisplay:
+def new_display(*, quiet: bool) -> ProgressDisplay:
     tty = sys.stdout.isatty()
     width = shutil.get_terminal_size().columns if tty else 80
     return ProgressDisplay(sys.stdout, tty=tty, quiet=quiet, width=width)
@@ -100,14 +100,14 @@ def _finish_display(
     display: ProgressDisplay, name: str, progress: Convergence, *, quiet: bool
 ) -> None:
     done = "job complete" if progress.view.job else f"verify: Service {name} converged"
-    display.finish(progress.canary or done)
+    display.finish(progress.canary or progress.view.schedule or done)
     if quiet and (message := progress.canary or progress.view.message):
         click.echo(f"service {name}: {message}", err=True)
     print_warnings(progress.warnings)
 
 
 @contextmanager
-def _explain_interrupt(command: str) -> Generator[None]:
+def explain_interrupt(command: str) -> Generator[None]:
     """If the user presses Ctrl-C in the block, say that this cancels nothing."""
     try:
         yield

@@ -26,6 +26,7 @@ from swarm.client.operations.service_states import (
     watch_changes,
 )
 from swarm.model import defaults
+from swarm.model.schedules import is_scheduled
 from swarm.model.tasks import is_terminal, task_name
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import is_rolling_back
@@ -140,7 +141,9 @@ def _check_not_replaced(first: Sequence[api.ServiceView], states: Sequence[Servi
         new = service_by_name.get(old.name)
         if new is None:
             raise NotFoundError(f"Service {old.name} was removed.")
-        if new.task_revision != old.task_revision and not is_rolling_back(new):
+        if new.task_revision != old.task_revision and not (
+            is_rolling_back(new) or is_scheduled(new)
+        ):
             raise SwarmError(
                 f"Another update of service {old.name} has replaced this one. "
                 f"See `swarmctl history service {old.name}`."

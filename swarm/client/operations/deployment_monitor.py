@@ -44,7 +44,7 @@ from swarm.model.updates import (
 )
 
 # The wait ends after this many failures in a row of a replica that would be restarted forever.
-_JOB_FAILURES_MAX = 3
+JOB_FAILURES_MAX = 3
 # A server gets more tries than a job, because it often exits until its database accepts clients.
 _SERVICE_FAILURES_MAX = 5
 _IMAGE_ERROR = re.compile("image|registry", re.IGNORECASE)
@@ -272,7 +272,7 @@ class DeploymentMonitor:
         if policy.max_attempts and not policy.window_ns:
             return False  # The policy says when to give up.
         runs_once = self.progress_by_name[state.name].view.job
-        limit = _JOB_FAILURES_MAX if runs_once or is_rejected else _SERVICE_FAILURES_MAX
+        limit = JOB_FAILURES_MAX if runs_once or is_rejected else _SERVICE_FAILURES_MAX
         # A replica that failed before the command has long delays, so one more failure is enough.
         is_old_problem = self._failures_by_slot[key] == 1 and task.failures >= limit
         return is_old_problem or self._failures_by_slot[key] >= limit

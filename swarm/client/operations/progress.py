@@ -10,6 +10,7 @@ from swarm import api
 from swarm.model.docker.enum_names import TASK_STATE
 from swarm.model.modes import desired_tasks, is_job, is_per_node, is_scaled_to_zero, replicas_of
 from swarm.model.restart import furthest_per_slot, should_restart
+from swarm.model.schedules import describe_schedule, has_times, is_of_current_run, is_scheduled
 from swarm.model.tasks import (
     SlotKey,
     has_failed,
@@ -39,7 +40,8 @@ class ServiceProgress(NamedTuple):
 
     `running` counts running tasks, or completed tasks for a job. `active` counts a job's running
     tasks. `message` explains why tasks are pending, and `rollback_message` why the update is
-    rolling back. `verify_seconds` is the time left to check that all tasks stay up.
+    rolling back. `verify_seconds` is the time left to check that all tasks stay up. `schedule`
+    describes a scheduled job, whose tasks aren't awaited.
     """
 
     running: int
@@ -52,6 +54,7 @@ class ServiceProgress(NamedTuple):
     active: int = 0
     active_max: int = 0
     verify_seconds: int | None = None
+    schedule: str = ""
 
 
 class Convergence(NamedTuple):
@@ -96,8 +99,10 @@ def check_convergence(
         return Convergence(ServiceProgress(total, total, job=True), converged=True)
     if any_version:
         left_as_is = {task.id for task in all_tasks}
+    if is_scheduled(service.service):
+        return _check_schedule(service.service)
     if as_job:
-        seen = _check_job(service, all_tasks)
+        seen = check_job(service, all_tasks)
     else:
         seen = _check_service(service, all_tasks, left_as_is, any_version=any_version)
     if service.service.HasField("quarantine"):
@@ -110,6 +115,16 @@ def check_convergence(
         message = f"waits for {count} {'container' if count == 1 else 'containers'} to stop"
         return seen._replace(converged=False, view=seen.view._replace(message=message))
     return seen
+
+
+def _check_schedule(service: api.Service) -> Convergence:
+    """Judge a scheduled job. No change runs it, so it converges once its next run is planned."""
+    view = ServiceProgress(0, 0, job=True, schedule=describe_schedule(service))
+    if service.HasField("quarantine"):
+        return Convergence(
+            view, False, ended=f"service {service.name}: {service.quarantine.reason}"
+        )
+    return Convergence(view, bool(service.schedule.next_ns) or not has_times(service.schedule))
 
 
 def _without_earlier_runs(service: api.Service, tasks: Iterable[api.Task]) -> list[api.Task]:
@@ -271,9 +286,9 @@ def _ran_once(service: api.ServiceView, task: api.Task) -> bool:
     return task.status.state == api.TASK_STATE_COMPLETE and not to_run_on
 
 
-def _check_job(service: api.ServiceView, tasks: Iterable[api.Task]) -> Convergence:
+def check_job(service: api.ServiceView, tasks: Iterable[api.Task]) -> Convergence:
     """Compute a job's progress. A job converges when all replicas of its latest run complete."""
-    of_iteration = [task for task in tasks if task.revision == service.service.task_revision]
+    of_iteration = [task for task in tasks if is_of_current_run(service.service, task)]
     per_node = is_per_node(service.spec)
     current = furthest_per_slot(of_iteration)
     total = len(current) if per_node else replicas_of(service.spec)

@@ -24,6 +24,7 @@ from swarm.model.docker.enum_names import (
 from swarm.model.docker.json_values import Json
 from swarm.model.ports import group_ports
 from swarm.model.restart import streak_of
+from swarm.model.schedules import describe_schedule, describe_schedule_problem, is_idle
 from swarm.model.stacks import stack_of
 from swarm.model.units import NS_PER_MS, ellipsis
 from swarm.model.updates import describe_canary, writes_data
@@ -145,6 +146,9 @@ def _service_row(service: api.Service) -> Json:
         ],
         "pending": service.pending.message,
         "isHeld": service.held,
+        "isIdle": is_idle(service),
+        "schedule": describe_schedule(service),
+        "scheduleProblem": describe_schedule_problem(service),
         "quarantine": service.quarantine.reason,
         "canary": describe_canary(service),
         "updateState": UPDATE_STATE.name_of(service.update.state),

@@ -12,6 +12,7 @@ from swarm.gateways.engine_api.protocol import Request, Route
 from swarm.model.containers import container_id_of_task, is_container
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.task import task_to_json
+from swarm.model.schedules import is_of_current_run
 
 
 def _list_tasks(request: Request) -> list[Json]:
@@ -26,8 +27,12 @@ def _list_tasks(request: Request) -> list[Json]:
     tasks = request.client.tasks.list(service_ids=of_services, node_ids=of_nodes)
     tasks = [view for view in tasks if of_services or not is_container(view.spec)]
     if is_up_to_date:
-        newest = {view.service.id: view.service.task_revision for view in client.services.list()}
-        tasks = [t for t in tasks if t.task.revision == newest.get(t.task.service_id)]
+        rows = {view.service.id: view.service for view in client.services.list()}
+        tasks = [
+            t
+            for t in tasks
+            if t.task.service_id in rows and is_of_current_run(rows[t.task.service_id], t.task)
+        ]
     return [task_for_clients(view) for view in tasks if passes(view)]
 
 

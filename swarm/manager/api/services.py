@@ -97,6 +97,16 @@ class ServiceMethods(ControlRequests):
         return api.UpdateServiceResponse(service=updated, warnings=warnings)
 
     @on_leader
+    async def RunService(self, request: api.RunServiceRequest, who: str) -> api.RunServiceResponse:
+        key = resolve.service(self.store, request.reference).id
+
+        def build() -> api.Transaction:
+            return service.run(self.store, key, time.time_ns(), who, replace=request.replace)
+
+        await self.commit(request.request_id, build)
+        return api.RunServiceResponse(service=self._current_view(key))
+
+    @on_leader
     async def RemoveService(
         self, request: api.RemoveServiceRequest, who: str
     ) -> api.RemoveServiceResponse:

@@ -9,6 +9,7 @@ from swarm.manager.core.store import Store, View, is_down, redacted
 from swarm.manager.core.volumes.records import records_of_task
 from swarm.manager.manager import Manager
 from swarm.model.modes import desired_tasks, is_job
+from swarm.model.schedules import is_idle, is_scheduled
 from swarm.model.tasks import is_desired_running
 
 
@@ -51,8 +52,12 @@ def service_view(service: api.Service, store: Store) -> api.ServiceView:
     row = store.revision_row(service.id, service.revision)
     answer.spec_created_at_ns = row.meta.created_at_ns if row is not None else 0
     if is_job(answer.spec):
-        answer.completed_tasks = store.completed_slots(service.id, service.task_revision)
+        answer.completed_tasks = store.completed_slots(
+            service.id, service.task_revision, service.run.number
+        )
     answer.desired_tasks = desired_tasks(answer.spec, count.wanted)
+    if is_scheduled(service) and is_idle(service):
+        answer.desired_tasks = 0
     if service.run_skipped and is_job(answer.spec):
         answer.completed_tasks = answer.spec.replicated_job.total_completions
     answer.waits_for.extend(waited_for(store, service))

@@ -9,6 +9,7 @@ from swarm.manager.core.container_events import container_events
 from swarm.manager.core.store import StoreChange, View, noun_of
 from swarm.model.conditions import is_blocked, list_kinds
 from swarm.model.containers import is_container
+from swarm.model.schedules import describe_left_out, describe_run, is_scheduled, state_name
 from swarm.model.updates import describe_canary, has_canary, is_canary_waiting, was_rolled_back
 
 # Only these task states produce an event. The others are too brief to interest users.
@@ -131,6 +132,23 @@ def _service_diff(old: api.Service | None, new: api.Service, view: View) -> Attr
     if new.pending.message != old.pending.message:
         found["pending"] = new.pending.message
     _add_diff(found, "quarantine", old.quarantine.reason, new.quarantine.reason)
+    return found | _run_diff(old, new) if is_scheduled(new) else found
+
+
+def _run_diff(old: api.Service, new: api.Service) -> Attributes:
+    """Describe the runs that ended, began or were left out. One change can do all three."""
+    found: Attributes = {}
+    sentences: list[str] = []
+    previous = new.schedule.previous_run
+    if old.run.number != new.run.number and previous != old.run:
+        sentences.append(describe_run(new, previous))
+    if old.run != new.run:
+        found |= {"run": str(new.run.number), "runstate": state_name(new.run)}
+        sentences.append(describe_run(new, new.run))
+    if old.schedule.left_out != new.schedule.left_out:
+        sentences.append(describe_left_out(new))
+    if text := " ".join(filter(None, sentences)):
+        found["schedule"] = text
     return found
 
 

@@ -22,6 +22,7 @@ from swarm.manager.core.orchestrator.drain import Drains
 from swarm.manager.core.orchestrator.global_ import slot_on
 from swarm.manager.core.orchestrator.image_placement import ImagePlacement
 from swarm.manager.core.orchestrator.reaper import prune_releases, prune_revisions
+from swarm.manager.core.orchestrator.schedule import Schedules
 from swarm.manager.core.orchestrator.services import (
     clear_slot,
     plan_service,
@@ -113,6 +114,7 @@ class Reconciler:
         self._work_queue = WorkQueue()
         self._rollouts = Rollouts(autopilot=autopilot)
         self._drains = Drains()
+        self._schedules = Schedules(is_enabled=autopilot)
         self._image_placement = ImagePlacement(self._quarantine)
         self._recorder = Recorder(self._quarantine)
         self._isolation = Isolation(
@@ -168,6 +170,7 @@ class Reconciler:
 
     def _start_service(self, service: api.Service, view: View) -> None:
         self._index_service(service.id, view)
+        self._schedules.track_service(service.id, view)
         if service.HasField("pending"):
             self._scheduler.reason_changed(service.id)
         spec = view.spec(service.id, service.revision)
@@ -270,6 +273,7 @@ class Reconciler:
             if abs(by_ns) > CLOCK_STEP_NS:
                 self._work_queue.shift_timers(by_ns)
                 self._rollouts.shift_timers(by_ns)
+                self._schedules.recheck_all()
         self._clock_ahead_ns = ahead_ns
 
     def _ingest_change(self, change: StoreChange, view: View, now: float) -> None:
@@ -297,6 +301,7 @@ class Reconciler:
         old, row, removed = change.old, change.row, change.new is None
         self._image_placement.ingest_change(change, view)
         self._recorder.ingest_change(change)
+        self._schedules.ingest_change(change, view)
         self._scheduler.watch_addresses(change)
         if isinstance(row, api.Task) and removed:
             self._task_removed(row, view)
@@ -397,6 +402,7 @@ class Reconciler:
         if (
             old is None
             or old.revision != new.revision
+            or old.run != new.run
             or old.held != new.held
             or old.held_since_version != new.held_since_version
             or old.transition != new.transition
@@ -481,6 +487,7 @@ class Reconciler:
             self._members_at = float("-inf")
         elif isinstance(row, api.Service):
             self._scheduler.reason_changed(row.id)
+            self._schedules.track_service(row.id, view)
             self._work_queue.add_service(row.id)
         elif isinstance(row, api.Image):
             self._image_placement.requeue_image(row.id)
@@ -510,6 +517,7 @@ class Reconciler:
         self._work_queue.fire_timers(now_ns)
         self._release_dependents(ctx)
         self._run_orchestrators(ctx)
+        self._schedules.advance_jobs(ctx)
         output.failures += self._isolation.isolate_failed(draft, now_ns)
         self._scheduler.run(draft, now_ns, self._budget.changes)
         self._scheduler.write_reasons(draft)
@@ -593,9 +601,10 @@ class Reconciler:
         news = self.liveness.has_news or self._node_rows.has_news or self._rollouts.has_work
         news = news or self._image_placement.has_work or self._drains.has_work
         news = news or self._quarantine.has_unwritten or self._recorder.has_work
+        news = news or self._schedules.has_work
         if news or self._work_queue.has_work or self._scheduler.has_work:
             return now
-        timers = (self._work_queue, self._rollouts, self._orphans)
+        timers = (self._work_queue, self._rollouts, self._orphans, self._schedules)
         at_ns = [at for timer in timers if (at := timer.next_timer_ns()) is not None]
         times = [now + (at - now_ns) / 1e9 for at in at_ns]
         times += [at for at in (self.liveness.next_deadline(), self._members_at) if at is not None]

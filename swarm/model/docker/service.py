@@ -18,6 +18,7 @@ from swarm.model.docker.json_values import (
     without_empty,
 )
 from swarm.model.modes import is_job
+from swarm.model.schedules import is_scheduled
 from swarm.model.updates import awaits_promotion
 
 _MODES = ("replicated", "global", "replicatedjob", "globaljob")
@@ -47,10 +48,7 @@ def service_to_json(view: api.ServiceView, *, with_status: bool = False) -> Json
             # Docker's CLI then shows the message, and doesn't wait forever.
             shown["UpdateStatus"]["State"] = UPDATE_STATE.name_of(api.UPDATE_STATE_PAUSED)
     if is_job(view.spec):
-        shown["JobStatus"] = {
-            "JobIteration": job_iteration(service.task_revision),
-            "LastExecution": rfc3339_nano(view.spec_created_at_ns),
-        }
+        shown["JobStatus"] = _job_status_to_json(view)
     if with_status:
         shown["ServiceStatus"] = {
             "RunningTasks": view.running_tasks,
@@ -60,9 +58,17 @@ def service_to_json(view: api.ServiceView, *, with_status: bool = False) -> Json
     return shown
 
 
-def job_iteration(task_revision: int) -> Json:
-    """Return Docker's JobIteration, a counter that increases each time the job is updated."""
-    return {"Index": task_revision - 1}
+def _job_status_to_json(view: api.ServiceView) -> Json:
+    service = view.service
+    shown: Json = {"JobIteration": job_iteration(service.task_revision, service.run.number)}
+    if ran_ns := service.run.started_at_ns if is_scheduled(service) else view.spec_created_at_ns:
+        shown["LastExecution"] = rfc3339_nano(ran_ns)
+    return shown
+
+
+def job_iteration(task_revision: int, run: int) -> Json:
+    """Return Docker's JobIteration, a counter that increases each time the job runs again."""
+    return {"Index": task_revision - 1 + run}
 
 
 def _update_status_to_json(status: api.UpdateStatus) -> Json:

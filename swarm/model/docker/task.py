@@ -26,7 +26,7 @@ def task_to_json(view: api.TaskView) -> Json:
     if task.assigned_generic:
         shown["GenericResources"] = generic_to_json(task.assigned_generic)
     if is_job(view.spec):
-        shown["JobIteration"] = job_iteration(task.revision)
+        shown["JobIteration"] = job_iteration(task.revision, task.run)
     return shown
 
 

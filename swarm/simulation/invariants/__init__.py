@@ -27,6 +27,7 @@ from swarm.simulation.invariants.placement import KeepInPlaceInvariants, Placeme
 from swarm.simulation.invariants.raft import RaftInvariants
 from swarm.simulation.invariants.refusals import RejectionInvariants
 from swarm.simulation.invariants.releases import ReleaseInvariants
+from swarm.simulation.invariants.schedules import ScheduleInvariants
 from swarm.simulation.invariants.states import States
 from swarm.simulation.invariants.tasks import StatusInvariants, TaskInvariants
 from swarm.simulation.invariants.updates import UpdateInvariants
@@ -56,6 +57,7 @@ class Invariants:
         self.canaries = CanaryInvariants(mirror)
         self.releases = ReleaseInvariants(mirror)
         self.jobs = JobInvariants(mirror)
+        self.schedules = ScheduleInvariants()
         self.drains = DrainInvariants(mirror)
         self.outages = OutageInvariants(mirror, lambda: cluster.loop.now)
         self.expiry = ExpiryInvariants(mirror)
@@ -128,6 +130,7 @@ class Invariants:
         self.outages.check_entry(changes)
         self.releases.check_entry(changes)
         self.canaries.check_entry(changes)
+        self.schedules.check_entry(changes)
         self.networks.check_entry(changes)
         self.ports.check_entry()
         self.statuses.check_entry(changes)

@@ -80,7 +80,7 @@ class DelayInvariants:
             )
 
     def _check_restart(self, before: api.Task, task: api.Task, at_ns: int) -> None:
-        if task.by_update or task.revision != before.revision:
+        if task.by_update or (task.revision, task.run) != (before.revision, before.run):
             return
         policy = self._mirror.spec_of(task).task.restart
         delay_ns = _DEFAULT_RESTART_DELAY_NS

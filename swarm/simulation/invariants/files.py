@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from swarm import api
 from swarm.manager.core.dispatcher.secrets_configs import needed_by
 from swarm.manager.core.store import RowKey, Store, StoreChange, files_of_container
+from swarm.model.schedules import is_run_active
 from swarm.model.tasks import is_desired_running, is_terminal
 from swarm.simulation.trace import short_id
 from swarm.simulation.violation import Violation
@@ -71,6 +72,8 @@ class FileInvariants:
 
 def _may_run(service: api.Service) -> tuple[int, ...]:
     """Return the service's current revision and any revision it could still return to."""
+    if is_run_active(service):
+        return service.revision, service.task_revision
     if service.update.state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_PAUSED):
         return service.revision, service.stable_revision, service.previous_revision
     return service.revision, service.stable_revision

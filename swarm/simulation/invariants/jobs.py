@@ -22,23 +22,23 @@ class JobInvariants:
     def __init__(self, mirror: Mirror) -> None:
         self._mirror = mirror
         self._services: dict[str, api.Service] = {}
-        self._complete: dict[tuple[SlotKey, int], str] = {}
-        # The active tasks of each job and their replica slots, keyed by (service ID, revision).
-        self._at_work: dict[tuple[str, int], dict[str, SlotKey]] = {}
+        self._complete: dict[tuple[SlotKey, int, int], str] = {}
+        # The active tasks of each job and their slots, keyed by (service ID, revision, run).
+        self._at_work: dict[tuple[str, int, int], dict[str, SlotKey]] = {}
 
     def check_entry(self, changes: Sequence[StoreChange]) -> None:
         for transaction in split_transactions(changes):
             self._check_transaction(transaction)
 
     def _check_transaction(self, changes: Sequence[StoreChange]) -> None:
-        begun: dict[tuple[str, int], set[SlotKey]] = {}
+        begun: dict[tuple[str, int, int], set[SlotKey]] = {}
         for change in changes:
             task = change.row
             if isinstance(change.new, api.Service):
                 self._services[change.new.id] = change.new
             if not isinstance(task, api.Task) or not is_job(self._mirror.spec_of(task)):
                 continue
-            key = (task.service_id, task.revision)
+            key = (task.service_id, task.revision, task.run)
             at_work = self._at_work.setdefault(key, {})
             begun.setdefault(key, set(at_work.values()))
             if change.old is None:
@@ -48,12 +48,12 @@ class JobInvariants:
             else:
                 at_work.pop(task.id, None)
             if task.status.state == api.TASK_STATE_COMPLETE and change.new is not None:
-                self._complete.setdefault((slot_key(task), task.revision), task.id)
+                self._complete.setdefault((slot_key(task), task.revision, task.run), task.id)
         for key, earlier in begun.items():
             self._check_concurrency(key, earlier)
 
     def _check_new(self, task: api.Task) -> None:
-        done = self._complete.get((slot_key(task), task.revision))
+        done = self._complete.get((slot_key(task), task.revision, task.run))
         if done is not None:
             raise Violation(
                 "a job's completions are counted once",
@@ -61,11 +61,11 @@ class JobInvariants:
                 f"r{task.revision} was made, and {short_id(done)} is complete",
             )
 
-    def _check_concurrency(self, key: tuple[str, int], earlier: set[SlotKey]) -> None:
-        spec, slots = self._mirror.revisions[key].spec, set(self._at_work[key].values())
+    def _check_concurrency(self, key: tuple[str, int, int], earlier: set[SlotKey]) -> None:
+        spec, slots = self._mirror.revisions[key[:2]].spec, set(self._at_work[key].values())
         service = self._services.get(key[0])
         limit = spec.replicated_job.max_concurrent
-        current = service is not None and service.task_revision == key[1]
+        current = service is not None and (service.task_revision, service.run.number) == key[1:]
         if current and spec.HasField("replicated_job") and slots - earlier and len(slots) > limit:
             raise Violation(
                 "a job respects max-concurrent",

@@ -382,6 +382,14 @@ class Manager(ControlServicer, DaemonServicer):
             service=found, revisions=self.cluster.history.get(found.id, [])
         )
 
+    def RunService(self, request: Any, context: Any) -> Any:
+        self._enter("RunService", request, context)
+        service = self.cluster.services[self._service(request.reference, context)]
+        service.run.CopyFrom(api.Run(number=service.run.number + 1, state=api.RUN_STATE_RUNNING))
+        answer = api.RunServiceResponse(service=self._service_view(service.id))
+        self.cluster.settle(service.id)
+        return answer
+
     def RemoveService(self, request: Any, context: Any) -> Any:
         self._enter("RemoveService", request, context)
         if request.request_id in self.cluster.answers:

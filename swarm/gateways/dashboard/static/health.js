@@ -58,7 +58,7 @@ function examineService(service) {
     .filter((task) => isDesired(task) && !isTerminal(task) && !(task.nodeId && isDown(task.nodeId)));
   const counts = {
     running: wanted.filter(isRunning).length,
-    desired: spec.mode.startsWith("global") ? wanted.length : spec.replicas,
+    desired: spec.mode.startsWith("global") || service.isIdle ? wanted.length : spec.replicas,
     slots,
     failure: slots.find((slot) => slot.failure)?.failure,
   };
@@ -121,6 +121,7 @@ function findProblem(
   /** @type {Task[]} */ wanted,
 ) {
   if (service.quarantine) return ["bad", sentence(`This service is ${service.quarantine}`)];
+  if (service.scheduleProblem) return ["bad", service.schedule.replaceAll("`", "")];
   const isPaused = service.updateState.endsWith("paused");
   const paused = `The ${service.updateState === "paused" ? "update" : "rollback"} is paused`;
   if (failure) {
@@ -147,6 +148,7 @@ function describeProgress(
 ) {
   if (service.isHeld) return ["busy", "This service waits for the services that it depends on."];
   if (service.canary) return ["busy", service.canary.replaceAll("`", "")];
+  if (service.schedule) return [service.isIdle ? "good" : "busy", service.schedule.replaceAll("`", "")];
   if (service.updateState === "updating" || service.updateState === "rollback_started") {
     const done = wanted.filter((task) => isRunning(task) && task.revision === service.taskRevision).length;
     const what = service.updateState === "updating" ? "An update" : "A rollback";

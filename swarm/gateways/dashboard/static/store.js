@@ -9,6 +9,7 @@ import { connect, open } from "./socket.js";
  *   isBlocked: boolean}} Node
  * @typedef {{id: string, name: string, revision: number, taskRevision: number,
  *   previousRevision: number, ports: string[], pending: string, isHeld: boolean, quarantine: string,
+ *   isIdle: boolean, schedule: string, scheduleProblem: string,
  *   canary: string, updateState: string, updateStartedAt: number, updateCompletedAt: number,
  *   hue: number}} Service
  * @typedef {{stack: string, image: string, mode: string, isContainer: boolean, writesData: boolean, replicas: number,

@@ -11,9 +11,16 @@ from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.store.retention import prunable_revisions
 from swarm.model.containers import is_container, is_stopped
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_job
+from swarm.model.modes import is_job, is_scaled_to_zero
 from swarm.model.networks import ingress_ports, predefined_network_of
-from swarm.model.settings import CANARY, CANARY_PROMOTE_AFTER
+from swarm.model.schedules import is_scheduled
+from swarm.model.settings import (
+    CANARY,
+    CANARY_PROMOTE_AFTER,
+    SCHEDULE,
+    SCHEDULE_TIMEZONE,
+    has_schedule,
+)
 from swarm.model.tasks import is_desired_running
 from swarm.model.updates import has_canary, is_frozen, is_paused
 
@@ -32,10 +39,30 @@ def next_revision(
     service.revision = number
     service.task_revision = number if is_job(spec) else task_revision(view, current.id, spec)
     service.task_revision = service.task_revision or number
+    set_schedule(service, spec)
+    if is_scheduled(current) and is_scheduled(service):
+        service.task_revision = current.task_revision  # The next run takes the new spec.
     _record_update(view, current, service, spec, is_rollback=is_rollback)
     if _stays_paused(view, current, service, spec):
         service.update.CopyFrom(current.update)
     return service, revision_row(view, service.id, number, spec, who)
+
+
+def set_schedule(service: api.Service, spec: api.ServiceSpec) -> None:
+    """Copy the spec's schedule into the service. The leader then plans a changed one again."""
+    if has_schedule(spec):
+        schedule = service.schedule
+        wanted = (
+            SCHEDULE.value_in(spec),
+            str(SCHEDULE_TIMEZONE.value_in(spec)),
+            is_scaled_to_zero(spec),
+        )
+        if wanted != (schedule.expression, schedule.timezone, schedule.suspended):
+            schedule.expression, schedule.timezone, schedule.suspended = wanted
+            schedule.next_ns = 0
+    elif is_scheduled(service):
+        service.ClearField("schedule")
+        service.run.CopyFrom(api.Run(number=service.run.number))
 
 
 def same_revision(view: View, current: api.Service, spec: api.ServiceSpec) -> api.Service:

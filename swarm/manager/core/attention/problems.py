@@ -17,6 +17,13 @@ from swarm.model.conditions import conditions_of, describe_condition
 from swarm.model.containers import is_container
 from swarm.model.docker.enum_names import CONDITION_KIND, TASK_STATE
 from swarm.model.modes import is_scaled_to_zero
+from swarm.model.schedules import (
+    describe_failed_run,
+    describe_left_out,
+    is_idle,
+    is_scheduled,
+    last_ended_run,
+)
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import has_failed, is_desired_running, is_terminal, slot_key
 from swarm.model.units import NS_PER_HOUR, NS_PER_MINUTE, NS_PER_SECOND, ellipsis, join_names
@@ -160,7 +167,21 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
         problem = _warning("canary", describe_canary(service), 0, service.canary.running_since_ns)
         problem.episode = service.task_revision
         yield problem
+    yield from _examine_runs(service)
     if (problem := _examine_tasks(view, service, now_ns)) is not None:
+        yield problem
+
+
+def _examine_runs(service: api.Service) -> Iterator[api.Problem]:
+    if text := describe_failed_run(service):
+        run = last_ended_run(service)
+        problem = _problem("run", text, 0, run.ended_at_ns)
+        problem.episode = run.number
+        yield problem
+    if text := describe_left_out(service):
+        problem = _warning("schedule", text)
+        # A run that hangs is reported once, however many times it blocks.
+        problem.episode = service.schedule.left_out.after_run + 1
         yield problem
 
 
@@ -170,7 +191,7 @@ def _examine_tasks(view: View, service: api.Service, now_ns: int) -> api.Problem
     All reasons share one id, so that a service isn't reported as resolved when its reason changes.
     """
     spec = current_spec(view, service.id)
-    if is_scaled_to_zero(spec):
+    if is_scaled_to_zero(spec) or (is_scheduled(service) and is_idle(service)):
         return None
     keys = dict.fromkeys(
         slot_key(task)

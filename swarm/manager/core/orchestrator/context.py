@@ -104,6 +104,7 @@ class PassContext:
             slot=key.slot,
             node_id=key.node_id,
             revision=self.target_revision(key),
+            run=service.run.number,
             desired_state=desired,
             status=status,
             start_after_ns=start_after_ns,

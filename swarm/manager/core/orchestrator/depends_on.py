@@ -13,6 +13,7 @@ from itertools import takewhile
 from swarm import api
 from swarm.manager.core.store import View
 from swarm.model.modes import is_job, is_per_node, is_scaled_to_zero, replicas_of
+from swarm.model.schedules import is_scheduled
 from swarm.model.tasks import (
     SlotKey,
     has_exited,
@@ -26,7 +27,8 @@ from swarm.model.updates import is_frozen, is_paused, was_rolled_back
 def unmet_dependencies(view: View, service: api.Service) -> Iterator[api.ServiceDependency]:
     """Yield the service's dependencies that aren't ready yet.
 
-    Removed services are skipped. But a job that is removed during the wait hasn't completed.
+    Scheduled jobs and removed services are skipped. But a job that is removed during the wait
+    hasn't completed.
     """
     spec = view.spec(service.id, service.revision)
     for dependency in spec.depends_on if spec is not None else ():
@@ -36,7 +38,7 @@ def unmet_dependencies(view: View, service: api.Service) -> Iterator[api.Service
             awaits_end = dependency.condition == api.DEPENDENCY_CONDITION_COMPLETED
             if awaits_end and dependency.service_name not in service.absent_dependencies:
                 yield dependency
-        elif not other.run_skipped and (
+        elif not (other.run_skipped or is_scheduled(other)) and (
             _blocks_by_update(view, other, service, dependency)
             or not _is_met(view, other, its_spec, dependency)
         ):

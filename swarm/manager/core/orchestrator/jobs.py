@@ -1,4 +1,4 @@
-"""Orchestrate jobs, whose tasks run to completion once per service update.
+"""Orchestrate jobs, whose tasks run to completion once per service update or scheduled run.
 
 Completions are counted per replica, because a task and its replacement can both complete during a
 network partition. At most `max_concurrent` replicas run at a time, using the same queue as rolling
@@ -17,6 +17,7 @@ from swarm.manager.core.orchestrator.update import Progress, Rollouts
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
 from swarm.manager.core.scheduler.explain import why_unfit
 from swarm.model.modes import is_per_node
+from swarm.model.schedules import is_of_current_run
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 
 
@@ -41,7 +42,7 @@ def reconcile_slot(
     if _is_surplus(key, spec) or is_complete(service, tasks):
         slots.stop_tasks(ctx, tasks)
         return
-    slots.stop_tasks(ctx, [task for task in tasks if task.revision != service.task_revision])
+    slots.stop_tasks(ctx, [task for task in tasks if not is_of_current_run(service, task)])
     occupant = _latest_attempt(service, slots.tasks_of(ctx, key))
     if is_per_node(spec):
         _reconcile_on_node(ctx, service, key, occupant)
@@ -68,20 +69,20 @@ def progress_of(
 
 
 def is_complete(service: api.Service, tasks: Sequence[api.Task]) -> bool:
-    """Return True if one of the tasks has completed since the job was last updated."""
+    """Return True if one of the tasks has completed in the job's current run."""
     return any(
-        task.revision == service.task_revision and task.status.state == api.TASK_STATE_COMPLETE
+        is_of_current_run(service, task) and task.status.state == api.TASK_STATE_COMPLETE
         for task in tasks
     )
 
 
 def has_active_task(service: api.Service, tasks: Sequence[api.Task]) -> bool:
-    """Return True if a task of the job's current revision is starting or running.
+    """Return True if a task of the job's current run is starting or running.
 
     This can be true even for a completed replica. A task on an unreachable node may finish after
     its replacement has started.
     """
-    current = (task for task in tasks if task.revision == service.task_revision)
+    current = (task for task in tasks if is_of_current_run(service, task))
     return any(is_desired_running(task) and not is_terminal(task) for task in current)
 
 
@@ -108,8 +109,8 @@ def _reconcile_on_node(
 
 
 def _latest_attempt(service: api.Service, tasks: Sequence[api.Task]) -> api.Task | None:
-    """Return the newest task created since the job was last updated, if any."""
-    return next((t for t in reversed(tasks) if t.revision == service.task_revision), None)
+    """Return the newest task of the job's current run, if any."""
+    return next((t for t in reversed(tasks) if is_of_current_run(service, t)), None)
 
 
 def _gave_up(ctx: PassContext, occupant: api.Task | None) -> bool:

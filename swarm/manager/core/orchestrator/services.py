@@ -25,6 +25,7 @@ from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan
 from swarm.manager.core.store import precondition
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job, is_per_node
+from swarm.model.schedules import acting_revision, is_idle
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 from swarm.model.updates import in_progress, is_frozen, is_withheld, last_started
 
@@ -42,7 +43,7 @@ def plan_service(ctx: PassContext, rollouts: Rollouts, drains: Drains, service_i
         release_if_ready(ctx, service_id)
         if is_frozen(service):
             return
-        spec = ctx.draft.spec(service_id, service.revision)
+        spec = ctx.draft.spec(service_id, acting_revision(service))
         plan = _plan_by_mode(rollouts, service, spec) if spec is not None else None
         if service.transition or (spec is not None and spec.HasField("remove_after_ns")):
             ctx.work_queue.add_slot(expiry.slot_of(service_id))
@@ -69,7 +70,7 @@ def reconcile_slot(
         with ctx.draft.group(key):
             slots.remove_tasks(ctx, tasks)
         return
-    spec = ctx.draft.spec(service.id, service.revision)
+    spec = ctx.draft.spec(service.id, acting_revision(service))
     if spec is None or is_frozen(service):
         with ctx.draft.group(key):
             slots.clean_up_stopped(ctx, tasks)
@@ -112,7 +113,7 @@ def reconcile_slot(
     now = ctx.draft.service(service.id)
     if now is not None and now.revision != service.revision:
         rollouts.suspend_service(service.id)
-    elif service.run_skipped:
+    elif is_idle(service):
         rollouts.set_progress(key, Progress.DONE)
     else:
         look = jobs.progress_of if is_job(spec) else progress_of
@@ -133,7 +134,7 @@ def _reconcile_by_mode(
     intent: Intent,
     tasks: Sequence[api.Task],
 ) -> None:
-    if service.run_skipped:
+    if is_idle(service):
         slots.clean_up_stopped(ctx, tasks)
         slots.stop_tasks(ctx, tasks)
     elif spec.WhichOneof("mode") == "replicated":

@@ -23,6 +23,7 @@ from swarm.manager.core.store import precondition
 from swarm.model.containers import is_stopped
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
+from swarm.model.schedules import acting_revision
 from swarm.model.tasks import SlotKey, is_desired_running, is_yet_to_start
 from swarm.model.updates import has_canary, in_progress, is_waiting, without_canary
 
@@ -143,7 +144,7 @@ class Rollouts:
         service = ctx.draft.service(service_id)
         if rollout is None or service is None:
             return
-        spec = ctx.draft.spec(service_id, service.revision)
+        spec = ctx.draft.spec(service_id, acting_revision(service))
         if spec is None:
             return
         with ctx.draft.group(("update", service_id), [precondition(service)]):

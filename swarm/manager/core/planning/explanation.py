@@ -39,6 +39,7 @@ from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model import restart
 from swarm.model.conditions import conditions_of, describe_condition
 from swarm.model.modes import desired_tasks, is_per_node
+from swarm.model.schedules import describe_schedule_status, is_idle, is_scheduled
 from swarm.model.tasks import (
     SlotKey,
     data_of,
@@ -75,7 +76,7 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
                 return _explain_quarantine(view, service.name, tasks, service.quarantine)
             answer = _explain_tasks(view, service.name, tasks, now_ns)
             spec, count = view.spec(service.id, service.revision), view.task_count(service.id)
-            if spec is not None:
+            if spec is not None and not (is_scheduled(service) and is_idle(service)):
                 answer.running, answer.wanted = count.running, desired_tasks(spec, count.wanted)
                 answer.waiting.extend(_skipped_nodes(view, service, spec, tasks))
             answer.waits_for.extend(waited_for(view, service))
@@ -83,6 +84,7 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
             answer.problems.extend(each for each in found if kind_of(each.id) != TASKS)
             notes = [
                 _describe_last_change(service),
+                describe_schedule_status(service),
                 *_describe_conditions(view, spec, answer.waiting),
                 *warn_of_writers(view, spec or api.ServiceSpec()),
             ]

@@ -28,6 +28,7 @@ from swarm.manager.core.store.task_counts import TaskCount, TaskCounts
 from swarm.manager.core.store.task_index import TaskIndex
 from swarm.manager.core.store.view import View
 from swarm.model.limits import ROW_OVERHEAD_BYTES
+from swarm.model.schedules import is_run_active
 from swarm.model.tasks import SlotKey, slot_key_of
 
 
@@ -130,9 +131,9 @@ class Tables(View):
         """Return how many tasks of the whole cluster are in this state."""
         return self._task_counts.by_state[state]
 
-    def completed_slots(self, service_id: str, revision: int) -> int:
-        """Return how many of a job's replicas have completed under the given revision."""
-        return self._task_counts.completed_slots(service_id, revision)
+    def completed_slots(self, service_id: str, revision: int, run: int = 0) -> int:
+        """Return how many of a job's replicas have completed in the given revision and run."""
+        return self._task_counts.completed_slots(service_id, revision, run)
 
     def revisions_of_service(self, service_id: str) -> Sequence[int]:
         return self._revisions_by_service.get(service_id, ())
@@ -265,10 +266,12 @@ def _rows_of(group: Mapping[str, Row] | None) -> Collection[Row]:
 def revisions_in_use(table: api.Table.ValueType, service: api.Service) -> tuple[int, ...]:
     """Return the service's revisions whose secrets, configs or images must be kept.
 
-    The current and the stable revision are always included. The previous revision's image is kept
-    in case of a rollback, but its secrets and configs only while an update is running or paused.
+    The current and the stable revision are always included, and so is that of an active run. The
+    previous revision's image is kept in case of a rollback, but its secrets and configs only while
+    an update is running or paused.
     """
     updating = service.update.state in (api.UPDATE_STATE_UPDATING, api.UPDATE_STATE_PAUSED)
+    older = service.task_revision if is_run_active(service) else service.stable_revision
     if updating or table == api.TABLE_IMAGE:
-        return service.revision, service.stable_revision, service.previous_revision
-    return service.revision, service.stable_revision
+        return service.revision, older, service.previous_revision
+    return service.revision, older

@@ -36,8 +36,8 @@ class TaskCounts:
         # Task counts keyed by node id, then service id. Unscheduled tasks have the node id "".
         self._by_node: dict[str, dict[str, TaskCount]] = {}
         self._nodes_up: set[str] = {""}
-        # The number of completed tasks per replica, keyed by (service id, revision).
-        self._complete: dict[tuple[str, int], dict[SlotKey, int]] = {}
+        # The number of completed tasks per replica, keyed by (service id, revision, run).
+        self._complete: dict[tuple[str, int, int], dict[SlotKey, int]] = {}
         # The number of stored tasks in each state. This count includes tasks on down nodes.
         self.by_state = Counter[int]()
 
@@ -47,9 +47,9 @@ class TaskCounts:
     def count_unscheduled(self, service_id: str) -> int:
         return self._by_node.get("", {}).get(service_id, NO_TASKS).wanted
 
-    def completed_slots(self, service_id: str, revision: int) -> int:
-        """Return how many of a job's replicas have completed under the given revision."""
-        return len(self._complete.get((service_id, revision), ()))
+    def completed_slots(self, service_id: str, revision: int, run: int = 0) -> int:
+        """Return how many of a job's replicas have completed in the given revision and run."""
+        return len(self._complete.get((service_id, revision, run), ()))
 
     def move_task(self, old: api.Task | None, new: api.Task | None) -> None:
         if old is not None and new is not None and _count_alike(old, new):
@@ -85,7 +85,7 @@ class TaskCounts:
             _add_to_service(self._by_service, task.service_id, count, sign)
 
     def _add_completion(self, task: api.Task, sign: int) -> None:
-        key, slot = (task.service_id, task.revision), slot_key(task)
+        key, slot = (task.service_id, task.revision, task.run), slot_key(task)
         slots = self._complete.setdefault(key, {})
         slots[slot] = slots.get(slot, 0) + sign
         if not slots[slot]:

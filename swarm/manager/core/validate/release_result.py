@@ -11,6 +11,8 @@ from swarm.manager.core.store import View
 from swarm.model import defaults
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job, is_per_node, is_scaled_to_zero, replicas_of
+from swarm.model.schedules import is_scheduled
+from swarm.model.settings import has_schedule
 from swarm.model.tasks import has_failed, is_desired_running, slot_key
 from swarm.model.updates import awaited_to_complete, has_canary, in_progress, is_paused
 
@@ -42,9 +44,13 @@ def specs_of(view: View, release: api.Release) -> dict[str, api.ServiceSpec]:
 
 
 def one_shot_names(specs: Mapping[str, api.ServiceSpec]) -> set[str]:
-    """Return the names of the jobs, and of the services that others wait for to complete."""
+    """Return the names of the services that a deployment runs once, such as a migration."""
     awaited = awaited_to_complete(specs.values())
-    return {name for name, spec in specs.items() if is_job(spec) or name in awaited}
+    return {
+        name
+        for name, spec in specs.items()
+        if (is_job(spec) or name in awaited) and not has_schedule(spec)
+    }
 
 
 def without_restarts(spec: api.ServiceSpec) -> api.ServiceSpec:
@@ -73,7 +79,12 @@ def _judge_service(
     view: View, entry: api.ReleasedService, released: api.ServiceSpec, *, is_one_shot: bool
 ) -> api.ReleaseResult:
     service = view.service(entry.service_id)
-    if service is None or service.run_skipped or is_scaled_to_zero(released):
+    if (
+        service is None
+        or service.run_skipped
+        or is_scheduled(service)
+        or is_scaled_to_zero(released)
+    ):
         return _SUCCEEDED
     name, current = service.name, view.spec(service.id, service.revision) or released
     # A user's change would have stored the result, so this change is the reconciler's.

@@ -1,4 +1,4 @@
-"""Transactions that create, update, roll back and remove services."""
+"""Transactions that create, update, roll back, run and remove services."""
 
 from collections.abc import Sequence
 
@@ -7,9 +7,11 @@ from swarm.manager.core.allocator.revision import (
     next_revision,
     revision_row,
     same_revision,
+    set_schedule,
     with_endpoints,
 )
 from swarm.manager.core.entry_order import keep_entry_order
+from swarm.manager.core.orchestrator import runs
 from swarm.manager.core.orchestrator.depends_on import begin_wait, must_wait
 from swarm.manager.core.store import Ids, View, precondition, revision_id
 from swarm.manager.core.store.kinds import KIND_BY_TABLE, objects_used_by
@@ -34,8 +36,10 @@ from swarm.manager.core.validate.errors import (
 )
 from swarm.model import defaults
 from swarm.model.containers import is_container
+from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
-from swarm.model.settings import CANARY
+from swarm.model.schedules import is_run_active, is_scheduled
+from swarm.model.settings import CANARY, SCHEDULE, SCHEDULE_OVERLAP
 from swarm.model.updates import has_canary
 
 _LOGIN_BYTES_MAX = 64 << 10
@@ -55,6 +59,7 @@ def create(view: View, spec: api.ServiceSpec, ids: Ids, who: str) -> api.Transac
     )
     if service.held:
         begin_wait(view, service, spec)
+    set_schedule(service, spec)
     service = with_endpoints(view, service, spec)
     transaction = api.Transaction(who=who, preconditions=_preconditions_of(view, spec))
     # Fill in the nested protobuf messages in place, because their constructors make slow copies.
@@ -77,9 +82,9 @@ def update(
     """Build a transaction that gives a service a new spec.
 
     An unchanged spec creates no revision, but resumes an update that a failure has halted. Scaling
-    doesn't resume it. A job gets a new revision and runs again on every update. A stack's rollback
-    passes `is_rollback`, and gets no canary. Raise InvalidRequest if `check_version` fails or the
-    spec is invalid.
+    doesn't resume it. A job without a schedule gets a new revision and runs again on every update.
+    A stack's rollback passes `is_rollback`, and gets no canary. Raise InvalidRequest if
+    `check_version` fails or the spec is invalid.
     """
     current = check_version(view, service_id, version, check_index)
     old_spec = view.spec(service_id, current.revision)
@@ -91,7 +96,7 @@ def update(
     volume_writers.check_scaling(view, old_spec, spec)
     if spec.annotations.name != current.name:
         objects.check_name_free(view, api.Service, spec.annotations.name)
-    if spec != old_spec or is_job(spec):
+    if spec != old_spec or (is_job(spec) and not is_scheduled(current)):
         service, row = next_revision(view, current, spec, who, is_rollback=is_rollback)
         service.held = must_wait(view, current, service, spec)
     else:
@@ -139,6 +144,38 @@ def rollback(
     if not is_job(earlier):
         service.update.CopyFrom(status)
     return _replace_service(view, service, row, earlier, who)
+
+
+def run(view: View, service_id: str, now_ns: int, who: str, *, replace: bool) -> api.Transaction:
+    """Build a transaction that begins a run of a scheduled job. Its schedule stays as it is.
+
+    Raise InvalidRequest if the service has no schedule, or if its last run is still working.
+    """
+    service = copy_with(objects.require(view, api.Service, service_id))
+    name, spec = service.name, view.spec(service.id, service.revision)
+    assert spec is not None, "a service's current revision is never pruned"
+    if not is_job(spec):
+        raise FailedPrecondition(
+            f"Service {name} isn't a job. Create it with --mode replicated-job and "
+            f"--label {SCHEDULE.label}=manual."
+        )
+    if not is_scheduled(service):
+        raise FailedPrecondition(
+            f"Job {name} has no schedule, so each update runs it. Run `swarmctl service update "
+            f"--force {name}`, or add the label {SCHEDULE.label}=manual."
+        )
+    if service.schedule.suspended:
+        raise FailedPrecondition(
+            f"Job {name} is scaled to 0. Run `swarmctl service scale {name}=1` first."
+        )
+    runs.end_unless_working(view, service, now_ns)
+    if is_run_active(service) and not replace and SCHEDULE_OVERLAP.value_in(spec) == "skip":
+        raise FailedPrecondition(
+            f"Run {service.run.number} of {name} is still working. Wait for it, or stop it with "
+            f"`swarmctl service run --replace {name}`."
+        )
+    runs.begin_run(view, service, now_ns)
+    return _replace_service(view, service, None, spec, who)
 
 
 def find_warnings(view: View, spec: api.ServiceSpec) -> list[str]:

@@ -72,6 +72,7 @@ def warnings_about(spec: api.ServiceSpec) -> list[str]:
         *misplaced,
         *_restart_warnings(spec.task.restart),
         *_canary_warnings(spec),
+        *_cronjob_warnings(spec),
     ]
 
 
@@ -90,6 +91,17 @@ def _canary_warnings(spec: api.ServiceSpec) -> list[str]:
     return [f"The label {canary.label} leaves one replica on the old version, so {effect}."]
 
 
+def _cronjob_warnings(spec: api.ServiceSpec) -> list[str]:
+    labels = (*spec.annotations.labels, *spec.task.container.labels)
+    if not any(label.startswith("swarm.cronjob.") for label in labels):
+        return []
+    warning = (
+        "The cluster ignores the labels swarm.cronjob.*, which belong to the tool swarm-cronjob. "
+        f"Use the mode replicated-job and the service label {settings.SCHEDULE.label} instead."
+    )
+    return [warning]
+
+
 def _restart_warnings(policy: api.RestartPolicy) -> list[str]:
     if policy.condition == api.RESTART_CONDITION_NONE or not restart.is_window_too_short(policy):
         return []
@@ -104,6 +116,12 @@ def _check_settings(spec: api.ServiceSpec) -> None:
         settings.check_settings(spec)
     except ValueError as error:
         raise InvalidRequest(str(error)) from None
+    schedule = settings.SCHEDULE.label
+    for label in sorted(spec.annotations.labels):
+        if label.startswith(f"{schedule}.") and not settings.has_schedule(spec):
+            raise InvalidRequest(
+                f"The label {label} needs the label {schedule}. Add that, or remove both."
+            )
 
 
 def _check_mode(spec: api.ServiceSpec) -> None:

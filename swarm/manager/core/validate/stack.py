@@ -38,9 +38,10 @@ from swarm.model.modes import is_scaled_to_zero
 from swarm.model.networks import fixed_addresses_of
 from swarm.model.placeholders import select_checked_templates
 from swarm.model.restart import furthest_per_slot, has_run
+from swarm.model.settings import SCHEDULE, has_schedule
 from swarm.model.stacks import EMPTY_STACK_NAME, ONE_OFF_OF_LABEL, STACK_LABEL, STACK_NAME
 from swarm.model.tasks import has_failed
-from swarm.model.updates import is_paused
+from swarm.model.updates import awaited_to_complete, is_paused
 
 _Spec = TypeVar("_Spec", api.ServiceSpec, api.NetworkSpec, api.SecretSpec, api.ConfigSpec)
 _FileSpec = TypeVar("_FileSpec", api.SecretSpec, api.ConfigSpec)
@@ -458,6 +459,13 @@ def _check_dependencies(draft: Draft, stack: str, specs: Sequence[api.ServiceSpe
                 )
     # A dependency cycle may include services of the stack that are not in this request.
     of_stack = [draft.spec(row.id, row.revision) for row in services_of(draft, stack)]
-    cycle = find_cycle([spec for spec in of_stack if spec is not None])
+    specs = [spec for spec in of_stack if spec is not None]
+    scheduled = {spec.annotations.name for spec in specs if has_schedule(spec)}
+    if awaited := scheduled & awaited_to_complete(specs):
+        raise InvalidRequest(
+            f"A service waits for {min(awaited)} to complete, but a deployment doesn't run a "
+            f"scheduled job. Remove it from depends_on, or remove its label {SCHEDULE.label}."
+        )
+    cycle = find_cycle(specs)
     if cycle:
         raise InvalidRequest(f"services depend on each other in a circle: {' -> '.join(cycle)}")

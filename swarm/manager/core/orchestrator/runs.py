@@ -1,0 +1,133 @@
+"""Begin, judge and end the runs of a scheduled job.
+
+These functions change only the `Service` row that they are given, which must be a copy. jobs.py
+then starts and stops the tasks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm import api
+from swarm.manager.core.orchestrator.depends_on import begin_wait, must_wait
+from swarm.manager.core.scheduler.demand import demand_of
+from swarm.manager.core.scheduler.explain import why_unfit
+from swarm.manager.core.store import View, is_down
+from swarm.model.limits import RUN_REASON_LENGTH_MAX
+from swarm.model.messages import copy_with
+from swarm.model.modes import is_per_node, replicas_of
+from swarm.model.restart import should_restart
+from swarm.model.schedules import is_of_current_run, is_run_active
+from swarm.model.tasks import has_failed, is_desired_running, slot_key, task_name
+from swarm.model.units import ellipsis
+
+
+def begin_run(view: View, service: api.Service, now_ns: int, due_ns: int = 0) -> None:
+    """Begin the next run with the newest spec. A run that hasn't ended is stopped."""
+    if is_run_active(service):
+        _end_run(service, api.RUN_STATE_STOPPED, "the next run replaced it", now_ns)
+    old = copy_with(service)
+    service.schedule.previous_run.CopyFrom(old.run)
+    service.run.CopyFrom(
+        api.Run(
+            number=old.run.number + 1,
+            state=api.RUN_STATE_RUNNING,
+            due_ns=due_ns,
+            started_at_ns=now_ns,
+        )
+    )
+    service.task_revision = service.revision
+    spec = _spec_of_run(view, service)
+    service.held = must_wait(view, old, service, spec)
+    if service.held:
+        begin_wait(view, service, spec)
+
+
+def end_if_over(view: View, service: api.Service, now_ns: int) -> None:
+    """Record the active run's result, once each of its replicas has completed or given up."""
+    if not is_run_active(service):
+        return
+    if service.schedule.suspended:
+        _end_run(service, api.RUN_STATE_STOPPED, "the job was scaled to 0", now_ns)
+        return
+    spec = _spec_of_run(view, service)
+    failure, count = "", 0
+    for task in _list_attempts(view, service, spec):
+        if task is None or not _is_final(task, spec):
+            return
+        count += 1
+        if has_failed(task):
+            failure = _describe_failure(task)
+    if failure or not count:
+        _end_run(service, api.RUN_STATE_FAILED, failure or "no node can run it", now_ns)
+        return
+    _end_run(service, api.RUN_STATE_SUCCEEDED, "", now_ns)
+    if service.schedule.left_out.after_run < service.run.number:
+        service.schedule.ClearField("left_out")
+
+
+def end_unless_working(view: View, service: api.Service, now_ns: int) -> None:
+    """End the active run if it is over, or if it is stuck and would block the next one."""
+    end_if_over(view, service, now_ns)
+    if not is_run_active(service):
+        return
+    spec = _spec_of_run(view, service)
+    for task in filter(None, _list_attempts(view, service, spec)):
+        if not _is_final(task, spec) and (reason := _why_stuck(view, service, task)):
+            _end_run(service, api.RUN_STATE_FAILED, reason, now_ns)
+            return
+
+
+def _end_run(service: api.Service, state: api.RunState.ValueType, reason: str, now_ns: int) -> None:
+    service.run.state, service.run.ended_at_ns = state, now_ns
+    service.run.reason = ellipsis(" ".join(reason.split()).rstrip("."), RUN_REASON_LENGTH_MAX)
+
+
+def _spec_of_run(view: View, service: api.Service) -> api.ServiceSpec:
+    spec = view.spec(service.id, service.task_revision)
+    assert spec is not None, "a service's task revision is never pruned"
+    return spec
+
+
+def _list_attempts(
+    view: View, service: api.Service, spec: api.ServiceSpec
+) -> Iterator[api.Task | None]:
+    """Yield the task that got furthest for each replica of the run, or None if it has none yet."""
+
+    def find_attempt(slot: int, node_id: str = "") -> api.Task | None:
+        tasks = view.tasks_of_slot(service.id, slot, node_id)
+        of_run = [task for task in tasks if is_of_current_run(service, task)]
+        complete = [task for task in of_run if task.status.state == api.TASK_STATE_COMPLETE]
+        return next(reversed(complete or of_run), None)
+
+    if not is_per_node(spec):
+        # The last replica starts last, so a caller soon finds one that is unfinished.
+        yield from map(find_attempt, range(replicas_of(spec), 0, -1))
+        return
+    demand = demand_of(spec)
+    for node in view.nodes():
+        task = find_attempt(0, node.id)
+        takes_part = task is not None and (is_desired_running(task) or _is_final(task, spec))
+        if takes_part or why_unfit(node, demand) is None:
+            yield task
+
+
+def _is_final(task: api.Task, spec: api.ServiceSpec) -> bool:
+    return task.status.state == api.TASK_STATE_COMPLETE or not should_restart(
+        task, spec.task.restart
+    )
+
+
+def _why_stuck(view: View, service: api.Service, task: api.Task) -> str:
+    """Return why an unfinished replica makes no progress, or "" if it may be working."""
+    if has_failed(task) or task.failures:
+        tasks = view.tasks_of_slot(*slot_key(task))
+        failed = [one for one in tasks if has_failed(one) and is_of_current_run(service, one)]
+        return _describe_failure(failed[-1] if failed else task)
+    if task.status.state < api.TASK_STATE_ASSIGNED:
+        return service.pending.message
+    return f"the node of {task_name(task)} is down" if is_down(view.node(task.node_id)) else ""
+
+
+def _describe_failure(task: api.Task) -> str:
+    return task.status.err or f"{task_name(task)} failed"

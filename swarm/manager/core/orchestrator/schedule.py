@@ -1,0 +1,148 @@
+"""Start the runs of scheduled jobs when they are due.
+
+One write of the `Service` row begins a run and advances its schedule. So a due time starts at most
+one run, also if the leader changes. Tasks are created only after that write is committed.
+"""
+
+from __future__ import annotations
+
+import heapq
+from itertools import islice
+
+from swarm import api
+from swarm.manager.core.orchestrator import runs
+from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.store import StoreChange, View
+from swarm.model.cron import latest_time_ns, next_time_ns
+from swarm.model.messages import copy_with
+from swarm.model.schedules import has_times, is_run_active, is_scheduled
+from swarm.model.settings import SCHEDULE_CATCH_UP, SCHEDULE_OVERLAP
+from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.units import NS_PER_SECOND
+
+# A run that is only this late is on time, whatever its catch-up. An election takes about as long.
+_ON_TIME_NS = 2 * NS_PER_SECOND
+# If a handled time is further in the future than this, a leader's clock was wrong.
+_CLOCK_AHEAD_MAX_NS = 24 * 3600 * NS_PER_SECOND
+# Cron expressions are slow to evaluate, and many jobs are due at the same time.
+_JOBS_PER_PASS = 20
+
+
+class Schedules:
+    """Tracks which scheduled jobs need a decision. Its timers follow the wall clock."""
+
+    def __init__(self, *, is_enabled: bool) -> None:
+        self._is_enabled = is_enabled
+        self._dirty: dict[str, None] = {}
+        # Maps every scheduled job to the time of its timer, or to 0 if it has none.
+        self._next_ns_by_service: dict[str, int] = {}
+        # A heap. It may also hold times that no longer apply.
+        self._timers: list[tuple[int, str]] = []
+
+    def track_service(self, service_id: str, view: View) -> None:
+        """Note that a service was changed or removed, or that a write of its row has failed."""
+        service = view.service(service_id)
+        if not self._is_enabled or service is None or not is_scheduled(service):
+            self._next_ns_by_service.pop(service_id, None)
+            return
+        self._next_ns_by_service.setdefault(service_id, 0)
+        self._dirty[service_id] = None
+
+    def ingest_change(self, change: StoreChange, view: View) -> None:
+        row = change.row
+        if isinstance(row, api.Service):
+            self.track_service(row.id, view)
+        elif (
+            isinstance(row, api.Task)
+            and row.service_id in self._next_ns_by_service
+            and (change.new is None or is_terminal(row) or not is_desired_running(row))
+        ):
+            self._dirty[row.service_id] = None
+
+    def recheck_all(self) -> None:
+        """Look at every job again, because the wall clock has jumped."""
+        self._dirty |= dict.fromkeys(self._next_ns_by_service)
+
+    @property
+    def has_work(self) -> bool:
+        return bool(self._dirty)
+
+    def next_timer_ns(self) -> int | None:
+        return self._timers[0][0] if self._timers else None
+
+    def advance_jobs(self, ctx: PassContext) -> None:
+        """End and begin runs. Call this after the orchestrators, which must not see a new run."""
+        while self._timers and self._timers[0][0] <= ctx.now_ns:
+            at_ns, service_id = heapq.heappop(self._timers)
+            if self._next_ns_by_service.get(service_id) == at_ns:
+                self._next_ns_by_service[service_id] = 0
+                self._dirty[service_id] = None
+        for service_id in list(islice(self._dirty, _JOBS_PER_PASS)):
+            del self._dirty[service_id]
+            if not ctx.quarantine.contains(api.TABLE_SERVICE, service_id):
+                with ctx.guard_service(service_id):
+                    self._advance_job(ctx, service_id)
+
+    def _advance_job(self, ctx: PassContext, service_id: str) -> None:
+        old, view = ctx.draft.service(service_id), ctx.draft.base
+        if old is None or not is_scheduled(old):
+            return
+        service = copy_with(old)
+        runs.end_if_over(view, service, ctx.now_ns)
+        if has_times(service.schedule):
+            _follow_schedule(view, service, ctx.now_ns)
+        if service != old:
+            # The job is looked at again after this write, whether or not it succeeds.
+            with ctx.draft.group(("schedule", service_id)):
+                ctx.replace_service(service)
+        elif (next_ns := service.schedule.next_ns) not in (0, self._next_ns_by_service[service_id]):
+            self._next_ns_by_service[service_id] = next_ns
+            heapq.heappush(self._timers, (next_ns, service_id))
+
+
+def _follow_schedule(view: View, service: api.Service, now_ns: int) -> None:
+    """Handle the times that are due, and plan the next one."""
+    schedule = service.schedule
+    if schedule.due_ns > now_ns + _CLOCK_AHEAD_MAX_NS:
+        reason = "planned again, because a manager's clock was ahead"
+        _leave_out(service, now_ns, schedule.due_ns, reason)
+        schedule.due_ns = now_ns
+    elif not schedule.next_ns:
+        schedule.due_ns = max(schedule.due_ns, now_ns)  # Times before it was set don't count.
+    elif schedule.next_ns <= now_ns:
+        schedule.due_ns = _latest_until(schedule, now_ns)
+        _run_or_leave_out(view, service, now_ns)
+    else:
+        return
+    schedule.next_ns = next_time_ns(schedule.expression, schedule.timezone, schedule.due_ns)
+
+
+def _run_or_leave_out(view: View, service: api.Service, now_ns: int) -> None:
+    """Make at most one run of the times from the schedule's `next_ns` to its `due_ns`."""
+    schedule, spec = service.schedule, view.spec(service.id, service.revision)
+    assert spec is not None, "a service's current revision is never pruned"
+    first_ns, due_ns = schedule.next_ns, schedule.due_ns
+    missed = "missed, because no manager could act then"
+    runs.end_unless_working(view, service, now_ns)
+    if now_ns - due_ns > max(SCHEDULE_CATCH_UP.value_in(spec), _ON_TIME_NS):
+        _leave_out(service, first_ns, due_ns, missed)
+    elif is_run_active(service) and SCHEDULE_OVERLAP.value_in(spec) == "skip":
+        doing = "waiting for its dependencies" if service.held else "working"
+        reason = f"skipped, because run {service.run.number} was still {doing}"
+        _leave_out(service, first_ns, due_ns, reason)
+    else:
+        runs.begin_run(view, service, now_ns, due_ns)
+        if first_ns < due_ns:
+            _leave_out(service, first_ns, _latest_until(schedule, due_ns - 1), missed)
+
+
+def _latest_until(schedule: api.Schedule, until_ns: int) -> int:
+    return latest_time_ns(schedule.expression, schedule.timezone, schedule.next_ns, until_ns)
+
+
+def _leave_out(service: api.Service, first_ns: int, last_ns: int, reason: str) -> None:
+    service.schedule.left_out.CopyFrom(
+        api.LeftOutRuns(
+            first_ns=first_ns, last_ns=last_ns, reason=reason, after_run=service.run.number
+        )
+    )

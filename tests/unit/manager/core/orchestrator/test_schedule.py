@@ -1,0 +1,299 @@
+"""A scheduled job runs once for each due time, and a deployment never runs it."""
+
+from datetime import datetime
+
+import pytest
+
+from swarm import api
+from swarm.client.operations.progress import check_convergence
+from swarm.manager.api.views import service_view
+from swarm.manager.core.attention.problems import problems_of_service
+from swarm.manager.core.cluster_events import events_of
+from swarm.manager.core.planning.plan import plan
+from swarm.manager.core.store import Store
+from swarm.manager.core.validate import InvalidRequest, releases, service, stack
+from swarm.model.restart import has_run
+from swarm.model.schedules import describe_schedule, describe_schedule_problem
+from swarm.model.tasks import is_terminal
+from tests.support.small_cluster import SECOND, SmallCluster
+
+COMPLETE, FAILED = api.TASK_STATE_COMPLETE, api.TASK_STATE_FAILED
+
+
+class Jobs(SmallCluster):
+    """Two nodes whose clock starts at a full minute."""
+
+    def __init__(self) -> None:
+        self.events: list[str] = []
+        super().__init__()
+        self.add_node("a")
+        self.add_node("b")
+        self.set_clock("2027-01-01T00:00Z")
+
+    def apply(self, transactions, only_in_term=0):
+        applied = super().apply(transactions, only_in_term)
+        events = events_of(applied.changes, self.store)
+        self.events += [e.attributes["schedule"] for e in events if "schedule" in e.attributes]
+        return applied
+
+    def set_clock(self, text: str) -> None:
+        self.clock_set_s += datetime.fromisoformat(text).timestamp() - self.now_ns / SECOND
+
+    @property
+    def row(self) -> api.Service:
+        return self.store.service_by_name("job")
+
+    def deploy(self, *specs: api.ServiceSpec) -> None:
+        request = api.DeployStackRequest(name="shop", services=specs)
+        self.request(stack.deploy(self.store, request, self.ids, "ann")[0])
+
+    def run_by_hand(self, *, replace: bool = False) -> None:
+        self.request(service.run(self.store, self.row.id, self.now_ns, "ann", replace=replace))
+
+    def working(self) -> list[api.Task]:
+        return [task for task in self.live(self.row.id) if not is_terminal(task)]
+
+    def finish(self, state: int = COMPLETE) -> None:
+        for task in self.working():
+            self.report(task, state)
+        self.obey()
+
+
+@pytest.fixture
+def jobs() -> Jobs:
+    return Jobs()
+
+
+def job(schedule="* * * * *", image="v1", total=1, **settings: str) -> api.ServiceSpec:
+    spec = SmallCluster.spec(image=image)
+    spec.annotations.name = "job"
+    spec.annotations.labels["swarm.schedule"] = schedule
+    for name, value in settings.items():
+        spec.annotations.labels[f"swarm.schedule.{name.replace('_', '-')}"] = value
+    if total is None:
+        spec.global_job.SetInParent()
+    else:
+        spec.replicated_job.CopyFrom(api.ReplicatedJob(max_concurrent=1, total_completions=total))
+    return spec
+
+
+def test_deployment_succeeds_without_a_run(jobs):
+    jobs.deploy(job())
+    jobs.deploy(job(image="v2"))
+    assert not jobs.store.tasks()
+    assert check_convergence(service_view(jobs.row, jobs.store), []).converged
+    results = {view.release.result.state for view in releases.history(jobs.store, "shop")}
+    assert results == {api.RELEASE_STATE_SUCCEEDED}
+    assert describe_schedule(jobs.row) == "The next run is at 2027-01-01 00:01:00 UTC."
+    # Otherwise `compose up` would restart the job, and `compose stop` would pass it over.
+    assert not has_run(jobs.row, job(), [])
+
+
+@pytest.mark.parametrize("total", [1, None])
+def test_each_time_runs_once_across_leaders(jobs, total):
+    jobs.deploy(job(total=total))
+    for number in (1, 2, 3):
+        jobs.pass_time(60)
+        jobs.fail_over()
+        assert [task.run for task in jobs.working()] == [number] * (total or 2)
+        jobs.finish()
+        jobs.fail_over()
+        jobs.obey()
+        assert (jobs.row.run.number, jobs.row.run.state) == (number, api.RUN_STATE_SUCCEEDED)
+    assert list(jobs.store.revisions_of_service(jobs.row.id)) == [1]
+
+
+def test_dropped_proposal_is_repeated(jobs):
+    jobs.deploy(job())
+    jobs.slow = True
+    jobs.pass_time(60)
+    jobs.drop()
+    assert [task.run for task in jobs.working()] == [1]
+
+
+def test_run_keeps_its_spec_and_the_next_takes_the_new(jobs):
+    jobs.deploy(job(total=2))
+    jobs.pass_time(60)
+    jobs.deploy(job(image="v2"))
+    jobs.finish()
+    assert [(task.slot, task.revision) for task in jobs.working()] == [(2, 1)]
+    jobs.finish()
+    jobs.pass_time(60)
+    assert [(task.slot, task.revision) for task in jobs.working()] == [(1, 2)]
+
+
+def test_slow_run_is_reported_until_a_later_one_succeeds(jobs):
+    jobs.deploy(job())
+    jobs.pass_time(120)
+    jobs.finish()
+    skipped = "The run of 2027-01-01 00:02:00 UTC was skipped, because run 1 was still working."
+    assert describe_schedule_problem(jobs.row) == skipped
+    assert skipped in jobs.events
+    assert [each.text for each in problems_of_service(jobs.store, jobs.row, jobs.now_ns)] == [
+        skipped
+    ]
+    jobs.pass_time(60)
+    jobs.finish()
+    assert not describe_schedule_problem(jobs.row)
+
+
+def test_replace_stops_the_old_run_first(jobs):
+    jobs.deploy(job(overlap="replace"))
+    jobs.pass_time(119.5)
+    jobs.now += 0.5
+    jobs.run()
+    assert [(t.run, t.desired_state) for t in jobs.working()] == [(2, api.TASK_STATE_READY)]
+    assert "Run 1 was stopped" in jobs.events[-1]
+
+
+def test_failing_run_is_retried_until_the_next_time(jobs):
+    jobs.deploy(job())
+    jobs.pass_time(60)
+    jobs.finish(FAILED)
+    jobs.pass_time(10)
+    assert [(task.run, task.failures) for task in jobs.working()] == [(1, 1)]
+    jobs.pass_time(50)
+    assert [(task.run, task.failures) for task in jobs.working()] == [(2, 0)]
+    (problem,) = problems_of_service(jobs.store, jobs.row, jobs.now_ns)
+    assert problem.text.startswith("Run 1 failed")
+
+
+@pytest.mark.parametrize("total", [1, None])
+def test_run_without_a_node_blocks_no_repaired_run(jobs, total):
+    nowhere = job(total=total)
+    nowhere.task.placement.constraints.append("node.hostname==z")
+    jobs.deploy(nowhere)
+    jobs.pass_time(60)
+    jobs.deploy(job(total=total))
+    jobs.pass_time(60)
+    assert jobs.row.schedule.previous_run.state == api.RUN_STATE_FAILED
+    assert {task.run for task in jobs.running(jobs.row.id)} == {2}
+
+
+def test_task_of_a_lost_node_starts_again_in_the_same_run(jobs):
+    jobs.deploy(job("manual"))
+    jobs.run_by_hand()
+    jobs.say_goodbye(jobs.working()[0].node_id)
+    jobs.pass_time(10)
+    jobs.finish()
+    assert (jobs.row.run.number, jobs.row.run.state) == (1, api.RUN_STATE_SUCCEEDED)
+
+
+@pytest.mark.parametrize(("catch_up", "runs", "last"), [("1h", 1, "04:00"), ("10m", 0, "05:00")])
+def test_missed_times_become_at_most_one_run(jobs, catch_up, runs, last):
+    jobs.deploy(job("@hourly", catch_up=catch_up))
+    jobs.set_clock("2027-01-01T05:30Z")
+    jobs.fail_over()
+    jobs.obey()
+    assert jobs.row.run.number == runs
+    assert f"01:00:00 UTC to 2027-01-01 {last}:00 UTC were missed" in describe_schedule(jobs.row)
+
+
+def test_clock_that_is_set_back_repeats_no_run(jobs):
+    jobs.deploy(job())
+    jobs.pass_time(60)
+    jobs.finish()
+    jobs.set_clock("2027-01-01T00:00:30Z")
+    jobs.pass_time(60)
+    assert jobs.row.run.number == 1
+    jobs.pass_time(30)
+    assert jobs.row.run.number == 2
+
+
+def test_clock_that_was_far_ahead_blocks_no_run(jobs):
+    jobs.deploy(job(catch_up="0"))
+    jobs.set_clock("2030-01-01T00:00:30Z")
+    jobs.run()
+    jobs.set_clock("2027-01-01T00:00:30Z")
+    jobs.pass_time(30)
+    assert jobs.row.run.number == 1
+    assert "clock was ahead" in describe_schedule_problem(jobs.row)
+
+
+@pytest.mark.parametrize("eve", ["2027-03-27", "2027-10-30"])
+def test_daily_job_runs_once_when_the_clocks_change(jobs, eve):
+    jobs.set_clock(f"{eve}T22:00Z")
+    jobs.deploy(job("30 2 * * *", timezone="Europe/Berlin"))
+    for _ in range(6 * 6):
+        jobs.clock_set_s += 600
+        jobs.fail_over()
+        jobs.obey()
+        jobs.finish()
+    assert (jobs.row.run.number, describe_schedule_problem(jobs.row)) == (1, "")
+
+
+def test_scaling_to_zero_suspends_the_job(jobs):
+    jobs.deploy(job())
+    jobs.pass_time(60)
+    jobs.deploy(job(total=0))
+    assert (jobs.row.run.state, jobs.working()) == (api.RUN_STATE_STOPPED, [])
+    jobs.pass_time(130)
+    jobs.deploy(job())
+    assert (jobs.row.run.number, describe_schedule_problem(jobs.row)) == (1, "")
+
+
+def test_run_by_hand_replaces_only_if_asked(jobs):
+    jobs.deploy(job("manual"))
+    jobs.run_by_hand()
+    with pytest.raises(InvalidRequest, match="--replace"):
+        jobs.run_by_hand()
+    jobs.run_by_hand(replace=True)
+    assert [task.run for task in jobs.working()] == [2]
+
+
+def test_job_without_the_label_runs_once_like_any_job(jobs):
+    jobs.deploy(job())
+    plain = job()
+    plain.annotations.labels.clear()
+    jobs.deploy(plain)
+    jobs.finish()
+    jobs.pass_time(120)
+    assert [task.status.state for task in jobs.store.tasks()] == [COMPLETE]
+
+
+def test_run_of_a_new_spec_waits_for_the_migration(jobs):
+    def deploy(image: str) -> None:
+        migrate, nightly = job(image=image), job(image=image)
+        migrate.annotations.CopyFrom(api.Annotations(name="migrate"))
+        nightly.depends_on.add(service_name="migrate", condition=api.DEPENDENCY_CONDITION_COMPLETED)
+        jobs.deploy(migrate, nightly)
+
+    for image in ("v1", "v2"):
+        deploy(image)
+        jobs.pass_time(60)
+        assert not jobs.working()
+        jobs.report(*jobs.running(jobs.store.service_by_name("migrate").id), COMPLETE)
+        assert jobs.working()
+        jobs.finish()
+
+
+def test_nobody_can_wait_for_a_scheduled_job_to_complete(jobs):
+    web = SmallCluster.spec()
+    web.annotations.name = "web"
+    web.depends_on.add(service_name="job", condition=api.DEPENDENCY_CONDITION_COMPLETED)
+    with pytest.raises(InvalidRequest, match="depends_on"):
+        jobs.deploy(job(), web)
+    web.depends_on[0].condition = api.DEPENDENCY_CONDITION_STARTED
+    jobs.deploy(job(), web)
+    assert not jobs.store.service_by_name("web").held
+
+
+def test_plan_shows_no_run(jobs):
+    change = api.PlannedChange(create_service=api.CreateServiceRequest(spec=job("* * * * * *")))
+    copy = Store.from_image(jobs.store.snapshot(0, 0, api.ConfState()))
+    plan(copy, [change], jobs.ids, jobs.now_ns)
+    assert copy.service_by_name("job")
+    assert not copy.tasks()
+
+
+def test_misplaced_labels_are_refused_or_warned_of(jobs):
+    spec = job(timezone="UTC")
+    del spec.annotations.labels["swarm.schedule"]
+    with pytest.raises(InvalidRequest, match=r"needs the label swarm\.schedule"):
+        jobs.deploy(spec)
+    spec = job()
+    spec.replicated.replicas = 1
+    with pytest.raises(InvalidRequest, match="needs the mode replicated-job or global-job"):
+        jobs.deploy(spec)
+    spec.annotations.labels["swarm.cronjob.enable"] = "true"
+    assert "swarm-cronjob" in service.find_warnings(jobs.store, spec)[0]
