@@ -1,5 +1,5 @@
-# A small shop. Each deployment migrates the database first, and then replaces the web servers one
-# by one. README.md says how to run it.
+# A small shop. Each deployment migrates the database first, and then tries the new version on
+# one web server. README.md says how to run it.
 name: shop
 
 x-app: &app
@@ -48,6 +48,8 @@ services:
       retries: 5
     deploy:
       replicas: 2
+      labels:
+        swarm.canary: "1"
       # An old server stops only when its replacement is healthy. If that fails, the old ones stay.
       update_config:
         order: start-first
@@ -56,6 +58,17 @@ services:
       rollback_config:
         order: start-first
         monitor: 1s
+
+  report:
+    <<: *app
+    command: python3 report.py
+    deploy:
+      mode: replicated-job
+      labels:
+        swarm.schedule: "30 2 * * *"
+        swarm.schedule.timezone: Europe/Berlin
+      restart_policy:
+        max_attempts: 3
 
 secrets:
   db_password:

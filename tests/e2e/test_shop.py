@@ -83,6 +83,8 @@ def check_releases(cluster: Cluster, scratch: Path, command: str) -> None:
     with send_customers(addresses) as visits:
         shop.edit("app/web.py", '"The shop"', '"Good"')
         assert shop.release(builds=True)[0] == APP
+        until(lambda: {"The shop", "Good"} == {read_title(addresses[0]) for _ in range(10)})
+        cluster.do("stack", "promote", "shop")
         await_title(addresses, "Good")
         good = cluster.do("stack", "history", "-q", "shop").split()[0]
 
@@ -97,6 +99,7 @@ def check_releases(cluster: Cluster, scratch: Path, command: str) -> None:
         shop.edit("app/web.py", '"Good"', '"Slow"')
         shop.edit("app/web.py", "SELECT id FROM products", "SELECT id FROM offers")
         assert shop.release(builds=True)[0] == APP
+        cluster.do("stack", "promote", "shop")
         await_title(addresses, "Slow")
         servers = cluster.running("shop_web")
 
@@ -129,6 +132,8 @@ def check_releases(cluster: Cluster, scratch: Path, command: str) -> None:
     assert "Bad" not in visits.titles
     assert count_sold(addresses[0]) == len(visits.orders) > 0
     assert cluster.running("shop_db") == database
+    cluster.do("service", "run", "shop_report")
+    assert f"Honey: {len(visits.orders)} sold" in cluster.do("service", "logs", "shop_report")
 
 
 def test_bad_releases_of_the_shop_fail_no_request(clusters: Clusters, tmp_path: Path) -> None:

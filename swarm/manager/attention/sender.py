@@ -33,7 +33,7 @@ async def send_message(url: str, title: str, body: str, kind: str = "info") -> s
 
     `kind` is "info", "success" or "failure". Receivers show it as a colour or an icon.
     """
-    pipe, command = asyncio.subprocess.PIPE, (sys.executable, "-m", __name__)
+    pipe, command = asyncio.subprocess.PIPE, (sys.executable, "-P", "-m", __name__)
     try:
         child = await asyncio.create_subprocess_exec(
             *command, stdin=pipe, stdout=pipe, stderr=asyncio.subprocess.DEVNULL

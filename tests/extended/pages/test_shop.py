@@ -35,6 +35,7 @@ def test_release_of_the_shop_avoids_a_full_disk() -> None:
         with shop.ordering():
             shop.check_orders()
             anywhere = "--constraint-rm 'node.role == manager' --replicas 3 --force"
+            lab.swarmctl("service update -q --label-rm swarm.canary shop_web")
             lab.swarmctl(f"service update -q {anywhere} shop_web")
             shop.check_orders()
         assert {task.node.name for task in lab.wait_for_tasks("shop_web", 3)} == {"n1", "n2"}

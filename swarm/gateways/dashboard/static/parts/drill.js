@@ -33,7 +33,7 @@ export function ClusterDrill() {
 /** A button that drills the loss of one node, and the result. */
 export function NodeDrill({ node }) {
   const [runs, setRuns] = useState(0);
-  const [loss, setLoss] = useState(null);
+  const [loss, setLoss] = useState(/** @type {any} */ (null));
   const error = useStream("Drill", runs ? { node: node.id } : null, setLoss, () => setLoss(null), runs);
   const health = loss?.findings.some(isFatal)
     ? { level: "bad", text: `Something would stay down without ${node.name}.` }
