@@ -83,6 +83,12 @@ def _parse_overlap(text: str) -> str:
     return text
 
 
+def _parse_auto_switch(text: str) -> str:
+    if text not in ("auto", "true", "false"):
+        raise ValueError("it must be auto, true or false")
+    return text
+
+
 def _parse_names(text: str) -> frozenset[str]:
     return frozenset(name.strip().rstrip("/") for name in text.split(","))
 
@@ -107,6 +113,8 @@ SCHEDULE_TIMEZONE = Setting("swarm.schedule.timezone", "UTC", load_zone, "Europe
 SCHEDULE_OVERLAP = Setting("swarm.schedule.overlap", "skip", _parse_overlap, modes=_JOBS)
 # A run that was missed starts at most this late.
 SCHEDULE_CATCH_UP = Setting("swarm.schedule.catch-up", "1h", _parse_delay_ns, modes=_JOBS)
+# With "auto", tasks move only if the service has several replicas and a health check.
+REBALANCE = Setting("swarm.rebalance", "auto", _parse_auto_switch, modes=("replicated",))
 
 _SETTINGS: tuple[Setting[Any], ...] = (
     DRILL,
@@ -119,6 +127,7 @@ _SETTINGS: tuple[Setting[Any], ...] = (
     SCHEDULE_TIMEZONE,
     SCHEDULE_OVERLAP,
     SCHEDULE_CATCH_UP,
+    REBALANCE,
 )
 _SETTING_BY_LABEL = {setting.label: setting for setting in _SETTINGS}
 _TOPICS = frozenset(label.split(".")[1] for label in _SETTING_BY_LABEL)

@@ -123,6 +123,7 @@ class Cluster:
                     heartbeat_period_ns=self.scenario.heartbeat_period_ns,
                     task_history_limit=self.scenario.task_history_limit,
                     snapshot_interval=self.scenario.snapshot_interval,
+                    rebalance_after_ns=self.scenario.rebalance_after_ns,
                 )
             ),
             root_certificate_pem=b"root",

@@ -120,6 +120,7 @@ WORKLOADS = {
     "inspections": 3,
     "networks": 3,
     "long_stops": 1,
+    "rebalancing": 3,
 }
 
 
@@ -161,6 +162,10 @@ class Scenario:
     @property
     def has_networks(self) -> bool:
         return "networks" in self.workloads
+
+    @property
+    def rebalance_after_ns(self) -> int:
+        return 1_000_000_000 if "rebalancing" in self.workloads else 0
 
     @property
     def has_host_access(self) -> bool:

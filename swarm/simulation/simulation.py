@@ -122,6 +122,8 @@ def _run_scenario(cluster: Cluster, nemesis: Nemesis) -> None:
     if scenario.workloads & {"volumes", "databases"}:
         spawn(loop, follow_advice(cluster, awaited[-1].done))
     _await_convergence(cluster, lambda: all(process.done.is_set for process in awaited))
+    if scenario.rebalance_after_ns:
+        _await_last_move(cluster)
     _stay_quiet(cluster)
     if scenario.has_networks:
         _restart_idle_agent(cluster)
@@ -145,6 +147,12 @@ def _await_convergence(cluster: Cluster, asked: Callable[[], bool]) -> None:
     raise Violation(
         "the cluster converges", f"{problem}, {CONVERGE_WITHIN_S:g} s after the last fault"
     )
+
+
+def _await_last_move(cluster: Cluster) -> None:
+    """Check that rebalancing comes to an end."""
+    loop, moves, began = cluster.loop, cluster.invariants.moves, cluster.loop.now
+    _await_convergence(cluster, lambda: loop.now > max(began, moves.last_move_at) + QUIET_S)
 
 
 def _restart_idle_agent(cluster: Cluster) -> None:

@@ -12,7 +12,7 @@ from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import node, objects, service, volume_choices
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job, is_per_node, with_replicas
-from swarm.model.settings import MULTI_WRITER, SCHEDULE, has_schedule
+from swarm.model.settings import MULTI_WRITER, REBALANCE, SCHEDULE, has_schedule
 from swarm.model.units import NS_PER_SECOND
 from swarm.simulation import canaries, control, host_access, overlays, specs, volume_removal
 from swarm.simulation.containers import BROKEN_IMAGE, LONG_GRACE_S
@@ -41,6 +41,7 @@ _SHARED_NAMES = ("shared-1", "shared-2")
 _PARTS_OF_NEW_SPEC = (
     *("secrets", "ports", "health_checks", FLAPPING_HEALTH, "long_stops", "global_services"),
     *("jobs", "schedules", "placement", "reservations", HOST_ACCESS, "runs", "volumes", "networks"),
+    "rebalancing",
 )
 
 # A service's ID, version and spec, as a client has read them.
@@ -123,6 +124,7 @@ class Client:
             "placement": [update("placement")],
             "reservations": [update("reservations")],
             "drains": [lambda _: self._change_availability()],
+            "rebalancing": [update("rebalancing"), lambda _: self._bounce_node()],
             "refusals": [lambda _: self._send_doomed()],
             "inspections": [
                 lambda _: inspect_cluster(self._cluster.leader(), self._rng_of("inspections"))
@@ -239,6 +241,9 @@ class Client:
                     specs.draw_schedule(rng, spec)
                 case "runs" if not is_job(spec) and rng.random() < 0.6:
                     specs.draw_run(rng, spec)
+                case "rebalancing" if spec.HasField("replicated"):
+                    choice = rng.choice(("true", "true", "true", "auto", "false"))
+                    spec.annotations.labels[REBALANCE.label] = choice
                 case "placement":
                     specs.draw_placement(rng, spec)
                 case "reservations":
@@ -333,6 +338,19 @@ class Client:
 
         names = list(self._cluster.machines)
         yield from self.change_node(rng.choice(names), change)
+
+    def _bounce_node(self) -> control.Steps:
+        """Drain a node and activate it again, which leaves the services unevenly spread."""
+        name = self._rng_of("rebalancing").choice(list(self._cluster.machines))
+        for availability in (api.NODE_AVAILABILITY_DRAIN, api.NODE_AVAILABILITY_ACTIVE):
+
+            def change(
+                spec: api.NodeSpec, to: api.NodeAvailability.ValueType = availability
+            ) -> None:
+                spec.availability = to
+                spec.ClearField("drain")
+
+            yield from self.change_node(name, change)
 
     def choose_some_volume(self) -> control.Steps:
         """Abandon a random volume, take that back, or choose it over the others of its name."""

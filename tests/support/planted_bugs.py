@@ -222,6 +222,9 @@ BUGS = {
         "a task on a down node stays until its replacement has a node", needs="short_outage"
     ),
     "subnet-hidden-from-all": Bug(CONVERGES, needs="networks"),
+    "moves-for-one-task": Bug(CONVERGES, needs="rebalancing"),
+    "move-stops-first": Bug("a move never lowers the running count", needs="rebalancing"),
+    "data-is-moved": Bug("a move touches no task with data", needs="rebalancing volumes"),
     "subnet-hides-route": Bug("subnets avoid the nodes' routes", needs="networks"),
     "subnet-inside-another": Bug("subnets don't overlap", needs="networks"),
     "templated-volume-pruned": Bug(

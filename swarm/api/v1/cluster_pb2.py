@@ -27,7 +27,7 @@ from swarm.api.v1 import registry_pb2 as swarm_dot_api_dot_v1_dot_registry__pb2
 from swarm.api.v1 import types_pb2 as swarm_dot_api_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aswarm/api/v1/cluster.proto\x12\x0cswarm.api.v1\x1a\x1aswarm/api/v1/network.proto\x1a\x1bswarm/api/v1/registry.proto\x1a\x18swarm/api/v1/types.proto\"\xa8\x02\n\x0b\x43lusterSpec\x12.\n\x0b\x61nnotations\x18\x01 \x01(\x0b\x32\x19.swarm.api.v1.Annotations\x12\x1a\n\x12task_history_limit\x18\x02 \x01(\x03\x12\x1b\n\x13heartbeat_period_ns\x18\x03 \x01(\x03\x12\x1d\n\x15\x63\x65rtificate_expiry_ns\x18\x04 \x01(\x03\x12\x19\n\x11snapshot_interval\x18\x05 \x01(\x04\x12\x15\n\rmax_snapshots\x18\x06 \x01(\x04\x12\x11\n\tauto_lock\x18\x07 \x01(\x08\x12\x1d\n\x15slow_follower_entries\x18\x08 \x01(\x04\x12\x15\n\relection_tick\x18\t \x01(\r\x12\x16\n\x0eheartbeat_tick\x18\n \x01(\r\"g\n\x0e\x43lusterSecrets\x12\x14\n\x0croot_key_pem\x18\x01 \x01(\x0c\x12\x14\n\x0cworker_token\x18\x02 \x01(\t\x12\x15\n\rmanager_token\x18\x03 \x01(\t\x12\x12\n\nunlock_key\x18\x04 \x01(\t\"f\n\x10\x41\x64minCertificate\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0b\n\x03who\x18\x03 \x01(\t\x12\x14\n\x0cissued_at_ns\x18\x04 \x01(\x03\x12\x15\n\rexpires_at_ns\x18\x05 \x01(\x03\"\xf7\x02\n\x07\x43luster\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\'\n\x04spec\x18\x03 \x01(\x0b\x32\x19.swarm.api.v1.ClusterSpec\x12\x1c\n\x14root_certificate_pem\x18\x04 \x01(\x0c\x12-\n\x07secrets\x18\x05 \x01(\x0b\x32\x1c.swarm.api.v1.ClusterSecrets\x12\x13\n\x0bincarnation\x18\x06 \x01(\x04\x12\x15\n\rfeature_level\x18\x07 \x01(\x04\x12:\n\x12\x61\x64min_certificates\x18\x08 \x03(\x0b\x32\x1e.swarm.api.v1.AdminCertificate\x12.\n\x07network\x18\t \x01(\x0b\x32\x1d.swarm.api.v1.NetworkSettings\x12\x30\n\x08registry\x18\x14 \x01(\x0b\x32\x1e.swarm.api.v1.RegistrySettingsb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aswarm/api/v1/cluster.proto\x12\x0cswarm.api.v1\x1a\x1aswarm/api/v1/network.proto\x1a\x1bswarm/api/v1/registry.proto\x1a\x18swarm/api/v1/types.proto\"\xe1\x02\n\x0b\x43lusterSpec\x12.\n\x0b\x61nnotations\x18\x01 \x01(\x0b\x32\x19.swarm.api.v1.Annotations\x12\x1a\n\x12task_history_limit\x18\x02 \x01(\x03\x12\x1b\n\x13heartbeat_period_ns\x18\x03 \x01(\x03\x12\x1d\n\x15\x63\x65rtificate_expiry_ns\x18\x04 \x01(\x03\x12\x19\n\x11snapshot_interval\x18\x05 \x01(\x04\x12\x15\n\rmax_snapshots\x18\x06 \x01(\x04\x12\x11\n\tauto_lock\x18\x07 \x01(\x08\x12\x1d\n\x15slow_follower_entries\x18\x08 \x01(\x04\x12\x15\n\relection_tick\x18\t \x01(\r\x12\x16\n\x0eheartbeat_tick\x18\n \x01(\r\x12 \n\x12rebalance_after_ns\x18\xaa\x01 \x01(\x03H\x00\x88\x01\x01\x42\x15\n\x13_rebalance_after_ns\"g\n\x0e\x43lusterSecrets\x12\x14\n\x0croot_key_pem\x18\x01 \x01(\x0c\x12\x14\n\x0cworker_token\x18\x02 \x01(\t\x12\x15\n\rmanager_token\x18\x03 \x01(\t\x12\x12\n\nunlock_key\x18\x04 \x01(\t\"f\n\x10\x41\x64minCertificate\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0b\n\x03who\x18\x03 \x01(\t\x12\x14\n\x0cissued_at_ns\x18\x04 \x01(\x03\x12\x15\n\rexpires_at_ns\x18\x05 \x01(\x03\"\xf7\x02\n\x07\x43luster\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\'\n\x04spec\x18\x03 \x01(\x0b\x32\x19.swarm.api.v1.ClusterSpec\x12\x1c\n\x14root_certificate_pem\x18\x04 \x01(\x0c\x12-\n\x07secrets\x18\x05 \x01(\x0b\x32\x1c.swarm.api.v1.ClusterSecrets\x12\x13\n\x0bincarnation\x18\x06 \x01(\x04\x12\x15\n\rfeature_level\x18\x07 \x01(\x04\x12:\n\x12\x61\x64min_certificates\x18\x08 \x03(\x0b\x32\x1e.swarm.api.v1.AdminCertificate\x12.\n\x07network\x18\t \x01(\x0b\x32\x1d.swarm.api.v1.NetworkSettings\x12\x30\n\x08registry\x18\x14 \x01(\x0b\x32\x1e.swarm.api.v1.RegistrySettingsb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,11 +35,11 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarm.api.v1.cluster_pb2', 
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_CLUSTERSPEC']._serialized_start=128
-  _globals['_CLUSTERSPEC']._serialized_end=424
-  _globals['_CLUSTERSECRETS']._serialized_start=426
-  _globals['_CLUSTERSECRETS']._serialized_end=529
-  _globals['_ADMINCERTIFICATE']._serialized_start=531
-  _globals['_ADMINCERTIFICATE']._serialized_end=633
-  _globals['_CLUSTER']._serialized_start=636
-  _globals['_CLUSTER']._serialized_end=1011
+  _globals['_CLUSTERSPEC']._serialized_end=481
+  _globals['_CLUSTERSECRETS']._serialized_start=483
+  _globals['_CLUSTERSECRETS']._serialized_end=586
+  _globals['_ADMINCERTIFICATE']._serialized_start=588
+  _globals['_ADMINCERTIFICATE']._serialized_end=690
+  _globals['_CLUSTER']._serialized_start=693
+  _globals['_CLUSTER']._serialized_end=1068
 # @@protoc_insertion_point(module_scope)

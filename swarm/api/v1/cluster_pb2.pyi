@@ -35,6 +35,7 @@ class ClusterSpec(_message.Message):
     SLOW_FOLLOWER_ENTRIES_FIELD_NUMBER: _builtins.int
     ELECTION_TICK_FIELD_NUMBER: _builtins.int
     HEARTBEAT_TICK_FIELD_NUMBER: _builtins.int
+    REBALANCE_AFTER_NS_FIELD_NUMBER: _builtins.int
     task_history_limit: _builtins.int
     """The number of tasks kept per slot, including the current task. Negative keeps all. Default: 5."""
     heartbeat_period_ns: _builtins.int
@@ -54,6 +55,10 @@ class ClusterSpec(_message.Message):
     takes its timing from swarmd's settings.
     """
     heartbeat_tick: _builtins.int
+    rebalance_after_ns: _builtins.int
+    """How long a node must be ready before running tasks move to it, 2 minutes unless set. With 0,
+    they never move.
+    """
     @_builtins.property
     def annotations(self) -> _types_pb2.Annotations: ...
     def __init__(
@@ -69,12 +74,15 @@ class ClusterSpec(_message.Message):
         slow_follower_entries: _builtins.int = ...,
         election_tick: _builtins.int = ...,
         heartbeat_tick: _builtins.int = ...,
+        rebalance_after_ns: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_rebalance_after_ns", b"_rebalance_after_ns", "annotations", b"annotations", "rebalance_after_ns", b"rebalance_after_ns"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["annotations", b"annotations", "auto_lock", b"auto_lock", "certificate_expiry_ns", b"certificate_expiry_ns", "election_tick", b"election_tick", "heartbeat_period_ns", b"heartbeat_period_ns", "heartbeat_tick", b"heartbeat_tick", "max_snapshots", b"max_snapshots", "slow_follower_entries", b"slow_follower_entries", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rebalance_after_ns", b"_rebalance_after_ns", "annotations", b"annotations", "auto_lock", b"auto_lock", "certificate_expiry_ns", b"certificate_expiry_ns", "election_tick", b"election_tick", "heartbeat_period_ns", b"heartbeat_period_ns", "heartbeat_tick", b"heartbeat_tick", "max_snapshots", b"max_snapshots", "rebalance_after_ns", b"rebalance_after_ns", "slow_follower_entries", b"slow_follower_entries", "snapshot_interval", b"snapshot_interval", "task_history_limit", b"task_history_limit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__rebalance_after_ns: _TypeAlias = _typing.Literal["rebalance_after_ns"]  # noqa: Y015
+    _WhichOneofArgType__rebalance_after_ns: _TypeAlias = _typing.Literal["_rebalance_after_ns", b"_rebalance_after_ns"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__rebalance_after_ns) -> _WhichOneofReturnType__rebalance_after_ns | None: ...
 
 Global___ClusterSpec: _TypeAlias = ClusterSpec  # noqa: Y015
 

@@ -236,6 +236,7 @@ class Task(_message.Message):
     RUNNING_AT_NS_FIELD_NUMBER: _builtins.int
     ASSIGNED_GENERIC_FIELD_NUMBER: _builtins.int
     REPLACES_FIELD_NUMBER: _builtins.int
+    REBALANCES_FIELD_NUMBER: _builtins.int
     EVICTED_FIELD_NUMBER: _builtins.int
     ADDRESSES_FIELD_NUMBER: _builtins.int
     STOP_FIELD_NUMBER: _builtins.int
@@ -268,6 +269,10 @@ class Task(_message.Message):
     """The leader's time when the task was recorded as RUNNING. It is 0 before that."""
     replaces: _builtins.str
     """During a rolling drain, the id of the old task that keeps running until this task is up."""
+    rebalances: _builtins.bool
+    """True if the task replaces the old one only to spread the service better. If it can't start, the
+    old task stays.
+    """
     evicted: _builtins.str
     """Explains why the task was evicted from its node. It is not in `status`, which the agent owns."""
     failures: _builtins.int
@@ -332,6 +337,7 @@ class Task(_message.Message):
         running_at_ns: _builtins.int = ...,
         assigned_generic: _abc.Iterable[_types_pb2.GenericResource] | None = ...,
         replaces: _builtins.str = ...,
+        rebalances: _builtins.bool = ...,
         evicted: _builtins.str = ...,
         addresses: _abc.Iterable[_network_pb2.NetworkAddress] | None = ...,
         stop: Global___StopOptions | None = ...,
@@ -345,7 +351,7 @@ class Task(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta", "status", b"status", "stop", b"stop"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "assigned_generic", b"assigned_generic", "by_update", b"by_update", "desired_state", b"desired_state", "evicted", b"evicted", "failing_since_ns", b"failing_since_ns", "failures", b"failures", "hostname", b"hostname", "id", b"id", "meta", b"meta", "node_id", b"node_id", "outgoing", b"outgoing", "replaces", b"replaces", "restarts_at_ns", b"restarts_at_ns", "revision", b"revision", "run", b"run", "running_at_ns", b"running_at_ns", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "start_after_ns", b"start_after_ns", "status", b"status", "stop", b"stop", "stranded_id", b"stranded_id", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "assigned_generic", b"assigned_generic", "by_update", b"by_update", "desired_state", b"desired_state", "evicted", b"evicted", "failing_since_ns", b"failing_since_ns", "failures", b"failures", "hostname", b"hostname", "id", b"id", "meta", b"meta", "node_id", b"node_id", "outgoing", b"outgoing", "rebalances", b"rebalances", "replaces", b"replaces", "restarts_at_ns", b"restarts_at_ns", "revision", b"revision", "run", b"run", "running_at_ns", b"running_at_ns", "service_id", b"service_id", "service_name", b"service_name", "slot", b"slot", "start_after_ns", b"start_after_ns", "status", b"status", "stop", b"stop", "stranded_id", b"stranded_id", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -48,6 +48,7 @@ _SETTINGS = {
     "cert_expiry": "certificate_expiry_ns",
     "dispatcher_heartbeat": "heartbeat_period_ns",
     "max_snapshots": "max_snapshots",
+    "rebalance_after": "rebalance_after_ns",
     "snapshot_interval": "snapshot_interval",
     "task_history_limit": "task_history_limit",
 }
@@ -280,6 +281,11 @@ def leave(session: Session, force: bool) -> None:
 
 @swarm.command("update", help="Update the swarm", unsupported=_UNSUPPORTED_SETTINGS)
 @_setting_flags
+@click.option(
+    "--rebalance-after",
+    type=DURATION,
+    help="Move tasks to a node once it has been ready this long, 0 for never (default 2m0s)",
+)
 @click.pass_context
 def update(ctx: click.Context, **settings: int | None) -> None:
     if all(settings[name] is None for name in _SETTINGS):

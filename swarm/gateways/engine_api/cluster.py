@@ -13,7 +13,7 @@ from swarm.model.docker.cluster import (
     tls_info_to_json,
 )
 from swarm.model.docker.json_values import Json, get_object, get_text
-from swarm.model.docker.preserve_fields import preserve_cluster_fields
+from swarm.model.docker.preserve_fields import merge_cluster_spec
 from swarm.model.messages import copy_with
 
 
@@ -64,8 +64,8 @@ def _update_swarm(request: Request) -> None:
     The update comes first, so that nothing is rotated if the spec is invalid or out of date.
     """
     cluster = request.client.cluster
-    whole = preserve_cluster_fields(request.body, cluster.get().cluster.spec)
-    cluster.update(request.get_int("version"), codec.from_json(api.ClusterSpec, whole))
+    spec = merge_cluster_spec(request.body, cluster.get().cluster.spec)
+    cluster.update(request.get_int("version"), spec)
     worker, manager = request.get_bool("rotateWorkerToken"), request.get_bool("rotateManagerToken")
     if worker or manager:
         cluster.join_tokens(rotate_worker=worker, rotate_manager=manager)

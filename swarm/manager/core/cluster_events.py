@@ -213,6 +213,8 @@ def _task_event(change: StoreChange, task: api.Task, view: View) -> api.ClusterE
         "node": node.description.hostname if node is not None else task.node_id,
         "error": " ".join(task.status.err.split()),
     }
+    if task.rebalances and action == "create":
+        attributes["reason"] = "rebalancing"
     if task.status.container.HasField("exit_code"):
         attributes["exitCode"] = str(task.status.container.exit_code)
     return api.ClusterEvent(

@@ -22,6 +22,7 @@ from swarm.manager.core.orchestrator.drain import Drains
 from swarm.manager.core.orchestrator.global_ import slot_on
 from swarm.manager.core.orchestrator.image_placement import ImagePlacement
 from swarm.manager.core.orchestrator.reaper import prune_releases, prune_revisions
+from swarm.manager.core.orchestrator.rebalance import Rebalancer
 from swarm.manager.core.orchestrator.schedule import Schedules
 from swarm.manager.core.orchestrator.services import (
     clear_slot,
@@ -115,6 +116,7 @@ class Reconciler:
         self._rollouts = Rollouts(autopilot=autopilot)
         self._drains = Drains()
         self._schedules = Schedules(is_enabled=autopilot)
+        self._rebalancer = Rebalancer()
         self._image_placement = ImagePlacement(self._quarantine)
         self._recorder = Recorder(self._quarantine)
         self._isolation = Isolation(
@@ -156,6 +158,7 @@ class Reconciler:
             with self._quarantine.guard(api.TABLE_NODE, node.id):
                 self._scheduler.nodes.put_node(node, (), view)
                 self._orphans.track_node(node)
+                self._rebalancer.track_node(node, now)
                 self._quarantine.retry_marked(node)
         for service in view.services():
             with self._quarantine.guard(api.TABLE_SERVICE, service.id):
@@ -171,6 +174,7 @@ class Reconciler:
     def _start_service(self, service: api.Service, view: View) -> None:
         self._index_service(service.id, view)
         self._schedules.track_service(service.id, view)
+        self._rebalancer.track_service(service.id, view)
         if service.HasField("pending"):
             self._scheduler.reason_changed(service.id)
         spec = view.spec(service.id, service.revision)
@@ -259,7 +263,7 @@ class Reconciler:
         if not self._in_flight:
             self._run_pass(view, now, now_ns, output)
         output.failures += self._isolation.isolate_failed(Draft(view), now_ns)
-        output.next_wakeup = self._next_wakeup(now, now_ns)
+        output.next_wakeup = self._next_wakeup(view, now, now_ns)
         return output
 
     def _detect_clock_step(self, now: float, now_ns: int) -> None:
@@ -283,6 +287,7 @@ class Reconciler:
         with self._quarantine.guard(*subject) as attempt:
             self.liveness.apply_changes((change,), view, now)
             self._dispatch_change(change, view)
+            self._rebalancer.ingest_change(change, view, now)
             if is_lifted and isinstance(row, api.Service):
                 self._isolation.release_service(row.id, view)
             elif isinstance(row, api.Node) and (is_lifted or change.new is None):
@@ -460,6 +465,7 @@ class Reconciler:
     def _load_task(self, task: api.Task, view: View) -> None:
         self._scheduler.task_changed(task, view)
         self._recorder.load_task(task)
+        self._rebalancer.track_task(task, view)
         if is_terminal(task):
             self._scheduler.nodes.record_failure(task)
         elif task.node_id:
@@ -518,6 +524,8 @@ class Reconciler:
         self._release_dependents(ctx)
         self._run_orchestrators(ctx)
         self._schedules.advance_jobs(ctx)
+        if self._autopilot:
+            self._rebalancer.start_moves(ctx, now)
         output.failures += self._isolation.isolate_failed(draft, now_ns)
         self._scheduler.run(draft, now_ns, self._budget.changes)
         self._scheduler.write_reasons(draft)
@@ -594,7 +602,7 @@ class Reconciler:
             if not self._work_queue.has_work:
                 return
 
-    def _next_wakeup(self, now: float, now_ns: int) -> float | None:
+    def _next_wakeup(self, view: View, now: float, now_ns: int) -> float | None:
         """Return when the reconciler should run next, or None if it has to wait for an event."""
         if self._in_flight:
             return None
@@ -608,6 +616,8 @@ class Reconciler:
         at_ns = [at for timer in timers if (at := timer.next_timer_ns()) is not None]
         times = [now + (at - now_ns) / 1e9 for at in at_ns]
         times += [at for at in (self.liveness.next_deadline(), self._members_at) if at is not None]
+        move_at = self._rebalancer.next_wakeup(view, len(self._scheduler.nodes), now)
+        times += [move_at] if self._autopilot and move_at is not None else []
         return max(now, min(times)) if times else None
 
 

@@ -15,6 +15,7 @@ from google.protobuf.message import Message
 
 from swarm import api
 from swarm.model.docker.cluster import cluster_spec_to_json
+from swarm.model.docker.codec import from_json
 from swarm.model.docker.json_values import Json, match_key
 
 # These fields belong to newer Engine API versions, so only some clients send them.
@@ -56,8 +57,8 @@ def preserve_node_fields(spec: api.NodeSpec, current: api.NodeSpec) -> None:
         spec.drain.CopyFrom(current.drain)
 
 
-def preserve_cluster_fields(changes: Json, current: api.ClusterSpec) -> Json:
-    """Merge a client's partial cluster spec into the JSON of the current spec."""
+def merge_cluster_spec(changes: Json, current: api.ClusterSpec) -> api.ClusterSpec:
+    """Return the current spec with the changes in a client's partial cluster spec."""
     whole = cluster_spec_to_json(current)
     for key, value in changes.items():
         name = match_key(whole, key)
@@ -66,7 +67,9 @@ def preserve_cluster_fields(changes: Json, current: api.ClusterSpec) -> Json:
             whole[name] |= {match_key(whole[name], k): v for k, v in section.items()}
         elif value is not None:
             whole[name] = value
-    return whole
+    spec = from_json(api.ClusterSpec, whole)
+    _copy_unset(spec, current, ("rebalance_after_ns",))
+    return spec
 
 
 def _preserve_host_access(container: api.ContainerSpec, before: api.ContainerSpec) -> None:

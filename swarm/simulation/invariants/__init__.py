@@ -25,6 +25,7 @@ from swarm.simulation.invariants.outages import OutageInvariants
 from swarm.simulation.invariants.overlap import OverlapInvariants
 from swarm.simulation.invariants.placement import KeepInPlaceInvariants, PlacementInvariants
 from swarm.simulation.invariants.raft import RaftInvariants
+from swarm.simulation.invariants.rebalancing import MoveInvariants
 from swarm.simulation.invariants.refusals import RejectionInvariants
 from swarm.simulation.invariants.releases import ReleaseInvariants
 from swarm.simulation.invariants.schedules import ScheduleInvariants
@@ -59,6 +60,7 @@ class Invariants:
         self.jobs = JobInvariants(mirror)
         self.schedules = ScheduleInvariants()
         self.drains = DrainInvariants(mirror)
+        self.moves = MoveInvariants(mirror, lambda: cluster.loop.now)
         self.outages = OutageInvariants(mirror, lambda: cluster.loop.now)
         self.expiry = ExpiryInvariants(mirror)
         self.overlap = OverlapInvariants(
@@ -128,6 +130,7 @@ class Invariants:
         for check in (self.files, self.updates, self.jobs, self.overlap, self.history, self.delays):
             check.check_entry(changes)
         self.outages.check_entry(changes)
+        self.moves.check_entry(changes)
         self.releases.check_entry(changes)
         self.canaries.check_entry(changes)
         self.schedules.check_entry(changes)

@@ -87,6 +87,7 @@ class PassContext:
         by_update: bool = False,
         replaces: str = "",
         streak: FailureStreak = _NO_FAILURES,
+        rebalances: bool = False,
     ) -> api.Task:
         """Create a pending task with the revision that `target_revision` returns.
 
@@ -111,6 +112,7 @@ class PassContext:
             restarts_at_ns=restarts_at_ns,
             by_update=by_update,
             replaces=replaces,
+            rebalances=rebalances,
             failures=streak.failures,
             failing_since_ns=streak.since_ns,
         )

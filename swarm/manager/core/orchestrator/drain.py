@@ -17,8 +17,12 @@ from swarm.manager.core.orchestrator.update import Progress, Rollout
 from swarm.manager.core.orchestrator.work_queue import Intent, WorkQueue
 from swarm.manager.core.store import is_down
 from swarm.model import restart
-from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
+from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, slot_key
+from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import in_progress, is_withheld
+
+# A task that hangs while it starts must not keep all other services from being rebalanced.
+_REBALANCING_TIMEOUT_NS = 600 * NS_PER_SECOND
 
 
 class Drains:
@@ -99,10 +103,14 @@ def is_under_way(ctx: PassContext, tasks: Sequence[api.Task]) -> bool:
     )
 
 
-def start_move(ctx: PassContext, service: api.Service, key: SlotKey, old: api.Task) -> None:
+def start_move(
+    ctx: PassContext, service: api.Service, key: SlotKey, old: api.Task, *, rebalances: bool = False
+) -> api.Task:
     """Create a replacement for a task, leaving the old task running for now."""
     restarts = list(old.restarts_at_ns) if old.revision == ctx.target_revision(key) else []
-    ctx.create_task(service, key, api.TASK_STATE_RUNNING, 0, restarts, replaces=old.id)
+    return ctx.create_task(
+        service, key, api.TASK_STATE_RUNNING, 0, restarts, replaces=old.id, rebalances=rebalances
+    )
 
 
 def cancel_move(ctx: PassContext, tasks: Sequence[api.Task]) -> Sequence[api.Task]:
@@ -111,6 +119,8 @@ def cancel_move(ctx: PassContext, tasks: Sequence[api.Task]) -> Sequence[api.Tas
     This happens if the drain was cancelled or the old task has exited permanently.
     """
     new = slots.newest_desired(tasks)
+    if new is not None and new.rebalances:
+        return _cancel_rebalancing(ctx, new, tasks)
     if new is None or new.status.state >= api.TASK_STATE_RUNNING:
         return tasks
     old = next(
@@ -122,6 +132,30 @@ def cancel_move(ctx: PassContext, tasks: Sequence[api.Task]) -> Sequence[api.Tas
         return tasks
     slots.remove_task(ctx, new)
     return [task for task in tasks if task.id != new.id]
+
+
+def _cancel_rebalancing(
+    ctx: PassContext, new: api.Task, tasks: Sequence[api.Task]
+) -> Sequence[api.Task]:
+    """Give up a move that only spreads the service, as soon as anything disturbs it."""
+    old = next((task for task in tasks if task.id == new.replaces), None)
+    if old is None or not is_desired_running(old):
+        return tasks
+    if is_terminal(old) and not slots.gave_up(ctx, old):
+        return tasks  # The new task takes over instead of a restart.
+    key = slot_key(new)
+    if not is_terminal(old) and slots.can_keep_running(ctx, new):
+        if new.status.state == api.TASK_STATE_RUNNING:
+            return tasks
+        deadline_ns = new.meta.created_at_ns + _REBALANCING_TIMEOUT_NS
+        if ctx.now_ns < deadline_ns and new.revision == ctx.target_revision(key):
+            ctx.work_queue.wake_at(key, deadline_ns)
+            return tasks
+    if is_terminal(new):
+        slots.stop_task(ctx, new)  # It stays in the history, which shows why the move failed.
+    else:
+        slots.remove_task(ctx, new)
+    return slots.tasks_of(ctx, key)
 
 
 def _is_drain_cancelled(ctx: PassContext, task: api.Task) -> bool:

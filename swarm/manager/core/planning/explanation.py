@@ -17,6 +17,7 @@ from swarm.manager.core.attention.problems import (
     problems_of_service,
 )
 from swarm.manager.core.dispatcher.liveness import RESTART_GRACE_S
+from swarm.manager.core.orchestrator import rebalance
 from swarm.manager.core.orchestrator.depends_on import waited_for
 from swarm.manager.core.scheduler.demand import NO_DEMAND, Demand, amounts_of, demand_of
 from swarm.manager.core.scheduler.explain import (
@@ -49,7 +50,7 @@ from swarm.model.tasks import (
     slot_key,
     task_name,
 )
-from swarm.model.units import NS_PER_SECOND
+from swarm.model.units import NS_PER_SECOND, format_duration
 from swarm.model.updates import awaits_promotion, describe_canary
 from swarm.model.volumes import describe_volume
 
@@ -156,6 +157,7 @@ def _explain_tasks(
     live = [task for task in tasks if is_desired_running(task)]
     known = [task for task in live if not task.node_id or not is_down(view.node(task.node_id))]
     placed = [task for task in live if is_active(task)][:_PLACED_MAX]
+    outlook = _rebalancing_outlook(view, nodes, placed[0].service_id, now_ns) if placed else ""
     return api.ExplainResponse(
         index=view.store_version,
         name=name,
@@ -163,7 +165,7 @@ def _explain_tasks(
         wanted=len(known),
         waiting=waiting_groups(view, [task for task in live if needs_node(task)], nodes),
         failing=_failing_slots(view, tasks, now_ns)[:_FAILING_MAX],
-        placed=[_placed_task(view, nodes, task, now_ns) for task in sort_tasks(placed)],
+        placed=[_placed_task(view, nodes, task, outlook, now_ns) for task in sort_tasks(placed)],
     )
 
 
@@ -259,8 +261,36 @@ def _filter_by_node(groups: Iterable[api.WaitingTasks], node_id: str) -> list[ap
     return here
 
 
-def _placed_task(view: View, nodes: NodeSet, task: api.Task, now_ns: int) -> api.PlacedTask:
-    reason = _placement_reason(view, nodes, task, now_ns)
+def _rebalancing_outlook(view: View, nodes: NodeSet, service_id: str, now_ns: int) -> str:
+    """Say whether the service's running tasks will move to better nodes, and why not."""
+    service = view.service(service_id)
+    spec = view.spec(service_id, service.revision) if service is not None else None
+    if service is None or spec is None:
+        return ""
+    tasks, after_ns = rebalance.running_tasks(view, service_id), rebalance.rebalance_after_ns(view)
+    if reason := rebalance.why_pinned(spec, tasks):
+        return f"It stays, because {reason}."
+    if not after_ns:
+        return "It stays, because rebalancing is off (swarm update --rebalance-after)."
+    if reason := rebalance.why_busy(view, service, spec, now_ns):
+        return f"It stays for now, because {reason}."
+    ready_ids = {info.node.id for info in nodes if rebalance.takes_tasks(info.node)}
+    move = rebalance.find_move(view, nodes, service, ready_ids, now_ns)
+    if move is None:
+        return "It stays, because a move wouldn't spread the tasks better."
+    newest = (list(view.tasks_of_slot(*slot_key(task)))[-1] for task in tasks)
+    if failed := next((task for task in newest if task.rebalances and is_terminal(task)), None):
+        return (
+            f"It stays until another node becomes ready, because a move to "
+            f"{node_name(view, failed.node_id)} has failed."
+        )
+    return f"Tasks move {format_duration(after_ns)} after a node has become ready."
+
+
+def _placed_task(
+    view: View, nodes: NodeSet, task: api.Task, outlook: str, now_ns: int
+) -> api.PlacedTask:
+    reason = _placement_reason(view, nodes, task, outlook, now_ns)
     of_slot = view.tasks_of_slot(*slot_key(task)) if task.slot else ()
     if (twin := next((t for t in of_slot if _may_linger(view, t)), None)) is not None:
         name = node_name(view, twin.node_id)
@@ -276,7 +306,7 @@ def _placed_task(view: View, nodes: NodeSet, task: api.Task, now_ns: int) -> api
     )
 
 
-def _placement_reason(view: View, nodes: NodeSet, task: api.Task, now_ns: int) -> str:
+def _placement_reason(view: View, nodes: NodeSet, task: api.Task, outlook: str, now_ns: int) -> str:
     own = nodes.get(task.node_id)
     if own is None:
         return "Its node was removed."
@@ -293,6 +323,9 @@ def _placement_reason(view: View, nodes: NodeSet, task: api.Task, now_ns: int) -
         return (
             f"It starts when the previous task has stopped on {hostname_of(where or api.Node())}."
         )
+    old = view.task(task.replaces) if task.rebalances else None
+    if old is not None and is_desired_running(old):
+        return f"It takes over from {node_name(view, old.node_id)}, to spread the tasks better."
     spec = view.spec(task.service_id, task.revision)
     if spec is not None and is_per_node(spec):
         return "The service runs on every node that can run it."
@@ -321,9 +354,7 @@ def _placement_reason(view: View, nodes: NodeSet, task: api.Task, now_ns: int) -
         text += f" Tasks are spread over {', '.join(map(str, demand.preferences))}."
     if today is None or today is own:
         return text
-    return (
-        f"{text} It would start on {hostname_of(today.node)} today, but running tasks don't move."
-    )
+    return f"{text} It would start on {hostname_of(today.node)} today. {outlook}".rstrip()
 
 
 def _still_stopping(view: View, task: api.Task) -> api.Task | None:

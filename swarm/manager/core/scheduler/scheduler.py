@@ -189,6 +189,18 @@ class Scheduler:
             with self._quarantine.guard(api.TABLE_SERVICE, key.service_id):
                 placed += self._run_group(draft, key, now_ns, most - len(placed))
 
+    def assign_task(self, draft: Draft, task: api.Task, node_id: str, now_ns: int) -> bool:
+        """Assign a new task to a node that has room. Return False if a network has no address."""
+        key = self._group_of[task.id]
+        try:
+            self._assign(draft, task, node_id, now_ns)
+        except AddressUnavailable:
+            return False
+        del self._queue[key][task.id]
+        if not self._queue[key]:
+            del self._queue[key]
+        return True
+
     def write_reasons(self, draft: Draft) -> None:
         """Update the messages that say why tasks are pending. Call this after `run`."""
         for service_id in self._reasons:

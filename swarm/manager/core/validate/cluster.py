@@ -31,6 +31,7 @@ ADMIN_CERTIFICATES_MAX = 500
 
 _ADMIN_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
 _HEARTBEAT_PERIOD_MIN_NS = 100_000_000
+_REBALANCE_AFTER_MIN_NS = 1_000_000_000
 _CERTIFICATE_EXPIRY_MIN_NS = 3600 * 1_000_000_000
 
 
@@ -186,5 +187,7 @@ def _check_spec(spec: api.ClusterSpec) -> None:
         raise InvalidRequest("cert-expiry must be at least 1h")
     if spec.heartbeat_period_ns > HEARTBEAT_PERIOD_NS_MAX:
         raise InvalidRequest("dispatcher-heartbeat must be at most 1h")
+    if spec.rebalance_after_ns and spec.rebalance_after_ns < _REBALANCE_AFTER_MIN_NS:
+        raise InvalidRequest("rebalance-after must be at least 1s. Use 0 to turn rebalancing off.")
     if spec.max_snapshots > SNAPSHOTS_KEPT_MAX:
         raise InvalidRequest(f"max-snapshots must be at most {SNAPSHOTS_KEPT_MAX}")

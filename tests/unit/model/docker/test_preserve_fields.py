@@ -9,7 +9,7 @@ from swarm.model.docker import codec
 from swarm.model.docker.json_values import Json
 from swarm.model.docker.node import node_spec_to_json
 from swarm.model.docker.preserve_fields import (
-    preserve_cluster_fields,
+    merge_cluster_spec,
     preserve_node_fields,
     preserve_service_fields,
 )
@@ -124,7 +124,9 @@ def test_omitted_cluster_fields_are_preserved() -> None:
     current = api.ClusterSpec()
     _fill(current)
     said = {"Name": "text", "Labels": {}, "Orchestration": {"TaskHistoryRetentionLimit": 7}}
-    spec = codec.from_json(api.ClusterSpec, preserve_cluster_fields(said | {"Raft": None}, current))
+    current.rebalance_after_ns = 0
+    spec = merge_cluster_spec(said | {"Raft": None}, current)
+    assert spec.HasField("rebalance_after_ns")
     current.task_history_limit = 7
     current.annotations.labels.clear()
     assert spec == current

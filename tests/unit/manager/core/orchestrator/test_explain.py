@@ -188,7 +188,8 @@ def test_placed_task_explains_its_node(cluster) -> None:
     fill(cluster, "a", nano_cpus=CPU)
     (moved,) = ask(cluster, task="web.1").placed
     assert moved.reason == (
-        "All 4 nodes could run it. It would start on d today, but running tasks don't move."
+        "All 4 nodes could run it. It would start on d today. "
+        "It stays, because it has neither a health check nor swarm.rebalance=true."
     )
     cluster.change_node("a", lambda node: setattr(node.spec, "availability", 1))
     (paused,) = ask(cluster, task="web.1").placed
