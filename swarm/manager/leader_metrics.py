@@ -189,7 +189,7 @@ def _count_desired(service: api.Service, spec: api.ServiceSpec, store: Store) ->
     wanted = store.task_count(service.id).wanted
     if is_job(spec) or is_container(spec) or service.run_skipped:
         return wanted
-    desired = desired_tasks(spec, wanted)
+    desired = desired_tasks(service, spec, wanted)
     if spec.task.restart.condition == api.RESTART_CONDITION_ANY:
         return desired
     unfinished = desired - store.completed_slots(service.id, service.task_revision)

@@ -9,7 +9,7 @@ import logging
 import secrets
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import Any, Protocol
@@ -94,6 +94,8 @@ class Manager:
         self.loop_lag_s = 0.0
         # This stays None if the node serves no metrics, so that they cost nothing.
         self.metrics: Recorder | None = None
+        # The owner sets this, because the nodes are reached through objects that need the manager.
+        self.sample_load: Callable[[fx.MeasureLoad], Awaitable[ev.LoadMeasured]] | None = None
         # The sets of reachable Raft members from the last few timer ticks.
         self._reachable_before: deque[frozenset[int]] = deque()
         self.new_rows = NewRows()
@@ -383,6 +385,8 @@ class Manager:
                 self._tasks.spawn(self._save_snapshot(effect))
             case fx.CompactLog(index):
                 self.disk.compact(index)
+            case fx.MeasureLoad():
+                self._tasks.spawn(self._measure_load(effect))
             case fx.Yield():
                 asyncio.get_running_loop().call_soon(self.submit, ev.Resume())
             case fx.Notice(text, error):
@@ -419,6 +423,10 @@ class Manager:
     def _end_session(self, session: AgentSession, reason: str) -> None:
         session.close_reason = reason
         session.outgoing.put_nowait(None)
+
+    async def _measure_load(self, effect: fx.MeasureLoad) -> None:
+        if self.sample_load is not None:
+            self.submit(await self.sample_load(effect))
 
     async def _send_snapshot(self, message: api.Message) -> None:
         pieces = self.disk.files.read_snapshot(message.snapshot.index)

@@ -9,7 +9,7 @@ def is_job(spec: api.ServiceSpec) -> bool:
     return spec.WhichOneof("mode") in ("replicated_job", "global_job")
 
 
-def desired_tasks(spec: api.ServiceSpec, wanted: int) -> int:
+def desired_tasks(service: api.Service, spec: api.ServiceSpec, wanted: int) -> int:
     """Return the desired number of tasks, as shown by `service ls` and Docker's API.
 
     A global service has no replica count, so the caller supplies `wanted`, the number of tasks that
@@ -17,7 +17,7 @@ def desired_tasks(spec: api.ServiceSpec, wanted: int) -> int:
     """
     match spec.WhichOneof("mode"):
         case "replicated":
-            return spec.replicated.replicas
+            return replicas_of(service, spec)
         case "replicated_job":
             return spec.replicated_job.max_concurrent
         case _:
@@ -29,13 +29,18 @@ def is_per_node(spec: api.ServiceSpec) -> bool:
     return spec.WhichOneof("mode") in ("global_service", "global_job")
 
 
-def replicas_of(spec: api.ServiceSpec) -> int:
-    """Return the replica count, or a job's total completions. A global service has 0."""
+def replicas_of(service: api.Service, spec: api.ServiceSpec) -> int:
+    """Return the replica count that is wanted now. Autoscaling may have raised the spec's."""
+    return service.scaled_replicas or replicas_in(spec)
+
+
+def replicas_in(spec: api.ServiceSpec) -> int:
+    """Return the spec's replica count, or a job's total completions. A global service has 0."""
     return spec.replicated.replicas or spec.replicated_job.total_completions
 
 
 def is_scaled_to_zero(spec: api.ServiceSpec) -> bool:
-    return not (is_per_node(spec) or replicas_of(spec))
+    return not (is_per_node(spec) or replicas_in(spec))
 
 
 def drop_inapplicable_settings(spec: api.ServiceSpec) -> None:

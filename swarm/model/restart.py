@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.model import defaults
-from swarm.model.modes import is_job
+from swarm.model.modes import is_job, replicas_of
 from swarm.model.schedules import is_scheduled
 from swarm.model.tasks import SlotKey, has_failed, is_excused, is_terminal, slot_key
 from swarm.model.units import NS_PER_SECOND
@@ -68,7 +68,7 @@ def has_run(service: api.Service, spec: api.ServiceSpec, tasks: Iterable[api.Tas
     ]
     match spec.WhichOneof("mode"):
         case "replicated":
-            return len(done) >= spec.replicated.replicas
+            return len(done) >= replicas_of(service, spec)
         case "replicated_job":
             return len(done) >= spec.replicated_job.total_completions
         case _:

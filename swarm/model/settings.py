@@ -12,9 +12,9 @@ from typing import Any, Generic, TypeVar
 
 from swarm import api
 from swarm.model.cron import load_zone, parse_expression
-from swarm.model.limits import CANARIES_MAX, DURATION_NS_MAX
+from swarm.model.limits import CANARIES_MAX, DURATION_NS_MAX, TASKS_MAX
 from swarm.model.modes import mode_name
-from swarm.model.units import ellipsis, parse_duration
+from swarm.model.units import NS_PER_SECOND, ellipsis, parse_cpus, parse_duration
 
 _Value = TypeVar("_Value")
 _SHOWN_LENGTH_MAX = 80
@@ -22,6 +22,10 @@ _SHOWN_LENGTH_MAX = 80
 _TYPO_SIMILARITY = 0.8
 # This add-on for Docker Swarm has labels that only look like a typo.
 _FOREIGN_PREFIX = "swarm.autoscaler"
+# An idle program with a health check can use this much.
+_TARGET_NANO_CPUS_MIN = 10_000_000
+# The leader keeps a number for each sample of this period.
+_WINDOW_NS_MAX = 24 * 3600 * NS_PER_SECOND
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +93,26 @@ def _parse_auto_switch(text: str) -> str:
     return text
 
 
+def _parse_target_nano_cpus(text: str) -> int:
+    nano_cpus = parse_cpus(text)
+    if nano_cpus < _TARGET_NANO_CPUS_MIN:
+        raise ValueError("it must be at least 0.01")
+    return nano_cpus
+
+
+def _parse_replicas(text: str) -> int:
+    if not (text.isdecimal() and len(text) < _SHOWN_LENGTH_MAX and 1 <= int(text) <= TASKS_MAX):
+        raise ValueError(f"it must be a number from 1 to {TASKS_MAX}")
+    return int(text)
+
+
+def _parse_window_ns(text: str) -> int:
+    window_ns = _parse_delay_ns(text)
+    if window_ns > _WINDOW_NS_MAX:
+        raise ValueError("it must be at most 24h")
+    return window_ns
+
+
 def _parse_names(text: str) -> frozenset[str]:
     return frozenset(name.strip().rstrip("/") for name in text.split(","))
 
@@ -115,6 +139,14 @@ SCHEDULE_OVERLAP = Setting("swarm.schedule.overlap", "skip", _parse_overlap, mod
 SCHEDULE_CATCH_UP = Setting("swarm.schedule.catch-up", "1h", _parse_delay_ns, modes=_JOBS)
 # With "auto", tasks move only if the service has several replicas and a health check.
 REBALANCE = Setting("swarm.rebalance", "auto", _parse_auto_switch, modes=("replicated",))
+# The CPUs that each task should use on average. This label turns autoscaling on.
+AUTOSCALE_CPU = Setting("swarm.autoscale.cpu", "", _parse_target_nano_cpus, "0.5", ("replicated",))
+AUTOSCALE_MIN = Setting("swarm.autoscale.min", "1", _parse_replicas, modes=("replicated",))
+AUTOSCALE_MAX = Setting("swarm.autoscale.max", "", _parse_replicas, "10", ("replicated",))
+# The load must stay low for this long before tasks are removed.
+AUTOSCALE_DOWN_AFTER = Setting(
+    "swarm.autoscale.down-after", "5m", _parse_window_ns, modes=("replicated",)
+)
 
 _SETTINGS: tuple[Setting[Any], ...] = (
     DRILL,
@@ -128,6 +160,10 @@ _SETTINGS: tuple[Setting[Any], ...] = (
     SCHEDULE_OVERLAP,
     SCHEDULE_CATCH_UP,
     REBALANCE,
+    AUTOSCALE_CPU,
+    AUTOSCALE_MIN,
+    AUTOSCALE_MAX,
+    AUTOSCALE_DOWN_AFTER,
 )
 _SETTING_BY_LABEL = {setting.label: setting for setting in _SETTINGS}
 _TOPICS = frozenset(label.split(".")[1] for label in _SETTING_BY_LABEL)

@@ -32,6 +32,7 @@ from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import RandomIds
 from swarm.manager.errors import Unavailable
 from swarm.manager.image_nodes import ImageNodes
+from swarm.manager.load_sampler import sample_load
 from swarm.manager.logs import LogBroker
 from swarm.manager.manager import Manager, RemovedFromCluster
 from swarm.manager.rehearsals import Rehearsals
@@ -103,6 +104,8 @@ class ManagerServer:
         self._logs = LogBroker(self.manager, self._open_channel)
         self._attached = AttachBroker(self.manager, self._open_channel)
         agents = Agents(self.manager, self._open_node_channel)
+        usages = Usages(agents)
+        self.manager.sample_load = partial(sample_load, usages)
         self._image_nodes = ImageNodes(self.manager, agents, self._bundle)
         self._background = Background()
         rehearsals = Rehearsals(self.manager)
@@ -116,7 +119,7 @@ class ManagerServer:
             attached=self._attached,
             image_nodes=self._image_nodes,
             agents=agents,
-            usages=Usages(agents),
+            usages=usages,
             node_volumes=NodeVolumes(agents),
             rehearsals=rehearsals,
             problems=problems,

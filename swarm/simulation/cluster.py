@@ -13,6 +13,7 @@ from swarm.manager.core.validate import cluster as bootstrap
 from swarm.simulation.containers import Behaviour
 from swarm.simulation.disk import Disk
 from swarm.simulation.invariants import Invariants
+from swarm.simulation.load import Loads
 from swarm.simulation.loop import EPOCH_NS, Clock, Loop
 from swarm.simulation.machine import Machine
 from swarm.simulation.manager_host import ManagerHost
@@ -40,6 +41,7 @@ class Cluster:
         self.network_rng = self.streams.of("streams")
         share = _POISONED_SHARE if POISON in scenario.faults else 0.0
         self.poison = Poison(scenario.seed, share)
+        self.loads = Loads(self)
         self.invariants = Invariants(self)
         self.container_user = ContainerUser(self)
         self.receiver = Receiver(self)

@@ -12,7 +12,7 @@ from swarm.manager.core.scheduler.constraint import matches, parse_all
 from swarm.manager.core.scheduler.demand import amounts_of, demand_of, names_of
 from swarm.manager.core.store import Store, View
 from swarm.model.containers import is_container
-from swarm.model.modes import is_job
+from swarm.model.modes import is_job, replicas_of
 from swarm.model.schedules import is_run_active, is_scheduled
 from swarm.model.tasks import SlotKey, has_failed, is_desired_running, is_terminal, slot_key
 from swarm.model.updates import in_progress, is_paused
@@ -96,7 +96,9 @@ def _tasks_problem(cluster: Cluster, store: Store) -> str | None:
         if is_container(spec):
             if problem := cluster.container_user.find_problem(store, service, spec):
                 return f"container {service.name} {problem}"
-        elif problem := _service_problem(service, spec, store):
+        elif problem := _service_problem(service, spec, store) or cluster.loads.find_problem(
+            service, spec
+        ):
             return problem
     for task in store.tasks():
         if not is_desired_running(task) and not is_terminal(task):
@@ -149,7 +151,7 @@ def _service_problem(service: api.Service, spec: api.ServiceSpec, store: Store) 
             return f"{name} shares its slot"
         running[slot] = task
     is_global = spec.WhichOneof("mode") == "global_service"
-    expected = len(_open_nodes(store)) if is_global else spec.replicated.replicas
+    expected = len(_open_nodes(store)) if is_global else replicas_of(service, spec)
     if len(running) != expected:
         return f"service {service.name} has {len(running)} of {expected} tasks"
     return None

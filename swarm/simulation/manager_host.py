@@ -263,6 +263,9 @@ class ManagerHost(Restartable):
                 self._save_snapshot(effect)
             case fx.CompactLog(index):
                 self.disk.compact(index)
+            case fx.MeasureLoad():
+                answer = self.cluster.loads.measure_tasks(effect, self.store)
+                self.call_later(0.01, self.submit, answer)
             case fx.Yield():
                 self.call_later(0.0001, self.submit, ev.Resume())
             case fx.Stop(reason):

@@ -121,6 +121,7 @@ WORKLOADS = {
     "networks": 3,
     "long_stops": 1,
     "rebalancing": 3,
+    "autoscaling": 3,
 }
 
 

@@ -14,7 +14,7 @@ from swarm.model.containers import is_container
 from swarm.model.modes import is_job, is_per_node, with_replicas
 from swarm.model.settings import MULTI_WRITER, REBALANCE, SCHEDULE, has_schedule
 from swarm.model.units import NS_PER_SECOND
-from swarm.simulation import canaries, control, host_access, overlays, specs, volume_removal
+from swarm.simulation import canaries, control, host_access, load, overlays, specs, volume_removal
 from swarm.simulation.containers import BROKEN_IMAGE, LONG_GRACE_S
 from swarm.simulation.doomed import draw_doomed
 from swarm.simulation.files import ClientFiles
@@ -41,7 +41,7 @@ _SHARED_NAMES = ("shared-1", "shared-2")
 _PARTS_OF_NEW_SPEC = (
     *("secrets", "ports", "health_checks", FLAPPING_HEALTH, "long_stops", "global_services"),
     *("jobs", "schedules", "placement", "reservations", HOST_ACCESS, "runs", "volumes", "networks"),
-    "rebalancing",
+    *("rebalancing", "autoscaling"),
 )
 
 # A service's ID, version and spec, as a client has read them.
@@ -125,6 +125,7 @@ class Client:
             "reservations": [update("reservations")],
             "drains": [lambda _: self._change_availability()],
             "rebalancing": [update("rebalancing"), lambda _: self._bounce_node()],
+            "autoscaling": [update("autoscaling"), update()],
             "refusals": [lambda _: self._send_doomed()],
             "inspections": [
                 lambda _: inspect_cluster(self._cluster.leader(), self._rng_of("inspections"))
@@ -244,6 +245,10 @@ class Client:
                 case "rebalancing" if spec.HasField("replicated"):
                     choice = rng.choice(("true", "true", "true", "auto", "false"))
                     spec.annotations.labels[REBALANCE.label] = choice
+                case "autoscaling" if spec.HasField("replicated") and not spec.HasField(
+                    "remove_after_ns"
+                ):
+                    load.draw_autoscaling(rng, spec)
                 case "placement":
                     specs.draw_placement(rng, spec)
                 case "reservations":
@@ -429,6 +434,7 @@ class Client:
                 # replicated one.
                 if spec.replicated.replicas > _REPLICAS_AT_REST:
                     spec.replicated.replicas = _REPLICAS_AT_REST
+                load.limit_autoscaling(spec, _REPLICAS_AT_REST)
                 specs.fix_image(spec)
                 overlays.leave_small_network(spec)
                 specs.relax_max_replicas(spec)

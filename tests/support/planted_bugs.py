@@ -222,6 +222,10 @@ BUGS = {
         "a task on a down node stays until its replacement has a node", needs="short_outage"
     ),
     "subnet-hidden-from-all": Bug(CONVERGES, needs="networks"),
+    "silence-counts-as-idle": Bug(
+        "autoscaling removes no task that the load needs", needs="autoscaling"
+    ),
+    "deployment-resets-count": Bug("a deployment keeps the scaled count", needs="autoscaling"),
     "moves-for-one-task": Bug(CONVERGES, needs="rebalancing"),
     "move-stops-first": Bug("a move never lowers the running count", needs="rebalancing"),
     "data-is-moved": Bug("a move touches no task with data", needs="rebalancing volumes"),

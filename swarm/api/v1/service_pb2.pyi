@@ -1597,6 +1597,9 @@ class Service(_message.Message):
     RESERVED_ADDRESSES_FIELD_NUMBER: _builtins.int
     TRANSITION_FIELD_NUMBER: _builtins.int
     START_ERROR_FIELD_NUMBER: _builtins.int
+    SCALED_REPLICAS_FIELD_NUMBER: _builtins.int
+    SCALING_REASON_FIELD_NUMBER: _builtins.int
+    NEEDS_MORE_REPLICAS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     name: _builtins.str
     """The name is unique among services."""
@@ -1632,6 +1635,14 @@ class Service(_message.Message):
     """Only containers have a transition."""
     start_error: _builtins.str
     """Explains why the container's latest start failed."""
+    scaled_replicas: _builtins.int
+    """The number of replicas that an autoscaled service should have. If it is 0, the spec's number
+    applies.
+    """
+    scaling_reason: _builtins.str
+    """The load at the latest decision of autoscaling, as a clause for users."""
+    needs_more_replicas: _builtins.bool
+    """True while the load needs more replicas than swarm.autoscale.max allows."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -1700,10 +1711,13 @@ class Service(_message.Message):
         reserved_addresses: _abc.Iterable[_builtins.str] | None = ...,
         transition: Global___Transition.ValueType = ...,
         start_error: _builtins.str = ...,
+        scaled_replicas: _builtins.int = ...,
+        scaling_reason: _builtins.str = ...,
+        needs_more_replicas: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "meta", b"meta", "pending", b"pending", "quarantine", b"quarantine", "run", b"run", "schedule", b"schedule", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "meta", b"meta", "name", b"name", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "schedule", b"schedule", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "canary", b"canary", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "pending", b"pending", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "registry_auth", b"registry_auth", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

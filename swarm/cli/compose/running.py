@@ -18,7 +18,7 @@ from swarm.cli.compose.stop import end_tasks, timeout_option
 from swarm.cli.container.attach import attach_to_running, detach_keys_option
 from swarm.cli.container.exec import exec_in_task
 from swarm.cli.framework.command import docker_command
-from swarm.cli.framework.errors import CliError, act_on_each
+from swarm.cli.framework.errors import CliError, act_on_each, print_warnings
 from swarm.cli.framework.flags import INT, STRING, docker_bool_option, ignored_option, list_option
 from swarm.cli.service.change_flags import wait_timeout_flag
 from swarm.cli.service.create import read_env_flags
@@ -42,7 +42,7 @@ from swarm.client.operations.services import (
 from swarm.compose.stack import Stack
 from swarm.model.containers import Container
 from swarm.model.detach_keys import DetachKeys
-from swarm.model.modes import replicas_of
+from swarm.model.modes import replicas_in
 from swarm.model.stacks import stack_of
 
 _COUNT = re.compile("[0-9]{1,9}")
@@ -100,10 +100,12 @@ def scale(options: ComposeOptions, scales: tuple[str, ...]) -> None:
     states = options.require_states(tuple(wanted))
     client, name_by_short = options.session.client, {s.short_name: s.name for s in states}
     startup = Startup(_read_project(client, states), quiet=True, scaling=True)
-    act_on_each(
-        name_by_short,
-        lambda short: scale_service(client, name_by_short[short], _scale_to(wanted[short])),
-    )
+
+    def scale_one(short: str) -> None:
+        answer = scale_service(client, name_by_short[short], _scale_to(wanted[short]))
+        print_warnings(answer.warnings)
+
+    act_on_each(name_by_short, scale_one)
     startup.wait(client, name_by_short.values())
     if emptied := [state.view.service.id for state in states if not wanted[state.short_name]]:
         check_stopped(client.tasks.list(service_ids=emptied))
@@ -134,7 +136,7 @@ def _start_changes(stack: Stack, states: Sequence[ServiceState]) -> dict[str, Ch
 
     A service that was scaled to zero gets the replica count from the Compose file.
     """
-    replicas = {spec.annotations.name: replicas_of(spec) for spec in stack.services}
+    replicas = {spec.annotations.name: replicas_in(spec) for spec in stack.services}
     return {
         state.name: force_update if state.is_finished else _scale_to(replicas[state.name])
         for state in states

@@ -14,7 +14,7 @@ from swarm.model.docker.service import readable_spec_to_json, service_to_json
 def _get_readable_json(client: Client, reference: str) -> Json:
     view = client.services.get(reference)
     shown = service_to_json(view)
-    shown["Spec"] |= readable_spec_to_json(view.spec)
+    shown["Spec"] |= readable_spec_to_json(view.spec) | {"Mode": shown["Spec"]["Mode"]}
     return shown
 
 

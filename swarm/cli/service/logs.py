@@ -19,6 +19,7 @@ from swarm.cli.framework.session import Session
 from swarm.client import Client, NotFoundError
 from swarm.client.operations.logs import follow_logs, log_options
 from swarm.client.operations.names import hostnames
+from swarm.model.autoscaling import most_replicas
 from swarm.model.times import fixed_nano
 from swarm.model.units import truncate_id
 
@@ -155,7 +156,7 @@ def _slot_width(client: Client, reference: str) -> int:
     Raise CliError if there is no such service or task.
     """
     with suppress(NotFoundError):
-        return len(str(client.services.get(reference).spec.replicated.replicas))
+        return len(str(most_replicas(client.services.get(reference).spec)))
     with suppress(NotFoundError):
         return len(str(client.tasks.get(reference).task.slot))
     raise CliError(f"no such task or service: {reference}")

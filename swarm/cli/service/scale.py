@@ -15,6 +15,7 @@ from swarm.cli.service.wait import show_progress
 from swarm.client import SwarmError
 from swarm.client.operations.deployment_monitor import describe_halted_update
 from swarm.client.operations.services import plan_change, scale_service, scale_to
+from swarm.model.modes import replicas_of
 
 
 @docker_command(
@@ -53,7 +54,10 @@ def scale(
             errors.append(f"{name}: {error.message}")
             continue
         done.append((name, answer.service))
-        click.echo(f"{name} scaled to {replicas}")
+        if (count := replicas_of(answer.service.service, answer.service.spec)) == replicas:
+            click.echo(f"{name} scaled to {replicas}")
+        else:
+            click.echo(f"{name} is autoscaled to {count}")
         print_warnings(answer.warnings)
         print_warnings(describe_halted_update(answer.service.service) if detach else ())
     for name, view in () if detach else done:

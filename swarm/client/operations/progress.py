@@ -95,7 +95,7 @@ def check_convergence(
     all_tasks, name = _without_earlier_runs(service.service, tasks), service.service.name
     as_job = must_complete or is_job(service.spec)
     if service.service.run_skipped:
-        total = replicas_of(service.spec)
+        total = replicas_of(service.service, service.spec)
         return Convergence(ServiceProgress(total, total, job=True), converged=True)
     if any_version:
         left_as_is = {task.id for task in all_tasks}
@@ -183,7 +183,7 @@ def _check_service(
     done = [task for task in over if _ran_once(service, task)]
     shown = sorted([*current, *done], key=lambda task: (task.slot, task.node_id))
     slots_in_use = {slot_key(task) for task in (*wanted, *done)}
-    total = desired_tasks(service.spec, len(slots_in_use))
+    total = desired_tasks(service.service, service.spec, len(slots_in_use))
     running = sum(task.status.state == api.TASK_STATE_RUNNING for task in current)
     slots = _slot_views(
         shown, total, is_global, _exit_reasons(of_spec) | _stopping_slots(all_tasks)
@@ -291,7 +291,7 @@ def check_job(service: api.ServiceView, tasks: Iterable[api.Task]) -> Convergenc
     of_iteration = [task for task in tasks if is_of_current_run(service.service, task)]
     per_node = is_per_node(service.spec)
     current = furthest_per_slot(of_iteration)
-    total = len(current) if per_node else replicas_of(service.spec)
+    total = len(current) if per_node else replicas_of(service.service, service.spec)
     complete = sum(task.status.state == api.TASK_STATE_COMPLETE for task in current)
     active = [
         task

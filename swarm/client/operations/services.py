@@ -7,7 +7,8 @@ from collections.abc import Callable
 from swarm import api
 from swarm.client import Client, SwarmError
 from swarm.client.connection import retry_on_conflict
-from swarm.model.modes import is_per_node, with_replicas
+from swarm.model.autoscaling import policy_of, warn_of_ignored_count
+from swarm.model.modes import is_per_node, is_scaled_to_zero, with_replicas
 from swarm.model.stacks import EMPTY_STACK_NAME, stack_of
 
 _NOT_SCALABLE = "scale can only be used with replicated or replicated-job mode"
@@ -42,7 +43,7 @@ def change_service(
 def scale_service(
     client: Client, reference: str, change: Change, check_index: int | None = None
 ) -> api.UpdateServiceResponse:
-    """Apply a change from `scale_to`, unless the service already has that many replicas.
+    """Apply a change from `scale_to`, unless the service has that many replicas or is autoscaled.
 
     An update with an identical spec would resume a paused update, and run a job again.
     """
@@ -50,8 +51,9 @@ def scale_service(
     def try_update() -> api.UpdateServiceResponse:
         found = client.services.get(reference)
         spec = change(found.spec)
-        if spec == found.spec:
-            return api.UpdateServiceResponse(service=found)
+        is_autoscaled = policy_of(found.spec) is not None and not is_scaled_to_zero(spec)
+        if spec == found.spec or is_autoscaled:
+            return api.UpdateServiceResponse(service=found, warnings=warn_of_ignored_count(spec))
         request = api.UpdateServiceRequest(
             service_id=found.service.id,
             version=found.service.meta.version,

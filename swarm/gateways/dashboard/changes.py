@@ -17,6 +17,7 @@ from swarm.compose.dialect import Dialect
 from swarm.compose.errors import ComposeError
 from swarm.compose.loader import Loader
 from swarm.compose.stack import Stack
+from swarm.model.autoscaling import warn_of_ignored_count
 from swarm.model.docker.enum_names import AVAILABILITY
 from swarm.model.docker.json_values import Json
 from swarm.model.messages import copy_with
@@ -65,7 +66,8 @@ def apply_change(client: Client, change: Change) -> None:
 
 
 def _scale_service(client: Client, asked: Json) -> Change:
-    return Change(services.plan_change(client, asked["id"], services.scale_to(asked["replicas"])))
+    planned = services.plan_change(client, asked["id"], services.scale_to(asked["replicas"]))
+    return Change(planned, warn_of_ignored_count(planned.update_service.spec))
 
 
 def _replace_image(client: Client, asked: Json) -> Change:

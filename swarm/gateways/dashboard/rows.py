@@ -10,6 +10,7 @@ from collections import defaultdict
 from typing import Any
 
 from swarm import api
+from swarm.model.autoscaling import describe_autoscaling
 from swarm.model.conditions import conditions_of, describe_condition, is_blocked
 from swarm.model.containers import is_container
 from swarm.model.docker.enum_names import (
@@ -145,6 +146,8 @@ def _service_row(service: api.Service) -> Json:
             for port, published, target in group_ports(service.ports)
         ],
         "pending": service.pending.message,
+        "scaledReplicas": service.scaled_replicas,
+        "autoscaling": describe_autoscaling(service),
         "isHeld": service.held,
         "isIdle": is_idle(service),
         "schedule": describe_schedule(service),

@@ -11,6 +11,7 @@ from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import random_name
 from swarm.gateways.engine_api.protocol import Request, Response, Route
 from swarm.gateways.engine_api.registries import LOGIN_HEADER
+from swarm.model.autoscaling import warn_of_ignored_count
 from swarm.model.containers import is_container
 from swarm.model.docker.json_values import ApiError, Json
 from swarm.model.docker.preserve_fields import preserve_service_fields
@@ -72,6 +73,9 @@ def _update_service(request: Request) -> Json:
     else:
         message.spec.CopyFrom(updated_spec(request.body, current.spec))
     warnings = _keep_digest_if_unreachable(request.client, message, current.spec)
+    if message.spec.replicated == current.spec.replicated:
+        # The manager sees no change here, but Docker's clients have read the scaled count.
+        warnings += warn_of_ignored_count(message.spec, current.desired_tasks)
     _pin_as_written(request.client, message.spec.task.container)
     warnings += request.client.services.update(message).warnings
     return {"Warnings": warnings or None}

@@ -13,8 +13,10 @@ from swarm.manager.core.scheduler.explain import describe_port_faults, why_no_no
 from swarm.manager.core.store import Ids, redacted
 from swarm.manager.core.validate import resolve, service
 from swarm.manager.core.validate.node_support import why_no_network
+from swarm.model.autoscaling import warn_of_ignored_count
+from swarm.model.defaults import REPLICAS
 from swarm.model.login import restrict_to_registry
-from swarm.model.modes import is_per_node
+from swarm.model.modes import is_per_node, replicas_in
 
 # Services are listed in smaller batches than other objects, because each one contains both its
 # current and its previous spec.
@@ -33,6 +35,7 @@ class ServiceMethods(ControlRequests):
 
         created = self._current_view(await self.create_object(request.request_id, build))
         warnings = service.find_warnings(self.store, created.spec)
+        warnings += warn_of_ignored_count(request.spec, REPLICAS, created.desired_tasks)
         return api.CreateServiceResponse(service=created, warnings=warnings)
 
     async def GetService(
@@ -91,9 +94,14 @@ class ServiceMethods(ControlRequests):
             service.attach_login(transaction, _login_to_store(request))
             return transaction
 
+        before = self.store.service(request.service_id) or api.Service()
+        old_spec = self.store.spec(before.id, before.revision) or api.ServiceSpec()
         await self.commit(request.request_id, build)
         updated = self._current_view(request.service_id)
         warnings = service.find_warnings(self.store, updated.spec)
+        warnings += warn_of_ignored_count(
+            request.spec, replicas_in(old_spec), before.scaled_replicas, updated.desired_tasks
+        )
         return api.UpdateServiceResponse(service=updated, warnings=warnings)
 
     @on_leader

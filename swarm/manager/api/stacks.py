@@ -12,7 +12,10 @@ from swarm.manager.core.validate.node_support import warn_of_missing_names
 from swarm.manager.core.validate.release_result import specs_of
 from swarm.manager.core.validate.service import find_warnings_of_all
 from swarm.manager.core.volumes.records import current_spec
+from swarm.model.autoscaling import warn_of_ignored_count
+from swarm.model.defaults import REPLICAS
 from swarm.model.login import restrict_to_registry
+from swarm.model.modes import replicas_in
 
 
 class StackMethods(ControlRequests):
@@ -106,6 +109,8 @@ class StackMethods(ControlRequests):
             await self.commit(request.request_id, build)
         specs = [*map(self._stored_spec, request.services)]
         warnings = find_warnings_of_all(self.store, specs)
+        for given, stored in zip(request.services, specs, strict=True):
+            warnings += warn_of_ignored_count(given, REPLICAS, replicas_in(stored))
         warnings += warn_of_unselected_services(
             self.store, request.name, specs, request.unselected_services
         )

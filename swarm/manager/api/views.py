@@ -55,7 +55,7 @@ def service_view(service: api.Service, store: Store) -> api.ServiceView:
         answer.completed_tasks = store.completed_slots(
             service.id, service.task_revision, service.run.number
         )
-    answer.desired_tasks = desired_tasks(answer.spec, count.wanted)
+    answer.desired_tasks = desired_tasks(service, answer.spec, count.wanted)
     if is_scheduled(service) and is_idle(service):
         answer.desired_tasks = 0
     if service.run_skipped and is_job(answer.spec):

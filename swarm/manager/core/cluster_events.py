@@ -7,8 +7,10 @@ from collections.abc import Collection, Iterator, Sequence
 from swarm import api
 from swarm.manager.core.container_events import container_events
 from swarm.manager.core.store import StoreChange, View, noun_of
+from swarm.model.autoscaling import describe_autoscaling
 from swarm.model.conditions import is_blocked, list_kinds
 from swarm.model.containers import is_container
+from swarm.model.modes import replicas_of
 from swarm.model.schedules import describe_left_out, describe_run, is_scheduled, state_name
 from swarm.model.updates import describe_canary, has_canary, is_canary_waiting, was_rolled_back
 
@@ -118,11 +120,13 @@ def _service_diff(old: api.Service | None, new: api.Service, view: View) -> Attr
     if old is None or old is new:
         return {}
     found: Attributes = {}
+    before = view.spec(old.id, old.revision) or api.ServiceSpec()
+    after = view.spec(new.id, new.revision) or api.ServiceSpec()
+    _add_diff(found, "replicas", _replica_count(old, before), _replica_count(new, after))
+    if (scaling := describe_autoscaling(new)) not in ("", describe_autoscaling(old)):
+        found["autoscaling"] = scaling
     if old.revision != new.revision:
         found["revision"] = str(new.revision)
-        before = view.spec(old.id, old.revision) or api.ServiceSpec()
-        after = view.spec(new.id, new.revision) or api.ServiceSpec()
-        _add_diff(found, "replicas", _replica_count(before), _replica_count(after))
         _add_diff(found, "image", before.task.container.image, after.task.container.image)
     _add_diff(found, "updatestate", _update_state(old), _update_state(new))
     if has_canary(old) and not has_canary(new):
@@ -152,8 +156,9 @@ def _run_diff(old: api.Service, new: api.Service) -> Attributes:
     return found
 
 
-def _replica_count(spec: api.ServiceSpec) -> str:
-    return str(spec.replicated.replicas) if spec.HasField("replicated") else ""
+def _replica_count(service: api.Service, spec: api.ServiceSpec) -> str:
+    is_known = spec.HasField("replicated") or service.scaled_replicas
+    return str(replicas_of(service, spec)) if is_known else ""
 
 
 def _update_state(service: api.Service) -> str:

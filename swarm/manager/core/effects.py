@@ -3,7 +3,7 @@
 The caller performs them in order and reports their results as events.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -152,6 +152,13 @@ class Notice:
 
 
 @dataclass(frozen=True, slots=True)
+class MeasureLoad:
+    """Ask the nodes how much CPU time these tasks have used. The reply is `LoadMeasured`."""
+
+    tasks_by_service: Mapping[str, Sequence[api.Task]]
+
+
+@dataclass(frozen=True, slots=True)
 class Yield:
     """Request a `Resume` event after the event loop has handled other work."""
 
@@ -178,6 +185,7 @@ Effect = (
     | Changed
     | MembersChanged
     | RoleChanged
+    | MeasureLoad
     | Notice
     | Yield
     | Stop

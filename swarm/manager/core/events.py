@@ -4,7 +4,7 @@ Events come from the disk, the network and users. The caller generates any rando
 that the state machine stays deterministic.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from swarm import api
@@ -137,8 +137,18 @@ class Relayed:
     batch: api.RelayBatch
 
 
+@dataclass(frozen=True, slots=True)
+class LoadMeasured:
+    """The nodes have answered `MeasureLoad`. Tasks on silent nodes have no usage."""
+
+    tasks_by_service: Mapping[str, Sequence[api.Task]]
+    usages: Sequence[api.TaskUsage]
+
+
 # These events carry external input, so an error in handling one must not crash the manager.
-Request = Propose | SessionMessage | Relayed | SessionOpened | SessionClosed | JoinRaft
+Request = (
+    Propose | SessionMessage | Relayed | SessionOpened | SessionClosed | JoinRaft | LoadMeasured
+)
 # An exception while handling a Raft event ends the process, as Raft's state may be corrupt.
 RaftEvent = (
     Tick

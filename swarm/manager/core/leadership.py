@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from swarm import api
 from swarm.manager.core.consensus import AppliedEntry, Consensus, EntryTooLarge
 from swarm.manager.core.dispatcher.reports import supersedes
-from swarm.manager.core.effects import Effect, JoinAnswer, Notice, Yield
-from swarm.manager.core.events import JoinRaft
+from swarm.manager.core.effects import Effect, JoinAnswer, MeasureLoad, Notice, Yield
+from swarm.manager.core.events import JoinRaft, LoadMeasured
 from swarm.manager.core.membership.roles import ProposeConfChange
 from swarm.manager.core.proposer import NOBODY, Proposer
 from swarm.manager.core.quarantine import Failure, reason_of
@@ -143,6 +143,10 @@ class Leadership:
             self._reconciler.quarantine_objects(failures)
             self._wake_at = float("-inf")
 
+    def record_load(self, event: LoadMeasured) -> None:
+        self._reconciler.autoscaler.record_usages(event.tasks_by_service, event.usages)
+        self._wake_at = float("-inf")
+
     def add_learner(self, event: JoinRaft, now_ns: int, out: list[Effect]) -> None:
         """Propose adding a node as a Raft learner, and reply once the change is applied."""
         node = self.consensus.store.node(event.node_id)
@@ -189,6 +193,8 @@ class Leadership:
         self._proposals.extend(_Proposal(transactions) for transactions in output.proposals)
         out.extend(Notice(text) for text in output.notices)
         out.extend(failure.to_notice(self.consensus.store) for failure in output.failures)
+        if output.to_measure:
+            out.append(MeasureLoad(output.to_measure))
         self._change_membership(output, out)
 
     def _restart_if_failed(self, now: float, out: list[Effect]) -> None:

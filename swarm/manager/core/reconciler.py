@@ -17,6 +17,7 @@ from swarm.manager.core.dispatcher.node_rows import NodeRows
 from swarm.manager.core.isolation import Isolation
 from swarm.manager.core.membership.roles import Membership, ProposeConfChange, TransferLeadership
 from swarm.manager.core.orchestrator import node_rules
+from swarm.manager.core.orchestrator.autoscale import Autoscaler, TasksByService
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.drain import Drains
 from swarm.manager.core.orchestrator.global_ import slot_on
@@ -83,6 +84,8 @@ class ReconcilerOutput:
     notices: list[str] = field(default_factory=list[str])
     # Objects that were put in quarantine.
     failures: list[Failure] = field(default_factory=list[Failure])
+    # The caller measures these tasks, and passes the result to `Autoscaler.record_usages`.
+    to_measure: TasksByService = field(default_factory=dict[str, Sequence[api.Task]])
     # The monotonic time at which to call `handle` again, even if the store hasn't changed.
     next_wakeup: float | None = None
 
@@ -117,6 +120,7 @@ class Reconciler:
         self._drains = Drains()
         self._schedules = Schedules(is_enabled=autopilot)
         self._rebalancer = Rebalancer()
+        self.autoscaler = Autoscaler()
         self._image_placement = ImagePlacement(self._quarantine)
         self._recorder = Recorder(self._quarantine)
         self._isolation = Isolation(
@@ -408,6 +412,7 @@ class Reconciler:
             old is None
             or old.revision != new.revision
             or old.run != new.run
+            or old.scaled_replicas != new.scaled_replicas
             or old.held != new.held
             or old.held_since_version != new.held_since_version
             or old.transition != new.transition
@@ -426,6 +431,7 @@ class Reconciler:
                     self._work_queue.add_slot(key)
 
     def _index_service(self, service_id: str, view: View) -> None:
+        self.autoscaler.track_service(service_id, view)
         service = view.service(service_id)
         spec = view.spec(service_id, service.revision) if service is not None else None
         if service is not None and spec is not None and service.held:
@@ -525,6 +531,8 @@ class Reconciler:
         self._run_orchestrators(ctx)
         self._schedules.advance_jobs(ctx)
         if self._autopilot:
+            self.autoscaler.scale_services(ctx, now)
+            output.to_measure = self.autoscaler.pop_due_tasks(view, now)
             self._rebalancer.start_moves(ctx, now)
         output.failures += self._isolation.isolate_failed(draft, now_ns)
         self._scheduler.run(draft, now_ns, self._budget.changes)
@@ -616,8 +624,9 @@ class Reconciler:
         at_ns = [at for timer in timers if (at := timer.next_timer_ns()) is not None]
         times = [now + (at - now_ns) / 1e9 for at in at_ns]
         times += [at for at in (self.liveness.next_deadline(), self._members_at) if at is not None]
-        move_at = self._rebalancer.next_wakeup(view, len(self._scheduler.nodes), now)
-        times += [move_at] if self._autopilot and move_at is not None else []
+        if self._autopilot:
+            move_at = self._rebalancer.next_wakeup(view, len(self._scheduler.nodes), now)
+            times += [at for at in (move_at, self.autoscaler.next_wakeup(now)) if at is not None]
         return max(now, min(times)) if times else None
 
 

@@ -200,6 +200,9 @@ class ManagerCore:
             case ev.SessionClosed():
                 self._node_id_by_session.pop(event.session_id, None)
                 self.sessions.close_session(event.session_id)
+            case ev.LoadMeasured():
+                if self._leadership is not None:
+                    self._leadership.record_load(event)
             case ev.JoinRaft() if self._leadership is not None:
                 self._leadership.add_learner(event, now_ns, out)
             case ev.JoinRaft():

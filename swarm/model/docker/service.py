@@ -33,6 +33,11 @@ def service_to_json(view: api.ServiceView, *, with_status: bool = False) -> Json
     shown["Spec"].setdefault("EndpointSpec", to_json(view.spec.endpoint))
     if view.HasField("previous_spec"):
         shown["PreviousSpec"] = service_spec_to_json(view.previous_spec)
+    if service.scaled_replicas:
+        # Docker's client waits for this many tasks. Auto-updaters compare the two specs.
+        is_unchanged = view.previous_spec == view.spec
+        for key in ("Spec", "PreviousSpec") if is_unchanged else ("Spec",):
+            shown[key]["Mode"]["Replicated"]["Replicas"] = service.scaled_replicas
     shown["Endpoint"] = _endpoint_to_json(view)
     if service.HasField("quarantine"):
         # Docker has no concept of a quarantined service. Report a paused update instead, so that

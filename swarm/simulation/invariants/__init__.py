@@ -10,6 +10,7 @@ from swarm.manager.core import effects as fx
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store
+from swarm.simulation.invariants.autoscaling import check_autoscaling
 from swarm.simulation.invariants.canaries import CanaryInvariants
 from swarm.simulation.invariants.conditions import check_conditions
 from swarm.simulation.invariants.delays import DelayInvariants
@@ -48,6 +49,7 @@ class Invariants:
         self.raft = RaftInvariants(self.log)
         self.tasks = TaskInvariants()
         self.poison = cluster.poison
+        self._loads = cluster.loads
         self.placement = PlacementInvariants(mirror)
         self.carried = KeepInPlaceInvariants(mirror)
         self.volumes = VolumeInvariants(mirror, lambda name: cluster.machine_of(name).containers)
@@ -125,6 +127,7 @@ class Invariants:
         for check in (self.tasks, self.poison, self.placement, self.carried, self.volumes):
             check.check_entry(changes)
         check_conditions(self.mirror, changes)
+        check_autoscaling(self.mirror, self._loads, changes)
         self.drains.check_entry()
         self.expiry.check_entry(changes, {revision for _, revision in effects})
         for check in (self.files, self.updates, self.jobs, self.overlap, self.history, self.delays):

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from swarm import api
 from swarm.manager.core.store import StoreChange
+from swarm.model.modes import replicas_of
 from swarm.model.settings import CANARY
 from swarm.model.updates import has_canary, is_rolling_back
 from swarm.simulation.invariants.mirror import Mirror
@@ -44,7 +45,7 @@ class CanaryInvariants:
     def _check_service(self, old: api.Service, new: api.Service) -> None:
         spec = self._mirror.spec_of(new)
         count = CANARY.value_in(spec)
-        most = min(count, spec.replicated.replicas - 1)
+        most = min(count, replicas_of(new, spec) - 1)
         if set(new.canary.slots) - set(old.canary.slots) and len(new.canary.slots) > most:
             raise Violation(_STAYS, f"{new.name} has the canaries {list(new.canary.slots)}")
         keeps_tasks = old.revision != new.revision and old.task_revision == new.task_revision

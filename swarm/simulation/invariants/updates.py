@@ -10,6 +10,7 @@ from swarm.manager.core.orchestrator.update_status import (
     monitor_ns,
 )
 from swarm.manager.core.store import StoreChange
+from swarm.model.modes import replicas_of
 from swarm.model.tasks import SlotKey, is_desired_running, is_excused, is_yet_to_start, slot_key
 from swarm.model.updates import awaited_to_complete, in_progress, is_paused
 from swarm.simulation.invariants.mirror import EXITED_STATES, Mirror, created_tasks, task_updates
@@ -55,7 +56,9 @@ class UpdateInvariants:
             service = self._mirror.services[service_id]
             spec = self._mirror.spec_of(service)
             config = config_of(service, spec)
-            if sum(map(bool, self._mirror.desired[service_id].values())) > spec.replicated.replicas:
+            if sum(map(bool, self._mirror.desired[service_id].values())) > replicas_of(
+                service, spec
+            ):
                 continue  # The service is scaling down, so its extra replicas will be removed.
             # A replica counts as newly updating only if a task was just created for it.
             begun = [slot for slot in slots if slot not in before and slot in made]

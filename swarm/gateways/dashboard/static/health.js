@@ -56,9 +56,10 @@ function examineService(service) {
   const wanted = slots
     .flatMap((slot) => slot.tasks)
     .filter((task) => isDesired(task) && !isTerminal(task) && !(task.nodeId && isDown(task.nodeId)));
+  const replicas = service.scaledReplicas || spec.replicas;
   const counts = {
     running: wanted.filter(isRunning).length,
-    desired: spec.mode.startsWith("global") || service.isIdle ? wanted.length : spec.replicas,
+    desired: spec.mode.startsWith("global") || service.isIdle ? wanted.length : replicas,
     slots,
     failure: slots.find((slot) => slot.failure)?.failure,
   };

@@ -8,6 +8,7 @@ import { connect, open } from "./socket.js";
  *   labels: Record<string, string>, changedAt: number, quarantine: string, conditions: string[],
  *   isBlocked: boolean}} Node
  * @typedef {{id: string, name: string, revision: number, taskRevision: number,
+ *   scaledReplicas: number, autoscaling: string,
  *   previousRevision: number, ports: string[], pending: string, isHeld: boolean, quarantine: string,
  *   isIdle: boolean, schedule: string, scheduleProblem: string,
  *   canary: string, updateState: string, updateStartedAt: number, updateCompletedAt: number,

@@ -9,9 +9,10 @@ from swarm.manager.core.entry_order import keep_entry_order
 from swarm.manager.core.store import View, revision_id
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.store.retention import prunable_revisions
+from swarm.model.autoscaling import policy_of
 from swarm.model.containers import is_container, is_stopped
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_job, is_scaled_to_zero
+from swarm.model.modes import is_job, is_scaled_to_zero, replicas_of
 from swarm.model.networks import ingress_ports, predefined_network_of
 from swarm.model.schedules import is_scheduled
 from swarm.model.settings import (
@@ -42,6 +43,7 @@ def next_revision(
     set_schedule(service, spec)
     if is_scheduled(current) and is_scheduled(service):
         service.task_revision = current.task_revision  # The next run takes the new spec.
+    _keep_scaled_count(view, current, service, spec)
     _record_update(view, current, service, spec, is_rollback=is_rollback)
     if _stays_paused(view, current, service, spec):
         service.update.CopyFrom(current.update)
@@ -110,7 +112,7 @@ def _needs_canary(
     # A forced restart tries nothing new.
     restarted = copy_with(stable)
     restarted.task.force_update = spec.task.force_update
-    has_room = spec.replicated.replicas > 1 or has_canary(current)
+    has_room = replicas_of(service, spec) > 1 or has_canary(current)
     return has_room and not _run_the_same(restarted, spec)
 
 
@@ -120,7 +122,7 @@ def _set_canary(
     """Fit the service's canary to `spec`. The replicas that are canaries already stay so."""
     canary = service.canary
     canary.SetInParent()
-    canary.replicas = max(0, min(CANARY.value_in(spec), spec.replicated.replicas - 1))
+    canary.replicas = max(0, min(CANARY.value_in(spec), replicas_of(service, spec) - 1))
     canary.promote_after_ns = CANARY_PROMOTE_AFTER.value_in(spec)
     is_continued = service.task_revision == current.task_revision and not is_paused(current)
     if is_continued and current.HasField("update"):
@@ -139,6 +141,17 @@ def _newest_like(view: View, service_id: str, revision: int) -> int:
         number: view.spec(service_id, number) for number in view.revisions_of_service(service_id)
     }
     return max(n for n, spec in specs.items() if wanted and spec and _run_the_same(wanted, spec))
+
+
+def _keep_scaled_count(
+    view: View, current: api.Service, service: api.Service, spec: api.ServiceSpec
+) -> None:
+    """Let an autoscaled service keep its number of replicas, as far as the new limits allow."""
+    old_spec = view.spec(current.id, current.revision) or api.ServiceSpec()
+    policy = policy_of(spec)
+    service.scaled_replicas = policy.clamp(replicas_of(current, old_spec)) if policy else 0
+    if policy != policy_of(old_spec):
+        service.scaling_reason, service.needs_more_replicas = "", False
 
 
 def _stable_revision(

@@ -8,6 +8,7 @@ from swarm import api
 from swarm.manager.core.allocator.addresses import AddressUnavailable
 from swarm.manager.core.store import View
 from swarm.manager.core.store.ids import id_from_number
+from swarm.model.autoscaling import most_replicas
 from swarm.model.limits import TASKS_MAX
 from swarm.model.networks import (
     DEFAULT_ADDRESS_POOL,
@@ -62,7 +63,7 @@ def pick_subnet(view: View, members: Iterable[api.ServiceSpec] = ()) -> IPv4Netw
     two per task, because old and new tasks overlap during updates and node failures.
     """
     nodes = len(view.nodes())
-    addresses_min = sum(2 + 2 * (spec.replicated.replicas or nodes) for spec in members)
+    addresses_min = sum(2 + 2 * (most_replicas(spec) or nodes) for spec in members)
     settings = fill_settings((view.cluster() or api.Cluster()).network)
     length = min(settings.subnet_length, 32 - min(addresses_min, TASKS_MAX).bit_length())
     taken = list(_taken_ranges(view))

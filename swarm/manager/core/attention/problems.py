@@ -13,6 +13,7 @@ from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.volumes.records import current_spec
 from swarm.model import restart
+from swarm.model.autoscaling import describe_autoscaling
 from swarm.model.conditions import conditions_of, describe_condition
 from swarm.model.containers import is_container
 from swarm.model.docker.enum_names import CONDITION_KIND, TASK_STATE
@@ -168,6 +169,8 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
         problem.episode = service.task_revision
         yield problem
     yield from _examine_runs(service)
+    if service.needs_more_replicas:
+        yield _warning("autoscale", describe_autoscaling(service), SERVICE_PATIENCE_NS)
     if (problem := _examine_tasks(view, service, now_ns)) is not None:
         yield problem
 

@@ -14,6 +14,7 @@ from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.reverse_index import ReverseIndex
 from swarm.manager.core.store import RowKey, StoreChange, View, is_down
 from swarm.manager.core.store.address_index import addresses_held_by, subnets_overlap
+from swarm.model.autoscaling import most_replicas
 from swarm.model.containers import compose_container_name, has_virtual_addresses
 from swarm.model.messages import copy_with
 from swarm.model.networks import (
@@ -210,7 +211,7 @@ def _build_service(service_id: str, view: View, network_ids: Container[str]) -> 
         joined = {reference.network_id for reference in entry.networks}
         entry.addresses.extend(a for a in service.addresses if a.network_id in joined)
         entry.each_task = not has_virtual_addresses(spec)
-        if spec.replicated.replicas == 1 and (alias := compose_container_name(spec, 1)):
+        if most_replicas(spec) == 1 and (alias := compose_container_name(spec, 1)):
             # The name of a single replica leads to the virtual IP, which outlives the task. Proxies
             # such as nginx look up a name only once.
             for reference in entry.networks:

@@ -13,6 +13,7 @@ from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.update_status import abort_canary
 from swarm.model.messages import copy_with
+from swarm.model.modes import replicas_of
 from swarm.model.reference import display_image
 from swarm.model.tasks import SlotKey, is_desired_running, is_healthy, task_name
 from swarm.model.units import format_duration
@@ -102,7 +103,7 @@ def _describe_state(ctx: PassContext, service: api.Service, spec: api.ServiceSpe
     stable = ctx.draft.spec(service.id, service.stable_revision)
     is_same_image = stable is not None and stable.task.container.image == image
     version = "the new version" if is_same_image else display_image(image)
-    share = f"{count} of {spec.replicated.replicas} replicas"
+    share = f"{count} of {replicas_of(service, spec)} replicas"
     promote = f"Run `swarmctl service promote {name}` to continue"
     abort = f"`swarmctl service abort {name}` to go back."
     if not count:

@@ -160,7 +160,7 @@ def _is_met(
         return bool(ready) and all(
             slot_key(task) in ready for task in tasks if is_desired_running(task)
         )
-    return len(ready) >= replicas_of(spec)
+    return len(ready) >= replicas_of(service, spec)
 
 
 def is_of_latest_run(view: View, service: api.Service, task: api.Task) -> bool:

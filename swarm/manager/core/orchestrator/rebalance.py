@@ -20,6 +20,7 @@ from swarm.manager.core.store import StoreChange, View, precondition
 from swarm.model import restart
 from swarm.model.conditions import find_condition, is_blocked
 from swarm.model.containers import is_container
+from swarm.model.modes import replicas_of
 from swarm.model.networks import fixed_addresses_of, predefined_network_of
 from swarm.model.settings import REBALANCE
 from swarm.model.tasks import data_of, is_desired_running, slot_key
@@ -45,7 +46,9 @@ def rebalance_after_ns(view: View) -> int:
     return spec.rebalance_after_ns if spec.HasField("rebalance_after_ns") else REBALANCE_AFTER_NS
 
 
-def why_pinned(spec: api.ServiceSpec, tasks: Collection[api.Task] = ()) -> str:
+def why_pinned(
+    service: api.Service, spec: api.ServiceSpec, tasks: Collection[api.Task] = ()
+) -> str:
     """Return why the service's tasks never move, or "" if they may.
 
     Only its running `tasks` show whether the image brings a volume or a health check.
@@ -63,7 +66,7 @@ def why_pinned(spec: api.ServiceSpec, tasks: Collection[api.Task] = ()) -> str:
         return "it uses ports of its node"
     if choice != "auto":
         return "" if choice == "true" else f"{REBALANCE.label} is false"
-    if spec.replicated.replicas < 2:
+    if replicas_of(service, spec) < 2:
         return f"it is a single replica without {REBALANCE.label}=true"
     if container.health_is_advisory:
         return f"it gets requests before it is healthy, and has no {REBALANCE.label}=true"
@@ -79,19 +82,11 @@ def why_busy(view: View, service: api.Service, spec: api.ServiceSpec, now_ns: in
     tasks = list(filter(is_desired_running, view.tasks_of_service(service.id)))
     if any(restart.streak_of(task, now_ns).failures for task in tasks):
         return "one of its tasks has just failed"
-    is_complete = len(tasks) == spec.replicated.replicas and all(
+    is_complete = len(tasks) == replicas_of(service, spec) and all(
         task.status.state == api.TASK_STATE_RUNNING and task.revision == service.task_revision
         for task in tasks
     )
     return "" if is_complete else "some of its tasks are starting or missing"
-
-
-def running_tasks(view: View, service_id: str) -> list[api.Task]:
-    return [
-        task
-        for task in view.tasks_of_service(service_id)
-        if task.status.state == task.desired_state == api.TASK_STATE_RUNNING
-    ]
 
 
 def find_move(
@@ -220,7 +215,7 @@ class Rebalancer:
     def track_service(self, service_id: str, view: View) -> None:
         service = view.service(service_id)
         spec = view.spec(service_id, service.revision) if service is not None else None
-        if spec is None or why_pinned(spec):
+        if service is None or spec is None or why_pinned(service, spec):
             self._choice_by_service.pop(service_id, None)
         else:
             self._choice_by_service[service_id] = REBALANCE.value_in(spec)
@@ -296,9 +291,9 @@ class Rebalancer:
         if why_busy(view, service, spec, ctx.now_ns):
             self._busy_since.setdefault(service_id, now)
             return False
-        tasks = running_tasks(view, service_id)
+        tasks = view.running_tasks(service_id)
         old = next((task for task in tasks if task.node_id == move.source_id), None)
-        if old is None or why_pinned(spec, tasks):
+        if old is None or why_pinned(service, spec, tasks):
             return False
         with view.group(slot_key(old), [precondition(service), precondition(old)]):
             new = drain.start_move(ctx, service, slot_key(old), old, rebalances=True)

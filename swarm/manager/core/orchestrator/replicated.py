@@ -16,6 +16,7 @@ from swarm.manager.core.orchestrator.update_status import config_of
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Intents, Plan, Slice
 from swarm.manager.core.volumes import records
 from swarm.model.containers import is_container, is_stopped
+from swarm.model.modes import replicas_of
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
 
 
@@ -47,7 +48,7 @@ def plan_slots(service: api.Service, spec: api.ServiceSpec) -> Plan:
             ):
                 intents[number] = Intent.CHECK
         ctx = yield Slice(_by_slot_key(service, intents), len(tasks_))
-    surplus = len(occupants) - spec.replicated.replicas
+    surplus = len(occupants) - replicas_of(service, spec)
     if surplus > 0:
         # Replicas with data leave in the reverse order of their arrival, as in a StatefulSet.
         # Otherwise scaling down and up again could exchange one replica's data for another's.

@@ -15,7 +15,7 @@ from swarm.manager.core.scheduler.explain import why_unfit
 from swarm.manager.core.store import View, is_down
 from swarm.model.limits import RUN_REASON_LENGTH_MAX
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_per_node, replicas_of
+from swarm.model.modes import is_per_node, replicas_in
 from swarm.model.restart import should_restart
 from swarm.model.schedules import is_of_current_run, is_run_active
 from swarm.model.tasks import has_failed, is_desired_running, slot_key, task_name
@@ -102,7 +102,7 @@ def _list_attempts(
 
     if not is_per_node(spec):
         # The last replica starts last, so a caller soon finds one that is unfinished.
-        yield from map(find_attempt, range(replicas_of(spec), 0, -1))
+        yield from map(find_attempt, range(replicas_in(spec), 0, -1))
         return
     demand = demand_of(spec)
     for node in view.nodes():

@@ -11,6 +11,7 @@ from swarm import api
 from swarm.manager.core.raft import Role, Status
 from swarm.manager.core.reconciler import Reconciler
 from swarm.manager.core.store import Ids, Store, StoreChange
+from swarm.model.autoscaling import most_replicas
 from swarm.model.limits import PLANNED_CHANGES_MAX
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
@@ -171,7 +172,7 @@ def _speed_up_updates(transaction: api.Transaction) -> api.Transaction:
         if not change.create.HasField("service_revision"):
             continue
         spec = change.create.service_revision.spec
-        least = -(-max(spec.replicated.replicas, 1) // _UPDATE_TURNS)
+        least = -(-max(most_replicas(spec), 1) // _UPDATE_TURNS)
         for config in (spec.update, spec.rollback):
             if config.parallelism:
                 config.parallelism = max(config.parallelism, least)

@@ -38,6 +38,7 @@ from swarm.manager.core.validate import InvalidRequest, resolve
 from swarm.manager.core.validate.volume_writers import warn_of_writers
 from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model import restart
+from swarm.model.autoscaling import describe_autoscaling, policy_of
 from swarm.model.conditions import conditions_of, describe_condition
 from swarm.model.modes import desired_tasks, is_per_node
 from swarm.model.schedules import describe_schedule_status, is_idle, is_scheduled
@@ -78,7 +79,8 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
             answer = _explain_tasks(view, service.name, tasks, now_ns)
             spec, count = view.spec(service.id, service.revision), view.task_count(service.id)
             if spec is not None and not (is_scheduled(service) and is_idle(service)):
-                answer.running, answer.wanted = count.running, desired_tasks(spec, count.wanted)
+                answer.running = count.running
+                answer.wanted = desired_tasks(service, spec, count.wanted)
                 answer.waiting.extend(_skipped_nodes(view, service, spec, tasks))
             answer.waits_for.extend(waited_for(view, service))
             found = problems_of_service(view, service, now_ns)
@@ -86,6 +88,7 @@ def explain(view: Store, request: api.ExplainRequest, now_ns: int) -> api.Explai
             notes = [
                 _describe_last_change(service),
                 describe_schedule_status(service),
+                _describe_scaling(service, spec or api.ServiceSpec()),
                 *_describe_conditions(view, spec, answer.waiting),
                 *warn_of_writers(view, spec or api.ServiceSpec()),
             ]
@@ -119,6 +122,15 @@ def _describe_last_change(service: api.Service) -> str:
         return "A rollback of its stack has restored this job, and didn't run it again."
     # A canary that needs the user is among the problems.
     return "" if awaits_promotion(service) else describe_canary(service)
+
+
+def _describe_scaling(service: api.Service, spec: api.ServiceSpec) -> str:
+    if (policy := policy_of(spec)) is None:
+        return ""
+    limits = f"It follows its load with {policy.replicas_min} to {policy.replicas_max} replicas."
+    if service.needs_more_replicas:
+        return limits  # The rest is listed as a problem.
+    return f"{limits} {describe_autoscaling(service)}".rstrip()
 
 
 def _describe_conditions(
@@ -267,8 +279,8 @@ def _rebalancing_outlook(view: View, nodes: NodeSet, service_id: str, now_ns: in
     spec = view.spec(service_id, service.revision) if service is not None else None
     if service is None or spec is None:
         return ""
-    tasks, after_ns = rebalance.running_tasks(view, service_id), rebalance.rebalance_after_ns(view)
-    if reason := rebalance.why_pinned(spec, tasks):
+    tasks, after_ns = view.running_tasks(service_id), rebalance.rebalance_after_ns(view)
+    if reason := rebalance.why_pinned(service, spec, tasks):
         return f"It stays, because {reason}."
     if not after_ns:
         return "It stays, because rebalancing is off (swarm update --rebalance-after)."

@@ -30,6 +30,7 @@ from swarm.manager.core.validate.objects import remove
 from swarm.manager.core.validate.release_result import result_of
 from swarm.manager.core.volumes.records import current_spec
 from swarm.model.messages import copy_with
+from swarm.model.modes import replicas_of
 from swarm.model.updates import has_canary
 
 # A plan lists at most this many tasks. The rest are only counted.
@@ -123,7 +124,7 @@ def _describe_unfinished(view: View, changes: Iterable[api.PlannedChange]) -> It
 def _describe_canaries(view: View, objects: _Objects) -> Iterator[str]:
     for row in filter(None, map(view.service, objects.services)):
         if has_canary(row) and not row.held:
-            replicas = current_spec(view, row.id).replicated.replicas
+            replicas = replicas_of(row, current_spec(view, row.id))
             yield (
                 f"The plan ends at the canary of {row.name}, which is {len(row.canary.slots)} of "
                 f"{replicas} replicas. The others are updated once it is promoted."

@@ -27,7 +27,8 @@ from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
 from swarm.manager.core.store import View
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.writers import find_stopping_writer
-from swarm.model.modes import desired_tasks, is_per_node
+from swarm.model.autoscaling import most_replicas
+from swarm.model.modes import is_per_node
 from swarm.model.settings import MULTI_WRITER
 from swarm.model.volumes import describe_volume, is_folder
 
@@ -194,7 +195,7 @@ class _Search:
 
     @property
     def _replicas(self) -> int:
-        return desired_tasks(self.spec, 0)
+        return most_replicas(self.spec) or self.spec.replicated_job.max_concurrent
 
     @property
     def _wants_own_copy(self) -> bool:

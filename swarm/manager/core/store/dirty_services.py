@@ -9,7 +9,9 @@ from typing import TypeVar
 
 from swarm import api
 from swarm.manager.core.store.task_counts import add_count
+from swarm.model.autoscaling import most_replicas
 from swarm.model.containers import is_stopped
+from swarm.model.modes import replicas_of
 from swarm.model.tasks import SlotKey, is_desired_running, slot_key
 from swarm.model.updates import in_progress
 
@@ -104,9 +106,9 @@ class DirtyServices:
 
 
 def tasks_of(spec: api.ServiceSpec) -> int:
-    """Return the number of tasks that a spec requests, or 0 for a global service or job."""
+    """Return the most tasks that a spec can request, or 0 for a global service or job."""
     job = spec.replicated_job
-    return spec.replicated.replicas + (job.total_completions or job.max_concurrent)
+    return most_replicas(spec) + (job.total_completions or job.max_concurrent)
 
 
 def _same_for_tally(old: api.Task, new: api.Task) -> bool:
@@ -130,6 +132,6 @@ def _is_converged(service: api.Service, spec: api.ServiceSpec, tally: Tally) -> 
         # A service scaled to 0 may still have failed tasks that must be marked for removal.
         return not tally.lingering
     return (
-        tally.wanted == len(tally.slots) == spec.replicated.replicas
+        tally.wanted == len(tally.slots) == replicas_of(service, spec)
         and tally.wanted_of.get(service.task_revision, 0) == tally.wanted
     )

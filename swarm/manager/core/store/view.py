@@ -152,6 +152,14 @@ class View(ABC):
     def tasks(self) -> Collection[api.Task]:
         return self.rows(api.Task)
 
+    def running_tasks(self, service_id: str) -> list[api.Task]:
+        """Return the service's tasks that run and are meant to."""
+        return [
+            task
+            for task in self.tasks_of_service(service_id)
+            if task.status.state == task.desired_state == api.TASK_STATE_RUNNING
+        ]
+
     def members(self) -> Collection[api.Member]:
         return self.rows(api.Member)
 

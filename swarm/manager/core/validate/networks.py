@@ -16,6 +16,7 @@ from swarm.manager.core.validate import objects, resolve
 from swarm.manager.core.validate.annotations import check_labels, check_name
 from swarm.manager.core.validate.errors import FailedPrecondition, InvalidRequest
 from swarm.model import networks
+from swarm.model.autoscaling import most_replicas
 from swarm.model.limits import (
     ALIASES_MAX,
     AUX_ADDRESSES_MAX,
@@ -274,7 +275,7 @@ def _check_fixed_address(network: api.Network, ip: str, spec: api.ServiceSpec) -
     if ip in network.spec.aux_addresses.values():
         raise InvalidRequest(f"{ip} is an auxiliary address of network {name}. Choose another one.")
     overlaps = api.UPDATE_ORDER_START_FIRST in (spec.update.order, spec.rollback.order)
-    if overlaps or not spec.HasField("replicated") or spec.replicated.replicas > 1:
+    if overlaps or not spec.HasField("replicated") or most_replicas(spec) > 1:
         raise InvalidRequest(
             f"Only one task at a time can have the address {ip}. Use one replica and the update "
             "order stop-first, or leave the address out."

@@ -10,7 +10,7 @@ from swarm.manager.core.orchestrator.depends_on import is_of_latest_run
 from swarm.manager.core.store import View
 from swarm.model import defaults
 from swarm.model.messages import copy_with
-from swarm.model.modes import is_job, is_per_node, is_scaled_to_zero, replicas_of
+from swarm.model.modes import is_job, is_per_node, is_scaled_to_zero, replicas_in
 from swarm.model.schedules import is_scheduled
 from swarm.model.settings import has_schedule
 from swarm.model.tasks import has_failed, is_desired_running, slot_key
@@ -98,7 +98,7 @@ def _judge_service(
         return _in_progress(f"the canary of {name} isn't promoted")
     tasks = _present_tasks(view, service, is_one_shot=is_one_shot)
     # The service may have been scaled since. Replicas that were added don't count.
-    smaller = min(released, current, key=replicas_of)
+    smaller = min(released, current, key=replicas_in)
     is_good = _is_complete if is_one_shot else _has_worked
     if _covers_replicas(filter(is_good, tasks), tasks, smaller):
         is_updating = (in_progress(service) or service.stable_revision) and not is_one_shot
@@ -122,7 +122,7 @@ def _covers_replicas(
     """Return True if each replica has one of the `good` tasks."""
     slots = set(map(slot_key, good))
     if not is_per_node(spec):
-        return len(slots) >= replicas_of(spec)
+        return len(slots) >= replicas_in(spec)
     if not tasks:
         # The nodes that match a global service's constraints may not have joined yet.
         return bool(spec.task.placement.constraints) and not is_job(spec)

@@ -35,6 +35,7 @@ from swarm.manager.core.validate.errors import (
     out_of_sequence,
 )
 from swarm.model import defaults
+from swarm.model.autoscaling import most_replicas, policy_of
 from swarm.model.containers import is_container
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job
@@ -231,6 +232,9 @@ def normalize_spec(
     networks.resolve_references(view, spec)
     volumes.apply_definitions(view, spec.task.container)
     service_spec.check(spec)
+    if (policy := policy_of(spec)) is not None:
+        # The count that a client sends must neither reset the scaled one nor count as a change.
+        spec.replicated.replicas = policy.replicas_min
     if old_spec is None or spec.task != old_spec.task:
         node_support.check_runtime(view, spec)
     images.pin_digest(view, spec.task.container)
@@ -307,7 +311,7 @@ def _check_unchangeable(old: api.ServiceSpec, new: api.ServiceSpec) -> None:
 
 
 def _check_fits_canary(current: api.Service, old: api.ServiceSpec, new: api.ServiceSpec) -> None:
-    is_tried = CANARY.value_in(new) and (new.replicated.replicas > 1 or has_canary(current))
+    is_tried = CANARY.value_in(new) and (most_replicas(new) > 1 or has_canary(current))
     if is_tried and (old.endpoint, old.task.networks) != (new.endpoint, new.task.networks):
         raise InvalidRequest(
             "A canary can't try other ports or networks, because they belong to the whole "

@@ -34,6 +34,7 @@ def check(spec: api.ServiceSpec) -> None:
     check_name("service", spec.annotations.name)
     check_labels("service labels", spec.annotations.labels)
     _check_settings(spec)
+    _check_autoscaling(spec)
     _check_mode(spec)
     container_spec.check(spec)
     secret_config_references.check(spec.task.container)
@@ -83,6 +84,12 @@ def _canary_warnings(spec: api.ServiceSpec) -> list[str]:
         return [f"The label {after.label} has no effect without {canary.label}."]
     if not 0 < replicas <= canary.value_in(spec):
         return []
+    if settings.AUTOSCALE_CPU.label in labels:
+        warning = (
+            f"The label {canary.label} leaves one replica on the old version, so an idle service "
+            f"gets fewer canaries or none. Raise {settings.AUTOSCALE_MIN.label}."
+        )
+        return [warning]
     effect = (
         f"only {replicas - 1} of {replicas} can be canaries"
         if replicas > 1
@@ -122,6 +129,22 @@ def _check_settings(spec: api.ServiceSpec) -> None:
             raise InvalidRequest(
                 f"The label {label} needs the label {schedule}. Add that, or remove both."
             )
+
+
+def _check_autoscaling(spec: api.ServiceSpec) -> None:
+    labels, least, most = spec.annotations.labels, settings.AUTOSCALE_MIN, settings.AUTOSCALE_MAX
+    if not any(label.startswith("swarm.autoscale.") for label in labels):
+        return
+    for setting in (settings.AUTOSCALE_CPU, most):
+        if setting.label not in labels:
+            raise InvalidRequest(
+                f"Autoscaling needs the label {setting.label}. Add it with a value such as "
+                f"{setting.example}, or remove all swarm.autoscale labels."
+            )
+    if least.value_in(spec) > most.value_in(spec):
+        raise InvalidRequest(f"{least.label} is higher than {most.label}. Change one of them.")
+    if is_container(spec) or spec.HasField("remove_after_ns"):
+        raise InvalidRequest("A single container can't be autoscaled. Create a service instead.")
 
 
 def _check_mode(spec: api.ServiceSpec) -> None:

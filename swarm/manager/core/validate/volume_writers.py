@@ -11,7 +11,7 @@ from swarm import api
 from swarm.manager.core.store import View
 from swarm.manager.core.validate.errors import FailedPrecondition
 from swarm.manager.core.volumes import records
-from swarm.model.modes import desired_tasks
+from swarm.model.autoscaling import most_replicas
 from swarm.model.settings import MULTI_WRITER, SHARED_VOLUMES
 from swarm.model.volumes import describe_volume, is_local_volume, writable_sources
 
@@ -20,7 +20,7 @@ _ALLOW = f"If the program can share its files, add the label {MULTI_WRITER.label
 
 def check_scaling(view: View, old: api.ServiceSpec, new: api.ServiceSpec) -> None:
     """Raise InvalidRequest if an update gives a volume with one writer several writers."""
-    if new.replicated.replicas <= 1 or old.replicated.replicas > 1 or MULTI_WRITER.value_in(new):
+    if most_replicas(new) <= 1 or most_replicas(old) > 1 or MULTI_WRITER.value_in(new):
         return
     name = new.annotations.name
     was_single = records.records_written_by(view, name, 1) and not records.records_written_by(
@@ -29,7 +29,7 @@ def check_scaling(view: View, old: api.ServiceSpec, new: api.ServiceSpec) -> Non
     before = _common_data(view, old) if old.replicated.replicas or was_single else []
     for volume in filter(before.__contains__, _common_data(view, new)):
         raise FailedPrecondition(
-            f"Service {name} can't have {new.replicated.replicas} replicas, because all of them "
+            f"Service {name} can't have {most_replicas(new)} replicas, because all of them "
             f"would write to {describe_volume(volume)}. That destroys a database. {_ALLOW}"
         )
 
@@ -39,7 +39,7 @@ def warn_of_writers(view: View, spec: api.ServiceSpec) -> Iterator[str]:
     if MULTI_WRITER.value_in(spec):
         return
     volumes, common = _written_volumes(spec), _common_data(view, spec)
-    replicas = desired_tasks(spec, 0)
+    replicas = most_replicas(spec) or spec.replicated_job.max_concurrent
     if common and replicas > 1:
         yield (
             f"{replicas} replicas write to {describe_volume(common[0])}. Replicas on one node "

@@ -14,6 +14,7 @@ from swarm.manager.core.quarantine import Quarantine
 from swarm.manager.core.store import Draft, StoreChange, View, is_down
 from swarm.manager.core.store.kinds import by_key_digest, by_owner
 from swarm.manager.core.volumes import records
+from swarm.model.autoscaling import most_replicas
 from swarm.model.limits import IMAGE_VOLUMES_MAX
 from swarm.model.messages import copy_with
 from swarm.model.tasks import data_of, is_desired_running, is_terminal, slot_key
@@ -79,7 +80,7 @@ class Recorder:
             with self._quarantine.guard(api.TABLE_NODE, node.id):
                 _move_to_successor(draft, node)
         for service_id in self._changed_service_ids:
-            if records.current_spec(draft, service_id).replicated.replicas == 1:
+            if most_replicas(records.current_spec(draft, service_id)) == 1:
                 for task in draft.tasks_of_service(service_id):
                     self.load_task(task)
         self._changed_service_ids.clear()
@@ -187,7 +188,7 @@ def _record_unnamed(draft: Draft, task: api.Task, name: str, node: api.Node) -> 
 
 def _is_only_replica(view: View, task: api.Task) -> bool:
     """Return True if the service has one replica, and no other is left from scaling down."""
-    return records.current_spec(view, task.service_id).replicated.replicas == 1 and not any(
+    return most_replicas(records.current_spec(view, task.service_id)) == 1 and not any(
         other.slot != task.slot and is_desired_running(other)
         for other in view.tasks_of_service(task.service_id)
     )

@@ -76,10 +76,11 @@ function Reasons({ service, failure }) {
   const explanation = useAnswer(
     "Explain",
     service.pending || service.isHeld || specOfService(service).writesData ? { service: service.id } : null,
-    `${service.revision} ${service.pending}`,
+    `${service.revision} ${service.pending} ${service.autoscaling}`,
   );
   return html`
     ${lastLine && html`<p class="detail">The last line of its log is <code>${removeColours(lastLine).slice(0, 300)}</code></p>`}
+    ${service.autoscaling && !explanation?.note && html`<p class="detail">${service.autoscaling}</p>`}
     ${explanation?.note && html`<p class="detail">${explanation.note}</p>`}
     ${explanation?.waitsFor.length > 0 && html`<p class="detail">It waits for ${explanation.waitsFor.join(" and ")}.</p>`}
     ${explanation?.waiting.slice(0, 3).map((group) => html`<div class="detail"><${Refusals} refusals=${group.refusals} />${group.advice}</div>`)}
@@ -88,7 +89,8 @@ function Reasons({ service, failure }) {
 
 function ActionDialog({ service, action, onClose }) {
   const spec = specOfService(service);
-  const [text, setText] = useState(action.kind === "scale" ? String(spec.replicas) : spec.image);
+  const replicas = service.scaledReplicas || spec.replicas;
+  const [text, setText] = useState(action.kind === "scale" ? String(replicas) : spec.image);
   const field = (label, attributes) => html`
     <label class="field">${label}<input required value=${text} onFocus=${(event) => event.target.select()}
       onInput=${(event) => setText(event.target.value)} ...${attributes} /></label>`;
