@@ -216,11 +216,13 @@ class Clusters:
             cluster.docker_host = f"unix://{self._start_dockerd()}"
         counts = ("--managers", str(managers), "--workers", str(workers))
         cluster.do("local", "up", *counts, "--runtime", runtime, *flags)
-        if not detects_failures:
-            with cluster.connect() as client:
-                stored = client.cluster.get().cluster
+        with cluster.connect() as client:
+            stored = client.cluster.get().cluster
+            # Otherwise tasks would move only in the runs that take over two minutes.
+            stored.spec.rebalance_after_ns = 0
+            if not detects_failures:
                 stored.spec.heartbeat_period_ns = SLOW_HEARTBEAT_NS
-                client.cluster.update(stored.meta.version, stored.spec)
+            client.cluster.update(stored.meta.version, stored.spec)
         return cluster
 
     def close(self) -> None:

@@ -29,7 +29,9 @@ def shared_lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
     kind = request.param
     starting = start_local_lab() if kind == "local" else start_lab(kind, start_node=start_node)
     with starting as started:
-        started.swarmctl(f"swarm update --dispatcher-heartbeat {SLOW_HEARTBEAT}")
+        started.swarmctl(
+            f"swarm update --dispatcher-heartbeat {SLOW_HEARTBEAT} --rebalance-after 0"
+        )
         yield started
 
 

@@ -332,6 +332,10 @@ def _join_nodes(nodes: Sequence[Node], managers: int) -> None:
 
     with connect(nodes[0]) as client:
         created = client.daemon.init(api.InitRequest())
+        stored = client.cluster.get().cluster
+        # Otherwise tasks would move only in the runs that take over two minutes.
+        stored.spec.rebalance_after_ns = 0
+        client.cluster.update(stored.meta.version, stored.spec)
     for number, node in enumerate(nodes[1:], 1):
         token = created.manager_token if number < managers else created.worker_token
         with connect(node) as client:
