@@ -347,6 +347,7 @@ class Reconciler:
         self._scheduler.task_changed(new, view)
         if old is not None and old.revision != new.revision:
             self._mark_prunable(old, view)
+            self._work_queue.add_slot(slot_key(new))  # The task may now be a running canary.
         if (old is None or old.node_id != new.node_id) and not self._still_fits(new, view):
             self._work_queue.add_slot(slot_key(new))
         if old is None:

@@ -216,3 +216,11 @@ def test_stack_abort_keeps_the_release_before_a_manual_canary(shop):
     shop.update(web("v3"))
     assert "Only the canaries go back" in shop.end(stack="shop").notes[0]
     assert shop.versions() == mixed(0, 6)
+
+
+def test_canary_that_keeps_its_task_runs():
+    shop, moved = Trial(), web("v1")
+    moved.task.placement.constraints.append("node.hostname==a")
+    shop.deploy(web("v1"))
+    shop.deploy(moved)
+    assert is_canary_waiting(shop.row())
