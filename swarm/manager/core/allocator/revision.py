@@ -14,7 +14,7 @@ from swarm.model.containers import is_container, is_stopped
 from swarm.model.messages import copy_with
 from swarm.model.modes import is_job, is_scaled_to_zero, replicas_of
 from swarm.model.networks import ingress_ports, predefined_network_of
-from swarm.model.schedules import is_scheduled
+from swarm.model.schedules import is_run_active, is_scheduled
 from swarm.model.settings import (
     CANARY,
     CANARY_PROMOTE_AFTER,
@@ -41,7 +41,8 @@ def next_revision(
     service.task_revision = number if is_job(spec) else task_revision(view, current.id, spec)
     service.task_revision = service.task_revision or number
     set_schedule(service, spec)
-    if is_scheduled(current) and is_scheduled(service):
+    is_run_waiting = is_run_active(current) and current.held
+    if is_scheduled(current) and is_scheduled(service) and not is_run_waiting:
         service.task_revision = current.task_revision  # The next run takes the new spec.
     _keep_scaled_count(view, current, service, spec)
     _record_update(view, current, service, spec, is_rollback=is_rollback)

@@ -6,6 +6,7 @@ from swarm import api
 from swarm.manager.core.validate import InvalidRequest, canaries, service
 from swarm.model.docker.service import service_to_json
 from swarm.model.updates import describe_canary, has_canary, is_canary_waiting, was_rolled_back
+from tests.unit.manager.core.orchestrator.test_schedule import job
 from tests.unit.manager.core.validate.test_releases import SUCCEEDED, Shop, spec, with_migration
 
 AFTER = "swarm.canary.promote-after"
@@ -224,3 +225,19 @@ def test_canary_that_keeps_its_task_runs():
     shop.deploy(web("v1"))
     shop.deploy(moved)
     assert is_canary_waiting(shop.row())
+
+
+@pytest.mark.parametrize("target", [{"service": "web"}, {"stack": "shop"}])
+def test_waiting_run_leaves_an_aborted_release(target):
+    def deploy(image: str) -> None:
+        nightly = job("manual", image)
+        nightly.depends_on.add(service_name="web")
+        shop.deploy(web(image), nightly)
+
+    shop = Trial()
+    deploy("v1")
+    deploy("v2")
+    shop.submit(service.run(shop.store, shop.row("job").id, shop.now_ns, "ann", replace=False))
+    shop.end(**target)
+    deploy("v1")
+    assert shop.versions("job") == ["v1"]
