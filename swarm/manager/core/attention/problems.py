@@ -22,6 +22,7 @@ from swarm.model.schedules import (
     describe_failed_run,
     describe_left_out,
     is_idle,
+    is_of_current_run,
     is_scheduled,
     last_ended_run,
 )
@@ -235,7 +236,7 @@ def _examine_failures(
     outlook = ""
     if not is_desired_running(current):
         gave_up = has_failed(current) and not restart.should_restart(current, spec.task.restart)
-        if not gave_up or is_container(spec) or current.revision != service.task_revision:
+        if not gave_up or is_container(spec) or not is_of_current_run(service, current):
             return None
         outlook = ". It isn't restarted"
     elif not current.slot and is_down(view.node(current.node_id)):

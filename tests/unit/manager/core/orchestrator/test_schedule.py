@@ -297,3 +297,15 @@ def test_misplaced_labels_are_refused_or_warned_of(jobs):
         jobs.deploy(spec)
     spec.annotations.labels["swarm.cronjob.enable"] = "true"
     assert "swarm-cronjob" in service.find_warnings(jobs.store, spec)[0]
+
+
+def test_failed_task_is_not_blamed_on_the_next_run(jobs):
+    spec = job("manual", total=2)
+    spec.task.restart.condition = api.RESTART_CONDITION_NONE
+    jobs.deploy(spec)
+    jobs.run_by_hand()
+    jobs.finish()
+    jobs.finish(FAILED)
+    jobs.run_by_hand()
+    (problem,) = problems_of_service(jobs.store, jobs.row, jobs.now_ns)
+    assert problem.text.startswith("Run 1 failed")
