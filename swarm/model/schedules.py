@@ -65,8 +65,8 @@ def describe_schedule_status(service: api.Service) -> str:
 
 
 def describe_failed_run(service: api.Service) -> str:
-    run = last_ended_run(service)
-    return describe_run(service, run) if run.state == api.RUN_STATE_FAILED else ""
+    run = service.schedule.failed_run
+    return describe_run(service, run) if run.number else ""
 
 
 def describe_run(service: api.Service, run: api.Run) -> str:

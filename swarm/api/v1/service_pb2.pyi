@@ -1534,6 +1534,7 @@ class Schedule(_message.Message):
     NEXT_NS_FIELD_NUMBER: _builtins.int
     PREVIOUS_RUN_FIELD_NUMBER: _builtins.int
     LEFT_OUT_FIELD_NUMBER: _builtins.int
+    FAILED_RUN_FIELD_NUMBER: _builtins.int
     expression: _builtins.str
     """The cron expression of the newest spec. It is empty if only `service run` starts the job."""
     timezone: _builtins.str
@@ -1551,6 +1552,10 @@ class Schedule(_message.Message):
     def left_out(self) -> Global___LeftOutRuns:
         """The latest times that were skipped or missed. They are kept until a later run succeeds."""
 
+    @_builtins.property
+    def failed_run(self) -> Global___Run:
+        """The latest run that failed. It is kept until a later run succeeds."""
+
     def __init__(
         self,
         *,
@@ -1561,10 +1566,11 @@ class Schedule(_message.Message):
         next_ns: _builtins.int = ...,
         previous_run: Global___Run | None = ...,
         left_out: Global___LeftOutRuns | None = ...,
+        failed_run: Global___Run | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["left_out", b"left_out", "previous_run", b"previous_run"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["failed_run", b"failed_run", "left_out", b"left_out", "previous_run", b"previous_run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["due_ns", b"due_ns", "expression", b"expression", "left_out", b"left_out", "next_ns", b"next_ns", "previous_run", b"previous_run", "suspended", b"suspended", "timezone", b"timezone"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["due_ns", b"due_ns", "expression", b"expression", "failed_run", b"failed_run", "left_out", b"left_out", "next_ns", b"next_ns", "previous_run", b"previous_run", "suspended", b"suspended", "timezone", b"timezone"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

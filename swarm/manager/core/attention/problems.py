@@ -24,7 +24,6 @@ from swarm.model.schedules import (
     is_idle,
     is_of_current_run,
     is_scheduled,
-    last_ended_run,
 )
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import has_failed, is_desired_running, is_terminal, slot_key
@@ -178,7 +177,7 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
 
 def _examine_runs(service: api.Service) -> Iterator[api.Problem]:
     if text := describe_failed_run(service):
-        run = last_ended_run(service)
+        run = service.schedule.failed_run
         problem = _problem("run", text, 0, run.ended_at_ns)
         problem.episode = run.number
         yield problem

@@ -81,6 +81,10 @@ def end_unless_working(view: View, service: api.Service, now_ns: int) -> None:
 def _end_run(service: api.Service, state: api.RunState.ValueType, reason: str, now_ns: int) -> None:
     service.run.state, service.run.ended_at_ns = state, now_ns
     service.run.reason = ellipsis(" ".join(reason.split()).rstrip("."), RUN_REASON_LENGTH_MAX)
+    if state == api.RUN_STATE_FAILED:
+        service.schedule.failed_run.CopyFrom(service.run)
+    elif state == api.RUN_STATE_SUCCEEDED:
+        service.schedule.ClearField("failed_run")
 
 
 def _spec_of_run(view: View, service: api.Service) -> api.ServiceSpec:

@@ -309,3 +309,13 @@ def test_failed_task_is_not_blamed_on_the_next_run(jobs):
     jobs.run_by_hand()
     (problem,) = problems_of_service(jobs.store, jobs.row, jobs.now_ns)
     assert problem.text.startswith("Run 1 failed")
+
+
+def test_stopped_run_does_not_resolve_a_failure(jobs):
+    jobs.deploy(job(overlap="replace"))
+    jobs.pass_time(60)
+    jobs.finish(FAILED)
+    jobs.pass_time(180)
+    assert describe_schedule_problem(jobs.row).startswith("Run 1 failed")
+    jobs.finish()
+    assert not describe_schedule_problem(jobs.row)
