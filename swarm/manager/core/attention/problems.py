@@ -162,7 +162,8 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
     if is_paused(service) or was_rolled_back(service):
         make = _problem if is_paused(service) else _warning
         problem = make("update", f"Status of the last update: {service.update.message}")
-        problem.episode = service.revision
+        # A rollback that pauses has the start time of its update, and is news too.
+        problem.episode = service.update.started_at_ns + is_paused(service)
         yield problem
     if awaits_promotion(service):
         problem = _warning("canary", describe_canary(service), 0, service.canary.running_since_ns)

@@ -175,3 +175,23 @@ def test_finding_is_not_resolved_before_a_new_leader_drills():
     channel = api.Channel(id="ops", notices=[api.Notice(problem_id=f"{DRILL}:db")])
     assert not any(outbox.write_message(channel, [], s * SECOND, [DRILL]) for s in range(30))
     assert any(outbox.write_message(channel, [], s * SECOND) for s in range(30, 60))
+
+
+def test_each_halt_of_an_update_is_reported_once(cluster, ops):
+    def fail_updated() -> list[str]:
+        cluster.obey()
+        task = max(cluster.running("web"), key=lambda t: (t.by_update, -t.revision))
+        cluster.report(task, api.TASK_STATE_FAILED)
+        return ops.listen(15)
+
+    old, new = spec(4), spec(4, "new")
+    old.rollback.parallelism, old.rollback.delay_ns = 1, 20 * SECOND
+    old.rollback.failure_action = api.UPDATE_FAILURE_ACTION_PAUSE
+    new.update.failure_action = api.UPDATE_FAILURE_ACTION_ROLLBACK
+    cluster.create_service("web", old)
+    cluster.pass_time(1)
+    cluster.update_service("web", new)
+    assert "update rolled back" in fail_updated()[0]
+    assert "rollback paused" in fail_updated()[0]
+    cluster.scale("web", 5)
+    assert not ops.listen(15)
