@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 from swarm import api
 from swarm.manager.core.membership.quorum import count_voters
-from swarm.manager.core.orchestrator.depends_on import waited_for
+from swarm.manager.core.orchestrator.depends_on import unmet_dependencies, waited_for
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.objects import hostname_of
@@ -209,7 +209,7 @@ def _examine_tasks(view: View, service: api.Service, now_ns: int) -> api.Problem
     desired = [task for tasks in slots for task in tasks if is_desired_running(task)]
     if waiting := list(filter(needs_node, desired)):
         return _describe_unplaced(view, service, waiting)
-    if service.held:
+    if service.held and not _waits_for_updates(view, service):
         awaited = " and ".join(waited_for(view, service)) or "its dependencies"
         return _warning(TASKS, f"This service waits for {awaited}", SERVICE_PATIENCE_NS)
     starting = [task for task in desired if _is_starting(view, spec, task, now_ns)]
@@ -262,6 +262,17 @@ def _describe_unplaced(
     if all(stranded) and stranded[0] is not None:
         problem.cause_id = f"down:{stranded[0].node_id}"
     return problem
+
+
+def _waits_for_updates(view: View, service: api.Service) -> bool:
+    """Return True if the old version runs, and only waits for updates that are going well."""
+    others = (view.service_by_name(each.service_name) for each in unmet_dependencies(view, service))
+    return bool(service.stable_revision) and all(
+        other is not None
+        and other.stable_revision
+        and not (is_paused(other) or was_rolled_back(other))
+        for other in others
+    )
 
 
 def _is_starting(view: View, spec: api.ServiceSpec, task: api.Task, now_ns: int) -> bool:

@@ -3,6 +3,7 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.attention.problems import problems_of_service
 from swarm.manager.core.validate import InvalidRequest, canaries, service
 from swarm.model.docker.service import service_to_json
 from swarm.model.updates import describe_canary, has_canary, is_canary_waiting, was_rolled_back
@@ -241,3 +242,12 @@ def test_waiting_run_leaves_an_aborted_release(target):
     shop.end(**target)
     deploy("v1")
     assert shop.versions("job") == ["v1"]
+
+
+def test_waiting_for_a_canary_is_a_problem_only_after_its_abort():
+    shop = Trial()
+    shop.deploy(*release("v1"))
+    shop.deploy(*release("v2"))
+    assert not problems_of_service(shop.store, shop.row("front"), shop.now_ns)
+    shop.end(service="web")
+    assert problems_of_service(shop.store, shop.row("front"), shop.now_ns)
