@@ -17,7 +17,7 @@ from swarm.model.autoscaling import describe_autoscaling
 from swarm.model.conditions import conditions_of, describe_condition
 from swarm.model.containers import is_container
 from swarm.model.docker.enum_names import CONDITION_KIND, TASK_STATE
-from swarm.model.modes import is_scaled_to_zero
+from swarm.model.modes import is_job, is_per_node, is_scaled_to_zero
 from swarm.model.schedules import (
     describe_failed_run,
     describe_left_out,
@@ -197,6 +197,8 @@ def _examine_tasks(view: View, service: api.Service, now_ns: int) -> api.Problem
     spec = current_spec(view, service.id)
     if is_scaled_to_zero(spec) or (is_scheduled(service) and is_idle(service)):
         return None
+    if is_per_node(spec) and not is_job(spec) and (lost := _examine_global(view, service)):
+        return lost
     keys = dict.fromkeys(
         slot_key(task)
         for task in view.tasks_of_service(service.id)
@@ -222,6 +224,17 @@ def _examine_tasks(view: View, service: api.Service, now_ns: int) -> api.Problem
     )
     since_ns = max(task.meta.created_at_ns, task.start_after_ns)
     return _warning(TASKS, text, SERVICE_PATIENCE_NS, since_ns)
+
+
+def _examine_global(view: View, service: api.Service) -> api.Problem | None:
+    """Return a problem if all tasks of a global service are on nodes that are down."""
+    desired = [task for task in view.tasks_of_service(service.id) if is_desired_running(task)]
+    if not desired or not all(is_down(view.node(task.node_id)) for task in desired):
+        return None
+    names = join_names(sorted({_name_node(view, task.node_id) for task in desired}))
+    problem = _problem(TASKS, f"No task of this service runs without {names}", SERVICE_PATIENCE_NS)
+    problem.cause_id = f"down:{desired[0].node_id}"
+    return problem
 
 
 def _examine_failures(

@@ -48,8 +48,8 @@ def ops(cluster) -> Listener:
     return Listener(cluster)
 
 
-def start_database(cluster, name: str = "db") -> None:
-    service = spec(1, placement={"constraints": ["node.hostname==a"]})
+def start_database(cluster, name: str = "db", replicas: int | None = 1) -> None:
+    service = spec(replicas, placement={"constraints": ["node.hostname==a"]})
     service.annotations.labels[STACK_LABEL] = "shop"
     cluster.create_service(name, service)
     cluster.obey()
@@ -195,3 +195,10 @@ def test_each_halt_of_an_update_is_reported_once(cluster, ops):
     assert "rollback paused" in fail_updated()[0]
     cluster.scale("web", 5)
     assert not ops.listen(15)
+
+
+def test_global_service_without_its_only_node_is_reported(cluster):
+    shop = Listener(cluster, "shop")
+    start_database(cluster, replicas=None)
+    cluster.say_goodbye("a")
+    assert shop.listen(140) == ["Service db: No task of this service runs without a."]
