@@ -136,6 +136,8 @@ def rollback(
     service.previous_revision = 0 if is_abort else current.revision
     # A rollback is an emergency exit, so it never begins a wait for dependencies.
     service.held &= must_wait(view, current, service, earlier)
+    if service.held and is_scheduled(service):
+        begin_wait(view, service, earlier)  # Its run must not wait for an update that was undone.
     message = "manually requested rollback" + (f" to revision {to}" if to else "")
     status = api.UpdateStatus(
         state=api.UPDATE_STATE_ROLLBACK_STARTED,

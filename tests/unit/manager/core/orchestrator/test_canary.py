@@ -240,7 +240,9 @@ def test_waiting_run_leaves_an_aborted_release(target):
     deploy("v2")
     shop.submit(service.run(shop.store, shop.row("job").id, shop.now_ns, "ann", replace=False))
     shop.end(**target)
-    deploy("v1")
+    if "service" in target:
+        shop.roll_back(shop.row("job").id)
+        shop.obey()
     assert shop.versions("job") == ["v1"]
 
 
