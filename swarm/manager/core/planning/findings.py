@@ -22,6 +22,7 @@ from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.volumes import records
 from swarm.model.containers import is_container
 from swarm.model.modes import is_job, is_per_node
+from swarm.model.networks import fixed_addresses_of
 from swarm.model.reference import display_image
 from swarm.model.settings import DRILL, SHARED_VOLUMES
 from swarm.model.tasks import data_of, is_desired_running
@@ -122,15 +123,18 @@ class Aftermath:
         if task is None:
             advice = "See `swarmctl explain service`."
             return _stays_down("its task isn't replaced while the node is down.", advice)
+        demand = nodes.demand(view, service_id, task.revision)
         if shortage := explain.address_shortage(view, nodes, task):
-            return _stays_down(f"{shortage.rstrip('.')}.", f"Free an address, or {_ACCEPT}.")
+            is_fixed = bool(fixed_addresses_of(demand.networks))
+            remedy = "Give up the fixed address" if is_fixed else "Free an address"
+            return _stays_down(f"{shortage.rstrip('.')}.", f"{remedy}, or {_ACCEPT}.")
         candidates = [info for info in nodes if not is_down(info.node)]
         affinity = affinity_of(view, nodes, task)
         if affinity is not None and affinity.restricts:
             candidates = [info for info in candidates if info.node.id in affinity.node_ids]
             if not candidates:
                 return self._explain_data(task, affinity.node_ids_by_volume)
-        return _explain_placement(task, nodes.demand(view, service_id, task.revision), candidates)
+        return _explain_placement(task, demand, candidates)
 
     def _explain_data(
         self, task: api.Task, node_ids_by_volume: dict[str, list[str]]
@@ -170,7 +174,8 @@ class Aftermath:
             return _gap("its only task starts again on another node.", "Add a replica.")
         remedy = "Limit them with --replicas-max-per-node, or check the constraints."
         if len(self.lost_ids) > 1:
-            remedy = "Spread them with --placement-pref spread=LABEL."
+            # A new preference alone moves no task.
+            remedy = "Spread them with --placement-pref-add spread=LABEL and --force."
         return _gap("all its tasks are lost together, and start again elsewhere.", remedy)
 
     def _check_folders(

@@ -8,6 +8,11 @@ from swarm.manager.core.store import Store
 from swarm.manager.core.validate import InvalidRequest
 from swarm.model.containers import new_container_spec
 from tests.support.small_cluster import GIB, SmallCluster
+from tests.unit.manager.core.orchestrator.test_networks import (
+    create_network,
+    create_service,
+    report_path,
+)
 
 STAYS_DOWN, GAP = api.DRILL_RESULT_STAYS_DOWN, api.DRILL_RESULT_GAP
 IMAGE_ID = "sha256:" + "a" * 64
@@ -176,3 +181,27 @@ def test_zone_with_two_of_three_managers_is_found(cluster):
     for typo in ("zone", "node.labels.zoen"):
         with pytest.raises(InvalidRequest, match=r"Did you mean node\.labels\.zone\?"):
             drill(cluster, by=typo)
+
+
+def test_remedy_for_tasks_in_one_zone_mends_it(cluster):
+    cluster.create_service("web", spec(2))
+    cluster.obey()
+    for name in "abc":
+        zone = "east" if name in cluster.spread("web") else "west"
+        cluster.change_node(name, lambda node, z=zone: node.spec.annotations.labels.update(zone=z))
+    set_managers(cluster, "".join(set("abc").difference(cluster.spread("web"))))
+    (finding,) = drill(cluster, by="node.labels.zone")["east"].findings
+    spread = spec(2, force_update=int("--force" in finding.remedy))
+    spread.task.placement.preferences.add(spread_descriptor="node.labels.zone")
+    cluster.update_service("web", spread)
+    cluster.pass_time(10)
+    assert not drill(cluster, by="node.labels.zone")["east"].findings
+
+
+def test_fixed_address_has_a_remedy_of_its_own(cluster):
+    for name in "abc":
+        report_path(cluster, name)
+    create_network(cluster, "back", subnet="10.9.0.0/24")
+    create_service(cluster, "web", "back", fixed_address="10.9.0.5")
+    cluster.obey()
+    assert "fixed address" in next(iter(drill(cluster).values())).findings[0].remedy
