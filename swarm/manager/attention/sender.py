@@ -17,6 +17,8 @@ _TIMEOUT_S = 20.0
 _ERROR_LENGTH_MAX = 300
 # Shorter parts of a URL are no secrets, and would match ordinary words.
 _SECRET_LENGTH_MIN = 4
+# apprise may add this many characters when it puts the title into the body.
+_TITLE_MARKUP_LENGTH = 10
 _UNKNOWN_URL = (
     "The library apprise doesn't understand this URL. For a plain webhook, replace https:// with "
     "jsons://. docs/how-to/notifications.md has more examples."
@@ -65,17 +67,31 @@ def hide_url(text: str, url: str) -> str:
     return text
 
 
+class _BriefFormatter(logging.Formatter):
+    """Names an exception without its traceback or its text, which can quote a password."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        kind = record.exc_info[0] if record.exc_info else None
+        return record.getMessage() + (f": {kind.__name__}." if kind else "")
+
+
 def _main() -> int:
     import apprise
 
     url, title, body, kind = json.load(sys.stdin)
-    service = apprise.Apprise.instantiate(url)
+    # A redirect turns a POST into a GET, which succeeds without the message.
+    service = apprise.Apprise.instantiate(url, apprise.AppriseAsset(http_redirects=False))
     if service is None or not service.enabled:
         sys.stdout.write(_UNKNOWN_URL)
         return 1
     # apprise gives its reasons only to the log.
     warnings = io.StringIO()
-    logging.basicConfig(stream=warnings, level=logging.WARNING, format="%(message)s")
+    handler = logging.StreamHandler(warnings)
+    handler.setFormatter(_BriefFormatter())
+    logging.basicConfig(handlers=[handler], level=logging.WARNING)
+    if service.overflow_mode == apprise.OverflowMode.UPSTREAM:
+        # A receiver would refuse a long message at every attempt. Some count the title too.
+        body = body[: service.body_maxlen - len(title) - _TITLE_MARKUP_LENGTH]
     channel = apprise.Apprise(service)
     if not body or channel.notify(body, title, kind, body_format=apprise.NotifyFormat.TEXT):
         return 0
