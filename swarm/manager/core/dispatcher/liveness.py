@@ -176,7 +176,7 @@ class Liveness:
     def _set_period(self, view: View, now: float) -> None:
         cluster = view.cluster()
         period_ns = cluster.spec.heartbeat_period_ns if cluster is not None else 0
-        period = (period_ns or DEFAULT_PERIOD_NS) / 1e9
+        period = (period_ns if period_ns > 0 else DEFAULT_PERIOD_NS) / 1e9
         if period == self._period:
             return
         self._period = period

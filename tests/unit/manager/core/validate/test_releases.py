@@ -258,9 +258,9 @@ def test_plan_says_that_a_release_is_in_progress(shop):
 
 def test_explain_says_that_an_update_is_paused(shop):
     shop.deploy(spec("web"))
-    assert not shop.explain("web").note
+    assert not shop.explain("web").problems
     shop.deploy(spec("web", "bad"))
-    assert "update paused due to failure" in shop.explain("web").note
+    assert "update paused due to failure" in shop.explain("web").problems[0].text
 
 
 def test_plan_names_the_release_and_its_tasks(shop):
