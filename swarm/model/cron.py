@@ -21,6 +21,8 @@ _EXPRESSION_BY_WORD = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
+# By then, every zone follows the last rules that tzdata knows.
+_YEAR_2030_NS = 1_893_456_000 * NS_PER_SECOND
 _FIELDS = "minute, hour, day of the month, month and day of the week"
 
 
@@ -82,6 +84,15 @@ def next_time_ns(expression: str, zone: str, after_ns: int) -> int:
     times_ns = (int(time.timestamp()) * NS_PER_SECOND for time in CronSim(expression, start))
     # During an hour that the end of summer time repeats, cronsim begins in the past.
     return next(time_ns for time_ns in times_ns if time_ns > after_ns)
+
+
+def ever_matches(expression: str, zone: str) -> bool:
+    """Return False if the schedule has no time, because summer time skips all of them."""
+    try:
+        next_time_ns(expression, zone, _YEAR_2030_NS)
+    except StopIteration:
+        return False
+    return True
 
 
 def latest_time_ns(expression: str, zone: str, first_ns: int, until_ns: int) -> int:

@@ -232,9 +232,7 @@ def _examine_global(view: View, service: api.Service) -> api.Problem | None:
     if not desired or not all(is_down(view.node(task.node_id)) for task in desired):
         return None
     names = join_names(sorted({_name_node(view, task.node_id) for task in desired}))
-    problem = _problem(TASKS, f"No task of this service runs without {names}", SERVICE_PATIENCE_NS)
-    problem.cause_id = f"down:{desired[0].node_id}"
-    return problem
+    return _problem(TASKS, f"No task of this service runs without {names}", SERVICE_PATIENCE_NS)
 
 
 def _examine_failures(

@@ -172,7 +172,7 @@ class Aftermath:
             return _gap(problem, "Run it as a service with two replicas.")
         if len(moved) == 1:
             return _gap("its only task starts again on another node.", "Add a replica.")
-        remedy = "Limit them with --replicas-max-per-node, or check the constraints."
+        remedy = "If other nodes can run them, spread them with `swarmctl service update --force`."
         if len(self.lost_ids) > 1:
             # A new preference alone moves no task.
             remedy = "Spread them with --placement-pref-add spread=LABEL and --force."

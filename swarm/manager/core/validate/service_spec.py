@@ -12,6 +12,7 @@ from swarm.manager.core.validate.annotations import check_labels, check_name
 from swarm.manager.core.validate.errors import InvalidRequest
 from swarm.model import restart, settings
 from swarm.model.containers import is_container
+from swarm.model.cron import ever_matches
 from swarm.model.docker.enum_names import PROTOCOL
 from swarm.model.limits import ADDRESSES_PER_PORT_MAX, PORT_MAX, TASKS_MAX
 from swarm.model.modes import is_job, is_per_node
@@ -129,6 +130,9 @@ def _check_settings(spec: api.ServiceSpec) -> None:
             raise InvalidRequest(
                 f"The label {label} needs the label {schedule}. Add that, or remove both."
             )
+    expression = settings.SCHEDULE.value_in(spec)
+    if expression and not ever_matches(expression, str(settings.SCHEDULE_TIMEZONE.value_in(spec))):
+        raise InvalidRequest(f"Summer time skips every time of {schedule}. Choose another hour.")
 
 
 def _check_autoscaling(spec: api.ServiceSpec) -> None:

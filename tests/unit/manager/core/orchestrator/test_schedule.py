@@ -286,6 +286,11 @@ def test_plan_shows_no_run(jobs):
     assert not copy.tasks()
 
 
+def test_schedule_that_summer_time_always_skips_is_refused(jobs):
+    with pytest.raises(InvalidRequest, match="Summer time skips"):
+        jobs.deploy(job("* 2 25-31 3 */7", timezone="Europe/Berlin"))
+
+
 def test_misplaced_labels_are_refused_or_warned_of(jobs):
     spec = job(timezone="UTC")
     del spec.annotations.labels["swarm.schedule"]
