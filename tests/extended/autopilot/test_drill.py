@@ -71,7 +71,7 @@ def test_drill_predicts_real_losses(clusters: Clusters, open_dashboard) -> None:
     assert east.split()[:7] == ["east", "STAYS", "DOWN", "The", "managers", "lose", "their"]
 
     with open_dashboard(cluster.environment()) as page:
-        expect(page.get_by_text("wouldn't survive the loss of 4 of its 4 nodes")).to_be_visible()
+        expect(page.get_by_text("survives 0 of 4 possible losses of one node")).to_be_visible()
         for line in cluster.run("drill", "--format", "json").stdout.splitlines():
             for finding in json.loads(line)["Findings"]:
                 expect(page.locator(".findings")).to_contain_text(finding["Problem"])

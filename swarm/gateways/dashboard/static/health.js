@@ -122,7 +122,7 @@ function findProblem(
   /** @type {Task[]} */ wanted,
 ) {
   if (service.quarantine) return ["bad", sentence(`This service is ${service.quarantine}`)];
-  if (service.scheduleProblem) return ["bad", service.schedule.replaceAll("`", "")];
+  if (service.scheduleProblem) return ["bad", service.schedule];
   const isPaused = service.updateState.endsWith("paused");
   const paused = `The ${service.updateState === "paused" ? "update" : "rollback"} is paused`;
   if (failure) {
@@ -148,8 +148,8 @@ function describeProgress(
   /** @type {Task[]} */ wanted,
 ) {
   if (service.isHeld) return ["busy", "This service waits for the services that it depends on."];
-  if (service.canary) return ["busy", service.canary.replaceAll("`", "")];
-  if (service.schedule) return [service.isIdle ? "good" : "busy", service.schedule.replaceAll("`", "")];
+  if (service.canary) return ["busy", service.canary];
+  if (service.schedule) return [service.isIdle ? "good" : "busy", service.schedule];
   if (service.updateState === "updating" || service.updateState === "rollback_started") {
     const done = wanted.filter((task) => isRunning(task) && task.revision === service.taskRevision).length;
     const what = service.updateState === "updating" ? "An update" : "A rollback";

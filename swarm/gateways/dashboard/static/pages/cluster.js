@@ -3,7 +3,7 @@
 import { count } from "../format.js";
 import { healthOfManagers, healthOfService } from "../health.js";
 import { html } from "../hooks.js";
-import { NodeLink, ServiceLink, Summary } from "../parts/basics.js";
+import { Message, NodeLink, ServiceLink, Summary } from "../parts/basics.js";
 import { ClusterDrill } from "../parts/drill.js";
 import { Managers } from "../parts/managers.js";
 import { ClusterMap } from "../parts/map.js";
@@ -64,7 +64,7 @@ function Problem({ problem }) {
     <li class="summary ${problem.isWarning ? "busy" : "bad"}">
       ${service && html`<${ServiceLink} service=${service} />`}
       ${cluster.nodes.has(problem.subjectId) && html`<${NodeLink} id=${problem.subjectId} />`}
-      ${" "}<span>${problem.text}</span>
+      ${" "}<span><${Message} text=${problem.text} /></span>
     </li>
   `;
 }

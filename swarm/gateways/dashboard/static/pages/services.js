@@ -21,7 +21,7 @@ const COLUMNS = [
     value: (row) => row.health.running,
     cell: ({ health }) => html`<${Badge} level=${health.level}>${health.running}/${health.desired}<//>`,
   },
-  { title: "State", value: (row) => row.health.text },
+  { title: "State", value: (row) => row.health.text.replaceAll("`", "") },
   { title: "Image", width: "20%", value: (row) => row.spec.image },
   { title: "Ports", width: "13%", value: (row) => row.service.ports.join(", ") },
 ];

@@ -13,9 +13,13 @@ import {
   pathOfService,
 } from "../store.js";
 
+/** A message of the managers, with its `commands` set as code. @param {{text: string}} props */
+export const Message = ({ text }) =>
+  text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
+
 /** The sentence with which a page begins. @param {{health: import("../health.js").Health, children: any}} props */
 export const Summary = ({ health, children }) => html`
-  <div class="summary ${health.level}"><p>${health.text}</p>${children}</div>
+  <div class="summary ${health.level}"><p><${Message} text=${health.text} /></p>${children}</div>
 `;
 
 /** A word with a dot in the colour of `level`. */

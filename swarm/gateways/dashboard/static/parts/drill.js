@@ -1,14 +1,15 @@
 // What the loss of a node would break, as `swarmctl drill` finds it.
 
 import { useState } from "preact/hooks";
-import { count } from "../format.js";
 import { html, useStream } from "../hooks.js";
 import { cluster } from "../store.js";
-import { NodeLink, ServiceLink, Summary } from "./basics.js";
+import { Message, NodeLink, ServiceLink, Summary } from "./basics.js";
 
 // A large cluster can have thousands of findings. `swarmctl drill` has them all.
 const FINDINGS_SHOWN = 20;
 const isFatal = (finding) => finding.staysDown && !finding.isAccepted;
+const exceptions = (losses) =>
+  losses.some((loss) => loss.findings.length) ? ", except as listed below" : "";
 
 /** The managers' latest drill of all nodes. */
 export function ClusterDrill() {
@@ -18,9 +19,9 @@ export function ClusterDrill() {
   const health = fatal
     ? {
         level: "busy",
-        text: `The cluster wouldn't survive the loss of ${fatal} of its ${count(drill.lossesPlanned, "node")}.`,
+        text: `The cluster survives ${drill.lossesPlanned - fatal} of ${drill.lossesPlanned} possible losses of one node.`,
       }
-    : { level: "good", text: "The cluster survives the loss of any node." };
+    : { level: "good", text: `The cluster survives the loss of any node${exceptions(drill.losses)}.` };
   return html`
     <section aria-labelledby="drill">
       <h2 id="drill">If a node is lost</h2>
@@ -37,7 +38,10 @@ export function NodeDrill({ node }) {
   const error = useStream("Drill", runs ? { node: node.id } : null, setLoss, () => setLoss(null), runs);
   const health = loss?.findings.some(isFatal)
     ? { level: "bad", text: `Something would stay down without ${node.name}.` }
-    : { level: "good", text: `The cluster survives the loss of ${node.name}.` };
+    : {
+        level: "good",
+        text: `The cluster survives the loss of ${node.name}${exceptions(loss ? [loss] : [])}.`,
+      };
   return html`
     <section>
       <h2>If this node is lost</h2>
@@ -64,8 +68,8 @@ function Finding({ finding }) {
   return html`
     <li>
       Without <${NodeLink} id=${finding.nodeId} />${": "}
-      <span class="badge ${isFatal(finding) ? "bad" : "ended"}">${result}</span>${" "}
-      ${service && html`<${ServiceLink} service=${service} />${": "}`}${finding.text}
+      <span class="badge ${isFatal(finding) ? "bad" : "ended"}">${result}</span>${" · "}
+      ${service && html`<${ServiceLink} service=${service} />${": "}`}<${Message} text=${finding.text} />
     </li>
   `;
 }
