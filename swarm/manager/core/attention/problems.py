@@ -159,7 +159,7 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
     if service.HasField("quarantine"):
         yield _problem("quarantine", f"This service is {service.quarantine.reason}")
         return
-    if is_paused(service) or was_rolled_back(service):
+    if is_paused(service) or _was_rolled_back_automatically(view, service):
         make = _problem if is_paused(service) else _warning
         problem = make("update", f"Status of the last update: {service.update.message}")
         # A rollback that pauses has the start time of its update, and is news too.
@@ -174,6 +174,12 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
         yield _warning("autoscale", describe_autoscaling(service), SERVICE_PATIENCE_NS)
     if (problem := _examine_tasks(view, service, now_ns)) is not None:
         yield problem
+
+
+def _was_rolled_back_automatically(view: View, service: api.Service) -> bool:
+    """Return True after a failed update, but not after a user has aborted a canary."""
+    row = view.revision_row(service.id, service.revision) if was_rolled_back(service) else None
+    return row is not None and row.who == "reconciler"
 
 
 def _examine_runs(service: api.Service) -> Iterator[api.Problem]:

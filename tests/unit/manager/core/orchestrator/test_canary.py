@@ -30,6 +30,9 @@ class Trial(Shop):
         (task,) = (t for t in self.running(self.row().id) if t.slot in self.row().canary.slots)
         return task
 
+    def problems(self) -> list[api.Problem]:
+        return problems_of_service(self.store, self.row(), self.now_ns)
+
     def end(self, **fields) -> api.EndCanariesResponse:
         request = api.EndCanariesRequest(**fields)
         transaction, answer = canaries.end(self.store, request, self.ids, self.now_ns, "ben")
@@ -130,6 +133,11 @@ def test_label_promotes_and_rollback_has_no_canary(shop, promoted):
     assert shop.versions() == mixed(6, 0)
 
 
+def test_abort_by_a_user_needs_no_attention(shop):
+    shop.end(service="web")
+    assert shop.problems() == []
+
+
 def test_second_rollback_does_not_spread_an_aborted_canary(shop):
     shop.roll_back(shop.row().id)
     shop.pass_time(20)
@@ -147,6 +155,7 @@ def test_late_failure_of_a_canary_aborts(shop, state, health):
     assert shop.versions() == mixed(6, 0)
     assert was_rolled_back(shop.row())
     assert "canary aborted due to" in shop.row().update.message
+    assert "canary aborted due to" in shop.problems()[0].text
     assert shop.results()[2] == api.RELEASE_STATE_FAILED
 
 
