@@ -65,7 +65,9 @@ def load_zone(name: str) -> tzinfo:
     if name not in names:
         # Users often give only the city.
         name_by_word = {word.lower(): one for one in names for word in (one, one.split("/")[-1])}
-        words = get_close_matches(name[:SCHEDULE_LENGTH_MAX].lower(), name_by_word, 1, cutoff=0.8)
+        # Similar abbreviations, such as CEST and EST, are hours apart.
+        cutoff = 1 if len(name) <= len("CEST") else 0.8
+        words = get_close_matches(name[:SCHEDULE_LENGTH_MAX].lower(), name_by_word, 1, cutoff)
         hint = _suggest([name_by_word[word] for word in words])
         raise ValueError(f"there is no such time zone{hint}")
     with files(tzdata).joinpath("zoneinfo", name).open("rb") as file:

@@ -200,5 +200,6 @@ def check_settings(spec: api.ServiceSpec) -> None:
         if setting.modes and mode_name(spec) not in setting.modes:
             modes = " or ".join(mode.replace(" ", "-") for mode in setting.modes)
             raise ValueError(
-                f"The label {label} needs the mode {modes}. Change the mode, or remove the label."
+                f"The label {label} needs the mode {modes}. Remove the label, or create the "
+                "service with that mode."
             )

@@ -53,3 +53,8 @@ def test_wrong_schedule_is_explained(text, error) -> None:
 def test_wrong_zone_gets_a_suggestion(name) -> None:
     with pytest.raises(ValueError, match="did you mean Europe/Berlin"):
         load_zone(name)
+
+
+def test_abbreviation_of_a_zone_gets_no_suggestion() -> None:
+    with pytest.raises(ValueError, match=r"no such time zone$"):
+        load_zone("CEST")
