@@ -187,7 +187,9 @@ def check_settings(spec: api.ServiceSpec) -> None:
     for label in sorted(filter(is_setting, labels)):
         if label not in _SETTING_BY_LABEL:
             shown = ellipsis(label, _SHOWN_LENGTH_MAX)
-            (nearest,) = get_close_matches(shown, _SETTING_BY_LABEL, n=1, cutoff=0)
+            # "swarm.schedule.tz" is closest to "swarm.schedule", but means one of its settings.
+            others = [known for known in _SETTING_BY_LABEL if not label.startswith(f"{known}.")]
+            (nearest,) = get_close_matches(shown, others, n=1, cutoff=0)
             raise ValueError(f"The label {shown} is unknown. Did you mean {nearest}?")
         setting = _SETTING_BY_LABEL[label]
         try:

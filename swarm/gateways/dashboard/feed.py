@@ -16,7 +16,7 @@ from swarm.gateways.dashboard.rows import (
     WATCHED_TABLES,
     Mirror,
     Tables,
-    loss_row,
+    drill_row,
     manager_row,
     problem_row,
 )
@@ -111,9 +111,7 @@ class Feed:
         async for response in iterate_in_thread(client.cluster.watch_problems(with_drill=True)):
             self._mirror.put_row("cluster", "problems", list(map(problem_row, response.problems)))
             if response.HasField("drill"):
-                losses = list(map(loss_row, response.drill.losses))
-                row = {"lossesPlanned": response.drill.losses_planned, "losses": losses}
-                self._mirror.put_row("cluster", "drill", row)
+                self._mirror.put_row("cluster", "drill", drill_row(response.drill))
 
     async def _watch_managers(self, client: Client) -> None:
         """Record the reports on the managers. Raise SwarmError if another manager may know more."""

@@ -103,6 +103,14 @@ def problem_row(problem: api.Problem) -> Json:
     }
 
 
+def drill_row(drill: api.DrillResponse) -> Json:
+    return {
+        "startedAt": drill.started_at_ns // NS_PER_MS,
+        "lossesPlanned": drill.losses_planned,
+        "losses": list(map(loss_row, drill.losses)),
+    }
+
+
 def loss_row(loss: api.Loss) -> Json:
     """Return the row for the loss of a single node."""
     findings = [
@@ -148,6 +156,7 @@ def _service_row(service: api.Service) -> Json:
         "pending": service.pending.message,
         "scaledReplicas": service.scaled_replicas,
         "autoscaling": describe_autoscaling(service),
+        "needsMoreReplicas": service.needs_more_replicas,
         "isHeld": service.held,
         "isIdle": is_idle(service),
         "schedule": describe_schedule(service),

@@ -82,8 +82,7 @@ class Notifier:
     async def _deliver(self, outbox: Outbox, message: Message, save_row: _SaveRow) -> None:
         channel = message.channel
         try:
-            kind = "failure" if message.begun else "success"
-            error = await send_message(channel.url, message.title, message.body, kind)
+            error = await send_message(channel.url, message.title, message.body, message.kind)
             if error:
                 log.warning("no message was sent to channel %s: %s", channel.name, error)
             row = outbox.record_result(message, error, time.time_ns())

@@ -33,7 +33,7 @@ async def check_url(url: str) -> str:
 async def send_message(url: str, title: str, body: str, kind: str = "info") -> str:
     """Send a message, and return "" or an error that contains no part of the URL.
 
-    `kind` is "info", "success" or "failure". Receivers show it as a colour or an icon.
+    `kind` is "info", "success", "warning" or "failure".
     """
     pipe, command = asyncio.subprocess.PIPE, (sys.executable, "-P", "-m", __name__)
     try:

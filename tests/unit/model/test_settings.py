@@ -14,6 +14,8 @@ def labelled(labels: dict[str, str]) -> api.ServiceSpec:
     ("label", "value", "error"),
     [
         ("swarm.restart.max_delay", "8s", "Did you mean swarm.restart.max-delay?"),
+        ("swarm.schedule.tz", "UTC", "Did you mean swarm.schedule.timezone?"),
+        ("swarm.shedule", "@daily", "Did you mean swarm.schedule[?]"),
         ("swarm.restart.max-delay", "8", "Use a value such as 1m."),
         ("swarm.restart.max-delay", "-8s", "can't be negative"),
     ],

@@ -168,7 +168,8 @@ function describeProgress(
   }
   if (!desired) return ["good", "This service has no tasks."];
   const undone = service.updateState === "rollback_completed" ? " The last update was rolled back." : "";
-  return ["good", `${desired === 1 ? "Its only task is" : `All ${desired} tasks are`} running.${undone}`];
+  const level = service.needsMoreReplicas ? "busy" : "good";
+  return [level, `${desired === 1 ? "Its only task is" : `All ${desired} tasks are`} running.${undone}`];
 }
 
 /** @param {import("./store.js").Node} node @returns {Health} */

@@ -8,7 +8,7 @@ import { connect, open } from "./socket.js";
  *   labels: Record<string, string>, changedAt: number, quarantine: string, conditions: string[],
  *   isBlocked: boolean}} Node
  * @typedef {{id: string, name: string, revision: number, taskRevision: number,
- *   scaledReplicas: number, autoscaling: string,
+ *   scaledReplicas: number, autoscaling: string, needsMoreReplicas: boolean,
  *   previousRevision: number, ports: string[], pending: string, isHeld: boolean, quarantine: string,
  *   isIdle: boolean, schedule: string, scheduleProblem: string,
  *   canary: string, updateState: string, updateStartedAt: number, updateCompletedAt: number,
@@ -24,7 +24,7 @@ import { connect, open } from "./socket.js";
  * @typedef {{at: number, managers: Manager[], leader: string, leaders: [number, string][]}} Report
  * @typedef {{id: string, subjectId: string, text: string, isWarning: boolean}} Problem
  * @typedef {{serviceId: string, text: string, staysDown: boolean, isAccepted: boolean}} Finding
- * @typedef {{lossesPlanned: number, losses: {nodeId: string, findings: Finding[]}[]}} Drill
+ * @typedef {{startedAt: number, lossesPlanned: number, losses: {nodeId: string, findings: Finding[]}[]}} Drill
  * @typedef {{hasNewNodes: boolean, nodeIds: Set<string>, serviceIds: Set<string>,
  *   moves: {task: Task, fromNodeId: string}[]}} Change
  */

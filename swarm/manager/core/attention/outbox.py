@@ -19,10 +19,11 @@ from swarm.model.units import NS_PER_HOUR, NS_PER_MINUTE, NS_PER_SECOND, ellipsi
 
 # Problems that begin or end within this time share one message.
 _BATCH_NS = 10 * NS_PER_SECOND
-# After this many messages in an hour, the next ones are spaced out. That keeps a channel at 20
-# messages an hour, and never silences it for long.
+# After this many messages in an hour, the next ones are spaced out. Outages have a reserve, so that
+# a noisy job doesn't delay them. A channel thus gets at most 20 messages an hour.
 _BURST = 10
-_SPACING_NS = 6 * NS_PER_MINUTE
+_BURST_OF_OUTAGES = 15
+_SPACING_NS = 12 * NS_PER_MINUTE
 _RETRY_MAX_NS = 10 * NS_PER_MINUTE
 _LINES_MAX = 20
 _SUMMARY_WIDTH_MAX = 120
@@ -35,20 +36,30 @@ class Message:
     channel: api.Channel
     begun: Sequence[api.Problem]
     ended: Sequence[api.Notice]
+    # These problems have begun and ended since the last message.
+    past: Sequence[api.Problem]
 
     @property
     def title(self) -> str:
-        counts = ((len(self.begun), "new"), (len(self.ended), "resolved"))
-        noun = "problem" if len(self.begun) + len(self.ended) == 1 else "problems"
-        return f"swarm: {' and '.join(f'{n} {word}' for n, word in counts if n)} {noun}"
+        counts = {"new": len(self.begun), "resolved": len(self.ended), "past": len(self.past)}
+        noun = "problem" if sum(counts.values()) == 1 else "problems"
+        return f"swarm: {', '.join(f'{n} {word}' for word, n in counts.items() if n)} {noun}"
 
     @property
     def body(self) -> str:
         lines = [describe_problem(problem) for problem in self.begun]
         lines += [f"Resolved: {notice.summary}" for notice in self.ended]
+        lines += [f"Over by now: {describe_problem(problem)}" for problem in self.past]
         if (more := len(lines) - _LINES_MAX) > 0:
             lines[_LINES_MAX:] = [f"There are {more} more. See `swarmctl explain cluster`."]
         return "\n".join(lines)
+
+    @property
+    def kind(self) -> str:
+        """The word by which receivers choose a colour or an icon."""
+        if any(not problem.is_warning for problem in self.begun):
+            return "failure"
+        return "warning" if self.begun or self.past else "success"
 
 
 @dataclass(slots=True)
@@ -56,8 +67,8 @@ class _Pending:
     """What a channel hasn't been told yet."""
 
     since_ns: int
-    # Events such as a failed run are reported even if they are over before the message is sent.
-    events: dict[str, api.Problem] = field(default_factory=dict[str, api.Problem])
+    # These problems are reported even if they end before a message can be sent.
+    kept: dict[str, api.Problem] = field(default_factory=dict[str, api.Problem])
     failures: int = 0
 
 
@@ -84,7 +95,7 @@ class Outbox:
         pending = self._pending_by_channel.get(channel.id) or _Pending(now_ns)
         begun = [
             problem
-            for problem in (pending.events | current).values()
+            for problem in current.values()
             if episode_by_id.get(problem.id) != problem.episode
             and self._has_passed(problem.notify_after_ns, problem.since_ns, now_ns)
             and problem.cause_id not in current
@@ -93,18 +104,23 @@ class Outbox:
         ended = [
             notice
             for notice in channel.notices
-            if notice.problem_id not in current
-            and notice.problem_id not in pending.events
-            and kind_of(notice.problem_id) not in unknown_kinds
+            if notice.problem_id not in current and kind_of(notice.problem_id) not in unknown_kinds
         ]
-        if not (begun or ended):
+        past = [problem for problem in pending.kept.values() if problem.id not in current]
+        if not (begun or ended or past):
             self._pending_by_channel.pop(channel.id, None)
             return None
         self._pending_by_channel[channel.id] = pending
-        pending.events = {problem.id: problem for problem in begun if problem.episode}
+        # A problem that ends within one batch isn't worth a message, unless it is an event.
+        is_late = pending.failures or self._has_passed(_BATCH_NS, pending.since_ns, now_ns)
+        kept = (*past, *(problem for problem in begun if is_late or problem.episode))
+        pending.kept = {problem.id: problem for problem in kept[-PROBLEMS_MAX:]}
         wait_ns = min(_BATCH_NS << min(pending.failures, 10), _RETRY_MAX_NS)
-        is_due = self._has_passed(wait_ns, pending.since_ns, now_ns)
-        return Message(channel, begun, ended) if is_due and self._allows(channel, now_ns) else None
+        if self._has_passed(wait_ns, pending.since_ns, now_ns):
+            has_outage = any(not (problem.is_warning or problem.episode) for problem in begun)
+            if self._allows(channel, _BURST_OF_OUTAGES if has_outage else _BURST, now_ns):
+                return Message(channel, begun, ended, past)
+        return None
 
     def record_result(self, message: Message, error: str, now_ns: int) -> api.Channel:
         """Return the row to store after an attempt to send. `error` is "" on success."""
@@ -123,13 +139,13 @@ class Outbox:
             notice_by_id[problem.id] = notice
         del row.notices[:]
         row.notices.extend(notice_by_id.values())
-        row.sent_at_ns[:] = [*row.sent_at_ns, now_ns][-_BURST:]
+        row.sent_at_ns[:] = [*row.sent_at_ns, now_ns][-_BURST_OF_OUTAGES:]
         return row
 
-    def _allows(self, channel: api.Channel, now_ns: int) -> bool:
+    def _allows(self, channel: api.Channel, burst: int, now_ns: int) -> bool:
         """Return True if the channel's rate limit allows another message."""
         sent = channel.sent_at_ns
-        if len(sent) < _BURST or self._has_passed(NS_PER_HOUR, sent[0], now_ns):
+        if len(sent) < burst or self._has_passed(NS_PER_HOUR, sent[-burst], now_ns):
             return True
         return self._has_passed(_SPACING_NS, sent[-1], now_ns)
 

@@ -135,8 +135,8 @@ def _examine_quorum(view: View) -> Iterator[api.Problem]:
     if voters.total > 1 and voters.spare <= 0:
         remedy = "Bring the others back." if voters.up < voters.total else "Add a third manager."
         text = (
-            f"{voters.up} of {voters.total} managers are up. If one more fails, nothing can be "
-            f"changed and no task is replaced. {remedy}"
+            f"The quorum is at risk. {voters.up} of {voters.total} managers are up. If one more "
+            f"fails, nothing can be changed and no task is replaced. {remedy}"
         )
         yield _warning("quorum", text, NODE_PATIENCE_NS)
 
@@ -272,9 +272,9 @@ def _describe_unplaced(
     view: View, service: api.Service, waiting: Sequence[api.Task]
 ) -> api.Problem:
     reason = f": {service.pending.message}" if service.pending.message else ""
-    since_ns = min(task.meta.created_at_ns for task in waiting)
     text = f"{_count_tasks(waiting)} without a node{reason}"
-    problem = (_problem if reason else _warning)(TASKS, text, SERVICE_PATIENCE_NS, since_ns)
+    # The tasks' age doesn't date the problem, because each deployment replaces them.
+    problem = (_problem if reason else _warning)(TASKS, text, SERVICE_PATIENCE_NS)
     stranded = [view.task(task.stranded_id) for task in waiting]
     if all(stranded) and stranded[0] is not None:
         problem.cause_id = f"down:{stranded[0].node_id}"

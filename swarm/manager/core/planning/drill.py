@@ -46,6 +46,7 @@ class Drill:
         self.overview = api.DrillResponse(
             losses_planned=len(self.losses),
             notes=_describe_limits(store, request),
+            started_at_ns=now_ns,
             has_down_nodes=any(map(is_down, store.nodes())),
         )
 

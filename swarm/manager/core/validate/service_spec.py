@@ -11,6 +11,7 @@ from swarm.manager.core.validate import container_spec, secret_config_references
 from swarm.manager.core.validate.annotations import check_labels, check_name
 from swarm.manager.core.validate.errors import InvalidRequest
 from swarm.model import restart, settings
+from swarm.model.autoscaling import policy_of
 from swarm.model.containers import is_container
 from swarm.model.cron import ever_matches
 from swarm.model.docker.enum_names import PROTOCOL
@@ -74,8 +75,17 @@ def warnings_about(spec: api.ServiceSpec) -> list[str]:
         *misplaced,
         *_restart_warnings(spec.task.restart),
         *_canary_warnings(spec),
+        *_autoscaling_warnings(spec),
         *_cronjob_warnings(spec),
     ]
+
+
+def _autoscaling_warnings(spec: api.ServiceSpec) -> list[str]:
+    policy, limit = policy_of(spec), spec.task.resources.limits.nano_cpus
+    if policy is None or not 0 < limit <= policy.target_nano_cpus:
+        return []
+    label = settings.AUTOSCALE_CPU.label
+    return [f"The CPU limit isn't above {label}, so the service never grows. Lower that label."]
 
 
 def _canary_warnings(spec: api.ServiceSpec) -> list[str]:

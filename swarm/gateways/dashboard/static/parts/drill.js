@@ -1,6 +1,7 @@
 // What the loss of a node would break, as `swarmctl drill` finds it.
 
 import { useState } from "preact/hooks";
+import { timeOfDay } from "../format.js";
 import { html, useStream } from "../hooks.js";
 import { cluster } from "../store.js";
 import { Message, NodeLink, ServiceLink, Summary } from "./basics.js";
@@ -25,7 +26,9 @@ export function ClusterDrill() {
   return html`
     <section aria-labelledby="drill">
       <h2 id="drill">If a node is lost</h2>
-      <${Summary} health=${health} />
+      <${Summary} health=${health}>
+        <p class="detail">This is the drill of ${timeOfDay(drill.startedAt)}. It is repeated some time after each change.</p>
+      <//>
       <${Findings} losses=${drill.losses} />
     </section>
   `;

@@ -153,21 +153,49 @@ def test_only_lasting_certificate_without_renewal_expires(cluster, ops):
     assert "The certificate of anna is valid only until" in problem.text
 
 
-def test_flood_of_events_is_spaced_out_but_never_silenced():
+def list_sending_times(problems_at) -> list[int]:
     outbox, channel, sent_at = Outbox(), api.Channel(id="ops"), []
     for second in range(3 * 3600):
-        event = api.Problem(id="run:job", episode=second + 1)
-        if message := outbox.write_message(channel, [event], second * SECOND):
+        if message := outbox.write_message(channel, problems_at(second), second * SECOND):
             channel = outbox.record_result(message, "", second * SECOND)
             sent_at.append(second)
+    return sent_at
+
+
+@pytest.mark.parametrize(
+    "problems_at",
+    [
+        lambda second: [api.Problem(id="run:job", episode=second + 1)],
+        lambda second: [api.Problem(id=f"down:{second // 20}")],
+    ],
+)
+def test_flood_of_problems_is_spaced_out_but_never_silenced(problems_at):
+    sent_at = list_sending_times(problems_at)
     assert min(late - early for early, late in zip(sent_at, sent_at[20:], strict=False)) >= 3600
-    assert max(late - early for early, late in pairwise(sent_at)) <= 360
+    assert max(late - early for early, late in pairwise(sent_at)) <= 720
+
+
+def test_noisy_job_does_not_delay_an_outage():
+    def problems_at(second: int) -> list[api.Problem]:
+        outage = [api.Problem(id="down:a")] if second >= 1000 else []
+        return [api.Problem(id="run:job", episode=second + 1), *outage]
+
+    assert 1000 in list_sending_times(problems_at)
+
+
+def test_outage_is_reported_after_a_channel_comes_back(cluster, ops):
+    cluster.say_goodbye("a")
+    ops.error = "no answer"
+    ops.listen(100)
+    cluster.revive("a")
+    ops.error = ""
+    assert ops.listen(200) == ["Over by now: Node a: This node went down."]
 
 
 def test_event_that_ends_before_its_message_is_still_sent():
     outbox, channel = Outbox(), api.Channel(id="ops")
     assert not outbox.write_message(channel, [api.Problem(id="run:job", episode=1)], 0)
-    assert outbox.write_message(channel, [], 10 * SECOND).begun[0].id == "run:job"
+    assert outbox.write_message(channel, [], 10 * SECOND).past[0].id == "run:job"
 
 
 def test_finding_is_not_resolved_before_a_new_leader_drills():

@@ -190,6 +190,12 @@ def test_shortage_is_stored_until_the_load_drops() -> None:
     assert not cluster.row.needs_more_replicas
 
 
+def test_limit_below_the_target_gets_a_warning() -> None:
+    spec = spec_of(cpu="0.5")
+    spec.task.resources.limits.nano_cpus = 100_000_000
+    assert "never grows" in validate.find_warnings(SmallCluster().store, spec)[0]
+
+
 def test_ignored_count_gets_a_warning() -> None:
     assert "swarm.autoscale.min" in warn_of_ignored_count(spec_of(3), 1)[0]
     assert not warn_of_ignored_count(spec_of(1), 1)
