@@ -22,7 +22,7 @@ from swarm.simulation.scenario import Scenario
 from swarm.simulation.trace import Trace
 from swarm.simulation.violation import Violation
 from swarm.simulation.workload import Client
-from tests.support.planted_bugs import BUGS, CONVERGES, OVERLAP
+from tests.support.planted_bugs import BUGS, CONVERGES, OVERLAP, PAUSED
 
 SECOND_NS = 1_000_000_000
 
@@ -81,6 +81,20 @@ def roll_back_while_tasks_wait(cluster: Cluster, user: Client) -> Steps:
     yield from update(user, lambda new: new.annotations.labels.update(a="b"))
 
 
+def scale_a_paused_update(cluster: Cluster, user: Client) -> Steps:
+    """Add a replica after a broken image has paused the update."""
+    spec = new_spec(replicas=3)
+    spec.update.CopyFrom(
+        api.UpdateConfig(parallelism=1, failure_action=api.UPDATE_FAILURE_ACTION_PAUSE)
+    )
+    yield from user.create_service(spec)
+    yield 2.0
+    yield from update(user, lambda new: setattr(new.task.container, "image", BROKEN_IMAGE))
+    yield 4.0
+    yield from update(user, lambda new: setattr(new.replicated, "replicas", 4))
+    yield 2.0
+
+
 def recover_after_a_promotion(cluster: Cluster, user: Client) -> Steps:
     """Force a new cluster from a log that has membership changes after its snapshot."""
     worker = next(name for name, machine in cluster.machines.items() if machine.manager is None)
@@ -128,6 +142,7 @@ def publish_port_on_two_addresses(cluster: Cluster, user: Client) -> Steps:
 # Maps each planted bug to its script and the invariant that it must violate.
 SCRIPTS: dict[str, tuple[Script, str]] = {
     "start-after-rollback": (roll_back_while_tasks_wait, OVERLAP),
+    "scaling-resumes": (scale_a_paused_update, PAUSED),
     "recover-without-members": (recover_after_a_promotion, "equal tables at an equal index"),
     "failed-save-forgotten": (start_task_while_disks_are_full, CONVERGES),
     "node-says-anything": (forge_huge_description, "an entry is small enough for every manager"),

@@ -198,7 +198,6 @@ BUGS = {
     "run-goes-by-creation": Bug("a finished service does not expire early", needs="runs"),
     "run-goes-early": Bug("a service expires only after it has run", needs="runs"),
     "scaling-promotes": Bug(CANARY, needs="canaries"),
-    "scaling-resumes": Bug(PAUSED, needs="scaling"),
     "secret-goes-with-first": Bug(*HELD, needs="secrets"),
     "secret-in-use-goes": Bug(*IN_USE, needs="secrets"),
     "secret-kept": Bug("a node holds what its tasks need", needs="secrets"),

@@ -29,9 +29,9 @@ def due_time_only_in_memory(real: Real, self: Any, ctx: PassContext, service_id:
 
 
 @mutant(revision.next_revision)
-def update_starts_run(real: Real, view: View, *rest: Any) -> Any:
+def update_starts_run(real: Real, view: View, *rest: Any, **options: bool) -> Any:
     """Plant a bug that runs a scheduled job when it is updated, like any other job."""
-    service, row = real(view, *rest)
+    service, row = real(view, *rest, **options)
     if is_scheduled(service):
         service.task_revision = service.revision
         service.run.CopyFrom(api.Run(number=service.run.number + 1, state=api.RUN_STATE_RUNNING))
