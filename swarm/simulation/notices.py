@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from swarm import api
 from swarm.manager.core import events as ev
 from swarm.manager.core.attention.outbox import Message, Outbox
+from swarm.manager.core.attention.problems import kind_of
 from swarm.manager.core.attention.tracker import ProblemTracker
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import channels, objects
@@ -47,9 +48,7 @@ class Receiver:
 
     def find_fault(self, leader: ManagerHost) -> str | None:
         """Return a message if a cluster at rest has a problem that the receiver doesn't know."""
-        tracker = ProblemTracker()
-        list(tracker.refresh(leader.store, leader.now_ns()))
-        current = {problem.id for problem in tracker.list_problems()}
+        current = {problem.id for problem in _list_problems(ProblemTracker(), leader)}
         told = {n.problem_id for row in leader.store.rows(api.Channel) for n in row.notices}
         if current == told and current <= self._open.keys():
             return None
@@ -65,8 +64,7 @@ class Receiver:
             if channel is None:
                 yield from _commit(host, _create_channel(host.store, _OnlyId()))
                 continue
-            list(tracker.refresh(host.store, host.now_ns()))
-            message = outbox.write_message(channel, tracker.list_problems(), host.now_ns())
+            message = outbox.write_message(channel, _list_problems(tracker, host), host.now_ns())
             if message is None:
                 continue
             term = host.live_core.consensus.term
@@ -88,6 +86,12 @@ class Receiver:
         for notice in message.ended:
             self._open.pop(notice.problem_id, None)
         return ""
+
+
+def _list_problems(tracker: ProblemTracker, host: ManagerHost) -> list[api.Problem]:
+    """Leave out wrong clocks, which nodes may notice only after the cluster has come to rest."""
+    list(tracker.refresh(host.store, host.now_ns()))
+    return [problem for problem in tracker.list_problems() if kind_of(problem.id) != "clock"]
 
 
 class _OnlyId:

@@ -48,8 +48,15 @@ def _changed_records(
     view: View, name: str, request: api.ChooseVolumesRequest
 ) -> Iterator[api.VolumeRecord]:
     stored = list(records.records_named(view, name))
+    # A replica finds the copies of its anonymous volume by their owner.
+    owner = next((row for row in stored if row.service_id), api.VolumeRecord())
     unrecorded = [
-        copy_with(records.new_record(name, node), adopted=True)
+        copy_with(
+            records.new_record(name, node),
+            adopted=True,
+            service_id=owner.service_id,
+            slot=owner.slot,
+        )
         for node in records.find_unrecorded(view, name)
     ]
     rows = [*stored, *unrecorded]

@@ -399,6 +399,16 @@ def test_anonymous_volume_is_abandoned_by_prefix_and_removed(cluster) -> None:
     assert not cluster.store.rows(api.VolumeRecord)
 
 
+@pytest.mark.parametrize(("action", "expected"), [(ABANDON, "c"), (CHOOSE, "b")])
+def test_choice_covers_a_stray_copy_of_an_anonymous_volume(cluster, action, expected) -> None:
+    cluster.unnamed_data["db"] = [ANONYMOUS]
+    assert start(cluster, "db", cluster.spec(1)) == "a"
+    have(cluster, "b", ANONYMOUS)
+    others_on(cluster, expected, 3)
+    choose(cluster, action, *("b" if action == CHOOSE else ""), volume=ANONYMOUS)
+    assert node_of(cluster, "db") == expected
+
+
 def test_volume_must_exist_until_a_user_removes_it(cluster) -> None:
     def must_exist() -> bool:
         return cluster.running("db")[0].volumes[0].must_exist
