@@ -101,10 +101,12 @@ def _tasks_problem(cluster: Cluster, store: Store) -> str | None:
         ):
             return problem
     for task in store.tasks():
-        if not is_desired_running(task) and not is_terminal(task):
-            return f"task {short_id(task.id)} is not stopped: {state(task.status.state)}"
-        if store.service(task.service_id) is None:
+        if (service := store.service(task.service_id)) is None:
             return f"task {short_id(task.id)} outlives its service"
+        # Only the reconciler can end a removed node's task, and it leaves quarantined ones alone.
+        is_frozen = service.HasField("quarantine") and store.node(task.node_id) is None
+        if not (is_desired_running(task) or is_terminal(task) or is_frozen):
+            return f"task {short_id(task.id)} is not stopped: {state(task.status.state)}"
     return _nodes_problem(store) or _machines_problem(cluster, store)
 
 

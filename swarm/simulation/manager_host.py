@@ -347,7 +347,7 @@ class ManagerHost(Restartable):
         name = self.peers.get(raft_id)
         if name is None:
             return
-        target = self.cluster.machines[name]
+        target = self.cluster.machine_of(name)
         if target.manager is None or not target.manager.running:
             self._note_unreachable(raft_id)
             return
