@@ -165,7 +165,7 @@ def call_from(
     answered = Signal(cluster.loop)
 
     def arrive() -> None:
-        manager = cluster.machines[target].manager
+        manager = cluster.machine_of(target).manager
         if manager is None or not manager.running:
             reply(NotKnown("connection refused"))
         else:

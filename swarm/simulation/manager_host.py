@@ -380,7 +380,7 @@ class ManagerHost(Restartable):
             self.call_later(0.001, self.submit, ev.SnapshotSent(message.to, False))
             return
         outcome = Signal(self.cluster.loop)
-        epoch, target = self.epoch, self.cluster.machines[name]
+        epoch, target = self.epoch, self.cluster.machine_of(name)
         sending_s = self.cluster.scenario.snapshot_piece_s * len(chunks)
         checksum = functools.reduce(lambda sum_, chunk: zlib.crc32(chunk, sum_), chunks, 0)
 
