@@ -152,12 +152,12 @@ def _apply(call: Call) -> Iterator[Json]:
 
 METHODS = {
     "Explain": Method(_explain, needs_admin=False),
-    "Drill": Method(_drill, needs_admin=False),
     "Events": Method(_follow_events, needs_admin=False),
     "Stats": Method(_follow_stats, needs_admin=False),
     "History": Method(_list_history, needs_admin=False),
     "ServiceLogs": Method(_follow_logs, needs_admin=True),
     "Attach": Method(_attach, needs_admin=True),
+    "Drill": Method(_drill, needs_admin=True),
     "Plan": Method(_plan, needs_admin=True),
     "Apply": Method(_apply, needs_admin=True),
 }

@@ -85,7 +85,7 @@ export function NodePage({ name }) {
       <${Table} label="Tasks" columns=${COLUMNS} empty="This node has no tasks." rows=${rows.sort((a, b) => compareText(nameOfTask(a), nameOfTask(b)))} />
     </section>
     <${RefusedTasks} node=${node} />
-    ${node.state !== "down" && html`<${NodeDrill} key=${node.id} node=${node} />`}
+    ${cluster.visitor.isAdmin && node.state !== "down" && html`<${NodeDrill} key=${node.id} node=${node} />`}
     ${availability && html`<${AvailabilityDialog} node=${node} availability=${availability} onClose=${() => setAvailability("")} />`}
   `;
 }
