@@ -190,15 +190,19 @@ def test_broken_services_raise_alerts(monitored: Lab, prometheus: Prometheus) ->
     monitored.wait_for_tasks("broken", 2)
     prometheus.wait_for('swarm_service_task_failures_total{service="broken"} == 0')
     monitored.swarmctl("service update --detach --update-parallelism 0 --entrypoint false broken")
+    # A paused update returns to the old version, so its tasks don't fail often enough.
+    flags = "--restart-delay 2s --replicas 2 --label swarm.restart.max-delay=0"
+    create_script(monitored, "crashing", "exit 1", flags)
     service_by_alert = {
         "SwarmTaskHasNoNode": "huge",
         "SwarmServiceLacksTasks": "huge",
         "SwarmUpdatePaused": "broken",
-        "SwarmTasksFailing": "broken",
+        "SwarmTasksFailing": "crashing",
     }
     for alert, service in service_by_alert.items():
         prometheus.wait_for_alert(alert, service=service)
-    monitored.client.services.remove("broken")
+    for name in ("broken", "crashing"):
+        monitored.client.services.remove(name)
     prometheus.wait_for_alert("SwarmTaskNearMemoryLimit")
     (alertmanager,) = monitored.wait_for_tasks("alertmanager", 1)
     until_answered(
