@@ -26,7 +26,7 @@ from swarm.manager.core.membership import admission
 from swarm.manager.core.raft.errors import RaftCorrupt
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store, StoreChange
-from swarm.manager.core.store.objects import UnknownOperation, hostname_of, replacement_of
+from swarm.manager.core.store.objects import UnknownOperation, replacement_of
 from swarm.manager.errors import Unavailable
 from swarm.manager.garbage import NewRows, freeze_heap
 from swarm.manager.node_log import log_node_change
@@ -205,7 +205,7 @@ class Manager:
     def hostname(self) -> str:
         """The name by which messages call this manager's node."""
         node_id = (self.store.member(self.core.raft_id) or api.Member()).node_id
-        return hostname_of(self.store.node(node_id) or api.Node(id=node_id))
+        return self.store.node_name(node_id)
 
     @property
     def connected_nodes(self) -> int:
@@ -213,7 +213,7 @@ class Manager:
         return len(self._sessions_of)
 
     def voters(self) -> list[api.Member]:
-        return [m for m in self.store.members() if not m.removed and not m.learner]
+        return self.store.voters()
 
     def member_address(self, raft_id: int) -> str:
         member = self.store.member(raft_id)

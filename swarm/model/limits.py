@@ -11,7 +11,7 @@ from swarm.model.units import NS_PER_HOUR
 _YEAR_NS = 365 * 24 * NS_PER_HOUR
 # A stop without a time limit gets a grace period of ten years.
 GRACE_NS_MAX = 10 * _YEAR_NS
-# A cron expression may list every minute of an hour, and still fits.
+# This leaves room for a cron expression that lists all 60 minutes of an hour.
 SCHEDULE_LENGTH_MAX = 256
 # The reason why a run failed quotes a node's error, and is stored in the service's row.
 RUN_REASON_LENGTH_MAX = 500

@@ -30,7 +30,7 @@ def is_per_node(spec: api.ServiceSpec) -> bool:
 
 
 def replicas_of(service: api.Service, spec: api.ServiceSpec) -> int:
-    """Return the replica count that is wanted now. Autoscaling may have raised the spec's."""
+    """Return the desired number of replicas. With autoscaling, it can exceed the spec's."""
     return service.scaled_replicas or replicas_in(spec)
 
 

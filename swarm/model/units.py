@@ -210,10 +210,10 @@ def ellipsis(text: str, width: int) -> str:
     return text[:kept] + "…"
 
 
-def join_names(names: Sequence[str], shown: int = 5) -> str:
+def join_names(names: Sequence[str], shown: int = 5, separator: str = ", ") -> str:
     """Return a text such as "a, b, c and 4 more"."""
     more = f" and {len(names) - shown} more" if len(names) > shown else ""
-    return ", ".join(names[:shown]) + more
+    return separator.join(names[:shown]) + more
 
 
 def _escape_char(char: str) -> str:

@@ -82,7 +82,7 @@ class ClusterMethods(ControlRequests):
 
     def _join_addresses(self) -> list[str]:
         core = self.manager.core
-        members = [m for m in core.store.members() if not m.removed and not m.learner]
+        members = core.store.voters()
         members.sort(key=lambda m: (m.raft_id != core.leader, m.join_address))
         return [m.join_address for m in members]
 

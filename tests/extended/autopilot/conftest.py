@@ -1,4 +1,4 @@
-"""The test of the drill also looks at the dashboard."""
+"""Browser fixtures for the test that compares the drill with the dashboard."""
 
 from tests.support.browser_fixtures import browser, enter_quiet_network, open_dashboard
 

@@ -226,7 +226,7 @@ def _examine_tasks(view: View, service: api.Service, now_ns: int) -> api.Problem
     task = min(starting, key=lambda task: task.meta.created_at_ns)
     text = (
         f"{_count_tasks(starting)} not running yet. {_name_task(view, task)} is "
-        f"{TASK_STATE.name_of(task.status.state)} on {_name_node(view, task.node_id)}"
+        f"{TASK_STATE.name_of(task.status.state)} on {view.node_name(task.node_id)}"
     )
     since_ns = max(task.meta.created_at_ns, task.start_after_ns)
     return _warning(TASKS, text, SERVICE_PATIENCE_NS, since_ns)
@@ -237,7 +237,7 @@ def _examine_global(view: View, service: api.Service) -> api.Problem | None:
     desired = [task for task in view.tasks_of_service(service.id) if is_desired_running(task)]
     if not desired or not all(is_down(view.node(task.node_id)) for task in desired):
         return None
-    names = join_names(sorted({_name_node(view, task.node_id) for task in desired}))
+    names = join_names(sorted({view.node_name(task.node_id) for task in desired}))
     return _problem(TASKS, f"No task of this service runs without {names}", SERVICE_PATIENCE_NS)
 
 
@@ -263,7 +263,7 @@ def _examine_failures(
         text += f" {streak.failures:,} times in a row"
     if (failed := next(filter(has_failed, reversed(tasks)), None)) is not None:
         error = ellipsis(failed.status.err, _ERROR_WIDTH_MAX).rstrip(".") or "no reason was given"
-        text += f"{', last' if streak.failures > 1 else ''} on {_name_node(view, failed.node_id)}"
+        text += f"{', last' if streak.failures > 1 else ''} on {view.node_name(failed.node_id)}"
         text += f": {error}"
     return _problem(TASKS, text + outlook, SERVICE_PATIENCE_NS, streak.since_ns)
 
@@ -305,8 +305,4 @@ def _count_tasks(tasks: Sequence[api.Task]) -> str:
 
 
 def _name_task(view: View, task: api.Task) -> str:
-    return f"{task.service_name}.{task.slot or _name_node(view, task.node_id)}"
-
-
-def _name_node(view: View, node_id: str) -> str:
-    return hostname_of(view.node(node_id) or api.Node(id=node_id))
+    return f"{task.service_name}.{task.slot or view.node_name(task.node_id)}"

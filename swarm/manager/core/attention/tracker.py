@@ -13,7 +13,7 @@ from swarm.model.units import NS_PER_SECOND
 # Some problems begin or end only because time passes, so they are examined again this often.
 _RECHECK_NS = 5 * NS_PER_SECOND
 
-# A table and an id.
+# Names a node, a service or the cluster by its table and id.
 _Subject = tuple[api.Table.ValueType, str]
 _CLUSTER: _Subject = (api.TABLE_CLUSTER, "")
 _DRILL: _Subject = (api.TABLE_UNSPECIFIED, "")
@@ -60,7 +60,7 @@ class ProblemTracker:
         old = self._problems_by_subject.pop(subject, ())
         since_by_id = {problem.id: problem.since_ns for problem in old}
         for problem in found:
-            # The store doesn't date every problem, and an earlier leader's clock may be ahead.
+            # Count from the first sight if the store has no start time, or one in the future.
             if not 0 < problem.since_ns <= now_ns:
                 problem.since_ns = min(since_by_id.get(problem.id, now_ns), now_ns)
         if found:

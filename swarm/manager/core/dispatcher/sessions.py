@@ -513,6 +513,5 @@ def _affects_session_info(old: object, new: object) -> bool:
 def manager_addresses(view: View) -> list[api.ManagerAddress]:
     return [
         api.ManagerAddress(node_id=member.node_id, address=member.address)
-        for member in view.members()
-        if not member.removed and not member.learner
+        for member in view.voters()
     ]

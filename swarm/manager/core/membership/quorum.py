@@ -18,6 +18,6 @@ class Voters(NamedTuple):
 
 def count_voters(view: View, lost_node_ids: Container[str] = ()) -> Voters:
     """Count the voting managers, and those whose node is neither down nor lost."""
-    node_ids = [m.node_id for m in view.members() if not m.removed and not m.learner]
+    node_ids = [member.node_id for member in view.voters()]
     up = sum(key not in lost_node_ids and not is_down(view.node(key)) for key in node_ids)
     return Voters(up, len(node_ids))

@@ -152,7 +152,8 @@ def _cancel_rebalancing(
             ctx.work_queue.wake_at(key, deadline_ns)
             return tasks
     if is_terminal(new):
-        slots.stop_task(ctx, new)  # It stays in the history, which shows why the move failed.
+        # The failed task is kept as history, so that `explain` can name the failed move.
+        slots.stop_task(ctx, new)
     else:
         slots.remove_task(ctx, new)
     return slots.tasks_of(ctx, key)

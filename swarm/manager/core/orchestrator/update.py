@@ -81,7 +81,7 @@ class Rollout:
 
 
 class Rollouts:
-    """Tracks the rolling updates of all services. Only `autopilot` promotes a canary on time."""
+    """Tracks the rolling updates of all services. Without `autopilot`, canaries wait forever."""
 
     def __init__(self, *, autopilot: bool = True) -> None:
         self._autopilot = autopilot

@@ -294,7 +294,7 @@ def _rebalancing_outlook(view: View, nodes: NodeSet, service_id: str, now_ns: in
     if failed := next((task for task in newest if task.rebalances and is_terminal(task)), None):
         return (
             f"It stays until another node becomes ready, because a move to "
-            f"{node_name(view, failed.node_id)} has failed."
+            f"{view.node_name(failed.node_id)} has failed."
         )
     return f"Tasks move {format_duration(after_ns)} after a node has become ready."
 
@@ -305,14 +305,14 @@ def _placed_task(
     reason = _placement_reason(view, nodes, task, outlook, now_ns)
     of_slot = view.tasks_of_slot(*slot_key(task)) if task.slot else ()
     if (twin := next((t for t in of_slot if _may_linger(view, t)), None)) is not None:
-        name = node_name(view, twin.node_id)
+        name = view.node_name(twin.node_id)
         reason += (
             f" It may run twice, because {name} is down and its old task may still be running "
             f"there. That task stops when {name} returns or is switched off."
         )
     return api.PlacedTask(
         task=task,
-        hostname=node_name(view, task.node_id),
+        hostname=view.node_name(task.node_id),
         reason=reason,
         node_down=is_down(view.node(task.node_id)),
     )
@@ -337,7 +337,7 @@ def _placement_reason(view: View, nodes: NodeSet, task: api.Task, outlook: str, 
         )
     old = view.task(task.replaces) if task.rebalances else None
     if old is not None and is_desired_running(old):
-        return f"It takes over from {node_name(view, old.node_id)}, to spread the tasks better."
+        return f"It takes over from {view.node_name(old.node_id)}, to spread the tasks better."
     spec = view.spec(task.service_id, task.revision)
     if spec is not None and is_per_node(spec):
         return "The service runs on every node that can run it."
@@ -426,7 +426,7 @@ def _failing_slot(
         slot=key.slot,
         node_id=key.node_id,
         attempts=[
-            api.TaskAttempt(task_id=t.id, hostname=node_name(view, t.node_id), status=t.status)
+            api.TaskAttempt(task_id=t.id, hostname=view.node_name(t.node_id), status=t.status)
             for t in reversed(failed[-_ATTEMPTS_MAX:])
         ],
         outlook=_restart_outlook(current, last, later, policy),
@@ -533,11 +533,6 @@ def waiting_groups(
 
 def _rejection_by(info: NodeInfo, reason: str) -> api.NodeRefusal:
     return api.NodeRefusal(node_id=info.node.id, hostname=hostname_of(info.node), reason=reason)
-
-
-def node_name(view: View, node_id: str) -> str:
-    """Return a node's hostname, or its id if the node was removed."""
-    return hostname_of(view.node(node_id) or api.Node(id=node_id))
 
 
 def _waiting_group(view: View, tasks: Sequence[api.Task], nodes: NodeSet) -> api.WaitingTasks:

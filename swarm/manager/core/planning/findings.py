@@ -9,7 +9,7 @@ from functools import cached_property
 from swarm import api
 from swarm.manager.core.membership.quorum import count_voters
 from swarm.manager.core.orchestrator.image_placement import serves_images
-from swarm.manager.core.planning.explanation import count_nodes, node_name
+from swarm.manager.core.planning.explanation import count_nodes
 from swarm.manager.core.scheduler import explain
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.filters import Reason, first_rejection
@@ -141,7 +141,7 @@ class Aftermath:
     ) -> api.DrillFinding:
         for name, node_ids in node_ids_by_volume.items():
             if all(is_down(self.after.node(node_id)) for node_id in node_ids):
-                holders = join_names([node_name(self.after, node_id) for node_id in node_ids])
+                holders = join_names([self.after.node_name(node_id) for node_id in node_ids])
                 return _stays_down(
                     f"its {describe_volume(name)} is only on {holders}.",
                     f"Keep the data on a file server, or back it up and {_ACCEPT}.",
@@ -192,7 +192,7 @@ class Aftermath:
                 )
                 if mount.type == api.MOUNT_TYPE_BIND and not is_known:
                     return _gap(
-                        f"a task moves to {node_name(self.after, task.node_id)}, and needs "
+                        f"a task moves to {self.after.node_name(task.node_id)}, and needs "
                         f"{path} there.",
                         f"If every node has it, set the label {SHARED_VOLUMES.label}={path}.",
                     )

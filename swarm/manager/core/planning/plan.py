@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.manager.core.planning.dry_run import DryRun
-from swarm.manager.core.planning.explanation import node_name, sort_tasks, waiting_groups
+from swarm.manager.core.planning.explanation import sort_tasks, waiting_groups
 from swarm.manager.core.scheduler.nodes import is_active
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import Ids, Store, View
@@ -266,7 +266,7 @@ def _planned_tasks(view: View, tasks: Iterable[api.Task]) -> list[api.PlannedTas
             service_name=task.service_name,
             slot=task.slot,
             node_id=task.node_id,
-            hostname=node_name(view, task.node_id),
+            hostname=view.node_name(task.node_id),
         )
         for task in sort_tasks(tasks)[:_LISTED_MAX]
     ]

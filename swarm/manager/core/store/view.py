@@ -20,7 +20,7 @@ from swarm.manager.core.store.kinds import (
     by_stack,
     by_used_object,
 )
-from swarm.manager.core.store.objects import revision_id
+from swarm.manager.core.store.objects import hostname_of, revision_id
 from swarm.model.tasks import SlotKey
 
 
@@ -162,6 +162,13 @@ class View(ABC):
 
     def members(self) -> Collection[api.Member]:
         return self.rows(api.Member)
+
+    def voters(self) -> list[api.Member]:
+        return [member for member in self.members() if not member.removed and not member.learner]
+
+    def node_name(self, node_id: str) -> str:
+        """Return a node's hostname, or its id if the node was removed."""
+        return hostname_of(self.node(node_id) or api.Node(id=node_id))
 
     def images(self) -> Collection[api.Image]:
         return self.rows(api.Image)

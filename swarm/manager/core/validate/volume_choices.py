@@ -9,6 +9,7 @@ from swarm.manager.core.validate import resolve
 from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.volumes import records
 from swarm.model.messages import copy_with
+from swarm.model.units import join_names
 from swarm.model.volumes import describe_volume, is_anonymous_name, is_folder
 
 # A prefix of an anonymous volume's name must have at least this many characters.
@@ -131,15 +132,10 @@ def describe_choices(view: View, transaction: api.Transaction) -> list[api.Volum
 
 
 def describe_all(view: View, rows: Collection[api.VolumeRecord]) -> str:
-    return _shorten([_describe(view, row) for row in rows], "; ")
+    return join_names([_describe(view, row) for row in rows], _SHOWN_MAX, "; ")
 
 
 def _describe(view: View, row: api.VolumeRecord) -> str:
     text = f"{describe_volume(row.name)} on {_hostname_of(view, row)}"
     writers = list(dict.fromkeys(writer.service_name for writer in reversed(row.writers)))
-    return f"{text}, written by {_shorten(writers, ', ')}" if writers else text
-
-
-def _shorten(texts: Sequence[str], separator: str) -> str:
-    more = f" and {len(texts) - _SHOWN_MAX} more" if len(texts) > _SHOWN_MAX else ""
-    return separator.join(texts[:_SHOWN_MAX]) + more
+    return f"{text}, written by {join_names(writers, _SHOWN_MAX)}" if writers else text
