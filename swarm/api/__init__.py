@@ -5,6 +5,7 @@ The gRPC stubs stay in `swarm.api.v1`, so that importing this module doesn't loa
 
 # ruff: noqa: F403
 from swarm.api.v1.attach_pb2 import *
+from swarm.api.v1.backup_pb2 import *
 from swarm.api.v1.calls_pb2 import *
 from swarm.api.v1.cluster_pb2 import *
 from swarm.api.v1.config_pb2 import *
@@ -28,6 +29,7 @@ from swarm.api.v1.secret_pb2 import *
 from swarm.api.v1.service_pb2 import *
 from swarm.api.v1.store_pb2 import *
 from swarm.api.v1.task_pb2 import *
+from swarm.api.v1.transfer_pb2 import *
 from swarm.api.v1.types_pb2 import *
 from swarm.api.v1.usage_pb2 import *
 from swarm.api.v1.volume_pb2 import *

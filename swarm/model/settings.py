@@ -5,6 +5,7 @@ They are labels of the service, so Compose files and Docker's own clients carry 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from difflib import get_close_matches
@@ -26,6 +27,10 @@ _FOREIGN_PREFIX = "swarm.autoscaler"
 _TARGET_NANO_CPUS_MIN = 10_000_000
 # The leader keeps a number for each sample of this period.
 _WINDOW_NS_MAX = 24 * 3600 * NS_PER_SECOND
+# A longer pause is an outage, and a dump is then the better choice.
+_PAUSE_NS_MAX = 600 * NS_PER_SECOND
+_TARGET_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,63}")
+_KEEP_RULE = re.compile(r"(last|hourly|daily|weekly|monthly|yearly)=([1-9][0-9]{0,3})")
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +122,30 @@ def _parse_names(text: str) -> frozenset[str]:
     return frozenset(name.strip().rstrip("/") for name in text.split(","))
 
 
+def _parse_target_name(text: str) -> str:
+    if not _TARGET_NAME.fullmatch(text):
+        raise ValueError("it must be the name of a backup target")
+    return text
+
+
+def _parse_keep(text: str) -> dict[str, int]:
+    """Parse restic's rules for what to keep. Return no rules for "all"."""
+    rules = [] if text == "all" else [_KEEP_RULE.fullmatch(one.strip()) for one in text.split(",")]
+    counts = {rule[1]: int(rule[2]) for rule in rules if rule}
+    if len(counts) != len(rules):
+        raise ValueError(
+            "it must be all, or counts above 0 for last, hourly, daily, weekly, monthly or yearly"
+        )
+    return counts
+
+
+def _parse_pause_ns(text: str) -> int:
+    pause_ns = _parse_delay_ns(text)
+    if pause_ns > _PAUSE_NS_MAX:
+        raise ValueError("it must be at most 10m")
+    return pause_ns
+
+
 # With "accept", the drill lists the service's findings, but doesn't fail because of them.
 DRILL = Setting("swarm.drill", "check", _parse_drill_choice, example="accept")
 # A longer limit would keep an application down long after its database is back (KEP-4603).
@@ -147,6 +176,16 @@ AUTOSCALE_MAX = Setting("swarm.autoscale.max", "", _parse_replicas, "10", ("repl
 AUTOSCALE_DOWN_AFTER = Setting(
     "swarm.autoscale.down-after", "5m", _parse_window_ns, modes=("replicated",)
 )
+# The target to which the service's local volumes are backed up. This label turns backups on.
+BACKUP = Setting("swarm.backup", "", _parse_target_name, "offsite")
+# The times are in UTC.
+BACKUP_SCHEDULE = Setting("swarm.backup.schedule", "@daily", parse_expression)
+BACKUP_KEEP = Setting("swarm.backup.keep", "daily=7,weekly=4,monthly=6", _parse_keep)
+# With 0, the volumes are copied while the tasks write to them.
+SNAPSHOT_MAX_PAUSE = Setting("swarm.snapshot.max-pause", "5s", _parse_pause_ns)
+# Shell commands that run in the task, before and after its volumes are copied for a backup.
+SNAPSHOT_BEFORE = Setting("swarm.snapshot.before", "", str)
+SNAPSHOT_AFTER = Setting("swarm.snapshot.after", "", str)
 
 _SETTINGS: tuple[Setting[Any], ...] = (
     DRILL,
@@ -164,6 +203,12 @@ _SETTINGS: tuple[Setting[Any], ...] = (
     AUTOSCALE_MIN,
     AUTOSCALE_MAX,
     AUTOSCALE_DOWN_AFTER,
+    BACKUP,
+    BACKUP_SCHEDULE,
+    BACKUP_KEEP,
+    SNAPSHOT_MAX_PAUSE,
+    SNAPSHOT_BEFORE,
+    SNAPSHOT_AFTER,
 )
 _SETTING_BY_LABEL = {setting.label: setting for setting in _SETTINGS}
 _TOPICS = frozenset(label.split(".")[1] for label in _SETTING_BY_LABEL)

@@ -3342,21 +3342,25 @@ class ListVolumesResponse(_message.Message):
 
     VOLUMES_FIELD_NUMBER: _builtins.int
     MISSING_NODES_FIELD_NUMBER: _builtins.int
+    KEPT_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[_volume_pb2.Volume]: ...
     @_builtins.property
     def missing_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Hostnames of the nodes that didn't report their volumes."""
 
+    @_builtins.property
+    def kept(self) -> _containers.RepeatedCompositeFieldContainer[_volume_pb2.KeptFolder]: ...
     def __init__(
         self,
         *,
         volumes: _abc.Iterable[_volume_pb2.Volume] | None = ...,
         missing_nodes: _abc.Iterable[_builtins.str] | None = ...,
+        kept: _abc.Iterable[_volume_pb2.KeptFolder] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["missing_nodes", b"missing_nodes", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kept", b"kept", "missing_nodes", b"missing_nodes", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3391,22 +3395,28 @@ class RemoveVolumesRequest(_message.Message):
     VOLUMES_FIELD_NUMBER: _builtins.int
     DANGLING_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
+    KEPT_FIELD_NUMBER: _builtins.int
     dangling: _builtins.bool
     """If set, volumes that a service needs are skipped. Otherwise a volume in use fails the request."""
     dry_run: _builtins.bool
     """If set, the request is only checked, and the response has only the refusals."""
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumePlace]: ...
+    @_builtins.property
+    def kept(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumePlace]:
+        """Kept folders to remove. Each has its id as the name."""
+
     def __init__(
         self,
         *,
         volumes: _abc.Iterable[Global___VolumePlace] | None = ...,
         dangling: _builtins.bool = ...,
         dry_run: _builtins.bool = ...,
+        kept: _abc.Iterable[Global___VolumePlace] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dangling", b"dangling", "dry_run", b"dry_run", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dangling", b"dangling", "dry_run", b"dry_run", "kept", b"kept", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -4,6 +4,7 @@ import grpc
 import warnings
 
 from swarm.api.v1 import attach_pb2 as swarm_dot_api_dot_v1_dot_attach__pb2
+from swarm.api.v1 import backup_pb2 as swarm_dot_api_dot_v1_dot_backup__pb2
 from swarm.api.v1 import calls_pb2 as swarm_dot_api_dot_v1_dot_calls__pb2
 from swarm.api.v1 import container_pb2 as swarm_dot_api_dot_v1_dot_container__pb2
 from swarm.api.v1 import control_pb2 as swarm_dot_api_dot_v1_dot_control__pb2
@@ -12,6 +13,7 @@ from swarm.api.v1 import drill_pb2 as swarm_dot_api_dot_v1_dot_drill__pb2
 from swarm.api.v1 import image_pb2 as swarm_dot_api_dot_v1_dot_image__pb2
 from swarm.api.v1 import problem_pb2 as swarm_dot_api_dot_v1_dot_problem__pb2
 from swarm.api.v1 import registry_pb2 as swarm_dot_api_dot_v1_dot_registry__pb2
+from swarm.api.v1 import transfer_pb2 as swarm_dot_api_dot_v1_dot_transfer__pb2
 
 GRPC_GENERATED_VERSION = '1.85.1'
 GRPC_VERSION = grpc.__version__
@@ -371,6 +373,41 @@ class ControlStub:
                 '/swarm.api.v1.Control/ChooseVolumes',
                 request_serializer=swarm_dot_api_dot_v1_dot_control__pb2.ChooseVolumesRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.ChooseVolumesResponse.FromString,
+                _registered_method=True)
+        self.CreateBackupTarget = channel.unary_unary(
+                '/swarm.api.v1.Control/CreateBackupTarget',
+                request_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.CreateBackupTargetRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.CreateBackupTargetResponse.FromString,
+                _registered_method=True)
+        self.ListBackupTargets = channel.unary_unary(
+                '/swarm.api.v1.Control/ListBackupTargets',
+                request_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupTargetsRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupTargetsResponse.FromString,
+                _registered_method=True)
+        self.RemoveBackupTarget = channel.unary_unary(
+                '/swarm.api.v1.Control/RemoveBackupTarget',
+                request_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.RemoveBackupTargetRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.RemoveBackupTargetResponse.FromString,
+                _registered_method=True)
+        self.ListBackups = channel.unary_unary(
+                '/swarm.api.v1.Control/ListBackups',
+                request_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupsRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupsResponse.FromString,
+                _registered_method=True)
+        self.CreateTransfer = channel.unary_unary(
+                '/swarm.api.v1.Control/CreateTransfer',
+                request_serializer=swarm_dot_api_dot_v1_dot_transfer__pb2.CreateTransferRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_transfer__pb2.CreateTransferResponse.FromString,
+                _registered_method=True)
+        self.ListTransfers = channel.unary_unary(
+                '/swarm.api.v1.Control/ListTransfers',
+                request_serializer=swarm_dot_api_dot_v1_dot_transfer__pb2.ListTransfersRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_transfer__pb2.ListTransfersResponse.FromString,
+                _registered_method=True)
+        self.CancelTransfer = channel.unary_unary(
+                '/swarm.api.v1.Control/CancelTransfer',
+                request_serializer=swarm_dot_api_dot_v1_dot_transfer__pb2.CancelTransferRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_transfer__pb2.CancelTransferResponse.FromString,
                 _registered_method=True)
         self.GetTask = channel.unary_unary(
                 '/swarm.api.v1.Control/GetTask',
@@ -869,6 +906,52 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CreateBackupTarget(self, request, context):
+        """The target is stored only if a manager can reach it, and the password fits what it holds.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListBackupTargets(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RemoveBackupTarget(self, request, context):
+        """No backup is deleted.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListBackups(self, request, context):
+        """Reads the repository, which can take several seconds.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CreateTransfer(self, request, context):
+        """Starts a backup, restore or move, which continues without the caller.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListTransfers(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CancelTransfer(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def GetTask(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -1314,6 +1397,41 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.ChooseVolumes,
                     request_deserializer=swarm_dot_api_dot_v1_dot_control__pb2.ChooseVolumesRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_control__pb2.ChooseVolumesResponse.SerializeToString,
+            ),
+            'CreateBackupTarget': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateBackupTarget,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.CreateBackupTargetRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.CreateBackupTargetResponse.SerializeToString,
+            ),
+            'ListBackupTargets': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListBackupTargets,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupTargetsRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupTargetsResponse.SerializeToString,
+            ),
+            'RemoveBackupTarget': grpc.unary_unary_rpc_method_handler(
+                    servicer.RemoveBackupTarget,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.RemoveBackupTargetRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.RemoveBackupTargetResponse.SerializeToString,
+            ),
+            'ListBackups': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListBackups,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupsRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupsResponse.SerializeToString,
+            ),
+            'CreateTransfer': grpc.unary_unary_rpc_method_handler(
+                    servicer.CreateTransfer,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_transfer__pb2.CreateTransferRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_transfer__pb2.CreateTransferResponse.SerializeToString,
+            ),
+            'ListTransfers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListTransfers,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_transfer__pb2.ListTransfersRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_transfer__pb2.ListTransfersResponse.SerializeToString,
+            ),
+            'CancelTransfer': grpc.unary_unary_rpc_method_handler(
+                    servicer.CancelTransfer,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_transfer__pb2.CancelTransferRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_transfer__pb2.CancelTransferResponse.SerializeToString,
             ),
             'GetTask': grpc.unary_unary_rpc_method_handler(
                     servicer.GetTask,
@@ -3188,6 +3306,195 @@ class Control:
             '/swarm.api.v1.Control/ChooseVolumes',
             swarm_dot_api_dot_v1_dot_control__pb2.ChooseVolumesRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_control__pb2.ChooseVolumesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CreateBackupTarget(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/CreateBackupTarget',
+            swarm_dot_api_dot_v1_dot_backup__pb2.CreateBackupTargetRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_backup__pb2.CreateBackupTargetResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListBackupTargets(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/ListBackupTargets',
+            swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupTargetsRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupTargetsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RemoveBackupTarget(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/RemoveBackupTarget',
+            swarm_dot_api_dot_v1_dot_backup__pb2.RemoveBackupTargetRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_backup__pb2.RemoveBackupTargetResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListBackups(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/ListBackups',
+            swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupsRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_backup__pb2.ListBackupsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CreateTransfer(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/CreateTransfer',
+            swarm_dot_api_dot_v1_dot_transfer__pb2.CreateTransferRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_transfer__pb2.CreateTransferResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListTransfers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/ListTransfers',
+            swarm_dot_api_dot_v1_dot_transfer__pb2.ListTransfersRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_transfer__pb2.ListTransfersResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CancelTransfer(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.Control/CancelTransfer',
+            swarm_dot_api_dot_v1_dot_transfer__pb2.CancelTransferRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_transfer__pb2.CancelTransferResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -8,6 +8,7 @@ to the leader. A `reference` is an id, a name or a unique id prefix, as in Docke
 from collections import abc as _abc
 from grpc import aio as _aio
 from swarm.api.v1 import attach_pb2 as _attach_pb2
+from swarm.api.v1 import backup_pb2 as _backup_pb2
 from swarm.api.v1 import calls_pb2 as _calls_pb2
 from swarm.api.v1 import container_pb2 as _container_pb2
 from swarm.api.v1 import control_pb2 as _control_pb2
@@ -16,6 +17,7 @@ from swarm.api.v1 import drill_pb2 as _drill_pb2
 from swarm.api.v1 import image_pb2 as _image_pb2
 from swarm.api.v1 import problem_pb2 as _problem_pb2
 from swarm.api.v1 import registry_pb2 as _registry_pb2
+from swarm.api.v1 import transfer_pb2 as _transfer_pb2
 import abc as _abc_1
 import grpc as _grpc
 import sys
@@ -114,6 +116,17 @@ class ControlStub:
     RemoveVolumes: _grpc.UnaryUnaryMultiCallable[_control_pb2.RemoveVolumesRequest, _control_pb2.RemoveVolumesResponse]
     ChooseVolumes: _grpc.UnaryUnaryMultiCallable[_control_pb2.ChooseVolumesRequest, _control_pb2.ChooseVolumesResponse]
     """Says which nodes' volumes the tasks use. No data is deleted."""
+    CreateBackupTarget: _grpc.UnaryUnaryMultiCallable[_backup_pb2.CreateBackupTargetRequest, _backup_pb2.CreateBackupTargetResponse]
+    """The target is stored only if a manager can reach it, and the password fits what it holds."""
+    ListBackupTargets: _grpc.UnaryUnaryMultiCallable[_backup_pb2.ListBackupTargetsRequest, _backup_pb2.ListBackupTargetsResponse]
+    RemoveBackupTarget: _grpc.UnaryUnaryMultiCallable[_backup_pb2.RemoveBackupTargetRequest, _backup_pb2.RemoveBackupTargetResponse]
+    """No backup is deleted."""
+    ListBackups: _grpc.UnaryUnaryMultiCallable[_backup_pb2.ListBackupsRequest, _backup_pb2.ListBackupsResponse]
+    """Reads the repository, which can take several seconds."""
+    CreateTransfer: _grpc.UnaryUnaryMultiCallable[_transfer_pb2.CreateTransferRequest, _transfer_pb2.CreateTransferResponse]
+    """Starts a backup, restore or move, which continues without the caller."""
+    ListTransfers: _grpc.UnaryUnaryMultiCallable[_transfer_pb2.ListTransfersRequest, _transfer_pb2.ListTransfersResponse]
+    CancelTransfer: _grpc.UnaryUnaryMultiCallable[_transfer_pb2.CancelTransferRequest, _transfer_pb2.CancelTransferResponse]
     GetTask: _grpc.UnaryUnaryMultiCallable[_control_pb2.GetTaskRequest, _control_pb2.GetTaskResponse]
     ListTasks: _grpc.UnaryUnaryMultiCallable[_control_pb2.ListTasksRequest, _control_pb2.ListTasksResponse]
     ServiceLogs: _grpc.UnaryStreamMultiCallable[_control_pb2.ServiceLogsRequest, _control_pb2.ServiceLogsResponse]
@@ -214,6 +227,17 @@ class ControlAsyncStub(ControlStub):
     RemoveVolumes: _aio.UnaryUnaryMultiCallable[_control_pb2.RemoveVolumesRequest, _control_pb2.RemoveVolumesResponse]  # type: ignore[assignment]
     ChooseVolumes: _aio.UnaryUnaryMultiCallable[_control_pb2.ChooseVolumesRequest, _control_pb2.ChooseVolumesResponse]  # type: ignore[assignment]
     """Says which nodes' volumes the tasks use. No data is deleted."""
+    CreateBackupTarget: _aio.UnaryUnaryMultiCallable[_backup_pb2.CreateBackupTargetRequest, _backup_pb2.CreateBackupTargetResponse]  # type: ignore[assignment]
+    """The target is stored only if a manager can reach it, and the password fits what it holds."""
+    ListBackupTargets: _aio.UnaryUnaryMultiCallable[_backup_pb2.ListBackupTargetsRequest, _backup_pb2.ListBackupTargetsResponse]  # type: ignore[assignment]
+    RemoveBackupTarget: _aio.UnaryUnaryMultiCallable[_backup_pb2.RemoveBackupTargetRequest, _backup_pb2.RemoveBackupTargetResponse]  # type: ignore[assignment]
+    """No backup is deleted."""
+    ListBackups: _aio.UnaryUnaryMultiCallable[_backup_pb2.ListBackupsRequest, _backup_pb2.ListBackupsResponse]  # type: ignore[assignment]
+    """Reads the repository, which can take several seconds."""
+    CreateTransfer: _aio.UnaryUnaryMultiCallable[_transfer_pb2.CreateTransferRequest, _transfer_pb2.CreateTransferResponse]  # type: ignore[assignment]
+    """Starts a backup, restore or move, which continues without the caller."""
+    ListTransfers: _aio.UnaryUnaryMultiCallable[_transfer_pb2.ListTransfersRequest, _transfer_pb2.ListTransfersResponse]  # type: ignore[assignment]
+    CancelTransfer: _aio.UnaryUnaryMultiCallable[_transfer_pb2.CancelTransferRequest, _transfer_pb2.CancelTransferResponse]  # type: ignore[assignment]
     GetTask: _aio.UnaryUnaryMultiCallable[_control_pb2.GetTaskRequest, _control_pb2.GetTaskResponse]  # type: ignore[assignment]
     ListTasks: _aio.UnaryUnaryMultiCallable[_control_pb2.ListTasksRequest, _control_pb2.ListTasksResponse]  # type: ignore[assignment]
     ServiceLogs: _aio.UnaryStreamMultiCallable[_control_pb2.ServiceLogsRequest, _control_pb2.ServiceLogsResponse]  # type: ignore[assignment]
@@ -707,6 +731,59 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_control_pb2.ChooseVolumesResponse, _abc.Awaitable[_control_pb2.ChooseVolumesResponse]]:
         """Says which nodes' volumes the tasks use. No data is deleted."""
+
+    @_abc_1.abstractmethod
+    def CreateBackupTarget(
+        self,
+        request: _backup_pb2.CreateBackupTargetRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_backup_pb2.CreateBackupTargetResponse, _abc.Awaitable[_backup_pb2.CreateBackupTargetResponse]]:
+        """The target is stored only if a manager can reach it, and the password fits what it holds."""
+
+    @_abc_1.abstractmethod
+    def ListBackupTargets(
+        self,
+        request: _backup_pb2.ListBackupTargetsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_backup_pb2.ListBackupTargetsResponse, _abc.Awaitable[_backup_pb2.ListBackupTargetsResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def RemoveBackupTarget(
+        self,
+        request: _backup_pb2.RemoveBackupTargetRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_backup_pb2.RemoveBackupTargetResponse, _abc.Awaitable[_backup_pb2.RemoveBackupTargetResponse]]:
+        """No backup is deleted."""
+
+    @_abc_1.abstractmethod
+    def ListBackups(
+        self,
+        request: _backup_pb2.ListBackupsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_backup_pb2.ListBackupsResponse, _abc.Awaitable[_backup_pb2.ListBackupsResponse]]:
+        """Reads the repository, which can take several seconds."""
+
+    @_abc_1.abstractmethod
+    def CreateTransfer(
+        self,
+        request: _transfer_pb2.CreateTransferRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_transfer_pb2.CreateTransferResponse, _abc.Awaitable[_transfer_pb2.CreateTransferResponse]]:
+        """Starts a backup, restore or move, which continues without the caller."""
+
+    @_abc_1.abstractmethod
+    def ListTransfers(
+        self,
+        request: _transfer_pb2.ListTransfersRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_transfer_pb2.ListTransfersResponse, _abc.Awaitable[_transfer_pb2.ListTransfersResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def CancelTransfer(
+        self,
+        request: _transfer_pb2.CancelTransferRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_transfer_pb2.CancelTransferResponse, _abc.Awaitable[_transfer_pb2.CancelTransferResponse]]: ...
 
     @_abc_1.abstractmethod
     def GetTask(

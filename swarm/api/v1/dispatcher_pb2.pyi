@@ -16,6 +16,7 @@ from swarm.api.v1 import node_pb2 as _node_pb2
 from swarm.api.v1 import secret_pb2 as _secret_pb2
 from swarm.api.v1 import service_pb2 as _service_pb2
 from swarm.api.v1 import task_pb2 as _task_pb2
+from swarm.api.v1 import transfer_pb2 as _transfer_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
 import sys
@@ -435,6 +436,7 @@ class Assignments(_message.Message):
     NODES_FIELD_NUMBER: _builtins.int
     REMOVED_NODE_IDS_FIELD_NUMBER: _builtins.int
     DATA_PATH_PORT_FIELD_NUMBER: _builtins.int
+    VOLUME_STEPS_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     store_version: _builtins.int
     """The store version that the assignments are based on. Agents reject older versions."""
@@ -478,6 +480,10 @@ class Assignments(_message.Message):
 
     @_builtins.property
     def removed_node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def volume_steps(self) -> _transfer_pb2.VolumeSteps:
+        """Set if the node's steps have changed, or if `complete` is."""
+
     def __init__(
         self,
         *,
@@ -497,10 +503,11 @@ class Assignments(_message.Message):
         nodes: _abc.Iterable[_network_pb2.PeerNode] | None = ...,
         removed_node_ids: _abc.Iterable[_builtins.str] | None = ...,
         data_path_port: _builtins.int = ...,
+        volume_steps: _transfer_pb2.VolumeSteps | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["volume_steps", b"volume_steps"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "data_path_port", b"data_path_port", "incarnation", b"incarnation", "ingress", b"ingress", "networks", b"networks", "nodes", b"nodes", "removed_config_ids", b"removed_config_ids", "removed_login_ids", b"removed_login_ids", "removed_network_ids", b"removed_network_ids", "removed_node_ids", b"removed_node_ids", "removed_secret_ids", b"removed_secret_ids", "removed_service_ids", b"removed_service_ids", "removed_task_ids", b"removed_task_ids", "revisions", b"revisions", "store_version", b"store_version", "tasks", b"tasks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "data_path_port", b"data_path_port", "incarnation", b"incarnation", "ingress", b"ingress", "networks", b"networks", "nodes", b"nodes", "removed_config_ids", b"removed_config_ids", "removed_login_ids", b"removed_login_ids", "removed_network_ids", b"removed_network_ids", "removed_node_ids", b"removed_node_ids", "removed_secret_ids", b"removed_secret_ids", "removed_service_ids", b"removed_service_ids", "removed_task_ids", b"removed_task_ids", "revisions", b"revisions", "store_version", b"store_version", "tasks", b"tasks", "volume_steps", b"volume_steps"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

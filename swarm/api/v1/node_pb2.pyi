@@ -10,6 +10,7 @@ from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from swarm.api.v1 import image_pb2 as _image_pb2
 from swarm.api.v1 import network_pb2 as _network_pb2
+from swarm.api.v1 import transfer_pb2 as _transfer_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
 import sys
@@ -132,19 +133,23 @@ class DrainInTurn(_message.Message):
 
     MAX_UNAVAILABLE_FIELD_NUMBER: _builtins.int
     STOP_STATEFUL_FIELD_NUMBER: _builtins.int
+    MOVE_VOLUMES_FIELD_NUMBER: _builtins.int
     max_unavailable: _builtins.int
     """The number of tasks per replicated service that may move at the same time. At least 1."""
     stop_stateful: _builtins.bool
     """If true, tasks whose data is on the node stop until it is active again. Otherwise they stay."""
+    move_volumes: _builtins.bool
+    """If true, the node's volumes move to other nodes with their tasks, one group at a time."""
     def __init__(
         self,
         *,
         max_unavailable: _builtins.int = ...,
         stop_stateful: _builtins.bool = ...,
+        move_volumes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["max_unavailable", b"max_unavailable", "stop_stateful", b"stop_stateful"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["max_unavailable", b"max_unavailable", "move_volumes", b"move_volumes", "stop_stateful", b"stop_stateful"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -371,6 +376,7 @@ class NodeDescription(_message.Message):
     PORT_FAULTS_FIELD_NUMBER: _builtins.int
     ROUTES_FIELD_NUMBER: _builtins.int
     CONDITIONS_FIELD_NUMBER: _builtins.int
+    STEP_RESULTS_FIELD_NUMBER: _builtins.int
     hostname: _builtins.str
     @_builtins.property
     def platform(self) -> _types_pb2.Platform: ...
@@ -398,6 +404,10 @@ class NodeDescription(_message.Message):
     def conditions(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeCondition]:
         """At most one condition of each kind. A healthy node has none."""
 
+    @_builtins.property
+    def step_results(self) -> _containers.RepeatedCompositeFieldContainer[_transfer_pb2.StepResult]:
+        """The results of the node's volume steps. Each stays until its step is withdrawn."""
+
     def __init__(
         self,
         *,
@@ -412,10 +422,11 @@ class NodeDescription(_message.Message):
         port_faults: _abc.Iterable[Global___PortFault] | None = ...,
         routes: _abc.Iterable[_builtins.str] | None = ...,
         conditions: _abc.Iterable[Global___NodeCondition] | None = ...,
+        step_results: _abc.Iterable[_transfer_pb2.StepResult] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["data_path", b"data_path", "engine", b"engine", "images", b"images", "platform", b"platform", "resources", b"resources", "volume_key", b"volume_key"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["conditions", b"conditions", "data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "platform", b"platform", "port_faults", b"port_faults", "resources", b"resources", "routes", b"routes", "volume_key", b"volume_key", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conditions", b"conditions", "data_path", b"data_path", "engine", b"engine", "hostname", b"hostname", "images", b"images", "platform", b"platform", "port_faults", b"port_faults", "resources", b"resources", "routes", b"routes", "step_results", b"step_results", "volume_key", b"volume_key", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -10,6 +10,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
+from swarm.api.v1 import backup_pb2 as _backup_pb2
 from swarm.api.v1 import cluster_pb2 as _cluster_pb2
 from swarm.api.v1 import config_pb2 as _config_pb2
 from swarm.api.v1 import image_pb2 as _image_pb2
@@ -21,6 +22,7 @@ from swarm.api.v1 import release_pb2 as _release_pb2
 from swarm.api.v1 import secret_pb2 as _secret_pb2
 from swarm.api.v1 import service_pb2 as _service_pb2
 from swarm.api.v1 import task_pb2 as _task_pb2
+from swarm.api.v1 import transfer_pb2 as _transfer_pb2
 from swarm.api.v1 import volume_pb2 as _volume_pb2
 import builtins as _builtins
 import sys
@@ -51,6 +53,8 @@ class _TableEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Table.ValueType
     TABLE_RELEASE: _Table.ValueType  # 9
     TABLE_VOLUME_RECORD: _Table.ValueType  # 10
     TABLE_CHANNEL: _Table.ValueType  # 11
+    TABLE_BACKUP_TARGET: _Table.ValueType  # 12
+    TABLE_TRANSFER: _Table.ValueType  # 13
     TABLE_SECRET: _Table.ValueType  # 20
     TABLE_CONFIG: _Table.ValueType  # 21
     TABLE_IMAGE: _Table.ValueType  # 30
@@ -69,6 +73,8 @@ TABLE_VOLUME: Table.ValueType  # 8
 TABLE_RELEASE: Table.ValueType  # 9
 TABLE_VOLUME_RECORD: Table.ValueType  # 10
 TABLE_CHANNEL: Table.ValueType  # 11
+TABLE_BACKUP_TARGET: Table.ValueType  # 12
+TABLE_TRANSFER: Table.ValueType  # 13
 TABLE_SECRET: Table.ValueType  # 20
 TABLE_CONFIG: Table.ValueType  # 21
 TABLE_IMAGE: Table.ValueType  # 30
@@ -124,6 +130,8 @@ class Object(_message.Message):
     RELEASE_FIELD_NUMBER: _builtins.int
     VOLUME_RECORD_FIELD_NUMBER: _builtins.int
     CHANNEL_FIELD_NUMBER: _builtins.int
+    BACKUP_TARGET_FIELD_NUMBER: _builtins.int
+    TRANSFER_FIELD_NUMBER: _builtins.int
     SECRET_FIELD_NUMBER: _builtins.int
     CONFIG_FIELD_NUMBER: _builtins.int
     IMAGE_FIELD_NUMBER: _builtins.int
@@ -150,6 +158,10 @@ class Object(_message.Message):
     @_builtins.property
     def channel(self) -> _problem_pb2.Channel: ...
     @_builtins.property
+    def backup_target(self) -> _backup_pb2.BackupTarget: ...
+    @_builtins.property
+    def transfer(self) -> _transfer_pb2.Transfer: ...
+    @_builtins.property
     def secret(self) -> _secret_pb2.Secret: ...
     @_builtins.property
     def config(self) -> _config_pb2.Config: ...
@@ -169,15 +181,17 @@ class Object(_message.Message):
         release: _release_pb2.Release | None = ...,
         volume_record: _volume_pb2.VolumeRecord | None = ...,
         channel: _problem_pb2.Channel | None = ...,
+        backup_target: _backup_pb2.BackupTarget | None = ...,
+        transfer: _transfer_pb2.Transfer | None = ...,
         secret: _secret_pb2.Secret | None = ...,
         config: _config_pb2.Config | None = ...,
         image: _image_pb2.Image | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "volume", b"volume", "volume_record", b"volume_record"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target", "channel", b"channel", "cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "transfer", b"transfer", "volume", b"volume", "volume_record", b"volume_record"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "volume", b"volume", "volume_record", b"volume_record"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_target", b"backup_target", "channel", b"channel", "cluster", b"cluster", "config", b"config", "image", b"image", "kind", b"kind", "member", b"member", "network", b"network", "node", b"node", "release", b"release", "secret", b"secret", "service", b"service", "service_revision", b"service_revision", "task", b"task", "transfer", b"transfer", "volume", b"volume", "volume_record", b"volume_record"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["cluster", "node", "service", "service_revision", "task", "member", "network", "volume", "release", "volume_record", "channel", "secret", "config", "image"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["cluster", "node", "service", "service_revision", "task", "member", "network", "volume", "release", "volume_record", "channel", "backup_target", "transfer", "secret", "config", "image"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 

@@ -7,6 +7,8 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from swarm.api.v1 import backup_pb2 as _backup_pb2
+from swarm.api.v1 import transfer_pb2 as _transfer_pb2
 from swarm.api.v1 import types_pb2 as _types_pb2
 import builtins as _builtins
 import sys
@@ -80,6 +82,7 @@ class Volume(_message.Message):
     ID_FIELD_NUMBER: _builtins.int
     META_FIELD_NUMBER: _builtins.int
     STATUS_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     node_id: _builtins.str
     driver: _builtins.str
@@ -102,6 +105,10 @@ class Volume(_message.Message):
     def options(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
+    @_builtins.property
+    def backup(self) -> _backup_pb2.BackupStatus:
+        """Managers set this if the volume was ever backed up, or an attempt has failed."""
+
     def __init__(
         self,
         *,
@@ -118,14 +125,55 @@ class Volume(_message.Message):
         id: _builtins.str = ...,
         meta: _types_pb2.Meta | None = ...,
         status: _builtins.str = ...,
+        backup: _backup_pb2.BackupStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at_ns", b"created_at_ns", "dangling", b"dangling", "driver", b"driver", "hostname", b"hostname", "id", b"id", "in_use", b"in_use", "labels", b"labels", "meta", b"meta", "mountpoint", b"mountpoint", "name", b"name", "node_id", b"node_id", "options", b"options", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "created_at_ns", b"created_at_ns", "dangling", b"dangling", "driver", b"driver", "hostname", b"hostname", "id", b"id", "in_use", b"in_use", "labels", b"labels", "meta", b"meta", "mountpoint", b"mountpoint", "name", b"name", "node_id", b"node_id", "options", b"options", "status", b"status"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Volume: _TypeAlias = Volume  # noqa: Y015
+
+@_typing.final
+class KeptFolder(_message.Message):
+    """The folder of a volume that a restore or a move has replaced. Only its node knows about it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
+    KEPT_AT_NS_FIELD_NUMBER: _builtins.int
+    HAS_MOVED_FIELD_NUMBER: _builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    HOSTNAME_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    """Unique in the cluster, and short enough to type."""
+    volume: _builtins.str
+    """The name that the volume had."""
+    kept_at_ns: _builtins.int
+    has_moved: _builtins.bool
+    """True if the volume has moved to another node. Otherwise this data may exist nowhere else."""
+    node_id: _builtins.str
+    """Managers set these."""
+    hostname: _builtins.str
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        volume: _builtins.str = ...,
+        kept_at_ns: _builtins.int = ...,
+        has_moved: _builtins.bool = ...,
+        node_id: _builtins.str = ...,
+        hostname: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_moved", b"has_moved", "hostname", b"hostname", "id", b"id", "kept_at_ns", b"kept_at_ns", "node_id", b"node_id", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___KeptFolder: _TypeAlias = KeptFolder  # noqa: Y015
 
 @_typing.final
 class VolumeWriter(_message.Message):
@@ -178,6 +226,7 @@ class VolumeRecord(_message.Message):
     CREATED_FIELD_NUMBER: _builtins.int
     SERVICE_ID_FIELD_NUMBER: _builtins.int
     SLOT_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """NAME@NODE_ID."""
     name: _builtins.str
@@ -201,6 +250,8 @@ class VolumeRecord(_message.Message):
     def writers(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeWriter]:
         """The most recent writers, oldest first."""
 
+    @_builtins.property
+    def backup(self) -> _backup_pb2.BackupStatus: ...
     def __init__(
         self,
         *,
@@ -216,10 +267,11 @@ class VolumeRecord(_message.Message):
         created: _builtins.bool = ...,
         service_id: _builtins.str = ...,
         slot: _builtins.int = ...,
+        backup: _backup_pb2.BackupStatus | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["meta", b"meta"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "adopted", b"adopted", "created", b"created", "hostname", b"hostname", "id", b"id", "key_digest", b"key_digest", "meta", b"meta", "name", b"name", "node_id", b"node_id", "service_id", b"service_id", "slot", b"slot", "writers", b"writers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "adopted", b"adopted", "backup", b"backup", "created", b"created", "hostname", b"hostname", "id", b"id", "key_digest", b"key_digest", "meta", b"meta", "name", b"name", "node_id", b"node_id", "service_id", b"service_id", "slot", b"slot", "writers", b"writers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -279,16 +331,20 @@ class NodeVolumesResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     VOLUMES_FIELD_NUMBER: _builtins.int
+    KEPT_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Volume]: ...
+    @_builtins.property
+    def kept(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeptFolder]: ...
     def __init__(
         self,
         *,
         volumes: _abc.Iterable[Global___Volume] | None = ...,
+        kept: _abc.Iterable[Global___KeptFolder] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kept", b"kept", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -299,16 +355,22 @@ class RemoveNodeVolumesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     NAMES_FIELD_NUMBER: _builtins.int
+    KEPT_IDS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def kept_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The removal of a kept folder has its id as the name."""
+
     def __init__(
         self,
         *,
         names: _abc.Iterable[_builtins.str] | None = ...,
+        kept_ids: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["names", b"names"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kept_ids", b"kept_ids", "names", b"names"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -333,3 +395,84 @@ class RemoveNodeVolumesResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RemoveNodeVolumesResponse: _TypeAlias = RemoveNodeVolumesResponse  # noqa: Y015
+
+@_typing.final
+class NodeProgressRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NodeProgressRequest: _TypeAlias = NodeProgressRequest  # noqa: Y015
+
+@_typing.final
+class NodeProgressResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TRANSFERS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def transfers(self) -> _containers.RepeatedCompositeFieldContainer[_transfer_pb2.TransferProgress]: ...
+    def __init__(
+        self,
+        *,
+        transfers: _abc.Iterable[_transfer_pb2.TransferProgress] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["transfers", b"transfers"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NodeProgressResponse: _TypeAlias = NodeProgressResponse  # noqa: Y015
+
+@_typing.final
+class ReadRepositoryRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REPOSITORY_FIELD_NUMBER: _builtins.int
+    CREATE_FIELD_NUMBER: _builtins.int
+    create: _builtins.bool
+    """If true, a missing repository is created. Otherwise it has no backups."""
+    @_builtins.property
+    def repository(self) -> _backup_pb2.Repository: ...
+    def __init__(
+        self,
+        *,
+        repository: _backup_pb2.Repository | None = ...,
+        create: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["repository", b"repository"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["create", b"create", "repository", b"repository"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadRepositoryRequest: _TypeAlias = ReadRepositoryRequest  # noqa: Y015
+
+@_typing.final
+class ReadRepositoryResponse(_message.Message):
+    """Oldest first."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BACKUPS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def backups(self) -> _containers.RepeatedCompositeFieldContainer[_backup_pb2.VolumeBackup]: ...
+    def __init__(
+        self,
+        *,
+        backups: _abc.Iterable[_backup_pb2.VolumeBackup] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadRepositoryResponse: _TypeAlias = ReadRepositoryResponse  # noqa: Y015

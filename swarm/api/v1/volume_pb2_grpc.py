@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class VolumeNodeStub:
-    """The agent's service that managers call to list and remove volumes.
+    """The agent's service that managers call for volumes and their backups.
     """
 
     def __init__(self, channel):
@@ -45,10 +45,20 @@ class VolumeNodeStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.RemoveNodeVolumesRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.RemoveNodeVolumesResponse.FromString,
                 _registered_method=True)
+        self.Progress = channel.unary_unary(
+                '/swarm.api.v1.VolumeNode/Progress',
+                request_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeProgressRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeProgressResponse.FromString,
+                _registered_method=True)
+        self.ReadRepository = channel.unary_unary(
+                '/swarm.api.v1.VolumeNode/ReadRepository',
+                request_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.ReadRepositoryRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.ReadRepositoryResponse.FromString,
+                _registered_method=True)
 
 
 class VolumeNodeServicer:
-    """The agent's service that managers call to list and remove volumes.
+    """The agent's service that managers call for volumes and their backups.
     """
 
     def List(self, request, context):
@@ -59,6 +69,20 @@ class VolumeNodeServicer:
 
     def Remove(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Progress(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadRepository(self, request, context):
+        """Only the node's own manager may call this. If the repository can't be opened, the call fails
+        with FAILED_PRECONDITION and a message for the user.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -76,6 +100,16 @@ def add_VolumeNodeServicer_to_server(servicer, server):
                     request_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.RemoveNodeVolumesRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.RemoveNodeVolumesResponse.SerializeToString,
             ),
+            'Progress': grpc.unary_unary_rpc_method_handler(
+                    servicer.Progress,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeProgressRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.NodeProgressResponse.SerializeToString,
+            ),
+            'ReadRepository': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadRepository,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_volume__pb2.ReadRepositoryRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_volume__pb2.ReadRepositoryResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'swarm.api.v1.VolumeNode', rpc_method_handlers)
@@ -85,7 +119,7 @@ def add_VolumeNodeServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class VolumeNode:
-    """The agent's service that managers call to list and remove volumes.
+    """The agent's service that managers call for volumes and their backups.
     """
 
     @staticmethod
@@ -132,6 +166,60 @@ class VolumeNode:
             '/swarm.api.v1.VolumeNode/Remove',
             swarm_dot_api_dot_v1_dot_volume__pb2.RemoveNodeVolumesRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_volume__pb2.RemoveNodeVolumesResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Progress(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.VolumeNode/Progress',
+            swarm_dot_api_dot_v1_dot_volume__pb2.NodeProgressRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_volume__pb2.NodeProgressResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadRepository(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.VolumeNode/ReadRepository',
+            swarm_dot_api_dot_v1_dot_volume__pb2.ReadRepositoryRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_volume__pb2.ReadRepositoryResponse.FromString,
             options,
             channel_credentials,
             insecure,

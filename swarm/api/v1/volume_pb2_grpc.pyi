@@ -27,7 +27,7 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class VolumeNodeStub:
-    """The agent's service that managers call to list and remove volumes."""
+    """The agent's service that managers call for volumes and their backups."""
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -35,17 +35,27 @@ class VolumeNodeStub:
     def __new__(cls, channel: _aio.Channel) -> VolumeNodeAsyncStub: ...
     List: _grpc.UnaryUnaryMultiCallable[_volume_pb2.NodeVolumesRequest, _volume_pb2.NodeVolumesResponse]
     Remove: _grpc.UnaryUnaryMultiCallable[_volume_pb2.RemoveNodeVolumesRequest, _volume_pb2.RemoveNodeVolumesResponse]
+    Progress: _grpc.UnaryUnaryMultiCallable[_volume_pb2.NodeProgressRequest, _volume_pb2.NodeProgressResponse]
+    ReadRepository: _grpc.UnaryUnaryMultiCallable[_volume_pb2.ReadRepositoryRequest, _volume_pb2.ReadRepositoryResponse]
+    """Only the node's own manager may call this. If the repository can't be opened, the call fails
+    with FAILED_PRECONDITION and a message for the user.
+    """
 
 @_typing.type_check_only
 class VolumeNodeAsyncStub(VolumeNodeStub):
-    """The agent's service that managers call to list and remove volumes."""
+    """The agent's service that managers call for volumes and their backups."""
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     List: _aio.UnaryUnaryMultiCallable[_volume_pb2.NodeVolumesRequest, _volume_pb2.NodeVolumesResponse]  # type: ignore[assignment]
     Remove: _aio.UnaryUnaryMultiCallable[_volume_pb2.RemoveNodeVolumesRequest, _volume_pb2.RemoveNodeVolumesResponse]  # type: ignore[assignment]
+    Progress: _aio.UnaryUnaryMultiCallable[_volume_pb2.NodeProgressRequest, _volume_pb2.NodeProgressResponse]  # type: ignore[assignment]
+    ReadRepository: _aio.UnaryUnaryMultiCallable[_volume_pb2.ReadRepositoryRequest, _volume_pb2.ReadRepositoryResponse]  # type: ignore[assignment]
+    """Only the node's own manager may call this. If the repository can't be opened, the call fails
+    with FAILED_PRECONDITION and a message for the user.
+    """
 
 class VolumeNodeServicer(metaclass=_abc_1.ABCMeta):
-    """The agent's service that managers call to list and remove volumes."""
+    """The agent's service that managers call for volumes and their backups."""
 
     @_abc_1.abstractmethod
     def List(
@@ -60,5 +70,22 @@ class VolumeNodeServicer(metaclass=_abc_1.ABCMeta):
         request: _volume_pb2.RemoveNodeVolumesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_volume_pb2.RemoveNodeVolumesResponse, _abc.Awaitable[_volume_pb2.RemoveNodeVolumesResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def Progress(
+        self,
+        request: _volume_pb2.NodeProgressRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_volume_pb2.NodeProgressResponse, _abc.Awaitable[_volume_pb2.NodeProgressResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def ReadRepository(
+        self,
+        request: _volume_pb2.ReadRepositoryRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_volume_pb2.ReadRepositoryResponse, _abc.Awaitable[_volume_pb2.ReadRepositoryResponse]]:
+        """Only the node's own manager may call this. If the repository can't be opened, the call fails
+        with FAILED_PRECONDITION and a message for the user.
+        """
 
 def add_VolumeNodeServicer_to_server(servicer: VolumeNodeServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

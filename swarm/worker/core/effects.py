@@ -339,6 +339,29 @@ class Warn:
     message: str
 
 
+@dataclass(frozen=True, slots=True)
+class RunStep:
+    """Carry out a step of a transfer. The result is StepEnded, even if the step is cancelled."""
+
+    step: api.VolumeStep
+
+
+@dataclass(frozen=True, slots=True)
+class CancelStep:
+    """End a running step. Its StepEnded follows once none of its programs runs any more."""
+
+    step_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class KeepTransferFiles:
+    """Delete the staging folders and other working files of all transfers except these."""
+
+    transfer_ids: Sequence[str]
+
+
+StepEffect = RunStep | CancelStep | KeepTransferFiles
+
 TaskEffect = Prepare | CancelPrepare | Start | Wait | WatchHealth | Stop | Remove
 
 RouterEffect = ReadRouter | ChangeRouter | ForgetConnections | WatchPeers | WaitUntilQuiet
@@ -373,6 +396,7 @@ Effect = (
     | RestartAnnounced
     | AllStopped
     | Warn
+    | StepEffect
     | TaskEffect
     | NetworkEffect
 )

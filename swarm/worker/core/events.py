@@ -376,6 +376,13 @@ class BuildEnded:
     build_id: str
 
 
+@dataclass(frozen=True, slots=True)
+class StepEnded:
+    """A step of a transfer has succeeded, has failed or was cancelled."""
+
+    result: api.StepResult
+
+
 TaskEvent = (
     Prepared
     | PrepareFailed
@@ -411,6 +418,7 @@ Event = (
     | VolumesListed
     | VolumesListFailed
     | VolumesRemoved
+    | StepEnded
     | DiscardTasks
     | Received
     | SessionClosed

@@ -49,7 +49,7 @@ from swarm.worker.measuring import Guard, TaskNode
 from swarm.worker.network.doctor import Doctor, NetworkNode
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.port import PathNotFound, Runtime, RuntimeFailed, RuntimeRefused
-from swarm.worker.volumes import VolumeNode
+from swarm.worker.volumes.serving import VolumeNode
 
 log = logging.getLogger(__name__)
 

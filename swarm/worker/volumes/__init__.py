@@ -1,0 +1,1 @@
+"""Copies of volumes: snapshots, backups and moves (decision 60)."""
