@@ -16,6 +16,7 @@ from swarm.cli.framework.session import Session
 from swarm.client.endpoints import CA_FILE, CERT_FILE, KEY_FILE
 
 _GROUPS = (
+    lazy_group("backup-target", "volume.targets", "Manage where volumes are backed up to"),
     lazy_group("cert", "cluster.cert", "Manage administrators' certificates"),
     lazy_group("cluster", "cluster.backup", "Back up and restore the cluster"),
     lazy_group("compose", "compose.group", "Define and run multi-container applications"),
@@ -36,7 +37,7 @@ _GROUPS = (
     lazy_group("swarm", "cluster.group", "Manage Swarm"),
     lazy_group("system", "cluster.system", "Manage the cluster"),
     lazy_group("task", "service.task", "Manage Swarm tasks"),
-    lazy_group("volume", "volume", "Manage volumes"),
+    lazy_group("volume", "volume.group", "Manage volumes"),
 )
 _VERBS = (
     lazy_verb("build", "image.build:build", "Build an image from a Dockerfile"),

@@ -30,6 +30,8 @@ _LEAVE_TIMEOUT_S = 24 * 3600.0
 _RESTORE_TIMEOUT_S = 600.0
 _LOAD_TIMEOUT_S = 3600.0
 _SEND_TIMEOUT_S = 60.0
+# A manager waits this long for a backup target to answer.
+_REPOSITORY_WORK_S = 60.0
 # A new node is ready once its agent has started a test container, which takes about a second.
 _READY_TIMEOUT_S = 20.0
 _READY_POLL_S = 0.05
@@ -61,6 +63,8 @@ class Client(Connection):
         self.images = Images(self)
         self.registry = Registry(self)
         self.volumes = Volumes(self)
+        self.backup_targets = BackupTargets(self)
+        self.transfers = Transfers(self)
         self.channels = Channels(self, "Channel")
         self.cluster = Cluster(self)
         self.daemon = Daemon(self)
@@ -415,6 +419,50 @@ class Volumes(_Calls):
     def choose(self, request: api.ChooseVolumesRequest) -> Sequence[api.VolumeChoice]:
         """Say which nodes' volumes the tasks use, and return the volumes that this changes."""
         return self._connection.call(lambda s: s.control.ChooseVolumes, request).volumes
+
+    def list_backups(self, request: api.ListBackupsRequest) -> api.ListBackupsResponse:
+        return self._connection.call(
+            lambda s: s.control.ListBackups, request, work_s=_REPOSITORY_WORK_S
+        )
+
+
+class BackupTargets(_Calls):
+    def create(self, request: api.CreateBackupTargetRequest) -> api.BackupTarget:
+        """Add a target. Raise SwarmError if it can't be reached, or has another password."""
+        return self._connection.call(
+            lambda s: s.control.CreateBackupTarget, request, work_s=_REPOSITORY_WORK_S
+        ).backup_target
+
+    def list(self, *, deadline_s: float | None = None) -> Sequence[api.BackupTarget]:
+        request = api.ListBackupTargetsRequest()
+        answer = self._connection.call(lambda s: s.control.ListBackupTargets, request, deadline_s)
+        return answer.backup_targets
+
+    def remove(self, reference: str) -> None:
+        """Forget a target. The backups in it stay."""
+        request = api.RemoveBackupTargetRequest(reference=reference)
+        self._connection.call(lambda s: s.control.RemoveBackupTarget, request)
+
+
+class Transfers(_Calls):
+    """Backups, restores and moves of volumes. `operations.transfers` waits for them."""
+
+    def create(self, request: api.CreateTransferRequest) -> api.TransferView:
+        """Start a transfer, without waiting for it."""
+        work_s = _REPOSITORY_WORK_S if request.kind == api.TRANSFER_KIND_RESTORE else 0.0
+        answer = self._connection.call(lambda s: s.control.CreateTransfer, request, work_s=work_s)
+        return answer.transfer
+
+    def list(
+        self, ids: Iterable[str] = (), *, with_progress: bool = False
+    ) -> Sequence[api.TransferView]:
+        """Return the running and recent transfers, oldest first, or only those with these IDs."""
+        request = api.ListTransfersRequest(ids=ids, with_progress=with_progress)
+        return self._connection.call(lambda s: s.control.ListTransfers, request).transfers
+
+    def cancel(self, transfer_id: str) -> None:
+        request = api.CancelTransferRequest(id=transfer_id)
+        self._connection.call(lambda s: s.control.CancelTransfer, request)
 
 
 class Cluster(_Calls):

@@ -151,11 +151,13 @@ class Connection:
         method: Callable[[Stubs], UnaryCall[Request, Response]],
         request: Request,
         deadline_s: float | None = None,
+        *,
+        work_s: float = 0.0,
     ) -> Response:
         """Call `method`, trying each manager in turn until one responds.
 
-        Write requests get a request ID if they have none. Raise SwarmError if the call is rejected
-        or times out.
+        Write requests get a request ID if they have none. `work_s` is added to all timeouts, for a
+        call that keeps a manager busy. Raise SwarmError if the call is rejected or times out.
         """
         changes = hasattr(request, "request_id")
         sent: Any = request
@@ -167,7 +169,8 @@ class Connection:
         def attempt(stubs: Stubs, timeout_s: float) -> Response:
             return method(stubs)(sent, timeout=timeout_s)
 
-        return self._call_with_retries(attempt, deadline_s or self._deadline_s, changes=changes)
+        deadline_s = (deadline_s or self._deadline_s) + work_s
+        return self._call_with_retries(attempt, deadline_s, changes=changes, work_s=work_s)
 
     def exchange(
         self,
@@ -231,12 +234,17 @@ class Connection:
                 self._next_endpoint()
 
     def _call_with_retries(
-        self, call: Callable[[Stubs, float], Response], deadline_s: float, *, changes: bool = False
+        self,
+        call: Callable[[Stubs, float], Response],
+        deadline_s: float,
+        *,
+        changes: bool = False,
+        work_s: float = 0.0,
     ) -> Response:
         rounds = _Attempts(len(self.endpoints), time.monotonic() + deadline_s, self._answered)
         while True:
             left = max(rounds.deadline - time.monotonic(), 0.0)
-            timeout_s = min(left, self._attempt_s) if len(self.endpoints) > 1 else left
+            timeout_s = min(left, self._attempt_s + work_s) if len(self.endpoints) > 1 else left
             try:
                 answer = call(self._get_stubs(), timeout_s)
                 self._answered = True

@@ -15,6 +15,7 @@ from swarm.cli.cluster.group import advertise_addr_option, listen_addr_option
 from swarm.cli.framework.command import DockerGroup
 from swarm.cli.framework.errors import CliError
 from swarm.cli.framework.flags import STRING
+from swarm.cli.framework.passwords import read_password
 from swarm.cli.framework.session import Session
 from swarm.host import regular_file
 from swarm.host.disk import FatalDiskError, fsync_folder, sync_file
@@ -33,7 +34,9 @@ cluster = DockerGroup("cluster", help="Back up and restore the cluster")
 @click.argument("file", metavar="FILE|-")
 @click.pass_obj
 def backup(session: Session, file: str, passphrase_file: str | None) -> None:
-    answers = session.client.cluster.backup(_read_passphrase(passphrase_file, confirm=True))
+    answers = session.client.cluster.backup(
+        read_password(passphrase_file, "passphrase", confirm=True)
+    )
     if file == "-":
         _to_stdout(answers)
         return
@@ -105,7 +108,7 @@ def restore(
         settings = api.RestoreSettings(
             advertise_address=advertise_addr or "",
             listen_address=listen_addr or "",
-            passphrase=_read_passphrase(passphrase_file, confirm=False),
+            passphrase=read_password(passphrase_file, "passphrase", confirm=False),
         )
         answer = session.client.daemon.restore(_restore_requests(source, settings))
     click.echo(
@@ -132,19 +135,3 @@ def _open_input(file: str) -> contextlib.AbstractContextManager[IO[bytes]]:
         return Path(file).open("rb")
     except OSError as error:
         raise CliError(f"cannot read {file}: {error.strerror}") from None
-
-
-def _read_passphrase(path: str | None, *, confirm: bool) -> str:
-    """Read the passphrase from a file, or prompt the user if `path` is None."""
-    if path is None:
-        if not sys.stdin.isatty():
-            raise CliError("The passphrase can't be typed here. Give it with --passphrase-file.")
-        answer: str = click.prompt(
-            "Passphrase of the backup", hide_input=True, confirmation_prompt=confirm, err=True
-        )
-        return answer
-    try:
-        return Path(path).read_text().rstrip("\r\n")
-    except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is not a text file"
-        raise CliError(f"cannot read the passphrase file {path}: {reason}") from None

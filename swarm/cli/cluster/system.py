@@ -17,7 +17,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.image.group import prune as prune_images
 from swarm.cli.network.group import prune as prune_networks
 from swarm.cli.output.inspect import print_inspect
-from swarm.cli.volume import prune as prune_volumes
+from swarm.cli.volume.group import prune as prune_volumes
 from swarm.client import SwarmError
 from swarm.client.operations.system import system_info
 from swarm.model.units import NS_PER_SECOND, bytes_size, format_duration, human_duration

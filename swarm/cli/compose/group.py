@@ -34,7 +34,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list
 from swarm.cli.service.logs import log_flags, print_logs
 from swarm.cli.service.tasks import COLUMNS, print_tasks
-from swarm.cli.volume import ls as list_volumes
+from swarm.cli.volume.group import ls as list_volumes
 from swarm.client.operations.filters import matcher
 from swarm.client.operations.names import hostnames, natural_key
 from swarm.client.operations.service_states import ServiceState, read_states

@@ -52,7 +52,7 @@ def lazy_verb(
 
 def lazy_group(name: str, module: str, about: str) -> LazyCommand:
     """Declare a lazily imported command group. `module` is relative to `swarm.cli`."""
-    return LazyCommand(name, f"swarm.cli.{module}:{name}", about)
+    return LazyCommand(name, f"swarm.cli.{module}:{name.replace('-', '_')}", about)
 
 
 def was_given(ctx: click.Context, name: str) -> bool:

@@ -31,6 +31,7 @@ _NAMES: dict[str, Callable[[Client], Iterable[str]]] = {
     "STACK": lambda c: filter(None, (stack_of(found.labels) for found in _annotations(c.services))),
     "CONTAINER": lambda c: [a.name for a in _annotations(c.services) if RUN_LABEL in a.labels],
     "VOLUME": lambda c: [found.name for found in c.volumes.list(deadline_s=_TIMEOUT_S).volumes],
+    "TARGET": lambda c: [found.name for found in c.backup_targets.list(deadline_s=_TIMEOUT_S)],
     "worker": lambda _: ("worker", "manager"),
     "bash": lambda _: SHELLS,
 }
@@ -53,7 +54,8 @@ def offer_names(command: click.Command) -> None:
 def _words_of(command: click.Command, parameter: click.Parameter) -> set[str]:
     """Return the parameter's placeholders in the help text, such as SERVICE or NODE."""
     if isinstance(parameter, click.Option):
-        return {_FLAGS[name] for name in parameter.opts if name in _FLAGS}
+        by_flag = {_FLAGS[name] for name in parameter.opts if name in _FLAGS}
+        return by_flag | {parameter.type.name.upper()}
     if command.name == "create":
         return set()  # There is nothing to complete when naming a new object.
     text = parameter.metavar or str(getattr(command, "usage", None) or "")

@@ -191,6 +191,24 @@ swarmctl volume rm --force db_data
 # Delete anonymous volumes that nothing uses, without asking
 swarmctl volume prune --force
 
+swarmctl service create --name db --constraint node.hostname!=n3 --mount src=orders,dst=/data swarm/demo
+echo "correct horse battery staple" >backup-password
+# Keep backups on node n3. Store a copy of the password outside the cluster
+swarmctl backup-target add --password-file backup-password spare node:n3
+# List the places that volumes can be backed up to
+swarmctl backup-target ls
+# Back up a volume while its service runs
+swarmctl volume backup --to spare orders
+# List the backups of a volume
+swarmctl volume backups orders
+# Return to the latest backup, without asking. The present data is kept
+swarmctl volume restore --force orders
+# Move a volume and its service to another node
+swarmctl volume move orders
+# Forget a target. The backups in it stay
+swarmctl backup-target rm spare
+swarmctl service rm db
+
 mkdir shop && cd shop
 cat >Dockerfile <<'END'
 FROM swarm/demo

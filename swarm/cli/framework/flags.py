@@ -97,6 +97,9 @@ def _parse_float(text: str) -> float:
 
 
 STRING = Value("string", str)
+# The shell completes the values of these two types.
+NODE = Value("node", str)
+TARGET = Value("target", str)
 LIST = Value("list", str)
 BOOL = Value("", parse_bool)
 UINT = Value("uint", _parse_uint)

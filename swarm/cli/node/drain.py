@@ -1,4 +1,4 @@
-"""Waits for a rolling drain to finish, and shows the tasks that remain on the node."""
+"""Waits for a rolling drain to finish, and shows the tasks and volumes that remain on the node."""
 
 from __future__ import annotations
 
@@ -9,10 +9,14 @@ import click
 
 from swarm import api
 from swarm.cli.framework.errors import CliError
+from swarm.cli.output.progress import ProgressDisplay
 from swarm.cli.service.change_flags import wait_limit_s
 from swarm.cli.service.plan import replica_name
-from swarm.client import Client, NotFoundError
+from swarm.cli.service.wait import new_display
+from swarm.cli.volume.transfers import describe_result, show_restart, show_transfer
+from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.names import natural_key
+from swarm.client.operations.transfers import DrainMoves, check_succeeded, name_volumes
 from swarm.model.modes import is_job
 from swarm.model.tasks import is_desired_running, is_terminal
 from swarm.model.units import NS_PER_SECOND, format_duration
@@ -22,65 +26,112 @@ _NAMES_MAX = 5
 
 
 def wait_for_drain(
-    client: Client, node_id: str, name: str, *, quiet: bool, timeout_ns: int | None
+    client: Client,
+    node_id: str,
+    name: str,
+    moves: DrainMoves | None,
+    *,
+    quiet: bool,
+    timeout_ns: int | None,
 ) -> None:
-    """Wait until the node has no tasks left.
+    """Wait until the node has no tasks left. With `moves`, also wait for its volumes.
 
-    Ctrl-C stops the wait but not the drain. Raise CliError on timeout or if the drain is cancelled.
+    Ctrl-C stops the wait but not the drain. Raise SwarmError on timeout, if the drain is cancelled,
+    or if a move fails.
     """
+    # A large volume takes hours, so moves have no default limit.
+    timeout_s = None if moves and timeout_ns is None else wait_limit_s(timeout_ns)
     try:
-        _poll_drain(client, node_id, name, quiet, wait_limit_s(timeout_ns))
+        services = _poll_drain(client, node_id, name, moves, quiet, timeout_s)
     except KeyboardInterrupt:
         click.echo("Operation continuing in background.")
         click.echo(f"Use `swarmctl node ps {name}` to check progress.")
         raise
+    show_restart(client, services, quiet=quiet)
     click.echo(f"verify: Node {name} is empty")
 
 
 def _poll_drain(
-    client: Client, node_id: str, name: str, quiet: bool, timeout_s: float | None
-) -> None:
-    started, shown = time.monotonic(), ""
-    while left := _remaining_tasks(client, node_id, name):
-        text = _progress_line(client, left)
-        if text != shown and not quiet:
-            click.echo(text)
+    client: Client,
+    node_id: str,
+    name: str,
+    moves: DrainMoves | None,
+    quiet: bool,
+    timeout_s: float | None,
+) -> list[str]:
+    """Show the progress until the node is empty. Return the services that moves have stopped."""
+    started, shown, display = time.monotonic(), "", new_display(quiet=quiet)
+    services: list[str] = []
+    while True:
+        left, volumes = _find_remaining(client, node_id, name)
+        text = _progress_line(client, left, volumes)
+        if text != shown:
+            display.finish(text)
             shown = text
+        for view in moves.poll(node_id) if moves else ():
+            services += _show_move(display, view)
+        if not (left or volumes):
+            return services
         if timeout_s is not None and time.monotonic() - started >= timeout_s:
             waited = format_duration(round(timeout_s * NS_PER_SECOND))
-            raise CliError(
-                f"Node {name} is not empty after {waited}: {text}. The drain continues. See "
-                f"`swarmctl node ps {name}`, or cancel it with `swarmctl node update "
-                f"--availability active {name}`."
-            )
+            raise CliError(f"Node {name} is not empty after {waited}: {text}. {_continues(name)}")
         time.sleep(_PAUSE_S)
 
 
-def _remaining_tasks(client: Client, node_id: str, name: str) -> list[api.Task]:
-    """Return the node's unfinished tasks. Raise CliError if the drain can't empty the node."""
+def _continues(name: str) -> str:
+    return (
+        f"The drain continues. See `swarmctl node ps {name}`, or cancel it with `swarmctl node "
+        f"update --availability active {name}`."
+    )
+
+
+def _show_move(display: ProgressDisplay, view: api.TransferView) -> Sequence[str]:
+    """Show a move's progress or result. Once it has succeeded, return the services it stopped."""
+    if not view.transfer.ended_at_ns:
+        show_transfer(display, view)
+        return ()
     try:
-        node = client.nodes.get(node_id).node
+        check_succeeded(view)
+    except SwarmError as error:
+        raise CliError(f"{error.message}\n{_continues(view.hostname)}") from None
+    display.finish(describe_result(view))
+    return view.services
+
+
+def _find_remaining(client: Client, node_id: str, name: str) -> tuple[list[api.Task], list[str]]:
+    """Return the node's unfinished tasks, and the volumes that have yet to move.
+
+    Raise CliError if the drain can't empty the node.
+    """
+    try:
+        found = client.nodes.get(node_id)
     except NotFoundError as error:
         raise CliError(f"Node {name} was removed before it was empty.") from error
-    if node.spec.availability != api.NODE_AVAILABILITY_DRAIN:
+    spec = found.node.spec
+    if spec.availability != api.NODE_AVAILABILITY_DRAIN:
         raise CliError(f"Another update has ended the drain of node {name}.")
     left = [view for view in client.tasks.list(node_ids=[node_id]) if not is_terminal(view.task)]
-    keeps_stateful = node.spec.HasField("drain") and not node.spec.drain.stop_stateful
-    if left and keeps_stateful and all(map(_must_stay, left)):
+    keeps_stateful = spec.HasField("drain") and not spec.drain.stop_stateful
+    if left and keeps_stateful and not found.volumes_to_move and all(map(_must_stay, left)):
         names = ", ".join(sorted({replica_name(v.task.service_name, v.task.slot) for v in left}))
+        other = "To take their volumes along, add --move-volumes instead."
+        if spec.drain.move_volumes:
+            other = "Bind-mounted folders and the volumes of global services can't move."
         raise CliError(
             f"Node {name} isn't empty, because these tasks have their data there: {names}. To "
             f"stop them until the node is back, run `swarmctl node update --availability drain "
-            f"--stop-stateful {name}`."
+            f"--stop-stateful {name}`. {other}"
         )
-    return [view.task for view in left]
+    return [view.task for view in left], list(found.volumes_to_move)
 
 
 def _must_stay(view: api.TaskView) -> bool:
     return view.is_stateful and is_desired_running(view.task) and not is_job(view.spec)
 
 
-def _progress_line(client: Client, left: Sequence[api.Task]) -> str:
+def _progress_line(client: Client, left: Sequence[api.Task], volumes: Sequence[str]) -> str:
+    if not left:
+        return f"volumes left: {name_volumes(volumes)}" if volumes else ""
     names = sorted({replica_name(task.service_name, task.slot) for task in left})
     shown = ", ".join(sorted(names, key=natural_key)[:_NAMES_MAX])
     more = f" and {len(left) - _NAMES_MAX} more" if len(left) > _NAMES_MAX else ""

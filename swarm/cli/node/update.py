@@ -22,6 +22,7 @@ from swarm.cli.service.plan import show_plan
 from swarm.cli.service.values import to_map
 from swarm.client import Client
 from swarm.client.connection import retry_on_conflict
+from swarm.client.operations.transfers import DrainMoves
 from swarm.model.docker.enum_names import AVAILABILITY, NODE_ROLE
 from swarm.model.docker.json_values import ApiError
 
@@ -42,6 +43,9 @@ from swarm.model.docker.json_values import ApiError
     "--stop-stateful", help="Stop the tasks whose data is on the node until it is active again"
 )
 @docker_bool_option(
+    "--move-volumes", help="Move the node's volumes to other nodes, together with their tasks"
+)
+@docker_bool_option(
     "--detach", "-d", help="Exit immediately instead of waiting until the node is empty"
 )
 @docker_bool_option("--quiet", "-q", help="Suppress progress output")
@@ -58,6 +62,7 @@ def update(
     role: str | None,
     max_unavailable: int | None,
     stop_stateful: bool,
+    move_volumes: bool,
     detach: bool,
     quiet: bool,
     wait_timeout: int | None,
@@ -68,8 +73,8 @@ def update(
     check_format(plan, format)
     availability = availability and availability.lower()
     role = role and role.lower()
-    _check_drain_flags(max_unavailable, stop_stateful, availability)
-    if stop_stateful:
+    _check_drain_flags(max_unavailable, stop_stateful, move_volumes, availability)
+    if stop_stateful or move_volumes:
         max_unavailable = max_unavailable or 1
 
     def change(spec: api.NodeSpec) -> None:
@@ -79,6 +84,7 @@ def update(
         if max_unavailable:
             spec.drain.max_unavailable = max_unavailable
             spec.drain.stop_stateful = stop_stateful
+            spec.drain.move_volumes = move_volumes
         if role is not None:
             spec.role = NODE_ROLE.value_of(role)
         spec.annotations.labels.update(to_map(label_add))
@@ -90,6 +96,7 @@ def update(
     if plan:
         request = _update_request(session.client, node_reference, change, check_index)
         return show_plan(session.client, [api.PlannedChange(update_node=request)], format)
+    moves = DrainMoves(session.client) if move_volumes else None
     node_id = change_node(session.client, node_reference, change, check_index)
     click.echo(node_reference)
     # As in Docker, a plain drain isn't awaited unless the user asks for it.
@@ -99,16 +106,22 @@ def update(
         print_warnings(["This command waits only with --availability drain."])
     elif (max_unavailable or asks_to_wait) and not detach:
         wait_for_drain(
-            session.client, node_id, node_reference, quiet=quiet, timeout_ns=wait_timeout
+            session.client, node_id, node_reference, moves, quiet=quiet, timeout_ns=wait_timeout
         )
     return None
 
 
-def _check_drain_flags(most: int | None, stop_stateful: bool, availability: str | None) -> None:
+def _check_drain_flags(
+    most: int | None, stop_stateful: bool, move_volumes: bool, availability: str | None
+) -> None:
     """Raise CliError if --max-unavailable is 0, or a drain's flag is used without a drain."""
-    if (most is not None or stop_stateful) and availability != "drain":
-        flag = "--stop-stateful" if stop_stateful else "--max-unavailable"
-        raise CliError(f"{flag} can only be used with --availability drain", EXIT_USAGE)
+    for flag, is_given in (
+        ("--stop-stateful", stop_stateful),
+        ("--move-volumes", move_volumes),
+        ("--max-unavailable", most is not None),
+    ):
+        if is_given and availability != "drain":
+            raise CliError(f"{flag} can only be used with --availability drain", EXIT_USAGE)
     if most == 0:
         raise CliError(
             'invalid argument "0" for "--max-unavailable" flag: at least one task must be allowed '

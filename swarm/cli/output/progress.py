@@ -7,10 +7,12 @@ place. Otherwise only changed lines are printed.
 from __future__ import annotations
 
 import textwrap
+import time
 from collections.abc import Sequence
 from typing import TextIO
 
 from swarm.client.operations.progress import ServiceProgress, SlotProgress
+from swarm.model.units import human_size
 
 MAX_SLOTS_SHOWN = 20
 _LONGEST_ERROR = 75
@@ -32,6 +34,8 @@ _JOB_STEPS = 10
 _WIDE_BAR, _NARROW_BAR = 50, 20
 _WIDTH_FOR_WIDE_BAR, _WIDTH_FOR_NARROW_BAR = 110, 50
 _UNLIMITED_WIDTH = 1000
+# A log gets the number of copied bytes this often, in seconds.
+_PIPE_AMOUNT_S = 10.0
 
 
 def render(view: ServiceProgress, width: int = 80, *, bars: bool = True) -> list[str]:
@@ -56,7 +60,7 @@ def render(view: ServiceProgress, width: int = 80, *, bars: bool = True) -> list
 
 
 class ProgressDisplay:
-    """Writes a service's progress to `out`, unless `quiet` is set."""
+    """Writes the progress of a service or a copy to `out`, unless `quiet` is set."""
 
     def __init__(self, out: TextIO, *, tty: bool, quiet: bool = False, width: int = 80) -> None:
         self._out = out
@@ -64,14 +68,30 @@ class ProgressDisplay:
         self._quiet = quiet
         self._width = width
         self._shown: list[str] = []
+        self._activity, self._next_amount_at = "", 0.0
 
     def update(self, view: ServiceProgress) -> None:
         """Replace the displayed progress with `view`."""
-        if self._quiet:
-            return
         width = self._width if self._tty else _UNLIMITED_WIDTH
-        lines = render(view, width, bars=self._tty)
-        if lines != self._shown:
+        self._show(render(view, width, bars=self._tty))
+
+    def update_copy(self, activity: str, done_bytes: int, total_bytes: int) -> None:
+        """Replace the displayed progress with that of a copy. An unknown total is 0."""
+        now = time.monotonic()
+        if not self._tty and activity == self._activity and now < self._next_amount_at:
+            return
+        self._activity, self._next_amount_at = activity, now + _PIPE_AMOUNT_S
+        total = f" of {human_size(total_bytes, 3)}" if total_bytes else ""
+        amount = f", {human_size(done_bytes, 3)}{total}" if done_bytes or total else ""
+        if not self._tty:
+            self._show([activity + amount])
+            return
+        bar = _draw_bar(done_bytes, total_bytes, _bar_length(self._width))
+        lines = textwrap.wrap(activity + amount, max(self._width, 1), subsequent_indent="  ")
+        self._show([*lines, bar] if bar else lines)
+
+    def _show(self, lines: list[str]) -> None:
+        if lines != self._shown and not self._quiet:
             self._out.write(_redraw(self._shown, lines) if self._tty else self._new_lines(lines))
             self._out.flush()
             self._shown = lines

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import click
@@ -68,12 +68,14 @@ def create(session: Session, image: str, command: tuple[str, ...], **flags: Any)
 
 
 def read_env_flags(flags: Mapping[str, Any], environment: Mapping[str, str]) -> list[str]:
-    """Return the variables from --env-file, followed by those from --env.
+    """Return the variables from --env-file, followed by those from --env."""
+    return read_env_files(flags["env_file"], environment) + resolve_env(flags["env"], environment)
 
-    Raise CliError if a file can't be read or parsed.
-    """
+
+def read_env_files(names: Iterable[str], environment: Mapping[str, str]) -> list[str]:
+    """Return the files' variables as NAME=value. Raise CliError if one can't be read or parsed."""
     variables: list[str] = []
-    for name in flags["env_file"]:
+    for name in names:
         try:
             variables += envfile.parse(regular_file.read(name).decode(), environment)
         except OSError as error:
@@ -84,4 +86,4 @@ def read_env_flags(flags: Mapping[str, Any], environment: Mapping[str, str]) -> 
             raise CliError(f"env file {name} contains invalid utf8 bytes at line {line}") from error
         except ValueError as error:
             raise CliError(f"invalid env file ({name}): {error}") from error
-    return variables + resolve_env(flags["env"], environment)
+    return variables

@@ -32,7 +32,7 @@ from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import is_rolling_back
 
 # A single new service must stay up this long. It catches a bad setting, and keeps the command fast.
-_QUICK_VERIFY_S = 2.0
+QUICK_VERIFY_S = 2.0
 _LOG_LINES = 10
 _LOG_LINE_BYTES_MAX = 500
 # The error is reported without the log if the task's node doesn't answer in this time.
@@ -62,7 +62,7 @@ def wait_for_service(
         timeout_s=timeout_s,
         rollback_requested=[reference] if rollback_requested or scaling else [],
         scaling=scaling,
-        verify_s=_QUICK_VERIFY_S,
+        verify_s=QUICK_VERIFY_S,
         on_progress=lambda by_name: on_progress(next(iter(by_name.values())).view),
     ).values()
     return progress

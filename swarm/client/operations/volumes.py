@@ -53,13 +53,37 @@ def list_volumes(
         filter(passes, answer.volumes),
         key=lambda found: (natural_key(found.name), natural_key(found.hostname)),
     )
+    return volumes, _warn_of_missing(answer)
+
+
+def list_kept(client: Client) -> tuple[list[api.KeptFolder], list[str]]:
+    """Return the folders that restores and moves have replaced, and warnings as `list_volumes`."""
+    answer = client.volumes.list()
+    kept = sorted(answer.kept, key=lambda one: (natural_key(one.volume), one.kept_at_ns))
+    return kept, _warn_of_missing(answer)
+
+
+def remove_kept(client: Client, folder: api.KeptFolder) -> None:
+    """Delete a kept folder. Raise SwarmError unless its node confirms that."""
+    place = api.VolumePlace(name=folder.id, node_id=folder.node_id)
+    removals = client.volumes.remove(api.RemoveVolumesRequest(kept=[place]))
+    if not removals:
+        raise SwarmError(
+            f"Node {folder.hostname} hasn't confirmed yet that kept folder {folder.id} is removed. "
+            "Check with `swarmctl volume ls --kept`."
+        )
+    if removals[0].refusal:
+        raise SwarmError(f"Error response from daemon: {removals[0].refusal}")
+
+
+def _warn_of_missing(answer: api.ListVolumesResponse) -> list[str]:
     names = sorted(answer.missing_nodes, key=natural_key)
     more = [f"{len(names) - _NAMED_MAX} more"] if len(names) > _NAMED_MAX else []
     nodes = ", ".join([*names[:_NAMED_MAX], *more])
     warning = (
         f"Some volumes are missing from this list, because these nodes can't be reached: {nodes}"
     )
-    return volumes, [warning] if names else []
+    return [warning] if names else []
 
 
 def remove_volumes(

@@ -1,5 +1,7 @@
 """Tests for listing and removing volumes across nodes with `swarmctl volume`."""
 
+import time
+
 import grpc
 import pytest
 
@@ -50,7 +52,7 @@ MISSING = "Some volumes are missing from this list, because these nodes can't be
 def test_volumes_of_all_nodes_are_listed(removed, manager, swarmctl):
     shown = swarmctl("volume", "ls")
     assert [line.rstrip() for line in shown.out.splitlines()] == [
-        "DRIVER    VOLUME NAME   NODE      STATUS",
+        "DRIVER    VOLUME NAME   NODE      LAST BACKUP   STATUS",
         "local     cafe          alpha",
         "local     data          alpha",
         "local     data          beta",
@@ -153,3 +155,42 @@ def test_prune_rejects_the_until_filter(removed, manager, swarmctl):
         "invalid filter 'until'" in swarmctl("volume", "prune", "-af", "--filter", "until=1h").err
     )
     assert removed == []
+
+
+@pytest.fixture
+def removed_kept(manager_class, monkeypatch):
+    """Serve a volume whose last backup failed and a kept folder, and record the removals."""
+    last = api.VolumeBackup(id="a", taken_at_ns=time.time_ns() - 9 * 3600 * 10**9)
+    status = api.BackupStatus(target_name="offsite", last=last, error="S3 is full.")
+    place = {"node_id": "m1", "hostname": "alpha"}
+    answer = api.ListVolumesResponse(
+        volumes=[api.Volume(name="data", backup=status, **place)],
+        kept=[api.KeptFolder(id="k1", volume="data", kept_at_ns=last.taken_at_ns, **place)],
+    )
+    asked = []
+
+    def remove(_self, request, _context):
+        asked.append((list(request.volumes), [(one.name, one.node_id) for one in request.kept]))
+        return api.RemoveVolumesResponse(removals=[api.VolumeRemoval(name="k1", node_id="m1")])
+
+    monkeypatch.setattr(manager_class, "ListVolumes", lambda *_: answer)
+    monkeypatch.setattr(manager_class, "RemoveVolumes", remove)
+    return asked
+
+
+def test_failed_backup_is_shown_with_its_reason(removed_kept, manager, swarmctl):
+    shown = swarmctl("volume", "ls")
+    assert "offsite, 9 hours ago (a later one failed)" in shown.out
+    assert shown.err == "warning: The last backup of data on alpha failed: S3 is full.\n"
+    assert swarmctl("volume", "inspect", "-f", "{{.Backup.Error}}", "data").out == "S3 is full.\n"
+
+
+def test_kept_folder_is_removed_only_with_consent(removed_kept, manager, swarmctl):
+    assert swarmctl("volume", "ls", "--kept", "-q").out == "k1\n"
+    refused = swarmctl("volume", "rm", "--kept", "k1")
+    assert "the data that volume data had on alpha until 9 hours ago" in refused.err
+    assert swarmctl("volume", "rm", "--kept", "--plan", "-f", "k1").code == 2
+    assert swarmctl("volume", "rm", "--kept", "data").code == 1
+    assert removed_kept == []
+    assert swarmctl("volume", "rm", "--kept", "-f", "k1").code == 0
+    assert removed_kept == [([], [("k1", "m1")])]

@@ -8,21 +8,23 @@ import click
 
 from swarm import api
 from swarm.cli.framework import flags
-from swarm.cli.framework.command import DockerGroup
-from swarm.cli.framework.errors import CliError, act_on_each, print_warnings, try_each
+from swarm.cli.framework.command import DockerGroup, lazy_verb
+from swarm.cli.framework.errors import EXIT_USAGE, CliError, act_on_each, print_warnings, try_each
 from swarm.cli.framework.pruning import confirm_prune, prune_filters, prune_flags, require_consent
 from swarm.cli.framework.session import Session
 from swarm.cli.output.inspect import print_inspect
-from swarm.cli.output.tables import Column, label_fields, print_list
+from swarm.cli.output.tables import Column, label_fields, print_list, time_ago
 from swarm.cli.service.change_flags import plan_flag
-from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO, ask_to_abandon, print_plan
+from swarm.cli.service.plan import EXIT_CHANGES, EXIT_NOTHING_TO_DO
 from swarm.cli.service.values import to_map
-from swarm.client import Client, NotFoundError
+from swarm.client import NotFoundError
 from swarm.client.operations.volumes import (
     check_removable,
     create_volume,
+    list_kept,
     list_volumes,
     prune_volumes,
+    remove_kept,
     remove_volumes,
 )
 from swarm.model.docker.volume import volume_to_json
@@ -32,14 +34,33 @@ _COLUMNS = (
     Column("Driver", "DRIVER"),
     Column("Name", "VOLUME NAME"),
     Column("Node", "NODE"),
+    Column("LastBackup", "LAST BACKUP"),
     Column("Status", "STATUS"),
     Column("Mountpoint", "MOUNTPOINT", default=False),
     Column("Scope", "SCOPE", default=False),
     Column("Labels", "LABELS", default=False),
 )
+_KEPT_COLUMNS = (
+    Column("ID", "ID"),
+    Column("Name", "VOLUME NAME"),
+    Column("Node", "NODE"),
+    Column("KeptSince", "KEPT"),
+    Column("Reason", "REASON"),
+)
 
-
-volume = DockerGroup("volume", help="Manage volumes", unsupported=("update",))
+volume = DockerGroup(
+    "volume",
+    help="Manage volumes",
+    lazy=(
+        lazy_verb("abandon", "volume.choose:abandon"),
+        lazy_verb("backup", "volume.backups:backup"),
+        lazy_verb("backups", "volume.backups:backups"),
+        lazy_verb("choose", "volume.choose:choose"),
+        lazy_verb("move", "volume.move:move"),
+        lazy_verb("restore", "volume.restore:restore"),
+    ),
+    unsupported=("update",),
+)
 
 
 @volume.command(
@@ -73,18 +94,33 @@ def create(
 @flags.filter_option()
 @flags.format_option()
 @flags.quiet_option("Only display volume names")
+@flags.docker_bool_option("--kept", help="List the old data that restores and moves have kept")
 @click.pass_obj
-def ls(session: Session, filter: tuple[str, ...], format: str | None, quiet: bool) -> None:
-    rows = [_to_row(found) for found in _list_volumes(session, filter)]
+def ls(
+    session: Session, filter: tuple[str, ...], format: str | None, quiet: bool, kept: bool
+) -> None:
+    if kept:
+        if filter:
+            raise CliError("--filter can't be used with --kept", EXIT_USAGE)
+        print_list(map(_kept_row, _list_kept(session)), _KEPT_COLUMNS, format=format, quiet=quiet)
+        return
+    volumes = _list_volumes(session, filter)
+    rows = [_to_row(found) for found in volumes]
     if quiet:
         # Print each volume name only once, because `volume rm NAME` acts on all nodes.
         rows = list({row["Name"]: row for row in rows}.values())
     print_list(rows, _COLUMNS, format=format, quiet=quiet, quiet_field="Name")
+    if not (quiet or format):
+        print_warnings(
+            f"The last backup of {_place_of(found)} {what}"
+            for found in volumes
+            if (what := _describe_backup_problem(found.backup))
+        )
 
 
 @volume.command("inspect", help="Display detailed information on one or more volumes")
 @flags.inspect_format_option()
-@click.option("--node", type=flags.STRING, help="Show the volumes on this node, even if abandoned")
+@click.option("--node", type=flags.NODE, help="Show the volumes on this node, even if abandoned")
 @click.argument("names", metavar="VOLUME", nargs=-1, required=True)
 @click.pass_obj
 def inspect(session: Session, names: tuple[str, ...], format: str | None, node: str | None) -> None:
@@ -101,13 +137,16 @@ def inspect(session: Session, names: tuple[str, ...], format: str | None, node: 
 @flags.docker_bool_option(
     "--force", "-f", help="Don't ask, and don't fail if a volume doesn't exist"
 )
-@click.option("--node", type=flags.STRING, help="Remove the volumes from this node only")
+@click.option("--node", type=flags.NODE, help="Remove the volumes from this node only")
+@flags.docker_bool_option("--kept", help="Remove kept data, by the IDs from `volume ls --kept`")
 @plan_flag
 @click.argument("names", metavar="VOLUME", nargs=-1, required=True)
 @click.pass_obj
 def rm(
-    session: Session, names: tuple[str, ...], force: bool, node: str | None, plan: bool
+    session: Session, names: tuple[str, ...], force: bool, node: str | None, kept: bool, plan: bool
 ) -> int | None:
+    if kept:
+        return _remove_kept(session, names, node, force=force, plan=plan)
     client = session.client
     known = [
         found for found in _list_volumes(session) if found.name in names and _is_on(found, node)
@@ -128,8 +167,30 @@ def rm(
 
     if plan:
         try_each(dict.fromkeys(names), lambda name: check_removable(client, find(name)))
-        return _print_removals(known)
+        return _print_removals([f"volume {_place_of(found)}" for found in known])
     act_on_each(dict.fromkeys(names), remove)
+    return None
+
+
+def _remove_kept(
+    session: Session, ids: Sequence[str], node: str | None, *, force: bool, plan: bool
+) -> int | None:
+    by_id = {one.id: one for one in _list_kept(session) if one.id in ids and _is_on(one, node)}
+
+    def remove(kept_id: str) -> None:
+        folder = by_id.get(kept_id)
+        if folder is None and not force:
+            raise NotFoundError(f"Error: no such kept folder: {kept_id}")
+        if folder is None or plan:
+            return
+        if not force:
+            require_consent(f"This deletes {_describe_kept(folder)}.", "--force")
+        remove_kept(session.client, folder)
+
+    if plan:
+        try_each(dict.fromkeys(ids), remove)
+        return _print_removals([_describe_kept(folder) for folder in by_id.values()])
+    act_on_each(dict.fromkeys(ids), remove)
     return None
 
 
@@ -153,7 +214,7 @@ def prune(
     gone, errors, warnings = prune_volumes(session.client, filters, every=all, confirm=confirm)
     _print_warnings(warnings)
     if plan:
-        return _print_removals(unused)
+        return _print_removals([f"volume {_place_of(found)}" for found in unused])
     if gone:
         click.echo("Deleted Volumes:")
         for found, _ in gone:
@@ -165,7 +226,7 @@ def prune(
     return None
 
 
-def _is_on(found: api.Volume, node: str | None) -> bool:
+def _is_on(found: api.Volume | api.KeptFolder, node: str | None) -> bool:
     return node is None or node in (found.hostname, found.node_id)
 
 
@@ -177,12 +238,23 @@ def _format_list(volumes: Sequence[api.Volume]) -> str:
     return ", ".join(f"volume {_place_of(found)}" for found in volumes)
 
 
-def _print_removals(volumes: Sequence[api.Volume]) -> int:
-    """Print the plan for removing the volumes, and return the exit code."""
-    for found in volumes:
-        click.echo(f"remove volume {_place_of(found)}")
-    click.echo(f"Plan: {len(volumes)} to remove. Nothing was changed.")
-    return EXIT_CHANGES if volumes else EXIT_NOTHING_TO_DO
+def _describe_kept(folder: api.KeptFolder) -> str:
+    when = time_ago(folder.kept_at_ns).lower()
+    return f"the data that volume {folder.volume} had on {folder.hostname} until {when}"
+
+
+def _print_removals(descriptions: Sequence[str]) -> int:
+    """Print the plan of a removal, and return the exit code."""
+    for description in descriptions:
+        click.echo(f"remove {description}")
+    click.echo(f"Plan: {len(descriptions)} to remove. Nothing was changed.")
+    return EXIT_CHANGES if descriptions else EXIT_NOTHING_TO_DO
+
+
+def _list_kept(session: Session) -> list[api.KeptFolder]:
+    kept, warnings = list_kept(session.client)
+    _print_warnings(warnings)
+    return kept
 
 
 def _list_volumes(session: Session, filter: Sequence[str] = ()) -> list[api.Volume]:
@@ -205,6 +277,7 @@ def _to_row(found: api.Volume) -> dict[str, object]:
         "Driver": found.driver,
         "Name": found.name,
         "Node": found.hostname,
+        "LastBackup": _describe_last_backup(found.backup),
         "Status": found.status,
         "Mountpoint": found.mountpoint,
         "Scope": "local",
@@ -212,58 +285,24 @@ def _to_row(found: api.Volume) -> dict[str, object]:
     }
 
 
-_choice_flags = flags.option_group(
-    flags.docker_bool_option("--force", "-f", help="Don't ask before data is abandoned"),
-    plan_flag,
-    click.argument("names", metavar="VOLUME", nargs=-1, required=True),
-)
+def _describe_last_backup(status: api.BackupStatus) -> str:
+    last = f"{status.target_name}, {time_ago(status.last.taken_at_ns)}" if status.last.id else ""
+    if not status.error:
+        return last
+    return f"{last} (a later one failed)" if last else f"failed, {time_ago(status.attempted_at_ns)}"
 
 
-@volume.command(
-    "abandon",
-    help="Let tasks start on another node with an empty volume",
-    epilog="The data stays on its node. VOLUME can also be the path of a bind-mounted folder.",
-)
-@flags.list_option(
-    "--node", "nodes", type=flags.STRING, help="Abandon only the volume on this node"
-)
-@flags.docker_bool_option("--undo", help="Let tasks use the volume again")
-@_choice_flags
-@click.pass_obj
-def abandon(
-    session: Session,
-    nodes: Sequence[str],
-    undo: bool,
-    force: bool,
-    plan: bool,
-    names: Sequence[str],
-) -> int | None:
-    action = api.VOLUME_ACTION_UNDO if undo else api.VOLUME_ACTION_ABANDON
-    request = api.ChooseVolumesRequest(names=names, nodes=nodes, action=action, force=force)
-    return _send_choice(session.client, request, plan)
+def _describe_backup_problem(status: api.BackupStatus) -> str:
+    if status.error:
+        return f"failed: {status.error}"
+    return status.warning and f"has a problem: {status.warning}"
 
 
-@volume.command(
-    "choose",
-    help="Say which node's volume has the right data",
-    epilog="Volumes of the same name on other nodes are abandoned. No data is deleted.",
-)
-@flags.list_option("--node", "nodes", type=flags.STRING, help="Use the volume on this node")
-@_choice_flags
-@click.pass_obj
-def choose(
-    session: Session, nodes: Sequence[str], force: bool, plan: bool, names: Sequence[str]
-) -> int | None:
-    action = api.VOLUME_ACTION_CHOOSE
-    request = api.ChooseVolumesRequest(names=names, nodes=nodes, action=action, force=force)
-    return _send_choice(session.client, request, plan)
-
-
-def _send_choice(client: Client, request: api.ChooseVolumesRequest, plan: bool) -> int | None:
-    change = api.PlannedChange(choose_volumes=request)
-    if plan:
-        return print_plan(client.cluster.plan([change]), None, can_check_index=False)
-    request.force = request.force or ask_to_abandon(client, change, "--force")
-    for one in client.volumes.choose(request):
-        click.echo(f"{'Abandoned' if one.abandoned else 'Tasks can use'} {one.description}.")
-    return None
+def _kept_row(folder: api.KeptFolder) -> dict[str, object]:
+    return {
+        "ID": folder.id,
+        "Name": folder.volume,
+        "Node": folder.hostname,
+        "KeptSince": time_ago(folder.kept_at_ns),
+        "Reason": "moved to another node" if folder.has_moved else "replaced",
+    }

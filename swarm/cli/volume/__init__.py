@@ -1,0 +1,1 @@
+"""`swarmctl volume` and `backup-target`: volumes, their backups and their moves."""

@@ -1,0 +1,129 @@
+"""The flags, plans and progress that `volume backup`, `restore` and `move` share."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import click
+
+from swarm import api
+from swarm.cli.framework import flags
+from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
+from swarm.cli.output.progress import ProgressDisplay
+from swarm.cli.service.change_flags import plan_flag, wait_limit_s
+from swarm.cli.service.plan import EXIT_CHANGES
+from swarm.cli.service.wait import explain_interrupt, new_display
+from swarm.client import Client
+from swarm.client.operations.transfers import (
+    NOUN_BY_KIND,
+    describe_activity,
+    describe_transfer,
+    find_running,
+    name_volumes,
+    wait_for_restart,
+    wait_for_transfer,
+)
+from swarm.model.units import NS_PER_MS, format_duration, human_size, join_names, truncate_id
+
+node_flag = click.option(
+    "--node", type=flags.NODE, help="Take the volume on this node, if several nodes have one"
+)
+transfer_flags = flags.option_group(
+    node_flag,
+    flags.docker_bool_option("--cancel", help="Cancel this operation if it is running"),
+    flags.docker_bool_option("--detach", "-d", help="Exit immediately instead of waiting"),
+    flags.quiet_option("Suppress progress output"),
+    plan_flag,
+)
+
+
+def cancel_transfers(client: Client, request: api.CreateTransferRequest, *, plan: bool) -> None:
+    """Cancel the running transfers that fit the request. Raise CliError if there is none."""
+    if plan:
+        raise CliError("--cancel can't be used with --plan", EXIT_USAGE)
+    if not request.volume:
+        raise CliError("--cancel needs the name of a volume", EXIT_USAGE)
+    views = find_running(client, request)
+    if not views:
+        noun = NOUN_BY_KIND[request.kind]
+        raise CliError(f"No {noun} of {request.volume} is running. See `swarmctl volume ls`.")
+    for view in views:
+        client.transfers.cancel(view.transfer.id)
+        click.echo(f"Cancelled the {describe_transfer(view)}.")
+        if view.transfer.by_drain:
+            end = f"swarmctl node update --availability active {view.hostname}"
+            print_warnings([f"The drain will try again. To end the drain, run `{end}`."])
+
+
+def preview_transfer(client: Client, request: api.CreateTransferRequest) -> api.TransferView:
+    dry_run = api.CreateTransferRequest(dry_run=True)
+    dry_run.MergeFrom(request)
+    return client.transfers.create(dry_run)
+
+
+def print_transfer_plan(lines: Iterable[str]) -> int:
+    """Print a plan, and return the exit code."""
+    click.echo("\n".join([*lines, "Nothing was changed."]))
+    return EXIT_CHANGES
+
+
+def run_transfer(
+    client: Client, request: api.CreateTransferRequest, *, detach: bool, quiet: bool
+) -> None:
+    """Start a transfer, and wait until it has ended and the services that it stopped run again."""
+    view = client.transfers.create(request)
+    if detach:
+        click.echo(f"Started the {describe_transfer(view)}. {_describe_controls(view)}")
+        return
+    display = new_display(quiet=quiet)
+    try:
+        view = wait_for_transfer(client, view.transfer.id, lambda now: show_transfer(display, now))
+    except KeyboardInterrupt:
+        click.echo(f"The {describe_transfer(view)} continues. {_describe_controls(view)}")
+        raise
+    click.echo(describe_result(view))
+    print_warnings(filter(None, [view.transfer.warning]))
+    if request.kind != api.TRANSFER_KIND_BACKUP:
+        show_restart(client, view.services, quiet=quiet)
+
+
+def show_transfer(display: ProgressDisplay, view: api.TransferView) -> None:
+    activity = f"{describe_transfer(view)}: {describe_activity(view)}"
+    display.update_copy(activity, view.progress.done_bytes, view.progress.total_bytes)
+
+
+def show_restart(client: Client, services: Iterable[str], *, quiet: bool) -> None:
+    """Wait until the services that were stopped run again."""
+    with explain_interrupt("service ls"):
+        names = wait_for_restart(client, services, timeout_s=wait_limit_s(None))
+    for name in () if quiet else names:
+        click.echo(f"verify: Service {name} converged")
+
+
+def describe_result(view: api.TransferView) -> str:
+    """Say what a transfer that has succeeded has done."""
+    transfer, names = view.transfer, name_volumes(view.transfer.volumes)
+    if transfer.kind == api.TRANSFER_KIND_MOVE:
+        return f"Moved {names} from {view.hostname} to {view.to_hostname}."
+    if transfer.kind == api.TRANSFER_KIND_RESTORE:
+        return f"Restored {names} on {view.to_hostname}."
+    size = f" ({human_size(transfer.backup.size_bytes, 3)})" if transfer.backup.size_bytes else ""
+    pause = format_duration(-(-transfer.paused_ns // NS_PER_MS) * NS_PER_MS)
+    return (
+        f"Backed up {names}{size} to {view.target_name}/{transfer.repository} as "
+        f"{truncate_id(transfer.backup.id)}."
+    ) + (f" The pause took {pause}." if transfer.paused_ns else "")
+
+
+def describe_services(view: api.TransferView, what_happens: str) -> list[str]:
+    """Return the line of a plan that names the transfer's services, if it has any."""
+    return [f"These services {what_happens}: {join_names(view.services)}"] if view.services else []
+
+
+def _describe_controls(view: api.TransferView) -> str:
+    noun, name = NOUN_BY_KIND[view.transfer.kind], name_volumes(view.transfer.volumes[:1])
+    node = f" --node {view.hostname}" if view.hostname else ""
+    return (
+        f"Follow it with `swarmctl volume ls`, or cancel it with "
+        f"`swarmctl volume {noun} --cancel{node} {name}`."
+    )
