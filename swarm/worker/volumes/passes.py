@@ -1,0 +1,45 @@
+"""The part of a pass over a volume that snapshots and moves share (decision 61)."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+from swarm.worker.runtime.mounts import file_system_type
+from swarm.worker.volumes import changes
+from swarm.worker.volumes.outcome import StepFailed
+from swarm.worker.volumes.sandbox import Sandbox, python_command
+
+# With these flags, rsync copies every attribute, and compares mtimes to the nanosecond.
+RSYNC_FLAGS = ("-aHAXS", "--numeric-ids", "--delete", "--modify-window=-1")
+# On other file systems, such as tmpfs, a write through mmap may never change the ctime.
+_EXACT_CTIME = ("ext4", "xfs", "btrfs")
+
+
+async def list_changes(volume: Path, work: Path, *, is_last: bool, copy: Path | None = None) -> int:
+    """List the regular files that may have changed since `finish_pass`, and return their size.
+
+    The list is the file `changes.CHANGED` in the folder `work`, and has relative paths that end
+    with NUL. If `is_last` is True, no task may write to the volume. If `copy` is given, the listed
+    files in that folder are brought up to date or deleted.
+    """
+    kind = await asyncio.to_thread(lambda: file_system_type(volume.resolve()))
+    flags = {"trust-ctime": kind in _EXACT_CTIME, "last": is_last, "update-copy": bool(copy)}
+    sandbox = Sandbox(
+        read_only={changes.VOLUME: volume},
+        writable={changes.WORK: work} | ({changes.COPY: copy} if copy else {}),
+        fills=[copy] if copy else [],
+        is_urgent=is_last,
+    )
+    command = python_command(changes.__name__, *(flag for flag in flags if flags[flag]))
+    output: list[bytes] = []
+    exit_code, errors = await sandbox.run(command, on_output=output.append)
+    if exit_code:
+        reason = errors[-1] if errors else f"exit code {exit_code}"
+        raise StepFailed(f"Can't read the changed files of the volume: {reason}")
+    return int(output[0])
+
+
+def finish_pass(work: Path) -> None:
+    """Record that all listed files have been copied. Otherwise the next pass lists them again."""
+    (work / changes.NEW_STAMPS).replace(work / changes.STAMPS)

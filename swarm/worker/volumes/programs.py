@@ -1,0 +1,35 @@
+"""The programs that a node needs to back up, restore and move volumes."""
+
+from __future__ import annotations
+
+import os
+import shutil
+
+from swarm.worker.volumes.outcome import StepFailed
+
+# The packages have these names on Debian and Ubuntu.
+PACKAGE_BY_PROGRAM = {
+    "bwrap": "bubblewrap",
+    "restic": "restic",
+    "rsync": "rsync",
+    "sftp-server": "openssh-sftp-server",
+}
+# Distributions keep sftp-server outside the PATH.
+_OTHER_FOLDERS = ("/usr/lib/openssh", "/usr/libexec/openssh", "/usr/lib/ssh")
+
+
+def locate_program(name: str) -> str:
+    """Return the real path of a program, or "" if it isn't installed."""
+    folders = os.pathsep.join((*os.get_exec_path(), *_OTHER_FOLDERS))
+    path = shutil.which(name, path=folders)
+    return os.path.realpath(path) if path else ""
+
+
+def find_program(name: str) -> str:
+    """Return the real path of a program, or raise StepFailed if it isn't installed."""
+    if path := locate_program(name):
+        return path
+    raise StepFailed(
+        f"{name} is not installed on the node. Install it there, for example with "
+        f"`sudo apt-get install {PACKAGE_BY_PROGRAM.get(name, name)}`."
+    )

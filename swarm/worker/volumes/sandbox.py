@@ -1,0 +1,245 @@
+"""Runs the programs that read a volume or talk to a peer in bubblewrap (decision 61).
+
+A task controls the links and devices in its volume, and a peer controls its stream. So a program
+sees only the machine's software and the folders of one transfer. It has neither /dev nor /proc,
+because a link could lead to its own environment there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shutil
+import signal
+import sys
+from asyncio.subprocess import PIPE, Process
+from collections import deque
+from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import NamedTuple
+
+from swarm.host.background import cancel_and_wait
+from swarm.host.uninterrupted import uninterrupted
+from swarm.images.room import reserve_bytes
+from swarm.model.limits import reserved_inodes
+from swarm.worker.runtime.monitor.identity import start_time
+from swarm.worker.runtime.processes import ProcessId, wait_gone
+from swarm.worker.volumes.outcome import StepFailed
+from swarm.worker.volumes.programs import find_program
+
+_PACKAGE = Path(__file__).resolve().parents[2]
+_PYTHON = os.path.realpath(sys.executable)
+_SOFTWARE = ("/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc/alternatives", "/etc/ld.so.cache")
+_NETWORK_SETTINGS = (
+    "/etc/resolv.conf", "/etc/hosts", "/etc/nsswitch.conf", "/etc/ssl/certs", "/etc/pki/tls/certs",
+    "/etc/pki/ca-trust", "/etc/ca-certificates",
+)  # fmt: skip
+# CAP_DAC_READ_SEARCH is missing, because open_by_handle_at(2) leads out of a sandbox.
+_CAPABILITIES = ("CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "MKNOD", "SETFCAP")
+_LOW_PRIORITY = ("nice", "-n", "10", "ionice", "-t", "-c", "2", "-n", "7")
+# Programs don't inherit swarmd's protection from the kernel's OOM killer.
+_OOM_SCORE = ("choom", "-n", "500", "--")
+_DISK_POLL_S = 0.05  # A fast disk writes less than its reserve in this time.
+_LINE_BYTES_MAX = 16 << 20  # restic lists all backups in one line.
+_ERROR_LINES_MAX = 20
+_ERROR_LINE_BYTES_MAX = 500
+
+OnLine = Callable[[bytes], None]
+
+
+class Ended(NamedTuple):
+    exit_code: int
+    # The last lines of stderr, shortened and without control characters.
+    errors: Sequence[str]
+
+
+def python_command(module: str, *arguments: str) -> list[str]:
+    """Return the command that calls `main` of a module that needs only the standard library."""
+    program = f"import sys; sys.path.append({str(_PACKAGE.parent)!r}); from {module} import main"
+    return [_PYTHON, "-I", "-S", "-B", "-c", f"{program}; main()", *arguments]
+
+
+@dataclass(frozen=True, slots=True)
+class Sandbox:
+    """The folders and rights of a program."""
+
+    # These two map paths in the sandbox to files or folders of the machine.
+    read_only: Mapping[str, Path] = field(default_factory=dict[str, Path])
+    writable: Mapping[str, Path] = field(default_factory=dict[str, Path])
+    env: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
+    has_network: bool = False
+    # The program is ended if the disk of one of these folders has only its reserve left.
+    fills: Sequence[Path] = ()
+    # If True, the program has normal priority, because paused or stopped tasks wait for it.
+    is_urgent: bool = False
+
+    async def run(
+        self,
+        argv: Sequence[str],
+        *,
+        stdin: bytes = b"",
+        on_output: OnLine = lambda _: None,
+        on_error: OnLine = lambda _: None,
+    ) -> Ended:
+        """Run a program to its end, and pass each line of its stdout and stderr to a callback.
+
+        An exception in a callback kills the program. See `start` for the errors.
+        """
+        errors = deque[str](maxlen=_ERROR_LINES_MAX)
+
+        def keep_error(line: bytes) -> None:
+            if text := printable(line):
+                errors.append(text)
+            on_error(line)
+
+        async with self.start(argv) as process:
+            assert process.stdin and process.stdout and process.stderr  # noqa: PT018
+            process.stdin.write(stdin)
+            process.stdin.close()
+            readers = (
+                asyncio.create_task(_read_lines(process.stdout, on_output)),
+                asyncio.create_task(_read_lines(process.stderr, keep_error)),
+            )
+            try:
+                await asyncio.gather(*readers)
+            finally:
+                await cancel_and_wait(*readers)
+            exit_code = await process.wait()
+        if exit_code and errors and errors[-1].startswith("bwrap: "):
+            raise StepFailed(f"The node can't start a sandbox ({errors[-1]}).")
+        return Ended(exit_code, list(errors))
+
+    @asynccontextmanager
+    async def start(
+        self, argv: Sequence[str], *, stdin: int = PIPE, stdout: int = PIPE
+    ) -> AsyncGenerator[Process]:
+        """Start a program with stderr as a pipe. When the block ends, all its processes are gone.
+
+        They also die with the agent. Raise StepFailed if the agent isn't root, if a program is
+        missing, or if the program was ended because of a full disk.
+        """
+        if os.geteuid() != 0:
+            raise StepFailed("swarmd must run as root to back up, restore or move volumes.")
+        command = self._build_command(find_program(argv[0]), argv[1:])
+        self._check_disks()
+        started: list[tuple[Process, ProcessId | None]] = []
+
+        async def spawn() -> None:
+            started.append(await self._spawn(command, stdin, stdout))
+
+        watcher = None
+        try:
+            await uninterrupted(spawn())
+            process, _ = started[0]
+            watcher = asyncio.create_task(self._watch_disks(process))
+            yield process
+        finally:
+            if started:
+                await uninterrupted(_end(*started[0], watcher))
+
+    async def _spawn(
+        self, command: Sequence[str], stdin: int, stdout: int
+    ) -> tuple[Process, ProcessId | None]:
+        """Return bubblewrap's process, and the first process in the sandbox if it still exists."""
+        prefix = (*_OOM_SCORE, *(() if self.is_urgent else _LOW_PRIORITY))
+        reader, writer = os.pipe()
+        with os.fdopen(reader, "rb") as info:
+            try:
+                # bubblewrap writes to this pipe once it is tied to its parent. If the agent has
+                # died before that, the write fails and the program never starts.
+                process = await asyncio.create_subprocess_exec(
+                    *prefix, command[0], "--info-fd", str(writer), *command[1:],
+                    env={**self.env, "PATH": "/usr/bin:/bin", "HOME": "/", "LC_ALL": "C"},
+                    stdin=stdin, stdout=stdout, stderr=PIPE, pass_fds=[writer],
+                    start_new_session=True, limit=_LINE_BYTES_MAX,
+                )  # fmt: skip
+            finally:
+                os.close(writer)
+            try:
+                pid: int = (await asyncio.to_thread(json.load, info))["child-pid"]
+                return process, ProcessId(pid, start_time(pid))
+            except (ValueError, OSError):
+                return process, None
+
+    def _build_command(self, program: str, arguments: Sequence[str]) -> list[str]:
+        return [
+            find_program("bwrap"), "--die-with-parent", "--unshare-pid", "--unshare-ipc",
+            "--unshare-uts", *(() if self.has_network else ["--unshare-net"]), "--cap-drop", "ALL",
+            *(word for name in _CAPABILITIES for word in ("--cap-add", f"CAP_{name}")),
+            *(word for mount in self._list_mounts(program) for word in mount),
+            "--remount-ro", "/", "--chdir", "/", "--", program, *arguments,
+        ]  # fmt: skip
+
+    def _list_mounts(self, program: str) -> Iterator[tuple[str, str, str]]:
+        """Yield bubblewrap's flags for mounts. No device can be opened in such a mount."""
+        own = (os.path.realpath(sys.base_prefix), str(_PACKAGE), program)
+        outside = [path for path in own if not Path(path).is_relative_to("/usr")]
+        for path in (*_SOFTWARE, *outside, *(_NETWORK_SETTINGS if self.has_network else ())):
+            yield "--ro-bind-try", path, path
+        for flag, folders in (("--ro-bind", self.read_only), ("--bind", self.writable)):
+            for inside, folder in folders.items():
+                yield flag, str(folder), inside
+
+    def _check_disks(self) -> None:
+        for folder in self.fills:
+            disk = os.statvfs(folder)
+            lacks_space = shutil.disk_usage(folder).free < reserve_bytes(folder)
+            if lacks_space or disk.f_favail < reserved_inodes(disk.f_files):
+                raise disk_full(folder)
+
+    async def _watch_disks(self, process: Process) -> None:
+        while self.fills:
+            await asyncio.sleep(_DISK_POLL_S)
+            try:
+                await asyncio.to_thread(self._check_disks)
+            except (StepFailed, OSError):
+                _kill(process)
+                raise
+
+
+def disk_full(folder: Path) -> StepFailed:
+    return StepFailed(
+        f"The node's disk is too full for a copy in {folder}. Free some space there, and try again."
+    )
+
+
+def printable(line: bytes) -> str:
+    """Return the start of a line that a program has written, without control characters."""
+    text = line[:_ERROR_LINE_BYTES_MAX].decode(errors="replace").strip()
+    return "".join(each if each.isprintable() else " " for each in text)
+
+
+async def _read_lines(stream: asyncio.StreamReader, on_line: OnLine) -> None:
+    while True:
+        try:
+            line = await stream.readline()
+        except ValueError:
+            raise StepFailed("A program has written a line that is too long to read.") from None
+        if not line:
+            return
+        on_line(line)
+
+
+def _kill(process: Process) -> None:
+    # The group includes the sandbox's first process, whose death kills all the others.
+    if process.returncode is None:
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+
+
+async def _end(
+    process: Process, first: ProcessId | None, watcher: asyncio.Task[None] | None
+) -> None:
+    """Kill a sandbox and wait until it is empty. Raise the watcher's error if it has one."""
+    await cancel_and_wait(watcher)
+    _kill(process)
+    if first is not None:
+        await wait_gone(first)
+    # asyncio waits for the end of the pipes, and misses it while their buffers are full.
+    process._transport.close()  # pyright: ignore  # noqa: SLF001 - no other way
+    await process.wait()
+    if watcher is not None and not watcher.cancelled():
+        watcher.result()
