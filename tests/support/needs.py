@@ -90,6 +90,7 @@ NEEDS = {
     "skopeo": Need("skopeo"),
     "systemd-analyze": Need("systemd"),
     "systemd-sysusers": Need("systemd"),
+    "tc": Need("iproute2"),
     "tini": Need("tini"),
     "unshare": Need("util-linux"),
     "vagrant": Need("vagrant vagrant-libvirt"),
@@ -100,6 +101,8 @@ NEEDS = {
     "caddy": Need(conda="caddy=2.11.2"),
     "docker-compose": Need(conda="docker-compose=5.5.1"),
     "traefik": Need(conda="traefik=3.7.1"),
+    # Debian lacks SeaweedFS, which stands in for S3.
+    "weed": Need(conda="seaweedfs=4.18"),
 }
 
 # The needs of a node that runs containers with each runtime, including their networks.

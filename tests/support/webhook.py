@@ -1,4 +1,4 @@
-"""A webhook on loopback that collects the cluster's messages."""
+"""A webhook that collects the cluster's messages."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ SECRET = "s3cret-path"
 
 
 class Webhook(HTTPServer):
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), _Handler)
+    def __init__(self, address: str) -> None:
+        super().__init__((address, 0), _Handler)
+        self.url = f"json://{address}:{self.server_port}/{SECRET}"
         self.messages: list[str] = []
         self.status = 200
 
     def add_channel(self, cluster: Cluster, name: str = "ops") -> None:
-        url = f"json://127.0.0.1:{self.server_port}/{SECRET}\n"
         command = [sys.executable, "-m", "swarm.cli", "notify", "add", name]
-        subprocess.run(command, input=url, text=True, env=cluster.environment(), check=True)
+        subprocess.run(command, input=self.url, text=True, env=cluster.environment(), check=True)
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -46,8 +46,8 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 @contextmanager
-def serve_webhook() -> Generator[Webhook]:
-    with Webhook() as webhook:
+def serve_webhook(address: str = "127.0.0.1") -> Generator[Webhook]:
+    with Webhook(address) as webhook:
         threading.Thread(target=webhook.serve_forever, daemon=True).start()
         try:
             yield webhook

@@ -1,0 +1,210 @@
+"""Backups of a busy PostgreSQL are sound, survive faults, and bring back a deleted cluster."""
+
+from __future__ import annotations
+
+import json
+import re
+import tarfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from swarm import api
+from tests.support.leftovers import files_containing
+from tests.support.networks.lab import AGENT, STATE, Lab, start_lab
+from tests.support.volumes.database import MARKER, Database, UnsoundError, check_copy_sound
+from tests.support.volumes.s3 import PASSWORD, S3, SECRET_KEY, serve_s3, target_command
+from tests.support.volumes.transfers import (
+    await_end,
+    await_phase,
+    check_logs,
+    find_volume,
+    kill_daemon,
+    limit_upload,
+    needs_copy_programs,
+    refusal_of,
+)
+from tests.support.waiting import until
+
+pytestmark = [needs_copy_programs, pytest.mark.timeout(600)]
+on_both_runtimes = pytest.mark.parametrize("runtime", ["oci", "docker"])
+
+BACKUPS = 10
+# The scheduled backups of this service are never due during a test.
+LABELS = "--label swarm.backup=offsite --label 'swarm.backup.schedule=0 0 29 2 *'"
+
+
+def start_database(lab: Lab, s3: S3) -> Database:
+    lab.swarmctl(target_command(lab, "offsite", s3.location))
+    database = Database(lab)
+    database.create_service()
+    database.fill()
+    lab.swarmctl(f"service update -q {LABELS.replace('--label', '--label-add')} db")
+    return database
+
+
+def back_up(lab: Lab, flags: str = "") -> str:
+    """Make a backup, and return its id."""
+    output = lab.swarmctl(f"volume backup {flags} db_data")
+    print(output)
+    return re.findall(r" as ([0-9a-f]{12})\.", output)[0]
+
+
+def set_label(lab: Lab, label: str) -> None:
+    lab.swarmctl(f"service update -d --label-add {label} db")
+
+
+@on_both_runtimes
+def test_backups_under_load_are_sound(runtime: str, tmp_path: Path) -> None:
+    with start_lab(runtime, managers=1, workers=1) as lab, serve_s3(lab, tmp_path) as s3:
+        database = start_database(lab, s3)
+        set_label(lab, "swarm.backup.keep=all")
+        tasks = [row.id for row in lab.list_rows("db")]
+        with database.loaded() as load:
+            backups = [(load.await_commit(), back_up(lab)) for _ in range(BACKUPS)]
+            load.await_commit()
+        assert (load.breaks, [row.id for row in lab.list_rows("db")]) == (0, tasks)
+        for commits, backup_id in backups:
+            with s3.restored("db", backup_id) as folder:
+                check_copy_sound(folder, commits)
+        check_logs(lab)
+
+
+def test_backup_without_a_pause_is_found_unsound(tmp_path: Path) -> None:
+    """Show that the test above can fail."""
+    with start_lab(managers=1, workers=1) as lab, serve_s3(lab, tmp_path) as s3:
+        database = start_database(lab, s3)
+        set_label(lab, "swarm.snapshot.max-pause=0")
+
+        def check_backups() -> None:
+            for _ in range(BACKUPS):
+                commits = load.await_commit()
+                # restic may notice that a file has vanished, and the backup then fails.
+                output = lab.swarmctl("volume backup -q db_data || true")
+                for backup_id in re.findall(r" as ([0-9a-f]{12})\.", output):
+                    with s3.restored("db", backup_id) as folder:
+                        check_copy_sound(folder, commits)
+
+        with database.loaded() as load, pytest.raises(UnsoundError) as found:
+            check_backups()
+        print(found.value)
+
+
+@on_both_runtimes
+def test_new_cluster_restores_from_target_and_password(runtime: str, tmp_path: Path) -> None:
+    with start_lab(runtime, managers=1, workers=1) as lab, serve_s3(lab, tmp_path) as s3:
+        database = start_database(lab, s3)
+        with database.loaded() as load:
+            commits = load.await_commit()
+            back_up(lab)
+            load.await_commit()
+        lab.swarmctl("service scale db=0")
+
+    with start_lab(runtime, managers=1, workers=1) as lab, serve_s3(lab, tmp_path) as s3:
+        with s3.restored("db", "latest") as folder:
+            check_copy_sound(folder, commits)
+        wrong = refusal_of(lab, target_command(lab, "offsite", s3.location, "another password"))
+        assert "password" in wrong
+        lab.swarmctl(target_command(lab, "offsite", s3.location))
+        assert "db_data, db_wal" in lab.swarmctl("volume backups --from offsite/db")
+        print(lab.swarmctl("volume restore --from offsite/db --to n2 db_data"))
+        database = Database(lab)
+        database.create_service()
+        database.check_sound(commits)
+
+        with database.loaded() as load:
+            newer = load.await_commit()
+        assert "--force" in refusal_of(lab, "volume restore db_data")
+        print(lab.swarmctl("volume restore --force db_data"))
+        assert not database.check_sound(commits) & set(newer)
+
+        # The restore has kept the newer data, and it can come back.
+        lab.swarmctl("service scale db=0")
+        kept = map(json.loads, lab.swarmctl("volume ls --kept --format json").splitlines())
+        for row in kept:
+            lab.swarmctl(f"volume restore --force --kept {row['ID']}")
+        lab.swarmctl("service scale db=1")
+        database.check_sound([*commits, *newer])
+        lab.swarmctl(f"volume rm --kept --force {lab.swarmctl('volume ls --kept -q | xargs')}")
+        assert not lab.client.volumes.list().kept
+        check_logs(lab)
+
+
+@pytest.fixture
+def database(tmp_path: Path) -> Iterator[tuple[Database, S3]]:
+    """Yield a database on the only worker of a cluster with three managers."""
+    with start_lab(managers=3, workers=1) as lab, serve_s3(lab, tmp_path) as s3:
+        yield start_database(lab, s3), s3
+        check_logs(lab)
+
+
+def kill_agent_during_pause(database: Database) -> None:
+    lab = database.lab
+    (task,) = lab.wait_for_tasks("db", 1)
+    (agent,) = task.node.find_processes(AGENT)
+    group = (task.process / "cgroup").read_text().rpartition("::")[2].strip()
+    (freeze,) = Path("/sys/fs/cgroup").glob(f"**/{Path(group).name}/cgroup.freeze")
+    lab.client.transfers.create(api.CreateTransferRequest(volume="db_data"))
+    deadline = time.monotonic() + 60
+    while freeze.read_text() == "0\n":
+        assert time.monotonic() < deadline, "The task was never paused."
+        time.sleep(0.001)
+    task.node.shell(f"kill -KILL {agent.name}")
+    until(lambda: freeze.read_text() == "0\n", timeout_s=5, saying="the task resumes in max-pause")
+
+
+def test_backups_survive_faults(database: tuple[Database, S3], tmp_path: Path) -> None:
+    (db, s3), lab = database, database[0].lab
+    set_label(lab, "swarm.backup.keep=last=2")
+    (task,) = lab.wait_for_tasks("db", 1)
+    with db.loaded() as load:
+        with limit_upload(task.node, "20mbit"):
+            lab.swarmctl("volume backup --detach db_data")
+            transfer = await_phase(lab, api.TRANSFER_PHASE_COPYING)
+            until(lambda: is_uploading(lab), saying="the upload has begun")
+            kill_daemon(leader := lab.find_leader())
+            leader.start_swarmd(lab.runtime)
+        assert not await_end(lab, transfer.id).error
+
+        kill_agent_during_pause(db)
+        assert not await_end(lab, lab.client.transfers.list()[-1].transfer.id).error
+
+        before = lab.swarmctl("volume backups -q db_data")
+        s3.kill()
+        assert "offsite" in refusal_of(lab, "volume backup db_data")
+        assert "failed" in lab.swarmctl("volume ls")
+        s3.start()
+        assert lab.swarmctl("volume backups -q db_data") == before
+
+        commits, newest = load.await_commit(), back_up(lab)
+        assert "failed" not in lab.swarmctl("volume ls")
+        assert lab.swarmctl("volume backups -q db_data").split() == [newest, before.split()[0]]
+        load.await_commit()
+    assert (load.breaks, lab.wait_for_tasks("db", 1)[0].id) == (0, task.id)
+    with s3.restored("db", newest) as folder:
+        check_copy_sound(folder, commits)
+    s3.run_restic("db", "check --read-data")
+
+    lab.swarmctl(target_command(lab, "spare", "node:n2"))
+    back_up(lab, "--to spare")
+    check_nothing_leaks(lab, s3, tmp_path / "report.tar.gz")
+
+
+def is_uploading(lab: Lab) -> bool:
+    return "upload" in lab.client.transfers.list(with_progress=True)[-1].progress.activity
+
+
+def check_nothing_leaks(lab: Lab, s3: S3, report: Path) -> None:
+    marker = MARKER.encode()
+    assert files_containing(lab.nodes[-1].path(find_volume(lab, "db_wal").mountpoint), marker)
+    assert not files_containing(s3.folder, marker)
+    assert not files_containing(lab.nodes[1].path(STATE), marker)
+    lab.swarmctl(f"diagnose --output {report}")
+    with tarfile.open(report) as archive:
+        texts = b"".join(file.read() for file in filter(None, map(archive.extractfile, archive)))
+    for secret in (PASSWORD.encode(), SECRET_KEY.encode()):
+        assert secret not in texts
+        for node in lab.nodes:
+            assert not files_containing(node.path(STATE), secret)
