@@ -6,7 +6,15 @@ import asyncio
 import logging
 import re
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    Awaitable,
+    Callable,
+    Collection,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from typing import TypeVar
 
 import grpc.aio
@@ -39,6 +47,7 @@ _USAGE_TIMEOUT_S = 2.0
 _CONCURRENT_USAGE_CALLS = 100
 # Volume calls time out quickly because a user is waiting. Slow nodes finish in the background.
 _VOLUME_TIMEOUT_S = 4.0
+_PROGRESS_TIMEOUT_S = 1.0
 # This timeout is longer than the 10 s that an agent needs to diagnose a broken network, and shorter
 # than the client's 30 s timeout.
 _EXAMINE_TIMEOUT_S = 20.0
@@ -158,20 +167,22 @@ class NodeVolumes:
     def __init__(self, agents: Agents) -> None:
         self._agents = agents
 
-    async def list(self) -> dict[str, Sequence[api.Volume]]:
+    async def list(self) -> dict[str, api.NodeVolumesResponse]:
         """Return each node's volumes, keyed by node id. Nodes that don't respond are omitted."""
 
-        async def ask(channel: grpc.aio.Channel, node_id: str) -> Sequence[api.Volume]:
+        async def ask(channel: grpc.aio.Channel, node_id: str) -> api.NodeVolumesResponse:
             request = api.NodeVolumesRequest()
             answer = await VolumeNodeStub(channel).List(request, timeout=_VOLUME_TIMEOUT_S)
-            for volume in answer.volumes:
-                volume.node_id = node_id
-            return answer.volumes
+            for one in (*answer.volumes, *answer.kept):
+                one.node_id = node_id
+            return answer
 
         return await self._agents.ask(self._agents.addresses(), ask, _VOLUME_TIMEOUT_S)
 
-    async def remove(self, names: Mapping[str, Sequence[str]]) -> list[api.VolumeRemoval]:
-        """Remove the given volumes from each node. Results from nodes that time out are omitted."""
+    async def remove(
+        self, requests: Mapping[str, api.RemoveNodeVolumesRequest]
+    ) -> Sequence[api.VolumeRemoval]:
+        """Send each node its request. Results from nodes that time out are omitted."""
         began = time.monotonic()
 
         async def ask(channel: grpc.aio.Channel, node_id: str) -> Sequence[api.VolumeRemoval]:
@@ -179,15 +190,31 @@ class NodeVolumes:
                 # Skip a removal that was queued for too long, because a service may have started
                 # using the volumes in the meantime.
                 return ()
-            request = api.RemoveNodeVolumesRequest(names=names[node_id])
+            request = requests[node_id]
             answer = await VolumeNodeStub(channel).Remove(request, timeout=_VOLUME_TIMEOUT_S)
             for removal in answer.removals:
                 removal.node_id = node_id
-            return [removal for removal in answer.removals if removal.name in request.names]
+            asked = {*request.names, *request.kept_ids}
+            return [removal for removal in answer.removals if removal.name in asked]
 
-        addresses = {key: at for key, at in self._agents.addresses().items() if key in names}
-        answers = await self._agents.ask(addresses, ask, _VOLUME_TIMEOUT_S)
+        answers = await self._agents.ask(self._addresses_of(requests), ask, _VOLUME_TIMEOUT_S)
         return [removal for removals in answers.values() for removal in removals]
+
+    async def ask_progress(
+        self, node_ids: Collection[str]
+    ) -> dict[str, Sequence[api.TransferProgress]]:
+        """Return the progress of the transfers on each node that answers, keyed by node id."""
+
+        async def ask(channel: grpc.aio.Channel, _node_id: str) -> Sequence[api.TransferProgress]:
+            request = api.NodeProgressRequest()
+            answer = await VolumeNodeStub(channel).Progress(request, timeout=_PROGRESS_TIMEOUT_S)
+            clamp_message(answer, FROM_NODE)
+            return [one for one in answer.transfers if one.activity.isprintable()]
+
+        return await self._agents.ask(self._addresses_of(node_ids), ask, _PROGRESS_TIMEOUT_S)
+
+    def _addresses_of(self, node_ids: Collection[str]) -> dict[str, str]:
+        return {key: at for key, at in self._agents.addresses().items() if key in node_ids}
 
 
 async def measure_disks(agents: Agents) -> dict[str, api.NodeDiskUsage]:

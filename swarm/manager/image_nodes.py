@@ -93,10 +93,15 @@ class ImageNodes:
         return issue_ticket(self._bundle(), node_id, now=datetime.now(UTC), pulled_key=pulled_key)
 
     @asynccontextmanager
-    async def local_agent(self) -> AsyncGenerator[ImageNodeAsyncStub]:
+    async def local_channel(self) -> AsyncGenerator[grpc.aio.Channel]:
         """Open a channel to this node's agent. Raise Unavailable if the agent doesn't start."""
         address = await self._own_address()
         async with self._agents.open_channel(address, self.own_node_id) as channel:
+            yield channel
+
+    @asynccontextmanager
+    async def local_agent(self) -> AsyncGenerator[ImageNodeAsyncStub]:
+        async with self.local_channel() as channel:
             yield ImageNodeStub(channel)
 
     async def _own_address(self) -> str:

@@ -283,6 +283,10 @@ class FieldLimits:
     message_bytes: dict[str, int] = field(default_factory=dict[str, int])
 
 
+BACKUP_TARGETS_MAX = 100
+# Transfers are capped because they are listed in one message. Their rows stay for an hour.
+TRANSFERS_MAX = 5_000
+TRANSFER_ERROR_MAX = 1_000
 # Each channel's message is sent by a process of its own.
 CHANNELS_MAX = 16
 CHANNEL_URL_LENGTH_MAX = 4 << 10
@@ -311,6 +315,9 @@ FROM_USER = FieldLimits(
         # These digests are stored with an image.
         "build_digests": 128,
         "CreateChannelRequest.url": CHANNEL_URL_LENGTH_MAX,
+        # These are stored, or quoted by errors.
+        **{f"CreateBackupTargetRequest.{name}": 1 << 10 for name in ("location", "password")},
+        **{f"CreateTransferRequest.{name}": 1 << 10 for name in ("volume", "backup_id", "kept_id")},
     },
     list_items={
         "EndpointSpec.ports": PORTS_PER_SERVICE_MAX,
@@ -323,7 +330,11 @@ FROM_USER = FieldLimits(
         "ResolveImagesRequest.queries": OBJECTS_PER_STACK_MAX,
     },
     # Keep networks and volumes small, so that a list of all of them fits in one message.
-    message_bytes={"NetworkSpec": 8 << 10, "Volume": 8 << 10},
+    message_bytes={
+        "NetworkSpec": 8 << 10,
+        "Volume": 8 << 10,
+        "CreateBackupTargetRequest": 16 << 10,
+    },
 )
 FROM_NODE = FieldLimits(
     # Allow long strings, because a container engine's error message can quote a whole command.

@@ -180,7 +180,7 @@ AUTOSCALE_DOWN_AFTER = Setting(
 BACKUP = Setting("swarm.backup", "", _parse_target_name, "offsite")
 # The times are in UTC.
 BACKUP_SCHEDULE = Setting("swarm.backup.schedule", "@daily", parse_expression)
-BACKUP_KEEP = Setting("swarm.backup.keep", "daily=7,weekly=4,monthly=6", _parse_keep)
+BACKUP_KEEP = Setting("swarm.backup.keep", "last=5,daily=7,weekly=4,monthly=6", _parse_keep)
 # With 0, the volumes are copied while the tasks write to them.
 SNAPSHOT_MAX_PAUSE = Setting("swarm.snapshot.max-pause", "5s", _parse_pause_ns)
 # Shell commands that run in the task, before and after its volumes are copied for a backup.
@@ -216,6 +216,11 @@ _TOPICS = frozenset(label.split(".")[1] for label in _SETTING_BY_LABEL)
 
 def has_schedule(spec: api.ServiceSpec) -> bool:
     return SCHEDULE.label in spec.annotations.labels
+
+
+def has_snapshot_settings(spec: api.ServiceSpec) -> bool:
+    settings = (SNAPSHOT_MAX_PAUSE, SNAPSHOT_BEFORE, SNAPSHOT_AFTER)
+    return any(setting.label in spec.annotations.labels for setting in settings)
 
 
 def is_setting(label: str) -> bool:

@@ -18,6 +18,9 @@ IMAGE_LABEL = "com.docker.stack.image"
 VERSION_OF_LABEL = "swarm.version-of"
 # Docker puts this label on anonymous volumes.
 ANONYMOUS_LABEL = "com.docker.volume.anonymous"
+# With these labels, an anonymous volume names the replica that owns it.
+SERVICE_LABEL = "com.docker.swarm.service.id"
+SLOT_LABEL = "swarm.slot"
 # This label marks the services that `swarmctl run` created.
 RUN_LABEL = "swarm.run"
 # This label marks the services that `swarmctl compose` created.
@@ -53,3 +56,7 @@ def is_internal_label(key: str) -> bool:
 def short_name(stack: str, service_name: str) -> str:
     """Strip the stack prefix from a service name, so that "shop_web" becomes "web"."""
     return service_name.removeprefix(f"{stack}_")
+
+
+def anonymous_volume_labels(service_id: str, slot: int) -> dict[str, str]:
+    return {ANONYMOUS_LABEL: "", SERVICE_LABEL: service_id, SLOT_LABEL: str(slot)}

@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from swarm import api
-from swarm.manager.core.planning.explanation import count_nodes
-from swarm.manager.core.scheduler.nodes import is_available
+from swarm.manager.core.scheduler.nodes import count_nodes, is_available
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
 from swarm.manager.core.store import View
 from swarm.manager.core.volumes.records import get_record

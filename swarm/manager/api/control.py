@@ -18,6 +18,7 @@ from swarm.manager.api.secrets_configs import SecretConfigMethods
 from swarm.manager.api.services import ServiceMethods
 from swarm.manager.api.stacks import StackMethods
 from swarm.manager.api.tasks import TaskMethods
+from swarm.manager.api.transfers import TransferMethods
 from swarm.manager.api.volumes import VolumeMethods
 from swarm.manager.api.watch import WatchMethods
 
@@ -40,6 +41,7 @@ class ControlApi(
     ServiceMethods,
     StackMethods,
     TaskMethods,
+    TransferMethods,
     VolumeMethods,
     WatchMethods,
 ):

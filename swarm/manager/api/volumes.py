@@ -43,13 +43,17 @@ class VolumeMethods(ControlRequests):
         store = self.store
         needed = volumes.NeededVolumes(store)
         hostnames = {node.id: hostname_of(node) for node in store.nodes()}
+        listed = {node_id: answer.volumes for node_id, answer in found.items()}
         answer = api.ListVolumesResponse(
-            volumes=volumes.with_definitions(store, volumes.with_records(store, found)),
+            volumes=volumes.with_definitions(store, volumes.with_records(store, listed)),
+            kept=[folder for answer in found.values() for folder in answer.kept],
             missing_nodes=[hostnames[key] for key in hostnames if key not in found],
         )
         for volume in answer.volumes:
             volume.hostname = hostnames.get(volume.node_id) or volume.hostname
             volume.dangling = not (volume.in_use or needed.has(volume.node_id, volume.name))
+        for folder in answer.kept:
+            folder.hostname = hostnames.get(folder.node_id, "")
         return answer
 
     @on_leader
@@ -61,7 +65,9 @@ class VolumeMethods(ControlRequests):
         if not request.dangling:
             volumes.check_free(store, request.volumes)
         needed = volumes.NeededVolumes(store) if request.dangling else None
-        going: defaultdict[str, list[str]] = defaultdict(list)
+        going = defaultdict[str, api.RemoveNodeVolumesRequest](api.RemoveNodeVolumesRequest)
+        for place in request.kept:
+            going[place.node_id].kept_ids.append(place.name)
         removals: list[api.VolumeRemoval] = []
         for place in request.volumes:
             removal = api.VolumeRemoval(name=place.name, node_id=place.node_id)
@@ -78,13 +84,14 @@ class VolumeMethods(ControlRequests):
                     "node is down. Start the node, or remove it with `swarmctl node rm`."
                 )
             else:
-                going[place.node_id].append(place.name)
+                going[place.node_id].names.append(place.name)
                 continue
             removals.append(removal)
         if request.dry_run:
             return api.RemoveVolumesResponse(removals=[one for one in removals if one.refusal])
         removals += await self.node_volumes.remove(going)
-        removed = [one for one in removals if not one.refusal]
+        names = {place.name for place in request.volumes}
+        removed = [one for one in removals if not one.refusal and one.name in names]
         await self.commit("", lambda: volumes.forget(self.store, removed, who))
         return api.RemoveVolumesResponse(removals=removals)
 

@@ -41,12 +41,15 @@ from swarm.manager.core.scheduler.scheduler import Scheduler
 from swarm.manager.core.store import Draft, Ids, StoreChange, StoreObject, View, is_down
 from swarm.manager.core.store.grouping import BATCH_CHANGES_MAX
 from swarm.manager.core.store.objects import unwrap
+from swarm.manager.core.transfers.agenda import Agenda
+from swarm.manager.core.volumes.holds import hold_on
 from swarm.manager.core.volumes.recorder import Recorder
 from swarm.manager.core.volumes.records import find_abandoned
 from swarm.model.limits import DEREGISTRATIONS_PER_NODE, DESCRIPTIONS_PER_NODE
 from swarm.model.modes import is_per_node
 from swarm.model.rate_limit import RateLimit
 from swarm.model.tasks import SlotKey, is_terminal, slot_key
+from swarm.model.transfers import held_node_ids
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import in_progress
 
@@ -123,6 +126,7 @@ class Reconciler:
         self.autoscaler = Autoscaler()
         self._image_placement = ImagePlacement(self._quarantine)
         self._recorder = Recorder(self._quarantine)
+        self._transfers = Agenda()
         self._isolation = Isolation(
             self._quarantine, self._work_queue, self._scheduler, self._rollouts, self._drains
         )
@@ -156,6 +160,7 @@ class Reconciler:
         self.liveness.start(view, now)
         self._image_placement.start(view)
         self._recorder.start(view)
+        self._transfers.start(view)
         self._members_at = float("-inf")
         for node in view.nodes():
             self._membership.node_changed(node.id, node)
@@ -282,6 +287,7 @@ class Reconciler:
                 self._work_queue.shift_timers(by_ns)
                 self._rollouts.shift_timers(by_ns)
                 self._schedules.recheck_all()
+                self._transfers.recheck_all()
         self._clock_ahead_ns = ahead_ns
 
     def _ingest_change(self, change: StoreChange, view: View, now: float) -> None:
@@ -311,6 +317,7 @@ class Reconciler:
         self._image_placement.ingest_change(change, view)
         self._recorder.ingest_change(change)
         self._schedules.ingest_change(change, view)
+        self._transfers.ingest_change(change, view)
         self._scheduler.watch_addresses(change)
         if isinstance(row, api.Task) and removed:
             self._task_removed(row, view)
@@ -323,6 +330,8 @@ class Reconciler:
             self._service_changed(before, row, view)
         elif isinstance(row, api.VolumeRecord):
             self._record_changed(row, view)
+        elif isinstance(row, api.Transfer) and isinstance(old, api.Transfer):
+            self._transfer_changed(old, row, view)
         elif isinstance(row, api.Release) and removed:
             self._queue_released(row)
         elif isinstance(row, api.Member):
@@ -335,6 +344,12 @@ class Reconciler:
         self._scheduler.retry_tasks_with_data()
         if record.abandoned:
             self._queue_node_slots(record.node_id, view)
+
+    def _transfer_changed(self, old: api.Transfer, new: api.Transfer, view: View) -> None:
+        """Evict tasks when a transfer begins to hold their volumes, and place them when it ends."""
+        for node_id in sorted({*held_node_ids(old)} ^ {*held_node_ids(new)}):
+            self._scheduler.node_changed(node_id, view)
+            self._queue_node_slots(node_id, view)
 
     def _task_removed(self, task: api.Task, view: View) -> None:
         self._scheduler.task_removed(task)
@@ -377,7 +392,8 @@ class Reconciler:
         demand = self._scheduler.nodes.demand(view, task.service_id, task.revision)
         node, info = view.node(task.node_id), self._scheduler.nodes.get(task.node_id)
         has_room = info is not None and not (info.is_overcommitted or info.is_blocked)
-        return not is_down(node) and node_rules.keeps_tasks(node, demand) and has_room
+        is_kept = node_rules.keeps_tasks(node, demand) and hold_on(view, task) is None
+        return not is_down(node) and is_kept and has_room
 
     def _mark_prunable(self, task: api.Task, view: View) -> None:
         gone = view.service(task.service_id) is None
@@ -479,7 +495,7 @@ class Reconciler:
             # Recheck the task's node, in case the previous leader died before evicting the task.
             demand = self._scheduler.nodes.demand(view, task.service_id, task.revision)
             is_kept = node_rules.keeps_tasks(view.node(task.node_id), demand)
-            if not is_kept or find_abandoned(view, task):
+            if not is_kept or find_abandoned(view, task) or hold_on(view, task):
                 self._work_queue.add_slot(slot_key(task))
 
     def _requeue_row(self, row: StoreObject, view: View) -> None:
@@ -506,6 +522,9 @@ class Reconciler:
             self._image_placement.requeue_image(row.id)
         elif isinstance(row, api.VolumeRecord):
             self._recorder.retry_record(view.get(api.VolumeRecord, row.id) or row, view)
+            return
+        elif isinstance(row, api.Transfer):
+            self._transfers.track_transfer(view.get(api.Transfer, row.id) or row, view)
             return
         elif isinstance(row, api.Release):
             self._queue_released(view.get(api.Release, row.id) or row)
@@ -538,6 +557,8 @@ class Reconciler:
         output.failures += self._isolation.isolate_failed(draft, now_ns)
         self._scheduler.run(draft, now_ns, self._budget.changes)
         self._scheduler.write_reasons(draft)
+        if self._autopilot:
+            self._transfers.decide(ctx)
         for service_id in self._prune:
             with ctx.guard_service(service_id):
                 prune_releases(ctx, service_id)
@@ -618,10 +639,10 @@ class Reconciler:
         news = self.liveness.has_news or self._node_rows.has_news or self._rollouts.has_work
         news = news or self._image_placement.has_work or self._drains.has_work
         news = news or self._quarantine.has_unwritten or self._recorder.has_work
-        news = news or self._schedules.has_work
+        news = news or self._schedules.has_work or (self._autopilot and self._transfers.has_work)
         if news or self._work_queue.has_work or self._scheduler.has_work:
             return now
-        timers = (self._work_queue, self._rollouts, self._orphans, self._schedules)
+        timers = (self._work_queue, self._rollouts, self._orphans, self._schedules, self._transfers)
         at_ns = [at for timer in timers if (at := timer.next_timer_ns()) is not None]
         times = [now + (at - now_ns) / 1e9 for at in at_ns]
         times += [at for at in (self.liveness.next_deadline(), self._members_at) if at is not None]
@@ -643,6 +664,8 @@ def _touched_rows(transaction: api.Transaction) -> Iterator[StoreObject]:
             yield api.Service(id=key)
         elif table == api.TABLE_VOLUME_RECORD:
             yield api.VolumeRecord(id=key)
+        elif table == api.TABLE_TRANSFER:
+            yield api.Transfer(id=key)
         elif table == api.TABLE_RELEASE:
             yield api.Release(id=key)
         elif table == api.TABLE_SERVICE_REVISION:

@@ -13,6 +13,7 @@ from swarm.manager.core.allocator.addresses import pick_node_number
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.raft.confchange import conf_state_after
 from swarm.manager.core.store import Applied, Store
+from swarm.manager.core.store.objects import deletion_of
 from swarm.manager.core.store.snapshot import StoreImage
 from swarm.model.messages import copy_with
 from swarm.model.units import NS_PER_SECOND
@@ -84,6 +85,10 @@ def new_cluster(
         transaction.changes.append(
             api.Change(replace=api.Object(node=manager), expected_version=known.meta.version)
         )
+    # A transfer may have gone on after this state was saved. Its steps could now undo newer data.
+    transaction.changes.extend(
+        deletion_of(api.TABLE_TRANSFER, row.id) for row in store.rows(api.Transfer)
+    )
     payload = api.LogPayload(proposed_at_ns=now_ns, transactions=[transaction])
     (result,) = store.apply(index + 1, term, payload).results
     assert result.code == api.RESULT_OK, result.message

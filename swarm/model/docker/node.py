@@ -44,6 +44,10 @@ def node_spec_to_json(spec: api.NodeSpec) -> Json:
     shown = to_json(spec)
     # The "Drain" key is an extension to Docker's API, which doesn't support rolling drains.
     drain = without_empty(
-        {"MaxUnavailable": spec.drain.max_unavailable, "StopStateful": spec.drain.stop_stateful}
+        {
+            "MaxUnavailable": spec.drain.max_unavailable,
+            "StopStateful": spec.drain.stop_stateful,
+            "MoveVolumes": spec.drain.move_volumes,
+        }
     )
     return without_empty({"Name": shown.pop("Name"), "Drain": drain or None}) | shown

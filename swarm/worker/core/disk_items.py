@@ -7,12 +7,11 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from swarm import api
 from swarm.model.containers import container_id_of_task, container_name_of, is_container
-from swarm.model.stacks import stack_of
+from swarm.model.stacks import SERVICE_LABEL, stack_of
 from swarm.model.tasks import is_terminal
 from swarm.worker.core.cleanup import keys_of, originals_of, task_image_key
 from swarm.worker.core.task import TaskStateMachine
 from swarm.worker.runtime.port import LocalImage, TaskSpace
-from swarm.worker.runtime.volumes import SERVICE_LABEL
 
 # Maps each image's ID to the sizes of its parts, such as layers. Images can share a part.
 PartsByImage = Mapping[str, Mapping[str, int]]

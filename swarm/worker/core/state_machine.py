@@ -34,6 +34,7 @@ from swarm.worker.core.session import (
     Subscribe,
     Unsubscribe,
 )
+from swarm.worker.core.steps import Steps
 from swarm.worker.core.subscriptions import Attachments, Subscriptions
 from swarm.worker.core.task import Phase, TaskStateMachine, TaskTimes
 from swarm.worker.core.timers import Retries, Wakeups
@@ -83,6 +84,7 @@ class AgentCore:
             "remove": ConcurrencyLimit(self._config.parallel_removes),
         }
         self._writers = WriterQueue()
+        self._steps = Steps()
         self._tasks: dict[str, TaskStateMachine] = {}
         # The dict serves as an ordered set, so the order of effects doesn't depend on hashing.
         self._assigned: dict[str, None] = {}
@@ -145,12 +147,16 @@ class AgentCore:
         self._dispatch_event(event, now, now_ns)
         self._out += self._volumes.handle(event, now)
         self._judge_conditions(event, now, now_ns)
-        if self._volumes.changed:
+        if self._volumes.changed or self._steps.changed:
             self._set_description(self._description, now, now_ns)
         self._wake_tasks(now, now_ns)
         self._serve_network(now, now_ns)
         self._admit_tasks(now, now_ns)
         self._flush_journal()
+        if self._found is not None:
+            self._out += self._steps.start_steps(
+                self._tasks.values(), is_saved=self._journal.is_clean
+            )
         self._finish_stop_all()
         self._serve_session(self._session.run_timers(now), now, now_ns)
         self._flush_journal()
@@ -177,6 +183,8 @@ class AgentCore:
             case events.DiscardTasks(task_ids):
                 for task_id in task_ids:
                     self._step_task(task_id, task_messages.Discard(), now, now_ns)
+            case events.StepEnded(result):
+                self._steps.end_step(result)
             case events.StopAll():
                 self._stop_all(now, now_ns)
             case events.Deregister():
@@ -255,7 +263,9 @@ class AgentCore:
         self._description.routes[:] = self._network.routes
         del self._description.conditions[:]
         self._description.conditions.extend(self._conditions.reported)
-        self._volumes.changed = False
+        del self._description.step_results[:]
+        self._description.step_results.extend(self._steps.results)
+        self._volumes.changed = self._steps.changed = False
         self._serve_session(
             self._session.handle(events.Described(self._description), now), now, now_ns
         )
@@ -383,6 +393,8 @@ class AgentCore:
         for task_id in removed:
             self._withdraw_task(task_id, now, now_ns)
         self._network.apply_assignments(assignments)
+        if assignments.HasField("volume_steps"):
+            self._out += self._steps.assign(assignments.volume_steps)
         if assignments.complete:
             self._has_all_assignments = True
             self._remove_orphans(now, now_ns)
@@ -528,7 +540,7 @@ class AgentCore:
                 self._out.append(output)
 
     def _admit_tasks(self, now: float, now_ns: int) -> None:
-        for task_id in self._writers.pop_free(self._tasks.values()):
+        for task_id in self._writers.pop_free(self._tasks.values(), self._steps.held_volumes):
             self._limits["start"].enter(task_id)
         for limit in self._limits.values():
             while (task_id := limit.admit_next()) is not None:
@@ -571,6 +583,7 @@ class AgentCore:
         for task_id in list(self._tasks):
             self._step_task(task_id, task_messages.Withdrawn(), now, now_ns)
         self._remove_orphans(now, now_ns)
+        self._out += self._steps.assign(api.VolumeSteps())
         self._out.append(effects.UpdateIngress(True, []))
 
     def _finish_stop_all(self) -> None:

@@ -166,6 +166,11 @@ class TaskStateMachine:
         return self._is_ending and self.phase in (Phase.STARTING, Phase.UP)
 
     @property
+    def may_run(self) -> bool:
+        """True if the task's container may be running, or may still start."""
+        return self.phase not in _OVER
+
+    @property
     def can_be_attached(self) -> bool:
         """True if the task has started or never will, so attach requests can be answered."""
         return self._touched and self.phase in (Phase.UP, *_OVER)

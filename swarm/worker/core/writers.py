@@ -16,22 +16,32 @@ class WriterQueue:
     """The tasks that are due to start, until their volumes and folders are free."""
 
     def __init__(self) -> None:
-        self._names_by_task_id: dict[str, list[str]] = {}
+        self._waiting: dict[str, TaskStateMachine] = {}
 
     def enter(self, machine: TaskStateMachine) -> None:
-        shares = machine.spec is not None and MULTI_WRITER.value_in(machine.spec)
-        is_exempt = shares or machine.has_output  # A container that already runs is only adopted.
-        self._names_by_task_id[machine.id] = [] if is_exempt else data_of(machine.task)
+        self._waiting[machine.id] = machine
 
     def leave(self, task_id: str) -> None:
-        self._names_by_task_id.pop(task_id, None)
+        self._waiting.pop(task_id, None)
 
-    def pop_free(self, machines: Iterable[TaskStateMachine]) -> list[str]:
-        """Remove the tasks that may start now, and return their ids."""
-        waiting = self._names_by_task_id
-        stopping = [m for m in machines if m.is_stopping] if any(waiting.values()) else []
+    def pop_free(self, machines: Iterable[TaskStateMachine], held: set[str]) -> list[str]:
+        """Remove the tasks that may start now, and return their ids.
+
+        `held` are the volumes that a transfer is replacing.
+        """
+        waiting = self._waiting
+        has_data = any(data_of(machine.task) for machine in waiting.values())
+        stopping = [m for m in machines if m.is_stopping] if has_data else []
         busy = {name for machine in stopping for name in machine.status.data}
-        free = [task_id for task_id, names in waiting.items() if busy.isdisjoint(names)]
+        free = [key for key, machine in waiting.items() if _may_start(machine, busy, held)]
         for task_id in free:
             del waiting[task_id]
         return free
+
+
+def _may_start(machine: TaskStateMachine, busy: set[str], held: set[str]) -> bool:
+    names = data_of(machine.task)
+    if machine.has_output or not names:  # A container that already runs is only adopted.
+        return True
+    shares = machine.spec is not None and MULTI_WRITER.value_in(machine.spec)
+    return held.isdisjoint(names) and (shares or busy.isdisjoint(names))

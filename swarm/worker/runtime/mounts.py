@@ -16,10 +16,9 @@ from typing import Any, NamedTuple
 
 from swarm import api
 from swarm.model.limits import IMAGE_VOLUMES_MAX
-from swarm.model.stacks import ANONYMOUS_LABEL
+from swarm.model.stacks import SERVICE_LABEL, anonymous_volume_labels
 from swarm.model.volumes import binds_folder, is_disk_file_system, is_named_volume, writable_sources
 from swarm.worker.runtime.port import NODE_LABEL, RuntimeRefused, TaskRun
-from swarm.worker.runtime.volumes import SERVICE_LABEL, SLOT_LABEL
 
 
 def container_mounts(
@@ -66,9 +65,7 @@ def _name_anonymous(mount: api.Mount, run: TaskRun, node: str) -> api.Mount:
     place = (service_id, str(run.slot or node), _clean_path(mount.target))
     named = deepcopy(mount)
     named.source = hashlib.sha256("\0".join(place).encode()).hexdigest()
-    named.volume_labels.update(
-        {ANONYMOUS_LABEL: "", SERVICE_LABEL: service_id, SLOT_LABEL: str(run.slot)}
-    )
+    named.volume_labels.update(anonymous_volume_labels(service_id, run.slot))
     return named
 
 

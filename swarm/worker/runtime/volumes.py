@@ -5,10 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from swarm import api
-from swarm.model.stacks import ANONYMOUS_LABEL
-
-SERVICE_LABEL = "com.docker.swarm.service.id"
-SLOT_LABEL = "swarm.slot"
+from swarm.model.stacks import ANONYMOUS_LABEL, SERVICE_LABEL, SLOT_LABEL
 
 
 class Volumes:

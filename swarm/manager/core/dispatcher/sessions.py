@@ -22,6 +22,8 @@ from swarm.manager.core.effects import SessionSend
 from swarm.manager.core.quarantine import Quarantine, subject_of
 from swarm.manager.core.reverse_index import ReverseIndex
 from swarm.manager.core.store import RowKey, StoreChange, View
+from swarm.manager.core.store.kinds import by_involved_node
+from swarm.manager.core.transfers.steps import steps_of_node
 from swarm.manager.core.volumes.records import active_on_node
 from swarm.model.limits import TASKS_PER_NODE_MAX
 from swarm.model.tasks import is_terminal
@@ -62,6 +64,7 @@ class _Session:
     owes_info: bool = True
     owes_complete: bool = True
     owes_duties: bool = True
+    owes_steps: bool = False
     duties: api.ImageDuties = field(default_factory=api.ImageDuties)
     # When to delete each image that is on the node but missing from the store, keyed by digest.
     unknown: dict[str, float] = field(default_factory=dict[str, float])
@@ -157,6 +160,8 @@ class Sessions:
             self._node_changed(change.old, change.new, row.id, now)
         elif isinstance(row, api.Image):
             self._image_changed(change.old, change.new, now)
+        elif isinstance(row, api.Transfer):
+            self._transfer_changed(change.old, row, now)
         elif isinstance(row, api.Network):
             # An agent must learn about a new network before it can start a task on it.
             self._reach_due = now
@@ -336,6 +341,14 @@ class Sessions:
                 session.owes_duties = True
                 self._schedule_flush(session, now)
 
+    def _transfer_changed(self, old: object, new: api.Transfer, now: float) -> None:
+        before = by_involved_node(old) if isinstance(old, api.Transfer) else ()
+        for session in filter(
+            None, map(self._session_by_node.get, [*before, *by_involved_node(new)])
+        ):
+            session.owes_steps = True
+            self._schedule_flush(session, now)
+
     def _resend_info(self, now: float) -> None:
         for session in self._sessions.values():
             session.owes_info = True
@@ -443,7 +456,9 @@ class Sessions:
         session.owes_complete = False
         secrets, configs, logins = session.dependencies.withdraw_unused()
         services, session.removed_services = list(session.removed_services), {}
-        news = (tasks, removed, more, secrets, configs, logins, services)
+        steps = steps_of_node(view, session.node_id) if complete or session.owes_steps else None
+        news = (tasks, removed, more, secrets, configs, logins, services, session.owes_steps)
+        session.owes_steps = False
         if not complete and not any(news):
             return None
         return api.Assignments(
@@ -458,6 +473,7 @@ class Sessions:
             removed_login_ids=logins,
             removed_service_ids=services,
             data_path_port=data_path_port(view) if complete else 0,
+            volume_steps=steps,
         )
 
 

@@ -13,6 +13,7 @@ from swarm.manager.core.orchestrator.update_status import config_of
 from swarm.manager.core.orchestrator.work_queue import EMPTY_SLICE, Intent, Plan, Slice
 from swarm.manager.core.scheduler.explain import why_unfit
 from swarm.manager.core.store import is_down
+from swarm.manager.core.volumes.holds import hold_on
 from swarm.model.tasks import SlotKey, is_desired_running, is_terminal
 
 
@@ -95,13 +96,12 @@ def reconcile_current(
 
     `fits` is True if the node could run a new task. If not, no replacement is created.
     """
+    is_evicted = ctx.is_in_excess(current) or hold_on(ctx.draft, current) is not None
     if is_terminal(current) and (fits or slots.gave_up(ctx, current)):
         slots.restart_task(ctx, service, key, current)
-    elif fits and ctx.is_in_excess(current):
+    elif fits and is_evicted:
         slots.replace_task(ctx, service, key, current)
-    elif not fits and (
-        is_terminal(current) or slots.never_assigned(current) or ctx.is_in_excess(current)
-    ):
+    elif not fits and (is_terminal(current) or slots.never_assigned(current) or is_evicted):
         slots.stop_task(ctx, current)
     else:
         slots.start_if_due(ctx, service, key, current)

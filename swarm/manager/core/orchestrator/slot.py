@@ -40,13 +40,21 @@ from swarm.manager.core.orchestrator.update_status import count_failure
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.nodes import is_active
 from swarm.manager.core.store import is_down
-from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes import holds, records
 from swarm.model import restart
 from swarm.model.conditions import conditions_of
 from swarm.model.containers import is_container
 from swarm.model.limits import time_after
 from swarm.model.networks import fixed_addresses_of
-from swarm.model.tasks import SlotKey, is_desired_running, is_terminal, is_yet_to_start, slot_key
+from swarm.model.tasks import (
+    SlotKey,
+    data_of,
+    is_desired_running,
+    is_terminal,
+    is_yet_to_start,
+    slot_key,
+)
+from swarm.model.transfers import describe_transfer
 from swarm.model.units import NS_PER_SECOND
 from swarm.model.updates import is_withheld
 from swarm.model.volumes import describe_volume
@@ -130,6 +138,8 @@ def _eviction_reason(ctx: PassContext, task: api.Task) -> str:
     """
     if name := records.find_abandoned(ctx.draft, task):
         return f"its {describe_volume(name)} was abandoned"
+    if (transfer := holds.hold_on(ctx.draft, task)) is not None:
+        return f"stopped for the {describe_transfer(transfer)}"
     node = ctx.node_of(task)
     if node is None or is_down(node) or node.spec.availability == api.NODE_AVAILABILITY_DRAIN:
         return ""
@@ -482,6 +492,7 @@ def may_stay(ctx: PassContext, task: api.Task, demand: Demand | None = None) -> 
         and (node_rules.keeps_tasks(node, demand) or may_await_drain(ctx, task))
         and not ctx.is_in_excess(task)
         and not records.find_abandoned(ctx.draft, task)
+        and holds.hold_on(ctx.draft, task) is None
         and not _must_start_elsewhere(ctx, task)
     )
 
@@ -504,6 +515,8 @@ def may_await_drain(ctx: PassContext, task: api.Task) -> bool:
     if node is None or not node_rules.is_rolling_drain(node):
         return False
     demand = ctx.demand(task.service_id, task.revision)
+    if awaits_move(ctx, task):
+        return demand.allows_node(node)
     return (
         task.status.state == api.TASK_STATE_RUNNING
         and demand.allows_node(node)
@@ -511,6 +524,12 @@ def may_await_drain(ctx: PassContext, task: api.Task) -> bool:
         and not fixed_addresses_of(demand.networks)
         and not (node.spec.drain.stop_stateful and records.records_of_task(ctx.draft, task))
     )
+
+
+def awaits_move(ctx: PassContext, task: api.Task) -> bool:
+    """Return True if the task stays on its draining node until its volumes are moved."""
+    node = ctx.node_of(task)
+    return node is not None and holds.awaits_move(ctx.draft, data_of(task), node)
 
 
 def _is_rollback_target(

@@ -28,7 +28,7 @@ from swarm.manager.core.scheduler.explain import (
     format_reservations,
 )
 from swarm.manager.core.scheduler.filters import rejections_by_node
-from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, is_active
+from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, count_nodes, is_active
 from swarm.manager.core.scheduler.ranking import Ranking
 from swarm.manager.core.scheduler.scheduler import is_withheld, needs_node, outgoing_before
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
@@ -501,15 +501,6 @@ def _reserved_text(nodes: NodeSet, task: api.Task, view: View) -> str:
 
 def sort_tasks(tasks: Iterable[api.Task]) -> list[api.Task]:
     return sorted(tasks, key=lambda task: (task.service_name, task.slot, task.node_id))
-
-
-def count_nodes(view: View) -> NodeSet:
-    """Build the scheduler's view of nodes and reservations, skipping quarantined nodes."""
-    nodes = NodeSet()
-    for node in view.nodes():
-        if not node.HasField("quarantine"):
-            nodes.put_node(node, view.tasks_of_node(node.id), view)
-    return nodes
 
 
 def waiting_groups(

@@ -9,11 +9,10 @@ from functools import cached_property
 from swarm import api
 from swarm.manager.core.membership.quorum import count_voters
 from swarm.manager.core.orchestrator.image_placement import serves_images
-from swarm.manager.core.planning.explanation import count_nodes
 from swarm.manager.core.scheduler import explain
 from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.filters import Reason, first_rejection
-from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
+from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet, count_nodes
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.scheduler.volume_affinity import affinity_of
 from swarm.manager.core.store import View, is_down

@@ -37,12 +37,14 @@ _SUMMARIES = {
     Reason.MAX_REPLICAS: "max replicas per node limit exceed",
     Reason.STILL_STOPPING: "the previous task is still stopping on {}",
     Reason.UNHEALTHY: "{} unhealthy",
+    Reason.TRANSFER: "a volume is being moved or restored on {}",
 }
 _STOP_FIRST = (
     "The running task needs its place until the new one runs. Update with --update-order "
     "stop-first."
 )
 _STILL_STOPPING = "is still stopping the previous task, which uses the same volume"
+_TRANSFER = "has a volume of the task that is being moved or restored"
 _PORT_FAULTS_SHOWN = 5
 _NODES_SHOWN = 10
 _NUMBERS = re.compile(r"\b\d+ nodes?\b")
@@ -79,6 +81,8 @@ def _reason_kinds(message: str) -> tuple[list[str], str]:
 
 def advice_for(view: View, nodes: NodeSet, task: api.Task, reasons: Collection[Reason]) -> str:
     """Return a hint on how to get a pending task scheduled, or "" if there is none."""
+    if Reason.TRANSFER in reasons:
+        return "The task starts when that has ended."
     if Reason.UNHEALTHY in reasons and (advice := _condition_advice(view, nodes, task)):
         return advice
     if Reason.HOST_ACCESS in reasons:
@@ -146,6 +150,7 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
         # The volume's node is busy rather than down, so don't suggest abandoning the volume.
         return where
     names = " ".join(map(short_volume_name, affinity.node_ids_by_volume))
+    first = names.partition(" ")[0]
     holders = [view.node(i) for ids in affinity.node_ids_by_volume.values() for i in ids]
     if all(map(_takes_tasks, holders)):
         return f"{where}. One node must have them all, so move a volume or split the service."
@@ -157,11 +162,23 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
             f"`swarmctl volume choose --node {successor} {names}`."
         )
     if all(node is not None and _is_drained(node) for node in holders):
-        return f"{where}. It can run there when the node is active again."
+        return (
+            f"{where}. It can run there when the node is active again, or elsewhere after "
+            f"`swarmctl volume move {first}`."
+        )
+    if _has_backup(view, next(iter(affinity.node_ids_by_volume))):
+        return (
+            f"{where}. Bring the node back. To start elsewhere from the last backup instead, run "
+            f"`swarmctl volume restore {first}`."
+        )
     return (
         f"{where}. Bring the node back. To start elsewhere without this data instead, run "
         f"`swarmctl volume abandon {names}`."
     )
+
+
+def _has_backup(view: View, name: str) -> bool:
+    return any(row.backup.HasField("last") for row in records.records_named(view, name))
 
 
 def _is_drained(node: api.Node) -> bool:
@@ -227,16 +244,19 @@ def explain_for_task(view: View, nodes: NodeSet, task: api.Task, info: NodeInfo)
     affinity = volume_affinity.affinity_of(view, nodes, task)
     if affinity is not None and (obstacle := affinity.obstacle_on(info.node.id)):
         return obstacle
-    if volume_affinity.rejection_on(view, nodes, task, info.node.id) is Reason.STILL_STOPPING:
-        return _STILL_STOPPING
-    return explain_rejection(
-        info, task.service_id, nodes.demand(view, task.service_id, task.revision)
-    )
+    reason = volume_affinity.rejection_on(view, nodes, task, info.node.id)
+    demand = nodes.demand(view, task.service_id, task.revision)
+    return _explain_reason(reason, info, task.service_id, demand)
 
 
 def explain_rejection(info: NodeInfo, service_id: str, demand: Demand) -> str | None:
     """Return why a node can't accept another task of the service, or None if it can."""
-    reason = first_rejection(info, service_id, demand)
+    return _explain_reason(first_rejection(info, service_id, demand), info, service_id, demand)
+
+
+def _explain_reason(
+    reason: Reason | None, info: NodeInfo, service_id: str, demand: Demand
+) -> str | None:
     match reason:
         case None:
             return None
@@ -267,6 +287,8 @@ def explain_rejection(info: NodeInfo, service_id: str, demand: Demand) -> str | 
             return _STILL_STOPPING
         case Reason.UNHEALTHY:
             return conditions_of(info.node)[0].message
+        case Reason.TRANSFER:
+            return _TRANSFER
 
 
 def format_reservations(demand: Demand) -> str:

@@ -380,3 +380,12 @@ class NodeSet:
             # The task may stay after all, so it still counts towards a limit of replicas per node.
             active = self.demand(view, task.service_id, task.revision).max_replicas_per_node > 0
         return self.claim_for(view, task.service_id, task.revision, active=active)
+
+
+def count_nodes(view: View) -> NodeSet:
+    """Build the scheduler's view of nodes and reservations, skipping quarantined nodes."""
+    nodes = NodeSet()
+    for node in view.nodes():
+        if not node.HasField("quarantine"):
+            nodes.put_node(node, view.tasks_of_node(node.id), view)
+    return nodes

@@ -17,7 +17,7 @@ volumes of the same group, so that a service which mounts them all finds them to
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import islice
 
 from swarm import api
@@ -25,11 +25,12 @@ from swarm.manager.core.scheduler.demand import Demand
 from swarm.manager.core.scheduler.filters import Reason, first_rejection
 from swarm.manager.core.scheduler.nodes import NodeInfo, NodeSet
 from swarm.manager.core.store import View
-from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes import holds, records
 from swarm.manager.core.volumes.writers import find_stopping_writer
 from swarm.model.autoscaling import most_replicas
 from swarm.model.modes import is_per_node
 from swarm.model.settings import MULTI_WRITER
+from swarm.model.transfers import held_node_ids
 from swarm.model.volumes import describe_volume, is_folder
 
 _Records = Sequence[api.VolumeRecord]
@@ -50,6 +51,8 @@ class VolumeAffinity:
     # On these nodes the task would share a volume with another replica, and it never did before.
     taken_node_ids: set[str] = field(default_factory=set[str])
     preferred_node_ids: set[str] = field(default_factory=set[str])
+    # True if a transfer holds a volume of such a name on some node.
+    has_transfer: bool = False
 
     @property
     def restricts(self) -> bool:
@@ -86,7 +89,7 @@ def affinity_of(view: View, nodes: NodeSet, task: api.Task) -> VolumeAffinity | 
             search.locate_source(source)
     search.locate_own(list(records.anonymous_records(view, task)))
     affinity = search.affinity
-    if not (affinity.restricts or affinity.preferred_node_ids):
+    if not (affinity.restricts or affinity.preferred_node_ids or affinity.has_transfer):
         return None
     anywhere = (info.node.id for info in nodes.find_matching(demand))
     candidates = next(iter(affinity.node_ids_by_volume.values()), anywhere)
@@ -113,6 +116,7 @@ class _Search:
         name = records.volume_name(self.view, self.task, source, api.Node())
         if name is None:
             return
+        self.affinity.has_transfer |= any(map(held_node_ids, holds.transfers_of(self.view, name)))
         written = records.records_written_by(self.view, self.task.service_name, self.task.slot)
         own = [row for row in written if row.name == name]
         if self.locate_own(own):
@@ -268,10 +272,14 @@ def rejection_on(view: View, nodes: NodeSet, task: api.Task, node_id: str) -> Re
     if info is None:
         return Reason.NOT_AVAILABLE
     demand = nodes.demand(view, task.service_id, task.revision)
+    names = _names(view, task, demand, info)
+    if holds.find_hold(view, names, node_id) is not None:
+        return Reason.TRANSFER
+    is_ready = info.node.status.state == api.NODE_STATE_READY
+    if task.slot and is_ready and holds.awaits_move(view, names, info.node):
+        info = replace(info, available=True)
     reason = first_rejection(info, task.service_id, demand)
-    if reason is None and find_stopping_writer(
-        view, task, node_id, _names(view, task, demand, info)
-    ):
+    if reason is None and find_stopping_writer(view, task, node_id, names):
         return Reason.STILL_STOPPING
     return reason
 

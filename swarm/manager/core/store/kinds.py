@@ -33,6 +33,8 @@ StoreObject = (
     | api.VolumeRecord
     | api.Release
     | api.Channel
+    | api.BackupTarget
+    | api.Transfer
 )
 Row = TypeVar("Row", bound=StoreObject)
 RowKey = tuple[api.Table.ValueType, str]
@@ -150,9 +152,33 @@ def by_writer(record: api.VolumeRecord) -> list[tuple[str, int]]:
     return [(writer.service_name, writer.slot) for writer in record.writers]
 
 
+def by_writing_service(record: api.VolumeRecord) -> list[str]:
+    return list(dict.fromkeys(writer.service_name for writer in record.writers))
+
+
 def by_owner(record: api.VolumeRecord) -> list[Hashable]:
     """Index an anonymous volume under its service's id, and under that id with its slot."""
     return [record.service_id, (record.service_id, record.slot)] if record.service_id else []
+
+
+def by_transferred_volume(transfer: api.Transfer) -> Sequence[str]:
+    return transfer.volumes
+
+
+def by_phase(transfer: api.Transfer) -> tuple[int]:
+    return (transfer.phase,)
+
+
+def by_involved_node(transfer: api.Transfer) -> list[str]:
+    """Index a transfer under the nodes that may have steps for it, until it is done."""
+    if transfer.phase == api.TRANSFER_PHASE_DONE:
+        return []
+    helpers = (transfer.manager_node_id, transfer.target_node_id)
+    return list(dict.fromkeys(filter(None, (transfer.node_id, transfer.to_node_id, *helpers))))
+
+
+def by_repository(transfer: api.Transfer) -> list[tuple[str, str]]:
+    return [(transfer.target_id, transfer.repository)] if transfer.target_id else []
 
 
 KINDS: Sequence[Kind[Any]] = (
@@ -210,10 +236,21 @@ KINDS: Sequence[Kind[Any]] = (
     Kind(
         api.VolumeRecord,
         api.TABLE_VOLUME_RECORD,
-        indexes=[by_volume_name, by_node, by_key_digest, by_writer, by_owner],
+        indexes=[by_volume_name, by_node, by_key_digest, by_writer, by_writing_service, by_owner],
     ),
     Kind(api.Release, api.TABLE_RELEASE, indexes=[by_stack, by_revision]),
     Kind(api.Channel, api.TABLE_CHANNEL, names=lambda channel: [channel.name], hidden_field="url"),
+    Kind(
+        api.BackupTarget,
+        api.TABLE_BACKUP_TARGET,
+        names=lambda target: [target.name],
+        hidden_field="secrets",
+    ),
+    Kind(
+        api.Transfer,
+        api.TABLE_TRANSFER,
+        indexes=[by_transferred_volume, by_phase, by_involved_node, by_repository],
+    ),
 )
 TABLES = tuple(kind.table for kind in KINDS)
 KIND_BY_TABLE: Mapping[int, Kind[Any]] = {kind.table: kind for kind in KINDS}

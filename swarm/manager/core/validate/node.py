@@ -12,7 +12,7 @@ from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.volumes import records
 from swarm.model.messages import copy_with
 from swarm.model.tasks import is_terminal
-from swarm.model.volumes import describe_volume
+from swarm.model.volumes import describe_volume, is_folder
 
 
 def join(
@@ -75,6 +75,8 @@ def update(
         changed.spec.ClearField("drain")
     elif spec.HasField("drain") and not spec.drain.max_unavailable:
         raise errors.InvalidRequest("--max-unavailable must be at least 1")
+    elif spec.drain.stop_stateful and spec.drain.move_volumes:
+        raise errors.InvalidRequest("Choose either --stop-stateful or --move-volumes.")
     return api.Transaction(who=who, preconditions=preconditions, changes=[replacement_of(changed)])
 
 
@@ -83,15 +85,19 @@ def drain_warnings(view: View, node: api.Node) -> list[str]:
     if node.spec.availability != api.NODE_AVAILABILITY_DRAIN:
         return []
     name = hostname_of(node)
-    outcome = f"It stops until {name} is active again."
-    if node.spec.HasField("drain") and not node.spec.drain.stop_stateful:
-        outcome = f"It keeps running. To stop it until {name} is back, add --stop-stateful."
+    stays = node.spec.HasField("drain") and not node.spec.drain.stop_stateful
+    outcome = "It keeps running." if stays else f"It stops until {name} is active again."
+    remedy = " To take the volume along, add --move-volumes."
+    stop = f" To stop the service until {name} is back, add --stop-stateful." if stays else ""
     warnings = {
         task.service_id: f"Service {task.service_name} can't move, because its "
         f"{describe_volume(record.name)} is on {name}. {outcome}"
+        + (" Bind mounts aren't copied." if is_folder(record.name) else remedy)
+        + stop
         for task in view.tasks_of_node(node.id)
         if not is_terminal(task) and view.service(task.service_id) is not None
-        for record in records.records_of_task(view, task)[:1]
+        for record in records.records_of_task(view, task)
+        if is_folder(record.name) or not node.spec.drain.move_volumes
     }
     return list(warnings.values())
 

@@ -28,6 +28,7 @@ from swarm.manager.core.validate import (
     volumes,
 )
 from swarm.manager.core.validate.ambiguous_names import warn_of_ambiguous_names
+from swarm.manager.core.validate.backup_targets import warn_of_missing_target
 from swarm.manager.core.validate.errors import (
     ChangedSincePlan,
     FailedPrecondition,
@@ -201,6 +202,7 @@ def _list_own_warnings(view: View, spec: api.ServiceSpec) -> list[str]:
         *service_spec.warnings_about(spec),
         *node_support.warn_of_waiting(view, spec),
         *volume_writers.warn_of_writers(view, spec),
+        *warn_of_missing_target(view, spec),
     ]
 
 

@@ -1,6 +1,6 @@
 """Transactions with which a user says which nodes' volumes count: `abandon` and `choose`."""
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from swarm import api
 from swarm.manager.core.store import View
@@ -8,7 +8,9 @@ from swarm.manager.core.store.objects import replacement_of, wrap
 from swarm.manager.core.validate import resolve
 from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.holds import transfers_of
 from swarm.model.messages import copy_with
+from swarm.model.transfers import describe_conflict, has_ended
 from swarm.model.units import join_names
 from swarm.model.volumes import describe_volume, is_anonymous_name, is_folder
 
@@ -29,7 +31,8 @@ def choose(view: View, request: api.ChooseVolumesRequest, who: str) -> api.Trans
         raise InvalidRequest(f"Name at most {_NAMES_MAX} volumes and {_NAMES_MAX} nodes.")
     if request.action == api.VOLUME_ACTION_CHOOSE and not request.nodes:
         raise InvalidRequest("Say which node has the right data, with --node.")
-    names = dict.fromkeys(_full_name(view, reference) for reference in request.names)
+    names = dict.fromkeys(full_name(view, reference) for reference in request.names)
+    check_untouched(view, names)
     rows = [row for name in names for row in _changed_records(view, name, request)]
     if not rows:
         state = "abandoned" if request.action == api.VOLUME_ACTION_ABANDON else "in use"
@@ -43,6 +46,13 @@ def choose(view: View, request: api.ChooseVolumesRequest, who: str) -> api.Trans
         replacement_of(row) if row.meta.version else api.Change(create=wrap(row)) for row in rows
     ]
     return api.Transaction(who=who, changes=changes)
+
+
+def check_untouched(view: View, names: Iterable[str]) -> None:
+    """Raise InvalidRequest if a restore or a move of one of these volumes is under way."""
+    for transfer in (row for name in names for row in transfers_of(view, name)):
+        if transfer.kind != api.TRANSFER_KIND_BACKUP and not has_ended(transfer):
+            raise FailedPrecondition(describe_conflict(transfer))
 
 
 def _changed_records(
@@ -71,7 +81,7 @@ def _changed_records(
         ]
     if not rows:
         raise _not_found(name, "any node")
-    named = {_find_on_node(view, rows, reference).id for reference in request.nodes}
+    named = {find_on_node(view, rows, reference).id for reference in request.nodes}
     for row in rows:
         is_named = row.id in named or not named
         if request.action == api.VOLUME_ACTION_UNDO:
@@ -82,12 +92,14 @@ def _changed_records(
                 yield copy_with(row, abandoned=True)
         elif is_named:
             # The user accepts whatever the node has now, even if the volume is missing there.
-            yield copy_with(row, abandoned=False, adopted=True, created=False)
+            is_there = records.is_reported(view.node(row.node_id) or api.Node(), name)
+            found = row if is_there else records.as_empty(row)
+            yield copy_with(found, abandoned=False, adopted=True, created=False)
         elif row.meta.version and not row.abandoned and records.holds_data(row):
             yield copy_with(row, abandoned=True)
 
 
-def _full_name(view: View, reference: str) -> str:
+def full_name(view: View, reference: str) -> str:
     """Complete the name of an anonymous volume. Return any other name without a trailing slash."""
     name = reference.rstrip("/") or reference
     if len(name) < _PREFIX_MIN or records.records_named(view, name):
@@ -99,7 +111,7 @@ def _full_name(view: View, reference: str) -> str:
     return found.pop() if found else name
 
 
-def _find_on_node(view: View, rows: Sequence[api.VolumeRecord], reference: str) -> api.VolumeRecord:
+def find_on_node(view: View, rows: Sequence[api.VolumeRecord], reference: str) -> api.VolumeRecord:
     exact = [row for row in rows if reference in (row.node_id, _hostname_of(view, row))]
     found = exact or [row for row in rows if reference and row.node_id.startswith(reference)]
     if not found:

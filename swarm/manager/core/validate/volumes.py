@@ -15,11 +15,14 @@ from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
+from swarm.manager.core.validate.volume_choices import check_untouched
 from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.holds import find_transfers
 from swarm.model.limits import VOLUME_DEFINITIONS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.rejections import volume_in_use_message
 from swarm.model.tasks import is_desired_running, is_terminal, slot_key_of
+from swarm.model.transfers import has_ended, kind_name
 from swarm.model.volumes import is_folder, is_named_volume
 
 # An unclosed placeholder extends to the end. Otherwise the search would restart at every "{{".
@@ -37,11 +40,7 @@ def create(view: View, wanted: api.Volume, ids: Ids, who: str) -> api.Transactio
     Raise InvalidRequest if the definition is invalid, its name is taken, or the volume limit is
     reached.
     """
-    if not _NAME.fullmatch(wanted.name):
-        raise InvalidRequest(
-            "A volume's name has up to 200 letters, digits, '_', '.' and '-', with a letter or "
-            "digit first."
-        )
+    check_volume_name(wanted.name)
     if wanted.driver not in ("", _LOCAL_DRIVER):
         raise InvalidRequest(
             f"The volume driver {wanted.driver} is not known to the managers. Name it where you "
@@ -59,6 +58,14 @@ def create(view: View, wanted: api.Volume, ids: Ids, who: str) -> api.Transactio
     row.labels.update(wanted.labels)
     row.options.update(wanted.options)
     return objects.create(row, who)
+
+
+def check_volume_name(name: str) -> None:
+    if not _NAME.fullmatch(name):
+        raise InvalidRequest(
+            "A volume's name has up to 200 letters, digits, '_', '.' and '-', with a letter or "
+            "digit first."
+        )
 
 
 def apply_definitions(view: View, container: api.ContainerSpec) -> None:
@@ -95,7 +102,7 @@ def with_records(view: View, listed: Mapping[str, Sequence[api.Volume]]) -> Iter
     for volume in chain(*listed.values()):
         seen.add(records.record_id(volume.name, volume.node_id))
         record = records.get_record(view, volume.name, volume.node_id)
-        yield copy_with(volume, status="abandoned" if record and record.abandoned else "")
+        yield _with_record(view, volume, record or api.VolumeRecord(), "")
     for record in view.rows(api.VolumeRecord):
         if record.id in seen or is_folder(record.name) or not (record.writers or record.adopted):
             continue
@@ -110,14 +117,30 @@ def with_records(view: View, listed: Mapping[str, Sequence[api.Volume]]) -> Iter
             status = "missing"
         else:
             continue
-        yield api.Volume(
+        volume = api.Volume(
             name=record.name,
             node_id=record.node_id,
             hostname=record.hostname,
             driver=_LOCAL_DRIVER,
             in_use=True,  # Nothing can prune it.
-            status=", ".join(filter(None, ["abandoned" if record.abandoned else "", status])),
         )
+        yield _with_record(view, volume, record, status)
+
+
+def _with_record(
+    view: View, volume: api.Volume, record: api.VolumeRecord, status: str
+) -> api.Volume:
+    transfers = find_transfers(view, [volume.name], volume.node_id)
+    remarks = ["abandoned" if record.abandoned else "", status, *map(_describe_state, transfers)]
+    shown = copy_with(volume, status=", ".join(filter(None, remarks)))
+    shown.ClearField("backup")
+    if record.backup.attempted_at_ns:
+        shown.backup.CopyFrom(record.backup)
+    return shown
+
+
+def _describe_state(transfer: api.Transfer) -> str:
+    return "moved away" if has_ended(transfer) else f"{kind_name(transfer)} in progress"
 
 
 def forget(view: View, removed: Iterable[api.VolumeRemoval], who: str) -> api.Transaction:
@@ -127,7 +150,7 @@ def forget(view: View, removed: Iterable[api.VolumeRemoval], who: str) -> api.Tr
     """
     rows = (records.get_record(view, place.name, place.node_id) for place in removed)
     changes = [
-        replacement_of(copy_with(row, created=False))
+        replacement_of(records.as_empty(row))
         if records.users_of(view, row)
         else deletion_of(api.TABLE_VOLUME_RECORD, row.id, row.meta.version)
         for row in {row.id: row for row in filter(None, rows)}.values()
@@ -227,7 +250,7 @@ class NeededVolumes:
             self._anonymous[node_id] = _anonymous_volumes(self._view, node_id)
         volume = self._anonymous[node_id].get(name)
         has_owner = volume is not None and self._view.service(volume.service_id) is not None
-        return has_owner or name in self._named
+        return has_owner or name in self._named or bool(find_transfers(self._view, [name], node_id))
 
 
 def _anonymous_volumes(view: View, node_id: str) -> dict[str, api.NodeVolume]:
@@ -242,6 +265,7 @@ def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:
     nodes_by_name: defaultdict[str, dict[str, None]] = defaultdict(dict)
     for place in places:
         nodes_by_name[place.name][place.node_id] = None
+    check_untouched(view, nodes_by_name)
     all_node_ids = dict.fromkeys(chain(*nodes_by_name.values()))
     users_by_name = _users_by_name(view, nodes_by_name, all_node_ids)
     anonymous_volumes_of = cache(partial(_anonymous_volumes, view))

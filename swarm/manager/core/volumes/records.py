@@ -239,6 +239,13 @@ def reopen_record(old: api.VolumeRecord | None, name: str, node: api.Node) -> ap
     return record
 
 
+def as_empty(record: api.VolumeRecord) -> api.VolumeRecord:
+    """Return the record of a volume that is gone, and that the next task may create again."""
+    empty = copy_with(record, created=False)
+    empty.ClearField("backup")  # Its backups must not expire those of the lost data.
+    return empty
+
+
 def add_writer(record: api.VolumeRecord, task: api.Task, *, is_certain: bool) -> None:
     """Make the task's replica the newest writer. `is_certain` is True if the task has started."""
     replica = (task.service_name, task.slot)

@@ -1,0 +1,133 @@
+"""Track which transfers, backups and drains need a decision, and when."""
+
+from __future__ import annotations
+
+import heapq
+from collections.abc import Iterable
+from itertools import islice
+
+from swarm import api
+from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.store import RowKey, StoreChange, View
+from swarm.manager.core.store.kinds import (
+    by_involved_node,
+    by_phase,
+    by_writing_service,
+)
+from swarm.manager.core.transfers import backups, drains, phases
+from swarm.manager.core.volumes.groups import backup_target_of
+from swarm.manager.core.volumes.holds import transfers_of
+from swarm.manager.core.volumes.records import current_spec, record_id
+
+# Groups and cron expressions are slow to work out, and many backups are due at the same time.
+_DECISIONS_PER_PASS = 20
+
+
+class Agenda:
+    """Its items are transfers, volume records that may be due for a backup, and draining nodes.
+
+    Its timers follow the wall clock.
+    """
+
+    def __init__(self) -> None:
+        self._dirty: dict[RowKey, None] = {}
+        self._next_ns_by_item: dict[RowKey, int] = {}
+        # A heap. It may also hold times that no longer apply.
+        self._timers: list[tuple[int, RowKey]] = []
+
+    def start(self, view: View) -> None:
+        self._mark_transfers(view.rows(api.Transfer))
+        for service in view.services():
+            self._track_service(service, view)
+        for node in view.nodes():
+            self._track_node(node.id, view)
+
+    def ingest_change(self, change: StoreChange, view: View) -> None:
+        match row := change.row:
+            case api.Transfer():
+                self.track_transfer(row, view)
+            case api.VolumeRecord():
+                self._dirty[api.TABLE_VOLUME_RECORD, row.id] = None
+                self._mark_transfers(transfers_of(view, row.name))
+                self._track_node(row.node_id, view)
+            case api.Service():
+                self._track_service(row, view)
+            case api.Task() if row.volumes or row.status.data:
+                self._track_node(row.node_id, view)
+            case api.Node():
+                self._track_node(row.id, view)
+                if row.role == api.NODE_ROLE_MANAGER:
+                    self._mark_waiting(view)
+            case api.Member():
+                self._mark_waiting(view)
+            case api.BackupTarget():
+                self._mark_transfers(t for t in view.rows(api.Transfer) if t.target_id == row.id)
+            case _:
+                pass
+
+    def track_transfer(self, transfer: api.Transfer, view: View) -> None:
+        """Note that a transfer has changed, or that a write of its row has failed."""
+        self._mark_transfers([transfer])
+        for node_id in filter(None, [transfer.node_id, transfer.to_node_id]):
+            self._track_node(node_id, view)
+            keys = (record_id(name, node_id) for name in transfer.volumes)
+            self._dirty |= {(api.TABLE_VOLUME_RECORD, key): None for key in keys}
+        if transfer.target_id and transfer.phase > api.TRANSFER_PHASE_PREPARING:
+            self._mark_waiting(view)  # A manager or the repository may be free now.
+
+    def recheck_all(self) -> None:
+        """Look at everything that waits for a time, because the wall clock has jumped."""
+        self._dirty |= dict.fromkeys(self._next_ns_by_item)
+
+    @property
+    def has_work(self) -> bool:
+        return bool(self._dirty)
+
+    def next_timer_ns(self) -> int | None:
+        return self._timers[0][0] if self._timers else None
+
+    def decide(self, ctx: PassContext) -> None:
+        """Call this after the scheduler, which must see a hold end only once that is committed."""
+        while self._timers and self._timers[0][0] <= ctx.now_ns:
+            at_ns, item = heapq.heappop(self._timers)
+            if self._next_ns_by_item.get(item) == at_ns:
+                del self._next_ns_by_item[item]
+                self._dirty[item] = None
+        for item in list(islice(self._dirty, _DECISIONS_PER_PASS)):
+            del self._dirty[item]
+            if not ctx.quarantine.contains(*item):
+                with ctx.quarantine.guard(*item):
+                    self._set_timer(item, _decide_on(ctx, *item))
+
+    def _set_timer(self, item: RowKey, at_ns: int | None) -> None:
+        if at_ns is None:
+            self._next_ns_by_item.pop(item, None)
+        elif at_ns != self._next_ns_by_item.get(item):
+            self._next_ns_by_item[item] = at_ns
+            heapq.heappush(self._timers, (at_ns, item))
+
+    def _track_service(self, service: api.Service, view: View) -> None:
+        if backup_target_of(current_spec(view, service.id)):
+            written = view.find(api.VolumeRecord, by_writing_service, service.name)
+            self._dirty |= {(api.TABLE_VOLUME_RECORD, row.id): None for row in written}
+
+    def _track_node(self, node_id: str, view: View) -> None:
+        self._mark_transfers(view.find(api.Transfer, by_involved_node, node_id))
+        if (node := view.node(node_id)) is not None and node.spec.drain.move_volumes:
+            self._dirty[api.TABLE_NODE, node_id] = None
+
+    def _mark_waiting(self, view: View) -> None:
+        self._mark_transfers(view.find(api.Transfer, by_phase, api.TRANSFER_PHASE_WAITING))
+
+    def _mark_transfers(self, transfers: Iterable[api.Transfer]) -> None:
+        # Users wait for restores and moves, so these get a free turn before the backups do.
+        for row in sorted(transfers, key=lambda row: row.kind == api.TRANSFER_KIND_BACKUP):
+            self._dirty[api.TABLE_TRANSFER, row.id] = None
+
+
+def _decide_on(ctx: PassContext, table: api.Table.ValueType, key: str) -> int | None:
+    if table == api.TABLE_TRANSFER:
+        return phases.advance_transfer(ctx, key)
+    if table == api.TABLE_NODE:
+        return drains.move_next_group(ctx, key)
+    return backups.start_if_due(ctx, key)

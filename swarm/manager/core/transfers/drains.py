@@ -1,0 +1,55 @@
+"""Move the volumes of a node whose drain has `--move-volumes`, one group at a time."""
+
+from __future__ import annotations
+
+from swarm import api
+from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import by_involved_node
+from swarm.manager.core.transfers.obstacles import choose_destination
+from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.groups import group_of, has_data_to_copy
+from swarm.manager.core.volumes.holds import transfers_of
+from swarm.model.transfers import has_ended
+from swarm.model.units import NS_PER_MINUTE
+
+_RETRY_NS = NS_PER_MINUTE
+
+
+def move_next_group(ctx: PassContext, node_id: str) -> int | None:
+    """Start the drain's next move. Return the time of a retry, if only failed ones are left."""
+    view = ctx.draft.base
+    node = view.node(node_id) or api.Node()
+    if not node.spec.drain.move_volumes or node.status.state != api.NODE_STATE_READY:
+        return None
+    for row in view.find(api.Transfer, by_involved_node, node_id):
+        if row.kind != api.TRANSFER_KIND_BACKUP and row.node_id == node_id and not has_ended(row):
+            return None
+    failed_ns_by_name = {
+        row.name: _failed_at_ns(view, row)
+        for row in records.active_on_node(view, node_id)
+        if records.holds_data(row) and has_data_to_copy(view, row)
+    }
+    if not failed_ns_by_name:
+        return None
+    name = min(sorted(failed_ns_by_name), key=failed_ns_by_name.__getitem__)
+    retry_ns = max(failed_ns_by_name.values()) + _RETRY_NS
+    if failed_ns_by_name[name] and retry_ns - _RETRY_NS <= ctx.now_ns < retry_ns:
+        return retry_ns
+    transfer = api.Transfer(
+        id=ctx.ids.new(),
+        kind=api.TRANSFER_KIND_MOVE,
+        volumes=group_of(view, [name], node_id).volumes,
+        node_id=node_id,
+        by_drain=True,
+    )
+    # Without a destination, the transfer fails and so reports why there is none.
+    transfer.to_node_id = choose_destination(view, ctx.scheduler.nodes, transfer)
+    ctx.draft.create(transfer)
+    return None
+
+
+def _failed_at_ns(view: View, record: api.VolumeRecord) -> int:
+    """Return when a drain last failed to move the volume, or 0."""
+    moves = (row for row in transfers_of(view, record.name) if row.by_drain and row.error)
+    return max((row.ended_at_ns for row in moves if row.node_id == record.node_id), default=0)

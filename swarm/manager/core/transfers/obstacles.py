@@ -1,0 +1,185 @@
+"""Why a transfer can't go on, and which node should get its volumes.
+
+The same checks run when a user asks for a transfer, and again before each of its phases ends.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from swarm import api
+from swarm.manager.core.scheduler.demand import NO_DEMAND
+from swarm.manager.core.scheduler.explain import explain_rejection
+from swarm.manager.core.scheduler.nodes import Claim, NodeInfo, NodeSet
+from swarm.manager.core.store import View, is_down
+from swarm.manager.core.store.objects import hostname_of
+from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.groups import Group, backup_target_of, group_of, mounted_by
+from swarm.model.settings import SHARED_VOLUMES
+from swarm.model.transfers import is_in_place
+from swarm.model.volumes import describe_volume, writable_sources
+
+_REASONS_SHOWN = 3
+
+
+def find_obstacle(view: View, nodes: NodeSet, transfer: api.Transfer) -> str:
+    """Return why the transfer must fail, as sentences for the user. Return "" if it can go on."""
+    if is_irrevocable(transfer) and view.node(transfer.node_id) is not None:
+        return ""
+    return next(_list_obstacles(view, nodes, transfer), "")
+
+
+def is_irrevocable(transfer: api.Transfer) -> bool:
+    """Return True if only the node knows whether a restore has already replaced its volumes."""
+    return transfer.phase == api.TRANSFER_PHASE_INSTALLING and is_in_place(transfer)
+
+
+def choose_destination(view: View, nodes: NodeSet, transfer: api.Transfer) -> str:
+    """Return the id of the best node that has room for all tasks of the group, or ""."""
+    group = group_of(view, transfer.volumes, transfer.node_id)
+    # A node can't be the target of its own volumes' backups.
+    names = (backup_target_of(replica.spec) for replica in group.replicas)
+    targets = filter(None, (view.get_by_name(api.BackupTarget, name) for name in names))
+    target_node_ids = {target.node_id for target in targets}
+
+    def rank(info: NodeInfo) -> tuple[bool | int, ...]:
+        siblings = sum(info.tasks_of.get(replica.service.id, 0) for replica in group.replicas)
+        return info.node.id in target_node_ids, info.is_avoided, siblings, info.total, info.number
+
+    others = sorted((info for info in nodes if info.node.id != transfer.node_id), key=rank)
+    return next((one.node.id for one in others if not _why_unfit(view, nodes, group, one)), "")
+
+
+def _list_obstacles(view: View, nodes: NodeSet, transfer: api.Transfer) -> Iterator[str]:
+    group = group_of(view, transfer.volumes, transfer.node_id)
+    if transfer.kind == api.TRANSFER_KIND_RESTORE:
+        yield from _check_replaced(view, transfer)
+    else:
+        yield from _check_source(view, transfer)
+    if transfer.kind == api.TRANSFER_KIND_MOVE:
+        yield from _check_movable(view, transfer, group)
+    elif transfer.phase <= api.TRANSFER_PHASE_COPYING and not transfer.kept_id:
+        yield from _check_target(view, transfer)
+    if transfer.kind != api.TRANSFER_KIND_BACKUP:
+        for replica in group.replicas:
+            if replica.service.HasField("quarantine"):
+                yield f"Service {replica.service.name} is {replica.service.quarantine.reason}."
+        yield from _check_destination(view, nodes, transfer, group)
+
+
+def _check_node(view: View, node_id: str, role: str) -> Iterator[str]:
+    node = view.node(node_id)
+    if node is None:
+        yield f"The node that {role} was removed."
+    elif is_down(node):
+        yield f"Node {hostname_of(node)}, which {role}, is down."
+
+
+def _check_source(view: View, transfer: api.Transfer) -> Iterator[str]:
+    yield from _check_node(view, transfer.node_id, "has the data")
+    for name in transfer.volumes:
+        record = records.get_record(view, name, transfer.node_id)
+        if record is None or record.abandoned:
+            yield f"The {describe_volume(name)} was removed, moved or abandoned meanwhile."
+
+
+def _check_replaced(view: View, transfer: api.Transfer) -> Iterator[str]:
+    """Don't restore beside the volume that tasks really use, as if it had been replaced."""
+    for name in transfer.volumes:
+        used = [row for row in records.records_named(view, name) if _is_in_use(row)]
+        if used and all(row.node_id != transfer.node_id for row in used):
+            yield (
+                f"Tasks use a {describe_volume(name)} on "
+                f"{records.node_name(view, name, used[0].node_id)} now. To replace that one, name "
+                "it with --node."
+            )
+
+
+def _is_in_use(record: api.VolumeRecord) -> bool:
+    return bool(record.writers or record.adopted) and not record.abandoned
+
+
+def _check_target(view: View, transfer: api.Transfer) -> Iterator[str]:
+    target = view.get(api.BackupTarget, transfer.target_id)
+    if target is None:
+        yield "The backup target doesn't exist. Add it with `swarmctl backup-target add`."
+        return
+    if target.node_id:
+        yield from _check_node(view, target.node_id, f"stores the target {target.name}")
+    if transfer.kind == api.TRANSFER_KIND_BACKUP and target.node_id == transfer.node_id:
+        yield (
+            f"The target {target.name} is on {view.node_name(target.node_id)}, and would be lost "
+            "together with the volume. Use another target, or run `swarmctl volume move`."
+        )
+    if transfer.phase == api.TRANSFER_PHASE_PREPARING:
+        yield from _check_node(view, transfer.manager_node_id, "opens the repository")
+
+
+def _check_movable(view: View, transfer: api.Transfer, group: Group) -> Iterator[str]:
+    node = view.node(transfer.node_id) or api.Node()
+    if transfer.by_drain and not node.spec.drain.move_volumes:
+        yield f"The drain of {hostname_of(node)} has ended."
+    if added := sorted({*group.volumes} - {*transfer.volumes}):
+        yield f"Tasks now mount {describe_volume(added[0])} too. Start the move again."
+    for replica in group.replicas:
+        name = replica.service.name
+        if not replica.slot:
+            yield f"The global service {name} mounts this data, and its task can't move."
+        for volume, mount in mounted_by(view, replica, node).items():
+            if ".Node" in mount.source:
+                yield f"Service {name} would look for {volume} under another name on another node."
+            if mount.volume_options:
+                yield f"Volume {volume} has driver options, which don't move with it."
+        paths = writable_sources(replica.spec.task.container.mounts, api.MOUNT_TYPE_BIND)
+        shared = SHARED_VOLUMES.value_in(replica.spec)
+        for row in records.records_written_by(view, name, replica.slot):
+            is_here = row.node_id == node.id and not row.abandoned
+            if is_here and row.name in paths and row.name not in shared:
+                yield (
+                    f"Service {name} also writes to the folder {row.name}, and bind mounts aren't "
+                    "copied. If every node has these files, add the label "
+                    f"{SHARED_VOLUMES.label}={row.name}."
+                )
+
+
+def _check_destination(
+    view: View, nodes: NodeSet, transfer: api.Transfer, group: Group
+) -> Iterator[str]:
+    if not transfer.to_node_id:
+        others = [info for info in nodes if info.node.id != transfer.node_id]
+        others.sort(key=lambda info: not info.available)
+        reasons = [_why_unfit(view, nodes, group, info) for info in others[:_REASONS_SHOWN]]
+        yield f"No other node can take the data. {' '.join(reasons) or 'Add a node.'}"
+        return
+    yield from _check_node(view, transfer.to_node_id, "gets the data")
+    if is_in_place(transfer):
+        return
+    info = nodes.get(transfer.to_node_id)
+    if info is None:
+        yield f"Node {view.node_name(transfer.to_node_id)} is in quarantine."
+    elif reason := _why_unfit(view, nodes, group, info):
+        yield reason
+
+
+def _why_unfit(view: View, nodes: NodeSet, group: Group, info: NodeInfo) -> str:
+    """Return a sentence that says why the node can't take the group and its tasks, or ""."""
+    name = hostname_of(info.node)
+    for volume in group.volumes:
+        record = records.get_record(view, volume, info.node.id)
+        if record is not None and (_is_in_use(record) or records.users_of(view, record)):
+            return f"{name} has its own {describe_volume(volume)}."
+    if reason := explain_rejection(info, "", NO_DEMAND):
+        return f"{name} {reason}."
+    claimed: list[str] = []
+    try:
+        for replica in group.replicas:
+            service = replica.service
+            demand = nodes.demand(view, service.id, service.task_revision)
+            if reason := explain_rejection(info, service.id, demand):
+                return f"{name} can't run {service.name}: it {reason}."
+            claimed.append(f"{service.id}.{replica.slot}")
+            info.add_claim(claimed[-1], Claim(service.id, demand, active=True))
+    finally:
+        for key in claimed:
+            info.release_claim(key)
+    return ""

@@ -1,0 +1,138 @@
+"""Take a transfer from one phase to the next, once the steps of its phase have succeeded.
+
+A restore or a move takes effect in one transaction, which ends the transfer and rewrites the volume
+records. Until then the records name the old data, so after any failure the tasks start on it again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from swarm import api
+from swarm.manager.core.orchestrator.context import PassContext
+from swarm.manager.core.store import View, is_down
+from swarm.manager.core.transfers import outcomes, steps
+from swarm.manager.core.transfers.obstacles import find_obstacle
+from swarm.manager.core.transfers.turns import choose_manager, waits_for
+from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.groups import find_users
+from swarm.model.messages import copy_with
+from swarm.model.transfers import has_ended
+from swarm.model.units import NS_PER_HOUR
+
+_Phase = api.TransferPhase.ValueType
+_FIRST_PHASES = (
+    api.TRANSFER_PHASE_WAITING,
+    api.TRANSFER_PHASE_PREPARING,
+    api.TRANSFER_PHASE_COPYING,
+)
+# The phases before a transfer ends.
+_PHASES_BY_KIND: Mapping[int, Sequence[_Phase]] = {
+    api.TRANSFER_KIND_BACKUP: _FIRST_PHASES,
+    api.TRANSFER_KIND_RESTORE: (
+        *_FIRST_PHASES,
+        api.TRANSFER_PHASE_STOPPING,
+        api.TRANSFER_PHASE_INSTALLING,
+    ),
+    api.TRANSFER_KIND_MOVE: (
+        *_FIRST_PHASES,
+        api.TRANSFER_PHASE_STOPPING,
+        api.TRANSFER_PHASE_LAST_PASS,
+        api.TRANSFER_PHASE_INSTALLING,
+    ),
+}
+# The old node keeps the folders of a move for at least this long.
+KEEP_NS = 24 * NS_PER_HOUR
+# Commands and notices read a transfer's result from its row, so the row stays for a while.
+_HISTORY_NS = NS_PER_HOUR
+
+
+def advance_transfer(ctx: PassContext, transfer_id: str) -> int | None:
+    """Write the transfer's next change. Return when to look again, if only time must pass."""
+    transfer = ctx.draft.get(api.Transfer, transfer_id)
+    if transfer is None or ctx.draft.has_changed(transfer):
+        return None
+    with ctx.draft.group(("transfer", transfer_id)):
+        if has_ended(transfer):
+            return _clean_up(ctx, transfer)
+        if error := _find_error(ctx, transfer):
+            outcomes.record_failure(ctx.draft, transfer, error, ctx.now_ns)
+        # Another transfer's end counts only once it is committed, but its start counts at once.
+        elif not (waits_for(ctx.draft.base, transfer) or waits_for(ctx.draft, transfer)):
+            _finish_phase(ctx, transfer)
+    return None
+
+
+def _find_error(ctx: PassContext, transfer: api.Transfer) -> str:
+    if transfer.cancelled:
+        return "A user has cancelled it."
+    view = ctx.draft
+    return find_obstacle(view, ctx.scheduler.nodes, transfer) or next(_failures(view, transfer), "")
+
+
+def _failures(view: View, transfer: api.Transfer) -> Iterator[str]:
+    for node_id, step in steps.steps_of(view, transfer):
+        result = steps.find_result(view, node_id, step)
+        if result is not None and result.error:
+            yield f"On {view.node_name(node_id)}: {result.error}"
+
+
+def _collect_results(view: View, transfer: api.Transfer) -> list[api.StepResult] | None:
+    """Return the results of the phase's steps, or None while one of them is missing."""
+    awaited = [one for one in steps.steps_of(view, transfer) if not steps.is_standing(one[1])]
+    results = [result for one in awaited if (result := steps.find_result(view, *one)) is not None]
+    return results if len(results) == len(awaited) else None
+
+
+def _finish_phase(ctx: PassContext, transfer: api.Transfer) -> None:
+    draft = ctx.draft
+    results = _collect_results(draft, transfer)
+    if results is None:
+        return
+    later = [phase for phase in _PHASES_BY_KIND[transfer.kind] if phase > transfer.phase]
+    if later:
+        changed = copy_with(transfer, phase=later[0])
+        if changed.phase == api.TRANSFER_PHASE_PREPARING and transfer.target_id:
+            changed.manager_node_id = choose_manager(draft)
+        draft.replace(changed)
+    elif transfer.kind == api.TRANSFER_KIND_BACKUP:
+        outcomes.record_backup(draft, transfer, results[0], ctx.now_ns)
+    else:
+        outcomes.record_new_place(draft, transfer, ctx.now_ns)
+
+
+def _clean_up(ctx: PassContext, transfer: api.Transfer) -> int | None:
+    """Retire and delete the folders that a move has left behind, and at last the row."""
+    draft, phase = ctx.draft, transfer.phase
+    if phase == api.TRANSFER_PHASE_DONE:
+        if ctx.now_ns < transfer.ended_at_ns + _HISTORY_NS:
+            return transfer.ended_at_ns + _HISTORY_NS
+        draft.delete(api.TABLE_TRANSFER, transfer.id)
+    elif warning := next(_failures(draft, transfer), ""):
+        warning = outcomes.as_text(f"The old copy is left. {warning}")
+        draft.replace(copy_with(transfer, phase=api.TRANSFER_PHASE_DONE, warning=warning))
+    elif draft.node(transfer.node_id) is None:
+        draft.replace(copy_with(transfer, phase=api.TRANSFER_PHASE_DONE))
+    elif phase != api.TRANSFER_PHASE_KEEPING:
+        if _collect_results(draft, transfer) is not None:
+            draft.replace(copy_with(transfer, phase=phase + 1))
+    elif ctx.now_ns < transfer.ended_at_ns + KEEP_NS:
+        return transfer.ended_at_ns + KEEP_NS
+    elif (next_phase := _judge_new_copy(draft, transfer)) != phase:
+        draft.replace(copy_with(transfer, phase=next_phase))
+    else:
+        return ctx.now_ns + NS_PER_HOUR
+    return None
+
+
+def _judge_new_copy(view: View, transfer: api.Transfer) -> _Phase:
+    """Return DELETING if the moved data works, KEEPING if that is open, or DONE if it is lost."""
+    node = view.node(transfer.to_node_id)
+    found = (records.get_record(view, name, transfer.to_node_id) for name in transfer.volumes)
+    rows = [row for row in found if row is not None]
+    if node is None or any(row.abandoned for row in rows):
+        return api.TRANSFER_PHASE_DONE
+    tasks = find_users(view, transfer.volumes, node.id)
+    is_there = not is_down(node) and all(records.is_reported(node, row.name) for row in rows)
+    runs = all(task.status.state == api.TASK_STATE_RUNNING and not task.failures for task in tasks)
+    return api.TRANSFER_PHASE_DELETING if is_there and runs else api.TRANSFER_PHASE_KEEPING

@@ -1,0 +1,182 @@
+"""The steps that agents carry out for a transfer. They follow from its row, and aren't stored."""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
+
+from swarm import api
+from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import by_involved_node
+from swarm.manager.core.store.objects import hostname_of
+from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.groups import (
+    Group,
+    backup_target_of,
+    find_users,
+    group_of,
+    mounted_by,
+)
+from swarm.model import settings
+from swarm.model.stacks import anonymous_volume_labels
+from swarm.model.transfers import has_ended
+from swarm.model.units import NS_PER_HOUR
+
+_CHECK_PERIOD_NS = 7 * 24 * NS_PER_HOUR
+# These steps only let a peer connect. They end when they are withdrawn, so nobody waits for them.
+_STANDING_ACTIONS = ("receive", "serve_repository")
+
+NodeStep = tuple[str, api.VolumeStep]
+
+
+def steps_of(view: View, transfer: api.Transfer) -> list[NodeStep]:
+    """Return the steps of the transfer's phase, each with the id of its node."""
+    return list(_Steps(view, transfer).build())
+
+
+def steps_of_node(view: View, node_id: str) -> api.VolumeSteps:
+    """Return all that a node has to do now. The result holds secrets."""
+    transfers = sorted(view.find(api.Transfer, by_involved_node, node_id), key=lambda row: row.id)
+    return api.VolumeSteps(
+        steps=[step for row in transfers for at, step in steps_of(view, row) if at == node_id],
+        transfer_ids=[row.id for row in transfers if not has_ended(row)],
+    )
+
+
+def is_standing(step: api.VolumeStep) -> bool:
+    return step.WhichOneof("action") in _STANDING_ACTIONS
+
+
+def find_result(view: View, node_id: str, step: api.VolumeStep) -> api.StepResult | None:
+    """Return the step's result. What other nodes say about the step doesn't count."""
+    results = (view.node(node_id) or api.Node()).description.step_results
+    return next((result for result in results if result.step_id == step.id), None)
+
+
+def open_as_owner(view: View, target: api.BackupTarget, name: str) -> api.Repository:
+    """Return how a manager opens one of the target's repositories, with the user's password."""
+    repository = api.Repository(
+        target_name=target.name,
+        name=name,
+        password=target.secrets.password,
+        environment=target.secrets.environment,
+    )
+    if target.node_id:
+        repository.node.CopyFrom(_address_of(view, target.node_id))
+    else:
+        repository.s3_location = target.location
+    return repository
+
+
+def _address_of(view: View, node_id: str) -> api.VolumePeerAddress:
+    node = view.node(node_id) or api.Node(id=node_id)
+    address = node.description.images.address
+    return api.VolumePeerAddress(node_id=node_id, address=address, hostname=hostname_of(node))
+
+
+@dataclass(frozen=True)
+class _Steps:
+    view: View
+    transfer: api.Transfer
+
+    def build(self) -> Iterator[NodeStep]:
+        transfer = self.transfer
+        is_move = transfer.kind == api.TRANSFER_KIND_MOVE
+        match transfer.phase:
+            case api.TRANSFER_PHASE_PREPARING if is_move:
+                yield self._step(transfer.to_node_id, fetch_images=self._fetch_images())
+            case api.TRANSFER_PHASE_COPYING | api.TRANSFER_PHASE_LAST_PASS if is_move:
+                to = _address_of(self.view, transfer.to_node_id)
+                send = api.SendStep(to=to, is_last=transfer.phase == api.TRANSFER_PHASE_LAST_PASS)
+                receive = api.ReceiveStep(peer_node_id=transfer.node_id)
+                yield self._step(transfer.node_id, send=send)
+                yield self._step(transfer.to_node_id, receive=receive)
+            case api.TRANSFER_PHASE_PREPARING | api.TRANSFER_PHASE_COPYING:
+                target = self.view.get(api.BackupTarget, transfer.target_id)
+                yield from self._use_repository(target) if target is not None else ()
+            case api.TRANSFER_PHASE_INSTALLING:
+                labels = [api.VolumeLabels(labels=self._labels_of(one)) for one in transfer.volumes]
+                install = api.InstallStep(labels=labels, kept_id=transfer.kept_id)
+                yield self._step(transfer.to_node_id, install=install)
+            case api.TRANSFER_PHASE_RETIRING:
+                yield self._step(transfer.node_id, retire=api.RetireStep())
+            case api.TRANSFER_PHASE_DELETING:
+                yield self._step(transfer.node_id, delete_retired=api.DeleteRetiredStep())
+            case _:
+                pass
+
+    def _step(self, node_id: str, **action: Any) -> NodeStep:
+        transfer = self.transfer
+        key = f"{transfer.id}.{transfer.phase}.{next(iter(action))}"
+        step = api.VolumeStep(id=key, transfer_id=transfer.id, volumes=transfer.volumes, **action)
+        return node_id, step
+
+    @cached_property
+    def _group(self) -> Group:
+        return group_of(self.view, self.transfer.volumes, self.transfer.node_id)
+
+    def _use_repository(self, target: api.BackupTarget) -> Iterator[NodeStep]:
+        transfer = self.transfer
+        repository = open_as_owner(self.view, target, transfer.repository)
+        # Every cluster derives the same key from the same password, so keys don't pile up.
+        key = hmac.digest(target.secrets.key_seed, transfer.repository.encode(), "sha256").hex()
+        if transfer.phase == api.TRANSFER_PHASE_PREPARING:
+            prepare = api.PrepareRepositoryStep(repository=repository, key=key)
+            yield self._step(transfer.manager_node_id, prepare_repository=prepare)
+            return
+        repository.password = key
+        user_id = transfer.to_node_id or transfer.node_id
+        if transfer.kind == api.TRANSFER_KIND_BACKUP:
+            yield self._step(user_id, back_up=self._back_up(target, repository))
+        else:
+            download = api.DownloadStep(
+                repository=repository, backup=transfer.backup, sources=transfer.sources
+            )
+            yield self._step(user_id, download=download)
+        if target.node_id:
+            serve = api.ServeRepositoryStep(
+                target_name=target.name, repository=transfer.repository, peer_node_id=user_id
+            )
+            yield self._step(target.node_id, serve_repository=serve)
+
+    def _back_up(self, target: api.BackupTarget, repository: api.Repository) -> api.BackUpStep:
+        view, transfer, group = self.view, self.transfer, self._group
+        record = records.get_record(view, transfer.volumes[0], transfer.node_id)
+        checked_at_ns = record.backup.checked_at_ns if record is not None else 0
+        replica = group.replica_with_settings
+        spec = replica.spec if replica is not None else api.ServiceSpec()
+        task_ids = (
+            task.id
+            for task in find_users(view, transfer.volumes, transfer.node_id)
+            if task.service_name == spec.annotations.name
+            and task.status.state == task.desired_state == api.TASK_STATE_RUNNING
+        )
+        # Only the target that the labels name has rules. Backups elsewhere never expire.
+        has_rules = backup_target_of(spec) == target.name
+        return api.BackUpStep(
+            repository=repository,
+            series=transfer.backup.series,
+            keep=settings.BACKUP_KEEP.value_in(spec) if has_rules else {},
+            max_pause_ns=settings.SNAPSHOT_MAX_PAUSE.value_in(spec),
+            before=settings.SNAPSHOT_BEFORE.value_in(spec),
+            after=settings.SNAPSHOT_AFTER.value_in(spec),
+            task_id=next(task_ids, ""),
+            check=transfer.meta.created_at_ns - checked_at_ns > _CHECK_PERIOD_NS,
+        )
+
+    def _fetch_images(self) -> api.FetchImagesStep:
+        replicas = self._group.replicas
+        images = {one.spec.task.container.image: one.service.registry_auth for one in replicas}
+        return api.FetchImagesStep(images=images)
+
+    def _labels_of(self, name: str) -> dict[str, str]:
+        """Return the labels that the volume would get if a task created it."""
+        for record in records.records_named(self.view, name):
+            if record.service_id:
+                return anonymous_volume_labels(record.service_id, record.slot)
+        node = self.view.node(self.transfer.to_node_id) or api.Node()
+        mounts = (mounted_by(self.view, one, node).get(name) for one in self._group.replicas)
+        return dict(next(filter(None, mounts), api.Mount()).volume_labels)

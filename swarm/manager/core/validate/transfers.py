@@ -1,0 +1,258 @@
+"""Validate requests to back up, restore or move a volume, and to cancel that."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+
+from swarm import api
+from swarm.manager.core.scheduler.nodes import count_nodes
+from swarm.manager.core.store import View, is_down
+from swarm.manager.core.transfers import backups
+from swarm.manager.core.transfers.obstacles import choose_destination, find_obstacle, is_irrevocable
+from swarm.manager.core.validate import objects, resolve
+from swarm.manager.core.validate.annotations import check_name
+from swarm.manager.core.validate.backup_targets import find_target
+from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
+from swarm.manager.core.validate.volume_choices import find_on_node, full_name
+from swarm.manager.core.validate.volumes import check_volume_name
+from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.groups import Group, backup_target_of, group_of, has_data_to_copy
+from swarm.manager.core.volumes.holds import find_transfers
+from swarm.model.limits import TRANSFERS_MAX
+from swarm.model.messages import copy_with
+from swarm.model.transfers import describe_conflict, describe_transfer, has_ended, used_node_ids
+from swarm.model.units import join_names
+from swarm.model.volumes import describe_volume, is_anonymous_name, is_folder, short_volume_name
+
+
+@dataclass(frozen=True)
+class Subject:
+    """The volume that a request names. It may not exist, as in a new cluster."""
+
+    view: View
+    reference: str
+    node: str = ""
+
+    @cached_property
+    def name(self) -> str:
+        if is_folder(self.reference):
+            raise InvalidRequest("Bind mounts aren't copied. Keep the data in a volume.")
+        return full_name(self.view, self.reference)
+
+    @cached_property
+    def record(self) -> api.VolumeRecord | None:
+        """The record of the copy that tasks use, or None if there is none."""
+        named = list(records.records_named(self.view, self.name))
+        rows = [row for row in named if has_data_to_copy(self.view, row)]
+        if self.node:
+            return find_on_node(self.view, rows, self.node) if rows else None
+        rows = [row for row in rows if row.writers or row.adopted] or rows
+        if len(rows) > 1:
+            nodes = sorted(records.node_name(self.view, row.name, row.node_id) for row in rows)
+            raise InvalidRequest(
+                f"There is a {describe_volume(self.name)} on {join_names(nodes)}. Choose one with "
+                "--node."
+            )
+        return rows[0] if rows else None
+
+    @cached_property
+    def group(self) -> Group:
+        return group_of(self.view, [self.name], self.record.node_id if self.record else "")
+
+    def require_record(self) -> api.VolumeRecord:
+        if self.record is not None:
+            return self.record
+        hint = "List volumes with `swarmctl volume ls`."
+        if reporters := records.find_unrecorded(self.view, self.name):
+            hint = (
+                f"If it is the one on {records.unique_name(self.view, reporters[0])}, say so with "
+                "`swarmctl volume choose`."
+            )
+        raise InvalidRequest(
+            f"No task has used a {describe_volume(self.name)} on a node's own disk. {hint}",
+            ErrorCode.NOT_FOUND,
+        )
+
+    def find_origin(self, origin: str) -> tuple[api.BackupTarget, str]:
+        """Return the target and repository that `origin` names, or else those of the volume."""
+        target_name, _, repository = origin.partition("/")
+        if repository:
+            check_name("repository", repository)
+            return find_target(self.view, target_name), repository
+        # The record of a lost volume still knows where its backups are.
+        known = [row for row in records.records_named(self.view, self.name) if row.backup.series]
+        record = self.record or next(iter(known), None)
+        replica = self.group.backed_up_by
+        if record is None and not self.group.replicas:
+            raise InvalidRequest(
+                f"This cluster doesn't know the {describe_volume(self.name)}. Say where its "
+                "backups are with --from TARGET/SERVICE.",
+                ErrorCode.NOT_FOUND,
+            )
+        record = record or api.VolumeRecord(name=self.name)
+        usual = backup_target_of(replica.spec) if replica else record.backup.target_name
+        target = find_target(self.view, target_name or usual)
+        return target, backups.repository_of(self.group, record)
+
+    def source_in(self, backup: api.VolumeBackup) -> str:
+        """Return the volume's name in the backup, or "" if the backup doesn't have it."""
+        name = self.name
+        found = [one for one in backup.volumes if name in (one, short_volume_name(one))]
+        if not found and is_anonymous_name(name):
+            # An anonymous volume gets another name when its service is created again.
+            own = list(filter(is_anonymous_name, self.group.volumes))
+            found = list(filter(is_anonymous_name, backup.volumes)) if len(own) == 1 else []
+        return found[0] if len(found) == 1 else ""
+
+
+def new_backup(view: View, request: api.CreateTransferRequest, key: str) -> api.Transfer:
+    subject = Subject(view, request.volume, request.node)
+    record = subject.require_record()
+    if "/" in request.origin:
+        raise InvalidRequest("Name only the target. Each service has its own repository there.")
+    target, _ = subject.find_origin(request.origin)
+    return _checked(view, backups.new_backup(view, key, subject.group, record, target), "")
+
+
+def new_move(view: View, request: api.CreateTransferRequest, key: str) -> api.Transfer:
+    subject = Subject(view, request.volume, request.node)
+    node_id = subject.require_record().node_id
+    transfer = api.Transfer(
+        id=key, kind=request.kind, volumes=subject.group.volumes, node_id=node_id
+    )
+    to_node_id = resolve.node(view, request.to_node).id if request.to_node else ""
+    if to_node_id == node_id:
+        raise FailedPrecondition(f"The {describe_volume(subject.name)} is on that node already.")
+    return _checked(view, transfer, to_node_id)
+
+
+def new_restore(
+    view: View, request: api.CreateTransferRequest, key: str, found: Sequence[api.VolumeBackup]
+) -> api.Transfer:
+    """Return the row of a restore. `found` are the repository's backups, oldest first."""
+    subject = Subject(view, request.volume, request.node)
+    target, repository = subject.find_origin(request.origin)
+    backup = _choose_backup(subject, found, request.backup_id, f"{target.name}/{repository}")
+    source = subject.source_in(backup)
+    replaced = Subject(view, request.as_name, request.to_node) if request.as_name else subject
+    source_by_name = {replaced.name if replaced.record or request.as_name else source: source}
+    if not request.as_name:
+        source_by_name |= _match_others(subject, backup, source)
+    names = sorted(source_by_name)
+    for name in names:
+        check_volume_name(name)
+    transfer = api.Transfer(
+        id=key,
+        kind=request.kind,
+        volumes=names,
+        sources=[source_by_name[name] for name in names],
+        node_id=replaced.record.node_id if replaced.record else "",
+        target_id=target.id,
+        target_node_id=target.node_id,
+        repository=repository,
+        backup=backup,
+    )
+    if lacking := sorted({*replaced.group.volumes} - {*names, replaced.name}):
+        transfer.warning = (
+            f"Tasks also mount {join_names([*map(short_volume_name, lacking)])}, which this "
+            "restore leaves as it is."
+        )
+    node = view.node(transfer.node_id)
+    to_node_id = node.id if node is not None and not is_down(node) else ""
+    if request.to_node:
+        to_node_id = resolve.node(view, request.to_node).id
+    return _checked(view, transfer, to_node_id)
+
+
+def new_restore_of_kept(
+    view: View, request: api.CreateTransferRequest, key: str, found: Sequence[api.KeptFolder]
+) -> api.Transfer:
+    """Return the row of a restore that makes one of the nodes' kept folders a volume again."""
+    kept = next((one for one in found if one.id == request.kept_id), None)
+    if kept is None:
+        raise InvalidRequest(
+            f"No node that answers has the kept folder {request.kept_id}. See `swarmctl volume ls "
+            "--kept`.",
+            ErrorCode.NOT_FOUND,
+        )
+    replaced = Subject(view, request.as_name or request.volume or kept.volume, request.node)
+    check_volume_name(replaced.name)
+    transfer = api.Transfer(
+        id=key,
+        kind=request.kind,
+        volumes=[replaced.name],
+        node_id=replaced.record.node_id if replaced.record else "",
+        kept_id=kept.id,
+    )
+    return _checked(view, transfer, kept.node_id)
+
+
+def cancel(view: View, key: str, who: str) -> api.Transaction:
+    """Build a transaction that asks the leader to end a transfer."""
+    transfer = objects.require(view, api.Transfer, key)
+    what = describe_transfer(transfer)
+    if has_ended(transfer):
+        raise FailedPrecondition(f"The {what} has ended already.")
+    if is_irrevocable(transfer) and not is_down(view.node(transfer.node_id)):
+        raise FailedPrecondition(
+            f"The {what} is replacing the data now. Find the old data afterwards with `swarmctl "
+            "volume ls --kept`."
+        )
+    return objects.replace(copy_with(transfer, cancelled=True), who)
+
+
+def _choose_backup(
+    subject: Subject, found: Sequence[api.VolumeBackup], prefix: str, origin: str
+) -> api.VolumeBackup:
+    fitting = [one for one in found if one.id.startswith(prefix) and subject.source_in(one)]
+    if not fitting:
+        raise InvalidRequest(
+            f"{origin} has no backup {f'{prefix} ' if prefix else ''}of the "
+            f"{describe_volume(subject.name)}. See `swarmctl volume backups --from {origin}`.",
+            ErrorCode.NOT_FOUND,
+        )
+    if prefix and len(fitting) > 1:
+        raise InvalidRequest(f"{len(fitting)} backups begin with {prefix}. Type more of the id.")
+    # Each replica of a service has its own series in the repository.
+    series = subject.record.backup.series if subject.record else ""
+    return ([one for one in fitting if one.series == series] or fitting)[-1]
+
+
+def _match_others(subject: Subject, backup: api.VolumeBackup, source: str) -> dict[str, str]:
+    """Map the names of the other volumes to restore to their names in the backup.
+
+    A repository may name any volume. So only those are replaced that belong to the group now.
+    """
+    view, node_id = subject.view, subject.record.node_id if subject.record else ""
+    others = (name for name in subject.group.volumes if name != subject.name)
+    matched = {name: Subject(view, name, node_id).source_in(backup) for name in others}
+    unknown = [name for name in backup.volumes if not _is_known(view, name)]
+    matched |= {name: name for name in unknown if name not in matched.values()}
+    return {name: one for name, one in matched.items() if one not in ("", source)}
+
+
+def _is_known(view: View, name: str) -> bool:
+    return any(not row.abandoned for row in records.records_named(view, name))
+
+
+def _checked(view: View, transfer: api.Transfer, to_node_id: str) -> api.Transfer:
+    """Give the transfer its destination, and raise InvalidRequest if it would fail."""
+    if len(view.rows(api.Transfer)) >= TRANSFERS_MAX:
+        raise FailedPrecondition(f"There were {TRANSFERS_MAX} transfers in the last hour.")
+    nodes = count_nodes(view)
+    if transfer.kind != api.TRANSFER_KIND_BACKUP:
+        transfer.to_node_id = to_node_id or choose_destination(view, nodes, transfer)
+    for node_id in used_node_ids(transfer):
+        for other in find_transfers(view, transfer.volumes, node_id):
+            if _excludes(other, transfer):
+                raise FailedPrecondition(describe_conflict(other))
+    if obstacle := find_obstacle(view, nodes, transfer):
+        raise FailedPrecondition(obstacle)
+    return transfer
+
+
+def _excludes(other: api.Transfer, new: api.Transfer) -> bool:
+    """Return False if `new` can wait for its turn behind `other`."""
+    if other.kind != api.TRANSFER_KIND_BACKUP:
+        return not has_ended(other)
+    return new.kind == other.kind and other.phase == api.TRANSFER_PHASE_WAITING

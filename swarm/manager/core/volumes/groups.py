@@ -1,0 +1,154 @@
+"""A group is the volumes on one node that replicas mount together, directly or through others.
+
+A database's data and its log are one group, so they are copied at one instant and move together.
+Groups are derived whenever they are needed, because they merge and split with the specs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from swarm import api
+from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import by_mounted_volume
+from swarm.manager.core.volumes import records
+from swarm.model.modes import is_per_node
+from swarm.model.settings import BACKUP, SHARED_VOLUMES, has_snapshot_settings
+from swarm.model.tasks import data_of, is_terminal
+from swarm.model.volumes import is_folder, is_local_volume
+
+
+class Replica(NamedTuple):
+    """A replica that mounts one of a group's volumes, whether or not it has a task now."""
+
+    service: api.Service
+    # The service's current spec.
+    spec: api.ServiceSpec
+    slot: int
+
+    @property
+    def stand_in(self) -> api.Task:
+        """A task that has only what the replica's next task will have in common with it."""
+        service = self.service
+        return api.Task(
+            service_id=service.id,
+            service_name=service.name,
+            slot=self.slot,
+            revision=service.task_revision,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Group:
+    volumes: list[str]
+    # They are sorted by their services' names.
+    replicas: list[Replica]
+
+    @property
+    def service_names(self) -> list[str]:
+        return list(dict.fromkeys(replica.service.name for replica in self.replicas))
+
+    @property
+    def backed_up_by(self) -> Replica | None:
+        """The replica whose labels say how the group is backed up."""
+        return next((one for one in self.replicas if backup_target_of(one.spec)), None)
+
+    @property
+    def replica_with_settings(self) -> Replica | None:
+        """The replica whose labels say how a snapshot is taken, even for a manual backup."""
+        having = (one for one in self.replicas if has_snapshot_settings(one.spec))
+        return self.backed_up_by or next(having, None)
+
+
+def backup_target_of(spec: api.ServiceSpec) -> str:
+    """Return the name of the target to which the service is backed up, or an empty string."""
+    return spec.annotations.labels.get(BACKUP.label, "")
+
+
+def group_of(view: View, names: Iterable[str], node_id: str) -> Group:
+    """Return the group of these volumes on a node. The node may be removed, or its id empty."""
+    volumes, replicas = list(dict.fromkeys(names)), dict[tuple[str, int], Replica]()
+    node = view.node(node_id) or api.Node(id=node_id)
+    for name in volumes:
+        for replica in _find_replicas(view, name, node):
+            key = (replica.service.name, replica.slot)
+            # A global reader, such as a log shipper, must not tie all of a node's volumes together.
+            if key not in replicas and (replica.slot or _writes_to(view, replica, name, node)):
+                mounted = mounted_by(view, replica, node)
+                volumes += [
+                    one for one in mounted if one not in volumes and _exists(view, one, node)
+                ]
+            replicas[key] = replica
+    return Group(sorted(volumes), [replicas[key] for key in sorted(replicas)])
+
+
+def mounted_by(view: View, replica: Replica, node: api.Node) -> dict[str, api.Mount]:
+    """Return the local volumes that the replica would mount on the node, with their mounts."""
+    task, shared = replica.stand_in, SHARED_VOLUMES.value_in(replica.spec)
+    mounts = {
+        name: mount
+        for mount in replica.spec.task.container.mounts
+        if is_local_volume(mount) and mount.source not in shared
+        if (name := records.volume_name(view, task, mount.source, node))
+    }
+    anonymous = (row for row in records.anonymous_records(view, task) if row.node_id == node.id)
+    return mounts | {row.name: api.Mount() for row in anonymous}
+
+
+def find_users(view: View, names: Iterable[str], node_id: str) -> list[api.Task]:
+    """Return the node's tasks that use one of the volumes and haven't ended."""
+    wanted = set(names)
+    tasks = view.tasks_of_node(node_id) if node_id else ()
+    return [task for task in tasks if not (is_terminal(task) or wanted.isdisjoint(data_of(task)))]
+
+
+def has_data_to_copy(view: View, record: api.VolumeRecord) -> bool:
+    """Return True if the record is of a volume that is in force, and that its node has created."""
+    node = view.node(record.node_id) or api.Node()
+    is_there = record.created or record.adopted or records.is_reported(node, record.name)
+    return is_there and not (record.abandoned or is_folder(record.name))
+
+
+def _exists(view: View, name: str, node: api.Node) -> bool:
+    record = records.get_record(view, name, node.id)
+    return record is not None and has_data_to_copy(view, record)
+
+
+def _writes_to(view: View, replica: Replica, name: str, node: api.Node) -> bool:
+    record = records.get_record(view, name, node.id)
+    return record is not None and records.is_written_by(record, replica.stand_in)
+
+
+def _find_replicas(view: View, name: str, node: api.Node) -> Iterator[Replica]:
+    """Yield the replicas that use the volume now, or that will when they start."""
+    for task in find_users(view, [name], node.id):
+        if (service := view.service(task.service_id)) is not None:
+            yield _replica(view, service, task.slot)
+    record = records.get_record(view, name, node.id) or api.VolumeRecord()
+    for writer in record.writers:
+        if (service := view.service_by_name(writer.service_name)) is not None:
+            replica = _replica(view, service, writer.slot)
+            if name in mounted_by(view, replica, node):
+                yield replica
+    for row in view.find(api.ServiceRevision, by_mounted_volume, name):
+        service = view.service(row.service_id)
+        if service is not None and service.revision == row.revision and not is_per_node(row.spec):
+            replica = Replica(service, row.spec, 1)
+            if _is_unplaced(view, replica, name):
+                yield replica
+
+
+def _replica(view: View, service: api.Service, slot: int) -> Replica:
+    return Replica(service, records.current_spec(view, service.id), slot)
+
+
+def _is_unplaced(view: View, replica: Replica, name: str) -> bool:
+    """Return True if the replica has no node, and no copy of the volume that is its own."""
+    service = replica.service
+    own = records.records_written_by(view, service.name, replica.slot)
+    tasks = view.tasks_of_slot(service.id, replica.slot)
+    return not any(row.name == name and not row.abandoned for row in own) and not any(
+        task.node_id and not is_terminal(task) for task in tasks
+    )

@@ -1,0 +1,55 @@
+"""Facts about transfers that follow from their row alone."""
+
+from __future__ import annotations
+
+from swarm import api
+from swarm.model.units import join_names
+from swarm.model.volumes import short_volume_name
+
+NODE_SCHEME = "node:"
+# `backup-target add` creates this repository, to prove that the target and its password work.
+PROBE_REPOSITORY = "_target"
+
+
+def kind_name(transfer: api.Transfer) -> str:
+    """Return "backup", "restore" or "move"."""
+    return api.TransferKind.Name(transfer.kind).removeprefix("TRANSFER_KIND_").lower()
+
+
+def describe_transfer(transfer: api.Transfer) -> str:
+    """Return a text such as "move of shop_data, shop_wal"."""
+    return f"{kind_name(transfer)} of {join_names([*map(short_volume_name, transfer.volumes)])}"
+
+
+def describe_conflict(transfer: api.Transfer) -> str:
+    """Return the error for a request that must wait until the transfer has ended."""
+    return (
+        f"The {describe_transfer(transfer)} hasn't ended. Wait for it, or end it with `swarmctl "
+        f"volume {kind_name(transfer)} --cancel {short_volume_name(transfer.volumes[0])}`."
+    )
+
+
+def has_ended(transfer: api.Transfer) -> bool:
+    """Return True if the user has the result. A move then still cleans up its old node."""
+    return transfer.phase > api.TRANSFER_PHASE_INSTALLING
+
+
+def is_running(transfer: api.Transfer) -> bool:
+    return transfer.phase != api.TRANSFER_PHASE_WAITING and not has_ended(transfer)
+
+
+def is_in_place(transfer: api.Transfer) -> bool:
+    """Return True if a restore replaces the volumes on the node that has them."""
+    return transfer.kind == api.TRANSFER_KIND_RESTORE and transfer.node_id == transfer.to_node_id
+
+
+def used_node_ids(transfer: api.Transfer) -> list[str]:
+    """Return the nodes whose volumes the transfer reads or replaces, now or later."""
+    if has_ended(transfer):
+        return [transfer.node_id] if transfer.phase == api.TRANSFER_PHASE_RETIRING else []
+    return list(dict.fromkeys(filter(None, [transfer.node_id, transfer.to_node_id])))
+
+
+def held_node_ids(transfer: api.Transfer) -> list[str]:
+    """Return the nodes on which no task may use the transfer's volumes now."""
+    return used_node_ids(transfer) if transfer.phase >= api.TRANSFER_PHASE_STOPPING else []

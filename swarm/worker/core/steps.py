@@ -1,0 +1,99 @@
+"""Run the steps of transfers that the managers assign to this node, and keep their results.
+
+Nothing here is saved. After a restart the agent gets its steps again, and repeats them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from swarm import api
+from swarm.model.tasks import data_of
+from swarm.worker.core import effects
+from swarm.worker.core.task import TaskStateMachine
+
+
+class Steps:
+    """`changed` becomes True when `results` changes, and the caller resets it."""
+
+    def __init__(self) -> None:
+        self.changed = False
+        self._assigned: api.VolumeSteps | None = None
+        self._running: dict[str, api.VolumeStep] = {}
+        self._cancelled_ids: set[str] = set()
+        self._result_by_id: dict[str, api.StepResult] = {}
+        self._kept_transfer_ids: list[str] | None = None
+
+    @property
+    def results(self) -> list[api.StepResult]:
+        return list(self._result_by_id.values())
+
+    @property
+    def held_volumes(self) -> set[str]:
+        """The volumes on which no task may start now."""
+        running = filter(_needs_quiet, self._running.values())
+        return {name for step in running for name in step.volumes}
+
+    def assign(self, assigned: api.VolumeSteps) -> list[effects.Effect]:
+        """Replace the node's steps, and cancel those that are withdrawn."""
+        self._assigned = assigned
+        wanted = {step.id for step in assigned.steps}
+        results = {key: result for key, result in self._result_by_id.items() if key in wanted}
+        self.changed |= results != self._result_by_id
+        self._result_by_id = results
+        withdrawn = [key for key in self._running if key not in wanted | self._cancelled_ids]
+        self._cancelled_ids.update(withdrawn)
+        return [effects.CancelStep(key) for key in withdrawn]
+
+    def end_step(self, result: api.StepResult) -> None:
+        del self._running[result.step_id]
+        if result.step_id in self._cancelled_ids:
+            self._cancelled_ids.remove(result.step_id)
+        else:
+            self._result_by_id[result.step_id] = result
+            self.changed = True
+
+    def start_steps(
+        self, machines: Collection[TaskStateMachine], *, is_saved: bool
+    ) -> list[effects.Effect]:
+        """Start the steps that may run now.
+
+        `is_saved` is True if the version of the assignments is on disk. A volume is installed only
+        then. Otherwise a lagging manager could tell the next agent to retire it once more.
+        """
+        if self._assigned is None:
+            return []
+        out = self._keep_files(self._assigned.transfer_ids)
+        for step in self._assigned.steps:
+            if step.id in self._running or step.id in self._result_by_id:
+                continue
+            if self._is_free(step, machines) and (is_saved or not step.HasField("install")):
+                self._running[step.id] = step
+                out.append(effects.RunStep(step))
+        return out
+
+    def _keep_files(self, assigned_ids: Iterable[str]) -> list[effects.Effect]:
+        kept = sorted({*assigned_ids, *(step.transfer_id for step in self._running.values())})
+        if kept == self._kept_transfer_ids:
+            return []
+        self._kept_transfer_ids = kept
+        return [effects.KeepTransferFiles(kept)]
+
+    def _is_free(self, step: api.VolumeStep, machines: Iterable[TaskStateMachine]) -> bool:
+        """Check again what the managers have checked, because they can't see all that runs here."""
+        names = set(step.volumes)
+        if any(names.intersection(self._running[key].volumes) for key in self._cancelled_ids):
+            return False
+        return not _needs_quiet(step) or not any(
+            # A container that belongs to no known task could mount anything.
+            machine.may_run and (machine.spec is None or names.intersection(_data_of(machine)))
+            for machine in machines
+        )
+
+
+def _needs_quiet(step: api.VolumeStep) -> bool:
+    return step.WhichOneof("action") in ("install", "retire") or step.send.is_last
+
+
+def _data_of(machine: TaskStateMachine) -> list[str]:
+    return [*data_of(machine.task), *machine.status.data]
