@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from swarm import api
 from swarm.model.units import join_names
 from swarm.model.volumes import short_volume_name
@@ -18,7 +20,11 @@ def kind_name(transfer: api.Transfer) -> str:
 
 def describe_transfer(transfer: api.Transfer) -> str:
     """Return a text such as "move of shop_data, shop_wal"."""
-    return f"{kind_name(transfer)} of {join_names([*map(short_volume_name, transfer.volumes)])}"
+    return f"{kind_name(transfer)} of {name_volumes(transfer.volumes)}"
+
+
+def name_volumes(names: Iterable[str]) -> str:
+    return join_names([*map(short_volume_name, names)])
 
 
 def describe_conflict(transfer: api.Transfer) -> str:

@@ -16,9 +16,10 @@ from swarm.cli.service.wait import new_display
 from swarm.cli.volume.transfers import describe_result, show_restart, show_transfer
 from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.names import natural_key
-from swarm.client.operations.transfers import DrainMoves, check_succeeded, name_volumes
+from swarm.client.operations.transfers import DrainMoves, check_succeeded
 from swarm.model.modes import is_job
 from swarm.model.tasks import is_desired_running, is_terminal
+from swarm.model.transfers import name_volumes
 from swarm.model.units import NS_PER_SECOND, format_duration
 
 _PAUSE_S = 0.5
@@ -110,13 +111,18 @@ def _find_remaining(client: Client, node_id: str, name: str) -> tuple[list[api.T
     spec = found.node.spec
     if spec.availability != api.NODE_AVAILABILITY_DRAIN:
         raise CliError(f"Another update has ended the drain of node {name}.")
+    if found.volumes_to_move and found.node.status.state == api.NODE_STATE_DOWN:
+        raise CliError(
+            f"Node {name} is down, so {name_volumes(found.volumes_to_move)} can't move until it "
+            "returns. If the node is lost, use `swarmctl volume restore`."
+        )
     left = [view for view in client.tasks.list(node_ids=[node_id]) if not is_terminal(view.task)]
     keeps_stateful = spec.HasField("drain") and not spec.drain.stop_stateful
     if left and keeps_stateful and not found.volumes_to_move and all(map(_must_stay, left)):
         names = ", ".join(sorted({replica_name(v.task.service_name, v.task.slot) for v in left}))
         other = "To take their volumes along, add --move-volumes instead."
         if spec.drain.move_volumes:
-            other = "Bind-mounted folders and the volumes of global services can't move."
+            other = "Bind mounts aren't copied."
         raise CliError(
             f"Node {name} isn't empty, because these tasks have their data there: {names}. To "
             f"stop them until the node is back, run `swarmctl node update --availability drain "

@@ -13,7 +13,7 @@ from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list, time_ago
 from swarm.cli.volume import transfers
-from swarm.client.operations.transfers import name_volumes
+from swarm.model.transfers import name_volumes
 from swarm.model.units import NS_PER_SECOND, human_size, truncate_id
 
 _COLUMNS = (

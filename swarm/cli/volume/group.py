@@ -125,8 +125,8 @@ def ls(
 @click.pass_obj
 def inspect(session: Session, names: tuple[str, ...], format: str | None, node: str | None) -> None:
     known = [one for one in _list_volumes(session) if _is_on(one, node)]
-    active = {one.name for one in known if not one.status}
-    known = [one for one in known if not (one.status and one.name in active)]
+    active = {one.name for one in known if "abandoned" not in one.status}
+    known = [one for one in known if not ("abandoned" in one.status and one.name in active)]
     found = [volume_to_json(one) for name in names for one in known if one.name == name]
     there = {one.name for one in known}
     errors = [_no_such(name) for name in names if name not in there]

@@ -9,7 +9,7 @@ from swarm.cli.framework import flags
 from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.session import Session
 from swarm.cli.volume import transfers
-from swarm.client.operations.transfers import name_volumes
+from swarm.model.transfers import name_volumes
 
 
 @docker_command(

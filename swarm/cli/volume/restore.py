@@ -13,7 +13,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import time_ago
 from swarm.cli.volume import transfers
 from swarm.cli.volume.backups import format_time, from_flag
-from swarm.client.operations.transfers import name_volumes
+from swarm.model.transfers import name_volumes
 from swarm.model.units import truncate_id
 
 
@@ -92,7 +92,7 @@ def _describe_restore(view: api.TransferView) -> list[str]:
     lines = [f"Restore {name_volumes(transfer.volumes)}{place} from {source}."]
     if view.replaced:
         lines.append(
-            f"This replaces the present data of {name_volumes(view.replaced)}, which is kept on "
+            f"This replaces the present data of {name_volumes(view.replaced)}, which stays on "
             f"{view.hostname}."
         )
         lines += transfers.describe_services(view, "stop while the data is replaced")

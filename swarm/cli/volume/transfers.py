@@ -15,14 +15,12 @@ from swarm.cli.service.plan import EXIT_CHANGES
 from swarm.cli.service.wait import explain_interrupt, new_display
 from swarm.client import Client
 from swarm.client.operations.transfers import (
-    NOUN_BY_KIND,
     describe_activity,
-    describe_transfer,
     find_running,
-    name_volumes,
     wait_for_restart,
     wait_for_transfer,
 )
+from swarm.model.transfers import describe_transfer, kind_name, name_volumes
 from swarm.model.units import NS_PER_MS, format_duration, human_size, join_names, truncate_id
 
 node_flag = click.option(
@@ -45,11 +43,11 @@ def cancel_transfers(client: Client, request: api.CreateTransferRequest, *, plan
         raise CliError("--cancel needs the name of a volume", EXIT_USAGE)
     views = find_running(client, request)
     if not views:
-        noun = NOUN_BY_KIND[request.kind]
+        noun = kind_name(api.Transfer(kind=request.kind))
         raise CliError(f"No {noun} of {request.volume} is running. See `swarmctl volume ls`.")
     for view in views:
         client.transfers.cancel(view.transfer.id)
-        click.echo(f"Cancelled the {describe_transfer(view)}.")
+        click.echo(f"Cancelled the {describe_transfer(view.transfer)}.")
         if view.transfer.by_drain:
             end = f"swarmctl node update --availability active {view.hostname}"
             print_warnings([f"The drain will try again. To end the drain, run `{end}`."])
@@ -73,13 +71,13 @@ def run_transfer(
     """Start a transfer, and wait until it has ended and the services that it stopped run again."""
     view = client.transfers.create(request)
     if detach:
-        click.echo(f"Started the {describe_transfer(view)}. {_describe_controls(view)}")
+        click.echo(f"Started the {describe_transfer(view.transfer)}. {_describe_controls(view)}")
         return
     display = new_display(quiet=quiet)
     try:
         view = wait_for_transfer(client, view.transfer.id, lambda now: show_transfer(display, now))
     except KeyboardInterrupt:
-        click.echo(f"The {describe_transfer(view)} continues. {_describe_controls(view)}")
+        click.echo(f"The {describe_transfer(view.transfer)} continues. {_describe_controls(view)}")
         raise
     click.echo(describe_result(view))
     print_warnings(filter(None, [view.transfer.warning]))
@@ -88,7 +86,7 @@ def run_transfer(
 
 
 def show_transfer(display: ProgressDisplay, view: api.TransferView) -> None:
-    activity = f"{describe_transfer(view)}: {describe_activity(view)}"
+    activity = f"{describe_transfer(view.transfer)}: {describe_activity(view)}"
     display.update_copy(activity, view.progress.done_bytes, view.progress.total_bytes)
 
 
@@ -121,7 +119,7 @@ def describe_services(view: api.TransferView, what_happens: str) -> list[str]:
 
 
 def _describe_controls(view: api.TransferView) -> str:
-    noun, name = NOUN_BY_KIND[view.transfer.kind], name_volumes(view.transfer.volumes[:1])
+    noun, name = kind_name(view.transfer), name_volumes(view.transfer.volumes[:1])
     node = f" --node {view.hostname}" if view.hostname else ""
     return (
         f"Follow it with `swarmctl volume ls`, or cancel it with "

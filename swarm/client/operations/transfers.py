@@ -13,16 +13,11 @@ from swarm.client import Client, NotFoundError, SwarmError
 from swarm.client.operations.convergence import QUICK_VERIFY_S, wait_for_services
 from swarm.client.operations.service_states import get_existing
 from swarm.model.modes import is_job
-from swarm.model.units import join_names, truncate_id
+from swarm.model.transfers import describe_transfer
+from swarm.model.volumes import is_anonymous_name
 
 # Progress is never stored, so no watch reports it.
 _POLL_S = 0.25
-_ANONYMOUS_NAME_LENGTH = 64
-NOUN_BY_KIND = {
-    api.TRANSFER_KIND_BACKUP: "backup",
-    api.TRANSFER_KIND_RESTORE: "restore",
-    api.TRANSFER_KIND_MOVE: "move",
-}
 _ACTIVITY_BY_PHASE = {
     api.TRANSFER_PHASE_WAITING: "waiting",
     api.TRANSFER_PHASE_PREPARING: "preparing",
@@ -58,9 +53,9 @@ def wait_for_transfer(
 def check_succeeded(view: api.TransferView) -> None:
     """Raise SwarmError if the transfer has failed or was cancelled."""
     if view.transfer.cancelled:
-        raise SwarmError(f"The {describe_transfer(view)} was cancelled.")
+        raise SwarmError(f"The {describe_transfer(view.transfer)} was cancelled.")
     if view.transfer.error:
-        raise SwarmError(f"The {describe_transfer(view)} failed: {view.transfer.error}")
+        raise SwarmError(f"The {describe_transfer(view.transfer)} failed: {view.transfer.error}")
 
 
 def wait_for_restart(
@@ -88,8 +83,8 @@ def find_running(client: Client, request: api.CreateTransferRequest) -> list[api
     """Return the unfinished transfers that have the request's kind, volume and node."""
 
     def is_named(name: str) -> bool:
-        is_anonymous = len(name) == _ANONYMOUS_NAME_LENGTH
-        return name.startswith(request.volume) if is_anonymous else name == request.volume
+        is_prefix = is_anonymous_name(name) and name.startswith(request.volume)
+        return is_prefix or name == request.volume
 
     return [
         view
@@ -121,22 +116,9 @@ class DrainMoves:
         return views
 
 
-def describe_transfer(view: api.TransferView) -> str:
-    """Return a text such as "move of shop_data"."""
-    return f"{NOUN_BY_KIND[view.transfer.kind]} of {name_volumes(view.transfer.volumes)}"
-
-
 def describe_activity(view: api.TransferView) -> str:
     """Return what a running transfer does now, such as "uploading"."""
     if view.waits_for:
         return f"waits for {view.waits_for}"
     is_copying = view.transfer.phase == api.TRANSFER_PHASE_COPYING
     return (is_copying and view.progress.activity) or _ACTIVITY_BY_PHASE[view.transfer.phase]
-
-
-def name_volumes(names: Iterable[str]) -> str:
-    return join_names([_shorten(name) for name in names])
-
-
-def _shorten(name: str) -> str:
-    return truncate_id(name) if len(name) == _ANONYMOUS_NAME_LENGTH else name

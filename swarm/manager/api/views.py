@@ -6,6 +6,7 @@ from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.scheduler.explain import why_unfit
 from swarm.manager.core.state_machine import ManagerCore
 from swarm.manager.core.store import Store, View, is_down, redacted
+from swarm.manager.core.transfers.drains import find_unmoved
 from swarm.manager.core.volumes.records import records_of_task
 from swarm.manager.manager import Manager
 from swarm.model.modes import desired_tasks, is_job
@@ -15,9 +16,11 @@ from swarm.model.tasks import is_desired_running
 
 def node_view(node: api.Node, manager: Manager) -> api.NodeView:
     member = _member_of(manager.store, node.id)
-    if member is None:
-        return api.NodeView(node=node)
-    return api.NodeView(node=node, manager=manager_view(member, manager))
+    return api.NodeView(
+        node=node,
+        manager=None if member is None else manager_view(member, manager),
+        volumes_to_move=sorted(row.name for row in find_unmoved(manager.store, node)),
+    )
 
 
 def manager_view(member: api.Member, manager: Manager) -> api.ManagerView:

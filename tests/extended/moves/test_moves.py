@@ -110,9 +110,10 @@ def test_drain_takes_the_database_and_its_reader_along() -> None:
         reader = "--mount src=db_data,dst=/data,readonly --constraint node.role==worker"
         lab.swarmctl(f"service create -q --name reader {reader} {flags} {IMAGE}")
         # This service has data on the node, but no task.
-        idle = f"--mount src=idle,dst=/data --constraint node.hostname=={home.name}"
+        on_home = f"node.hostname=={home.name}"
+        idle = f"--mount src=idle,dst=/data --constraint {on_home}"
         lab.swarmctl(f"service create -q --name idle {idle} {flags} {IMAGE}")
-        lab.swarmctl(f"service update -q --replicas 0 --constraint-rm {idle.split()[-1]} idle")
+        lab.swarmctl(f"service update -q --replicas 0 --constraint-rm {on_home} idle")
         home.shell(f"head -c 1G /dev/urandom >{find_volume(lab, 'db_data').mountpoint}/other")
         drain = f"node update --availability drain {home.name}"
         assert "--move-volumes" in refusal_of(lab, f"{drain} --max-unavailable 1")

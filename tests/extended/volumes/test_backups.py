@@ -26,22 +26,20 @@ from tests.support.volumes.transfers import (
     needs_copy_programs,
     refusal_of,
 )
-from tests.support.waiting import until
+from tests.support.waiting import WAIT_S, until
 
 pytestmark = [needs_copy_programs, pytest.mark.timeout(600)]
 on_both_runtimes = pytest.mark.parametrize("runtime", ["oci", "docker"])
 
 BACKUPS = 10
-# The scheduled backups of this service are never due during a test.
-LABELS = "--label swarm.backup=offsite --label 'swarm.backup.schedule=0 0 29 2 *'"
+FREEZERS = ("cgroup.freeze", "freezer.state")
 
 
 def start_database(lab: Lab, s3: S3) -> Database:
     lab.swarmctl(target_command(lab, "offsite", s3.location))
     database = Database(lab)
-    database.create_service()
+    database.create_service("--label swarm.backup=offsite --label swarm.backup.schedule=manual")
     database.fill()
-    lab.swarmctl(f"service update -q {LABELS.replace('--label', '--label-add')} db")
     return database
 
 
@@ -144,15 +142,21 @@ def kill_agent_during_pause(database: Database) -> None:
     lab = database.lab
     (task,) = lab.wait_for_tasks("db", 1)
     (agent,) = task.node.find_processes(AGENT)
-    group = (task.process / "cgroup").read_text().rpartition("::")[2].strip()
-    (freeze,) = Path("/sys/fs/cgroup").glob(f"**/{Path(group).name}/cgroup.freeze")
+    # The group has one of these files, depending on the version of cgroups.
+    name = (task.process / "cgroup").read_text().rpartition("/")[2].strip()
+    groups = Path("/sys/fs/cgroup").rglob(name)
+    files = [one for group in groups for one in group.glob("*freeze*") if one.name in FREEZERS]
+
+    def is_paused() -> bool:
+        return any(file.read_text() in ("1\n", "FROZEN\n") for file in files)
+
     lab.client.transfers.create(api.CreateTransferRequest(volume="db_data"))
-    deadline = time.monotonic() + 60
-    while freeze.read_text() == "0\n":
+    deadline = time.monotonic() + WAIT_S
+    while not is_paused():
         assert time.monotonic() < deadline, "The task was never paused."
         time.sleep(0.001)
     task.node.shell(f"kill -KILL {agent.name}")
-    until(lambda: freeze.read_text() == "0\n", timeout_s=5, saying="the task resumes in max-pause")
+    until(lambda: not is_paused(), timeout_s=5, saying="the task resumes within max-pause")
 
 
 def test_backups_survive_faults(database: tuple[Database, S3], tmp_path: Path) -> None:

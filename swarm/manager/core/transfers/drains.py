@@ -25,11 +25,7 @@ def move_next_group(ctx: PassContext, node_id: str) -> int | None:
     for row in view.find(api.Transfer, by_involved_node, node_id):
         if row.kind != api.TRANSFER_KIND_BACKUP and row.node_id == node_id and not has_ended(row):
             return None
-    failed_ns_by_name = {
-        row.name: _failed_at_ns(view, row)
-        for row in records.active_on_node(view, node_id)
-        if records.holds_data(row) and has_data_to_copy(view, row)
-    }
+    failed_ns_by_name = {row.name: _failed_at_ns(view, row) for row in find_unmoved(view, node)}
     if not failed_ns_by_name:
         return None
     name = min(sorted(failed_ns_by_name), key=failed_ns_by_name.__getitem__)
@@ -47,6 +43,12 @@ def move_next_group(ctx: PassContext, node_id: str) -> int | None:
     transfer.to_node_id = choose_destination(view, ctx.scheduler.nodes, transfer)
     ctx.draft.create(transfer)
     return None
+
+
+def find_unmoved(view: View, node: api.Node) -> list[api.VolumeRecord]:
+    """Return the records of the volumes that the node's drain has yet to move."""
+    rows = records.active_on_node(view, node.id) if node.spec.drain.move_volumes else ()
+    return [row for row in rows if records.holds_data(row) and has_data_to_copy(view, row)]
 
 
 def _failed_at_ns(view: View, record: api.VolumeRecord) -> int:
