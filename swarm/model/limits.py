@@ -251,6 +251,10 @@ IMAGE_VOLUMES_MAX = 100
 IMAGES_PER_ARCHIVE_MAX = 1_000
 # An image can make runc wait forever, and only a few containers start at the same time.
 CONTAINER_START_S_MAX = 60
+# swarm.snapshot.before may write a large dump, but must not block the later backups forever.
+SNAPSHOT_COMMAND_S_MAX = 3600
+# Only the newest backups of a repository are listed, so that the list fits into one message.
+LISTED_BACKUPS_MAX = 5_000
 # The output of ps(1) includes command lines, and a container can have gigabytes of them.
 PROCESS_LIST_BYTES_MAX = 16 << 20
 

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Literal, NamedTuple, Protocol, 
 
 from swarm import api
 from swarm.model.containers import SHORT_ID_LENGTH
+from swarm.worker.runtime.pauses import Pauses
 from swarm.worker.runtime.volumes import Volumes
 
 if TYPE_CHECKING:
@@ -519,6 +520,11 @@ class Runtime(Protocol):
         return Volumes()
 
     @property
+    def pauses(self) -> Pauses:
+        """A driver with volumes overrides this, and marks its methods with `between_pauses`."""
+        return Pauses()
+
+    @property
     def oci_program(self) -> str:
         """The OCI runtime in which buildah and its steps run."""
         return "runc"
@@ -596,14 +602,17 @@ class Runtime(Protocol):
         ...
 
     async def list(self) -> list[Found]:
-        """Return the containers that belong to this cluster and node."""
+        """Return the containers that belong to this cluster and node.
+
+        Resume the containers that an earlier agent has left paused.
+        """
         ...
 
     def health(self, task_id: str) -> AsyncIterator[Health]:
         """Yield the task's current health, then every change until the task exits.
 
         A task without a health check yields only NONE. The process and oci drivers run the checks
-        only while this iterator is consumed.
+        only while this iterator is consumed. A pause never makes a task unhealthy.
         """
         ...
 

@@ -34,23 +34,39 @@ _READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
 
 
 def main() -> None:
-    """List the changed files, and print their total size. The arguments are flags."""
+    """Measure the volume or list its changes, and print numbers. The arguments are flags."""
     flags = sys.argv[1:]
     try:
-        changed = find_changes(trusts_ctime="trust-ctime" in flags, is_last="last" in flags)
-        total_bytes = 0
-        with open(f"{WORK}/{CHANGED}", "wb") as listed:
-            for path, size in changed:
-                listed.write(path + b"\0")
-                total_bytes += size
-                if "update-copy" in flags:
-                    update_copy(path, size)
+        numbers = _measure() if "measure" in flags else [_list_changes(flags)]
     except OSError as error:
         sys.exit(str(error))
-    sys.stdout.write(f"{total_bytes}\n")
+    sys.stdout.writelines(f"{number}\n" for number in numbers)
 
 
-def find_changes(*, trusts_ctime: bool, is_last: bool) -> Iterator[tuple[bytes, int]]:
+def _measure() -> list[int]:
+    """Return the total size of the files, and the disk space that they use."""
+    size_bytes = used_bytes = 0
+    for _, found in _walk_files(is_live=True):
+        links = max(found.st_nlink, 1)
+        size_bytes += found.st_size // links
+        used_bytes += found.st_blocks * 512 // links
+    return [size_bytes, used_bytes]
+
+
+def _list_changes(flags: list[str]) -> int:
+    """Write the list of the changed files, and return their total size."""
+    total_bytes = 0
+    changed = _find_changes(trusts_ctime="trust-ctime" in flags, is_last="last" in flags)
+    with open(f"{WORK}/{CHANGED}", "wb") as listed:
+        for path, size in changed:
+            listed.write(path + b"\0")
+            total_bytes += size
+            if "update-copy" in flags:
+                _update_copy(path, size)
+    return total_bytes
+
+
+def _find_changes(*, trusts_ctime: bool, is_last: bool) -> Iterator[tuple[bytes, int]]:
     """Yield the relative path and size of each changed regular file, and write the new stamps."""
     known = _read_stamps()
     device = os.stat(VOLUME).st_dev
@@ -127,7 +143,7 @@ def _open_file(path: bytes) -> int | None:
     return None
 
 
-def update_copy(path: bytes, size: int) -> None:
+def _update_copy(path: bytes, size: int) -> None:
     """Give a changed file's copy the same contents, or leave no copy, so that rsync makes one."""
     *parents, name = path.split(b"/")
     is_large = size >= _SMALL_BYTES

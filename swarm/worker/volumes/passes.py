@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from typing import NamedTuple
 
 from swarm.worker.runtime.mounts import file_system_type
 from swarm.worker.volumes import changes
@@ -14,6 +15,12 @@ from swarm.worker.volumes.sandbox import Sandbox, python_command
 RSYNC_FLAGS = ("-aHAXS", "--numeric-ids", "--delete", "--modify-window=-1")
 # On other file systems, such as tmpfs, a write through mmap may never change the ctime.
 _EXACT_CTIME = ("ext4", "xfs", "btrfs")
+
+
+class VolumeSize(NamedTuple):
+    size_bytes: int = 0
+    # The disk space of the files, which is less than their size if they have holes.
+    used_bytes: int = 0
 
 
 async def list_changes(volume: Path, work: Path, *, is_last: bool, copy: Path | None = None) -> int:
@@ -31,13 +38,21 @@ async def list_changes(volume: Path, work: Path, *, is_last: bool, copy: Path | 
         fills=[copy] if copy else [],
         is_urgent=is_last,
     )
-    command = python_command(changes.__name__, *(flag for flag in flags if flags[flag]))
+    return (await _run_changes(sandbox, *(flag for flag in flags if flags[flag])))[0]
+
+
+async def measure_volume(volume: Path) -> VolumeSize:
+    return VolumeSize(*await _run_changes(Sandbox({changes.VOLUME: volume}), "measure"))
+
+
+async def _run_changes(sandbox: Sandbox, *flags: str) -> list[int]:
+    command = python_command(changes.__name__, *flags)
     output: list[bytes] = []
     exit_code, errors = await sandbox.run(command, on_output=output.append)
     if exit_code:
         reason = errors[-1] if errors else f"exit code {exit_code}"
-        raise StepFailed(f"Can't read the changed files of the volume: {reason}")
-    return int(output[0])
+        raise StepFailed(f"Can't read the volume's files: {reason}")
+    return [*map(int, output)]
 
 
 def finish_pass(work: Path) -> None:

@@ -71,6 +71,7 @@ class Sandbox:
     writable: Mapping[str, Path] = field(default_factory=dict[str, Path])
     env: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
     has_network: bool = False
+    hostname: str = "swarm"
     # The program gets these file descriptors under the same numbers.
     pass_fds: Sequence[int] = ()
     # The program is ended if the disk of one of these folders has only its reserve left.
@@ -169,7 +170,8 @@ class Sandbox:
     def _build_command(self, program: str, arguments: Sequence[str]) -> list[str]:
         return [
             find_program("bwrap"), "--die-with-parent", "--unshare-pid", "--unshare-ipc",
-            "--unshare-uts", *(() if self.has_network else ["--unshare-net"]), "--cap-drop", "ALL",
+            "--unshare-uts", "--hostname", self.hostname,
+            *(() if self.has_network else ["--unshare-net"]), "--cap-drop", "ALL",
             *(word for name in _CAPABILITIES for word in ("--cap-add", f"CAP_{name}")),
             *(word for mount in self._list_mounts(program) for word in mount),
             "--remount-ro", "/", "--chdir", "/", "--", program, *arguments,

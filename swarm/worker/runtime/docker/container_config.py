@@ -22,6 +22,8 @@ from swarm.worker.runtime.task_files import MountedFile
 ADDRESS_LABEL = "swarm.task.address"
 # This label lists a task's ports, because Podman reports exposed ports only on its own networks.
 PORTS_LABEL = "swarm.task.ports"
+# The names of the volumes that the container can write to, separated by spaces.
+VOLUMES_LABEL = "swarm.written-volumes"
 
 
 def container_config(

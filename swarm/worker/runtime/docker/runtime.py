@@ -22,12 +22,13 @@ from swarm import api
 from swarm.host.uninterrupted import uninterrupted
 from swarm.model.docker.versions import PLATFORM_NAME
 from swarm.model.reference import is_demo
+from swarm.model.volumes import writable_sources
 from swarm.worker.actions import CONTAINER_ACTIONS, count_health_check
 from swarm.worker.runtime import port
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, ensure_probe_image, run_probe
 from swarm.worker.runtime.docker import state
-from swarm.worker.runtime.docker.container_config import container_config
+from swarm.worker.runtime.docker.container_config import VOLUMES_LABEL, container_config
 from swarm.worker.runtime.docker.contents import DockerContents, request_engine
 from swarm.worker.runtime.docker.engine_networks import EngineNetworks
 from swarm.worker.runtime.docker.errors import (
@@ -48,10 +49,12 @@ from swarm.worker.runtime.docker.volumes import DockerVolumes
 from swarm.worker.runtime.measured import find_group, measure_container
 from swarm.worker.runtime.mounts import container_mounts, volume_names
 from swarm.worker.runtime.oci.cgroup import default_pids_limit
+from swarm.worker.runtime.pauses import Freezer, PauseFailed, Pauses, between_pauses
 from swarm.worker.runtime.task_files import MountedFile, TaskFiles
 
 SOCKETS = ("/var/run/docker.sock", "/run/podman/podman.sock")
 RECONNECT_S = 1.0
+HEALTH_POLL_S = 1.0
 REMOVAL_POLL_S = 0.1
 REMOVAL_WAIT_S = 10.0
 # How long to buffer a task's initial output while we wait for a client to attach.
@@ -102,6 +105,15 @@ class DockerRuntime(port.Runtime):
         self._data_folders: Sequence[Path] = ()
         # Connections opened before a task starts, so that its first client misses no output.
         self._held: dict[str, DockerAttachment] = {}
+        self._written_volumes_by_task: dict[str, Sequence[str]] = {}
+        self._pauses = Pauses(
+            Freezer(
+                scratch / "paused",
+                lambda task_id: self._written_volumes_by_task.get(task_id, ()),
+                self._find_writers,
+                self._socket_path,
+            )
+        )
 
     @classmethod
     def from_config(cls, config: port.RuntimeConfig) -> Self:
@@ -133,6 +145,10 @@ class DockerRuntime(port.Runtime):
     @property
     def volumes(self) -> DockerVolumes:
         return DockerVolumes(self._docker, self._identity, self._scratch / "volumes")
+
+    @property
+    def pauses(self) -> Pauses:
+        return self._pauses
 
     @property
     def data_folders(self) -> Sequence[Path]:
@@ -200,6 +216,7 @@ class DockerRuntime(port.Runtime):
         # Make volume names unique per node, because nodes on one machine share a Docker daemon.
         mounts = container_mounts(run, shown.get("Config") or {}, node=str(self._scratch))
         run = run.with_mounts(mounts)
+        self._written_volumes_by_task[run.task_id] = writable_sources(mounts, api.MOUNT_TYPE_VOLUME)
         async with AsyncExitStack() as locked:
             # Docker fails if it fills an empty volume for two containers at once (moby#43068).
             for name in sorted(set(volume_names(mounts))):
@@ -226,6 +243,11 @@ class DockerRuntime(port.Runtime):
         mounts = await self._subpaths.provide(run, image)
         mounts += await asyncio.to_thread(list_read_only_submounts, mounts)
         config = container_config(run.with_mounts(mounts), self._identity, files, image)
+        # Docker's own list of mounts doesn't name the volumes of subpaths.
+        if volumes := self._written_volumes_by_task[run.task_id]:
+            config["Labels"][VOLUMES_LABEL] = " ".join(volumes)
+        else:
+            config["Labels"].pop(VOLUMES_LABEL, None)
         if pids_limit := default_pids_limit():
             config["HostConfig"].setdefault("PidsLimit", pids_limit)
         return config
@@ -264,6 +286,7 @@ class DockerRuntime(port.Runtime):
         if found["State"]["Status"] == "created":
             await self._connect_container(run, found["Id"])
 
+    @between_pauses
     async def start(self, task_id: str) -> port.Started:
         container = await self._get_container(task_id)
         attach_first = self._unstarted.pop(task_id, None)
@@ -357,6 +380,7 @@ class DockerRuntime(port.Runtime):
                 # Docker may be restarting while the container keeps running.
                 await asyncio.sleep(RECONNECT_S)
 
+    @between_pauses
     async def stop(self, task_id: str, signal: str = "", grace_s: float = 10.0) -> None:
         async with engine_errors(f"stop task {task_id}"):
             container = await self._find_container(task_id)
@@ -380,6 +404,7 @@ class DockerRuntime(port.Runtime):
         except TimeoutError:
             return
 
+    @between_pauses
     async def signal(self, task_id: str, signal: str = "") -> None:
         container = await self._get_container(task_id)
         if not signal:
@@ -387,6 +412,7 @@ class DockerRuntime(port.Runtime):
         async with engine_errors(f"signal task {task_id}"):
             await container.kill(signal=signal)
 
+    @between_pauses
     async def remove(self, task_id: str) -> None:
         async with engine_errors(f"remove task {task_id}"):
             deadline = time.monotonic() + REMOVAL_WAIT_S
@@ -409,6 +435,7 @@ class DockerRuntime(port.Runtime):
         self._started.pop(task_id, None)
         self._counted_checks.pop(task_id, None)
         self._unstarted.pop(task_id, None)
+        self._written_volumes_by_task.pop(task_id, None)
         await self._release_held(task_id)
         await asyncio.to_thread(self._files.remove, task_id)
 
@@ -436,13 +463,31 @@ class DockerRuntime(port.Runtime):
                     raise
                 task = state.parse_container(shown)
                 self._container_ids[task.task_id] = container.id
+                volumes = task.labels.get(VOLUMES_LABEL, "").split()
+                self._written_volumes_by_task[task.task_id] = volumes
                 found.append(task)
+            await self._pauses.resume_forgotten()
         return found
+
+    async def _find_writers(self, volumes: frozenset[str]) -> list[str]:
+        async with engine_errors("list containers"):
+            return [
+                container.id
+                for container in await self._list_containers([VOLUMES_LABEL])
+                if container["State"] in state.RUNNING
+                and volumes.intersection(container["Labels"][VOLUMES_LABEL].split())
+            ]
+
+    def _socket_path(self) -> str:
+        scheme, _, path = engine_url(self._host).partition("://")
+        if scheme != "unix":
+            raise PauseFailed("swarmd can pause tasks only if it reaches Docker by a Unix socket.")
+        return path
 
     async def health(self, task_id: str) -> AsyncIterator[port.Health]:
         container = await self._get_container(task_id)
         last: port.HealthStatus | None = None
-        events = ["health_status", "die", "destroy"]
+        events = ["health_status", "die", "destroy", "unpause"]
         if self._counts_checks:
             # Docker sends `health_status` only after a change, but `exec_die` after every check.
             events.append("exec_die")
@@ -456,13 +501,18 @@ class DockerRuntime(port.Runtime):
                         found = await container.show()
                         self._count_new_checks(task_id, found)
                         health = state.parse_health(found)
+                        if is_stale := state.is_unhealthy_from_pause(found, last):
+                            health = port.Health(last or state.health_before_pause(found))
                         if health.status is not last:
                             last = health.status
                             yield health
                         if health.status is port.HealthStatus.NONE or not found["State"]["Running"]:
                             return
-                        if not await response.content.readline():
-                            break
+                        # Docker sends no event if the task now becomes unhealthy for real.
+                        with suppress(TimeoutError):
+                            async with asyncio.timeout(HEALTH_POLL_S if is_stale else None):
+                                if not await response.content.readany():
+                                    break
             except DockerError as error:
                 if error.status == 404:
                     return
@@ -523,6 +573,7 @@ class DockerRuntime(port.Runtime):
     async def measure_storage(self) -> port.Storage:
         return await self.images.measure_storage({v.name for v in await self.volumes.on_disk()})
 
+    @between_pauses
     async def exec(self, task_id: str, options: port.ExecOptions) -> port.ExecProcess:
         async with engine_errors(f"run a command in task {task_id}"):
             command = await self._create_exec(task_id, options)
@@ -534,6 +585,7 @@ class DockerRuntime(port.Runtime):
                 await process.resize(*options.size)
         return process
 
+    @between_pauses
     async def exec_detached(self, task_id: str, options: port.ExecOptions) -> None:
         async with engine_errors(f"run a command in task {task_id}"):
             await (await self._create_exec(task_id, options)).start(detach=True)

@@ -8,6 +8,7 @@ from typing import Any
 from swarm.model.networks import HOST
 from swarm.worker.runtime.docker.container_config import ADDRESS_LABEL, PORTS_LABEL
 from swarm.worker.runtime.docker.logs import unix_ns
+from swarm.worker.runtime.monitored.healthcheck import DEFAULT_RETRIES
 from swarm.worker.runtime.port import (
     LOOPBACK,
     TASK_LABEL,
@@ -91,6 +92,27 @@ def parse_health(shown: dict[str, Any]) -> Health:
     output = str(checks[-1].get("Output", "")).strip() if checks else ""
     streak = int(state.get("FailingStreak", 0))
     return Health(HealthStatus(status), streak, output[:OUTPUT_CHARACTERS_MAX])
+
+
+def is_unhealthy_from_pause(shown: dict[str, Any], previous: HealthStatus | None) -> bool:
+    """Return True if Docker calls the container unhealthy, although its checks don't justify that.
+
+    Docker does this from a pause until the next check passes, and forgets the start period.
+    """
+    health = parse_health(shown)
+    if health.status is not HealthStatus.UNHEALTHY:
+        return False
+    check: dict[str, Any] = shown["Config"].get("Healthcheck") or {}
+    if health.failing_streak < (check.get("Retries") or DEFAULT_RETRIES):
+        return True
+    checked_ns = max(map(unix_ns, parse_check_results(shown)), default=0)
+    age_ns = checked_ns - unix_ns(shown["State"]["StartedAt"])
+    return previous is HealthStatus.STARTING and age_ns < check.get("StartPeriod", 0)
+
+
+def health_before_pause(shown: dict[str, Any]) -> HealthStatus:
+    has_passed = 0 in parse_check_results(shown).values()
+    return HealthStatus.HEALTHY if has_passed else HealthStatus.STARTING
 
 
 def parse_check_results(shown: dict[str, Any]) -> dict[str, int]:

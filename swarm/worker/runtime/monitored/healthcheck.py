@@ -81,10 +81,12 @@ async def watch_health(
     run: Check,
     ended: Callable[[], Awaitable[Exit]],
     shell: tuple[str, ...] = SHELL,
+    count_pauses: Callable[[], Awaitable[int]] = lambda: asyncio.sleep(0, 0),
 ) -> AsyncIterator[Health]:
     """Yield STARTING and then every change of health, until `ended()` returns.
 
-    After an agent restart, a check that is overdue runs immediately.
+    After an agent restart, a check that is overdue runs immediately. `count_pauses` waits while
+    the task is paused. A check that overlaps with a pause and fails doesn't count.
     """
     if check is None:
         yield Health(HealthStatus.NONE)
@@ -102,10 +104,13 @@ async def watch_health(
             done, _ = await asyncio.wait({end}, timeout=pause_ns / 1e9)
             if done:
                 return
+            pauses = await count_pauses()
             before, began_ns = state.status, time.time_ns()
             exit_code, output = await _run_once(run, argv, timeout_s)
             if end.done():
                 return
+            if exit_code and await count_pauses() != pauses:
+                continue
             count_health_check(exit_code)
             state.record_result(exit_code, began_ns)
             if state.status is not before:

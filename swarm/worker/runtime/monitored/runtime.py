@@ -22,6 +22,7 @@ from swarm.worker.runtime.monitored.options import stop_signal_number
 from swarm.worker.runtime.monitored.spawner import Spawner
 from swarm.worker.runtime.monitored.subprocess_exec import run_check
 from swarm.worker.runtime.monitored.task_dir import TaskDir, TaskProcess
+from swarm.worker.runtime.pauses import between_pauses
 from swarm.worker.runtime.port import (
     Attachment,
     ContainerState,
@@ -124,6 +125,7 @@ class MonitoredRuntime(Runtime):
         await self._end_leftovers(task)
         return task.write_lost() if task.exists() else Exit(None, 0, False, "the task was removed")
 
+    @between_pauses
     async def stop(self, task_id: str, signal: str = "", grace_s: float = 10.0) -> None:
         """Signal the task, kill it after the grace period, and wait for it to exit."""
         task = self.task_dir(task_id)
@@ -202,6 +204,7 @@ class MonitoredRuntime(Runtime):
         """Return the disk space of a task. This call blocks."""
         return TaskSpace(tree_bytes(task.path))
 
+    @between_pauses
     async def signal(self, task_id: str, signal: str = "") -> None:
         task = self.task_dir(task_id)
         number = _signal_number(task, signal)
@@ -227,6 +230,7 @@ class MonitoredRuntime(Runtime):
         )
 
     async def list(self) -> list[Found]:
+        await self.pauses.resume_forgotten()
         found: list[Found] = []
         for task in self.task_dirs():
             state = task.state()
@@ -249,7 +253,7 @@ class MonitoredRuntime(Runtime):
             return await run_check(await self._start_check(task_id, command))
 
         async for health in healthcheck.watch_health(
-            check, started.started_at_ns, once, lambda: self.wait(task_id), shell
+            check, started.started_at_ns, once, lambda: self.wait(task_id), shell, lambda: self.pauses.count_pauses(task_id)
         ):
             yield health
 

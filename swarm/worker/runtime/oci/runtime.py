@@ -20,6 +20,7 @@ from swarm.model.docker.codec import from_json
 from swarm.model.docker.json_values import ApiError
 from swarm.model.limits import CONTAINER_START_S_MAX
 from swarm.model.reference import is_demo
+from swarm.model.volumes import writable_sources
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.builtin_images.demo import ensure_demo_image
 from swarm.worker.runtime.builtin_images.probe import PROBE_TIMEOUT_S, ensure_probe_image, run_probe
@@ -39,6 +40,7 @@ from swarm.worker.runtime.oci.network import OciNetworks
 from swarm.worker.runtime.oci.root import unmount
 from swarm.worker.runtime.oci.volume_mounts import VolumeMounts
 from swarm.worker.runtime.oci.volumes import OciVolumes
+from swarm.worker.runtime.pauses import Freezer, Pauses, between_pauses
 from swarm.worker.runtime.port import (
     LOOPBACK,
     Capabilities,
@@ -58,6 +60,7 @@ from swarm.worker.runtime.port import (
     TaskRun,
     TaskSpace,
 )
+from swarm.worker.runtime.processes import is_alive
 from swarm.worker.runtime.task_files import TaskFiles
 
 PROGRAMS = ("runc", "crun")
@@ -97,6 +100,9 @@ class OciRuntime(MonitoredRuntime):
         self._files = TaskFiles(identity.cluster_id, identity.node_id)
         self._preparing: dict[str, asyncio.Lock] = {}
         self._demo = asyncio.Lock()
+        self._pauses = Pauses(
+            Freezer(state_dir / "paused", self._written_volumes, self._find_writers, self._runc_argv)
+        )
 
     @classmethod
     def from_config(cls, config: RuntimeConfig) -> Self:
@@ -110,6 +116,10 @@ class OciRuntime(MonitoredRuntime):
     @property
     def volumes(self) -> OciVolumes:
         return self._volumes
+
+    @property
+    def pauses(self) -> Pauses:
+        return self._pauses
 
     @property
     def oci_program(self) -> str:
@@ -215,6 +225,7 @@ class OciRuntime(MonitoredRuntime):
             threads = self._volume_mounts.threads if may_hang else None
             await asyncio.get_running_loop().run_in_executor(threads, build, mounts)
 
+    @between_pauses
     async def start(self, task_id: str) -> Started:
         task = self.task_dir(task_id)
 
@@ -312,6 +323,20 @@ class OciRuntime(MonitoredRuntime):
                 users.setdefault(name, []).append(task.task_id)
         return users
 
+    def _written_volumes(self, task_id: str) -> Sequence[str]:
+        return (self.task_dir(task_id).read_run() or {}).get("written_volumes", ())
+
+    async def _find_writers(self, volumes: frozenset[str]) -> list[str]:
+        def is_writer(task: TaskDir) -> bool:
+            if volumes.isdisjoint(self._written_volumes(task.task_id)):
+                return False
+            started = task.read_started()
+            return is_alive(started.process) if started else self.is_running(task.task_id)
+
+        return await asyncio.to_thread(
+            lambda: [task.task_id for task in self.task_dirs() if is_writer(task)]
+        )
+
     def _measure_tasks(self, pid_by_task: Mapping[str, int]) -> dict[str, Stats]:
         return {
             task_id: stats
@@ -330,12 +355,14 @@ class OciRuntime(MonitoredRuntime):
         )
         return Storage(await asyncio.to_thread(self._images.measure_layers), sizes)
 
+    @between_pauses
     async def exec(self, task_id: str, options: ExecOptions) -> ExecProcess:
         return await execution.start_exec(self._exec_target(task_id), options)
 
     async def _start_check(self, task_id: str, command: tuple[str, ...]) -> ExecProcess:
         return await execution.start_check(self._exec_target(task_id), command)
 
+    @between_pauses
     async def exec_detached(self, task_id: str, options: ExecOptions) -> None:
         await execution.start_detached(self._exec_target(task_id), options)
 
@@ -373,6 +400,7 @@ def _run_record(run: TaskRun, image: dict[str, Any]) -> dict[str, Any]:
         "command": main_command(run, image),
         "host_pid": run.container.host_pid,
         "volumes": volume_names(run.container.mounts),
+        "written_volumes": writable_sources(run.container.mounts, api.MOUNT_TYPE_VOLUME),
         "owns_volume": any(
             mount.type == api.MOUNT_TYPE_VOLUME and not mount.source
             for mount in run.container.mounts

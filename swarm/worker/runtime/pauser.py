@@ -1,0 +1,108 @@
+"""The process that pauses containers, and resumes them in time even if the agent dies.
+
+Its arguments are the longest pause in seconds, the engine as JSON, and the containers. The engine
+is the command of an OCI runtime, or the path of Docker's socket. The process prints one line of
+JSON when the containers are paused. It resumes them when stdin ends, and prints another line.
+With "resume" in place of the seconds, it only resumes the containers.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+
+_ENGINE_TIMEOUT_S = 60.0
+_ERROR_LENGTH_MAX = 300
+
+Engine = list[str] | str
+
+
+def main() -> None:
+    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.SIG_IGN)
+    seconds, engine, *containers = sys.argv[1:]
+    # Each container has a thread, so that a container that hangs keeps no other one paused.
+    with ThreadPoolExecutor(2 * len(containers)) as threads:
+        if seconds == "resume":
+            for container in containers:
+                threads.submit(_resume, json.loads(engine), container)
+        else:
+            _pause_all(threads, json.loads(engine), containers, float(seconds))
+
+
+def _pause_all(
+    threads: ThreadPoolExecutor, engine: Engine, containers: list[str], max_s: float
+) -> None:
+    released, expired = threading.Event(), threading.Event()
+    began = time.monotonic()
+
+    def resume_later(container: str, pausing: Future[str]) -> str:
+        error = pausing.result()
+        if not released.wait(began + max_s - time.monotonic()):
+            expired.set()
+        # A pause that has failed may still have frozen some processes.
+        resume_error = _resume(engine, container)
+        return "" if error else resume_error
+
+    pausing = {each: threads.submit(_pause, engine, each) for each in containers}
+    resuming = {each: threads.submit(resume_later, each, pausing[each]) for each in containers}
+    _print_line(errors=_collect_errors(pausing))
+    sys.stdin.read()
+    released.set()
+    errors = _collect_errors(resuming)
+    _print_line(errors=errors, expired=expired.is_set(), seconds=time.monotonic() - began)
+
+
+def _collect_errors(results: dict[str, Future[str]]) -> dict[str, str]:
+    return {container: error for container, result in results.items() if (error := result.result())}
+
+
+def _print_line(**fields: object) -> None:
+    with suppress(BrokenPipeError):
+        os.write(sys.stdout.fileno(), json.dumps(fields).encode() + b"\n")
+
+
+def _pause(engine: Engine, container: str) -> str:
+    return _ask_engine(engine, container, "pause", "pause")
+
+
+def _resume(engine: Engine, container: str) -> str:
+    return _ask_engine(engine, container, "resume", "unpause")
+
+
+def _ask_engine(engine: Engine, container: str, oci_verb: str, docker_verb: str) -> str:
+    """Return "" if the engine has done it, and otherwise the reason."""
+    try:
+        if isinstance(engine, str):
+            error = _post(engine, f"/containers/{container}/{docker_verb}")
+        else:
+            command = [*engine, oci_verb, container]
+            ended = subprocess.run(
+                command, capture_output=True, timeout=_ENGINE_TIMEOUT_S, check=False
+            )
+            error = (ended.stderr or b"no reason given") if ended.returncode else b""
+    except (OSError, subprocess.TimeoutExpired) as failure:
+        return str(failure)
+    return " ".join(error.decode(errors="replace").split())[:_ERROR_LENGTH_MAX]
+
+
+def _post(socket_path: str, path: str) -> bytes:
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.settimeout(_ENGINE_TIMEOUT_S)
+        connection.connect(socket_path)
+        connection.sendall(f"POST {path} HTTP/1.0\r\nContent-Length: 0\r\n\r\n".encode())
+        with connection.makefile("rb") as answer:
+            head, _, body = answer.read().partition(b"\r\n\r\n")
+    return b"" if head.split()[1:2] == [b"204"] else body.strip() or b"no reason given"
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,203 @@
+"""The steps that back up volumes and download a backup (decision 61)."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import time
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
+
+from swarm import api
+from swarm.host.background import cancel_and_wait
+from swarm.host.trees import remove_tree
+from swarm.host.uninterrupted import uninterrupted
+from swarm.images.room import room_bytes
+from swarm.model.limits import SNAPSHOT_COMMAND_S_MAX
+from swarm.model.units import NS_PER_SECOND, human_size
+from swarm.model.volumes import describe_volume
+from swarm.worker.runtime.port import ExecOptions, Runtime, RuntimeFailed, RuntimeRefused
+from swarm.worker.volumes.outcome import ReportProgress, StepFailed
+from swarm.worker.volumes.passes import measure_volume
+from swarm.worker.volumes.restic import VOLUMES, Restic
+from swarm.worker.volumes.sandbox import printable
+from swarm.worker.volumes.snapshot import Snapshot, take_snapshot
+
+_PROGRESS_S = 0.5
+_OUTPUT_BYTES_MAX = 300
+_START_TIMEOUT_S = 5.0  # A cancelled backup waits this long for the command `after` to start.
+
+
+async def back_up(
+    step: api.BackUpStep,
+    restic: Restic,
+    folder_by_volume: Mapping[str, Path],
+    work: Path,
+    runtime: Runtime,
+    hostname: str,
+    progress: ReportProgress,
+) -> api.StepResult:
+    """Take a snapshot below `work`, upload it, and expire old backups. Raise StepFailed."""
+    warnings: list[str] = []
+    # No task is paused for a backup that can't be uploaded.
+    await restic.check_access()
+    async with _temporary_path(work / "snapshot") as into, AsyncExitStack() as commands:
+        await commands.enter_async_context(_run_commands(step, runtime, warnings, progress))
+        snapshot = Snapshot(folder_by_volume, time.time_ns())
+        if step.max_pause_ns:
+            sizes = [await measure_volume(folder) for folder in folder_by_volume.values()]
+            total_bytes = sum(size.used_bytes for size in sizes)
+            async with _report_growth(work, "taking a snapshot", total_bytes, progress):
+                snapshot = await take_snapshot(
+                    folder_by_volume, into, runtime.pauses, step.max_pause_ns / NS_PER_SECOND
+                )
+            await commands.aclose()
+        folders = snapshot.folder_by_volume
+        backup = await restic.upload(
+            folders,
+            {name: await measure_volume(folder) for name, folder in folders.items()},
+            api.VolumeBackup(taken_at_ns=snapshot.taken_at_ns, series=step.series, hostname=hostname),
+            progress,
+        )
+    result = api.StepResult(backup=backup, paused_ns=snapshot.paused_ns)
+    try:
+        progress("expiring old backups", 0, 0)
+        await restic.expire(backup, step.keep)
+    except StepFailed as error:
+        warnings.append(f"Old backups weren't expired. {error}")
+    if step.check:
+        try:
+            progress("checking the repository", 0, 0)
+            await restic.check()
+            result.checked = True
+        except StepFailed as error:
+            warnings.append(f"The repository's check has failed. {error}")
+    result.warning = " ".join(warnings)
+    return result
+
+
+async def download(
+    step: api.DownloadStep, restic: Restic, staging: Sequence[Path], progress: ReportProgress
+) -> None:
+    """Replace each staging folder with its source in the backup. Raise StepFailed."""
+    short_id, parent = step.backup.id[:8], staging[0].parent
+    size_by_volume = (await restic.find_backup(step.backup.id)).size_by_volume
+    for source in set(step.sources) - size_by_volume.keys():
+        raise StepFailed(f"Backup {short_id} doesn't have {describe_volume(source)}.")
+    with_holes = await restic.restores_holes()
+    sizes = [size_by_volume[source] for source in step.sources]
+    needed_bytes = sum(size.used_bytes if with_holes else size.size_bytes for size in sizes)
+    for folder in staging:
+        await _remove(folder)
+    async with _temporary_path(parent / ".download") as private:
+        if needed_bytes > (room := room_bytes(parent)):
+            raise StepFailed(
+                f"Backup {short_id} needs {human_size(needed_bytes)}, but the node's disk has room "
+                f"for only {human_size(room)}. Free some space there, or restore to another node."
+            )
+        # The backup chooses the modes in `target`, and may have setuid programs and devices.
+        private.mkdir(mode=0o700)
+        (target := private / "target").mkdir()
+        async with _report_growth(parent, "downloading", needed_bytes, progress):
+            await restic.restore(step.backup.id, step.sources, target, with_holes=with_holes)
+        volumes = target / VOLUMES.lstrip("/")
+        for source, folder in zip(step.sources, staging, strict=True):
+            if any(path.is_symlink() or not path.is_dir() for path in (volumes, volumes / source)):
+                raise StepFailed(f"Backup {short_id} has no folder for {describe_volume(source)}.")
+            (volumes / source).rename(folder)
+
+
+@asynccontextmanager
+async def _run_commands(
+    step: api.BackUpStep, runtime: Runtime, warnings: list[str], progress: ReportProgress
+) -> AsyncGenerator[None]:
+    """Run the command `before`, then the block, and then `after` even if either has failed."""
+    if not step.task_id:
+        if step.before:
+            warnings.append("swarm.snapshot.before didn't run, because no task was running.")
+        yield
+        return
+
+    async def run(label: str, command: str) -> None:
+        if command:
+            progress(f"running swarm.snapshot.{label}", 0, 0)
+            if reason := await _run_in_task(runtime, step.task_id, command):
+                raise StepFailed(f"The command in swarm.snapshot.{label} has failed ({reason}).")
+
+    is_cancelled = False
+    try:
+        await run("before", step.before)
+        yield
+    except asyncio.CancelledError:
+        is_cancelled = True
+        raise
+    finally:
+        try:
+            if not is_cancelled:
+                await run("after", step.after)
+            elif step.after:
+                with suppress(RuntimeFailed, RuntimeRefused, TimeoutError):
+                    starting = runtime.exec_detached(step.task_id, _in_shell(step.after))
+                    await asyncio.wait_for(starting, _START_TIMEOUT_S)
+        except StepFailed as error:
+            warnings.append(str(error))
+
+
+def _in_shell(command: str) -> ExecOptions:
+    return ExecOptions(("/bin/sh", "-c", command))
+
+
+async def _run_in_task(runtime: Runtime, task_id: str, command: str) -> str:
+    """Run a shell command, and return "" or the reason why it has failed."""
+    errors = b""
+    try:
+        async with (
+            asyncio.timeout(SNAPSHOT_COMMAND_S_MAX),
+            AsyncExitStack() as opened,
+        ):
+            process = await runtime.exec(task_id, _in_shell(command))
+            opened.push_async_callback(process.close)
+            async for chunk in process.output():
+                if chunk.stream == "stderr":
+                    errors = (errors + chunk.data)[-_OUTPUT_BYTES_MAX:]
+            exit_code = await process.wait()
+    except TimeoutError:
+        return f"it took more than {SNAPSHOT_COMMAND_S_MAX} s"
+    except (RuntimeFailed, RuntimeRefused) as error:
+        return str(error)
+    return f"exit code {exit_code}: {printable(errors)}".rstrip(": ") if exit_code else ""
+
+
+@asynccontextmanager
+async def _temporary_path(path: Path) -> AsyncGenerator[Path]:
+    """Delete whatever is at the path, both before and after the block."""
+    await _remove(path)
+    try:
+        yield path
+    finally:
+        await _remove(path)
+
+
+async def _remove(folder: Path) -> None:
+    await uninterrupted(asyncio.to_thread(remove_tree, folder))
+
+
+@asynccontextmanager
+async def _report_growth(
+    folder: Path, activity: str, total_bytes: int, progress: ReportProgress
+) -> AsyncGenerator[None]:
+    """Estimate progress from the use of the folder's disk. restic 0.14 reports none in a restore."""
+    before = shutil.disk_usage(folder).used
+
+    async def report() -> None:
+        while True:
+            grown_bytes = shutil.disk_usage(folder).used - before
+            progress(activity, max(0, min(grown_bytes, total_bytes)), total_bytes)
+            await asyncio.sleep(_PROGRESS_S)
+
+    reporting = asyncio.create_task(report())
+    try:
+        yield
+    finally:
+        await cancel_and_wait(reporting)

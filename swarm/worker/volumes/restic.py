@@ -1,0 +1,363 @@
+"""Runs restic on one repository, in the sandbox (decision 61). It needs restic 0.14 or later."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import time
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol
+
+from swarm import api
+from swarm.model.limits import LISTED_BACKUPS_MAX
+from swarm.worker.volumes import s3
+from swarm.worker.volumes.outcome import ReportProgress, StepFailed
+from swarm.worker.volumes.passes import VolumeSize
+from swarm.worker.volumes.programs import find_program
+from swarm.worker.volumes.sandbox import Ended, OnLine, Sandbox, printable
+
+# A backup has each volume in a folder below this one.
+VOLUMES = "/volumes"
+_RESTIC, _CACHE, _TARGET = "/restic", "/cache", "/target"
+_SFTP_REPOSITORY = "sftp:node:/repository"
+_EXIT_INCOMPLETE = 3
+_CHECKED_PART = "5%"
+# restic calls a lock stale if it has this hostname and its process is gone. Each sandbox counts
+# PIDs from 1. So a command runs with PID 3, and `unlock` runs where PID 3 has already ended.
+_AS_PID_3 = ("sh", "-c", '"$@"; exit', "sh", _RESTIC)
+_AFTER_PID_3 = ("sh", "-c", '(:); exec "$@"', "sh", _RESTIC)
+
+_VOLUME_PATH = re.compile(rf"{VOLUMES}/([a-zA-Z0-9][a-zA-Z0-9_.-]{{0,254}})")
+_BACKUP_ID = re.compile("[0-9a-f]{64}")
+_SIZES = re.compile(r"(\d{1,18})/(\d{1,18})")
+_TEXT_LENGTH_MAX = 255
+# These are the words of restic, of its libraries, and of the common S3 servers.
+_RETRY = re.compile(r"(\w+\(.*?\)) returned error, retrying after \S+ (.*)")
+_MISSING = re.compile(
+    "config file.*((specified key|specified bucket|file) does not exist|no such file)"
+    "|repository does not exist"
+)
+_WRONG_PASSWORD = re.compile("wrong password or no key found")
+_LOCKED = re.compile("repository is already locked.*")
+_FULL = re.compile(
+    "no space left|quota|insufficient storage|storage ?full|minimum free|no (writable|free) volume",
+    re.IGNORECASE,
+)
+_DENIED = re.compile("access denied|access key|signature|forbidden", re.IGNORECASE)
+_FATAL = re.compile("Fatal: .*")
+
+
+class Pipe(Protocol):
+    """A connection to a node's sftp-server, with the command by which restic can use it."""
+
+    @property
+    def fd(self) -> int: ...
+
+    @property
+    def command(self) -> str: ...
+
+
+class StoredBackup(NamedTuple):
+    backup: api.VolumeBackup
+    size_by_volume: Mapping[str, VolumeSize]
+
+
+class _MissingRepository(StepFailed):
+    pass
+
+
+class _WrongPassword(StepFailed):
+    pass
+
+
+class Restic:
+    """One repository. All methods raise StepFailed, and can be cancelled and repeated.
+
+    `open_pipe` connects to the node of a "node:" target. The node's id marks its locks. restic
+    keeps encrypted files below the folder `cache`, which `upload`, `expire` and `check` need.
+    """
+
+    def __init__(
+        self,
+        repository: api.Repository,
+        open_pipe: Callable[[], AbstractAsyncContextManager[Pipe]],
+        node_id: str,
+        cache: Path | None = None,
+    ) -> None:
+        self._repository = repository
+        self._open_pipe = open_pipe
+        self._node_id = node_id
+        self._cache = cache / "restic" if cache else None
+        self._name = f"{repository.target_name}/{repository.name}"
+
+    async def prepare_repository(self, key: str) -> None:
+        """Create the repository if it is missing, and make sure that `key` opens it."""
+        try:
+            await self._run("cat", "config", "--no-lock", password=key)
+        except _MissingRepository:
+            await self._run("init")
+        except _WrongPassword:
+            pass
+        else:
+            return
+        await self._run("key", "add", stdin=f"{key}\n".encode())
+
+    async def read_backups(self, *, create: bool = False) -> list[api.VolumeBackup]:
+        """Return the backups, oldest first. A missing repository has none."""
+        try:
+            found = await self._list_backups()
+        except _MissingRepository:
+            if create:
+                await self._run("init")
+            return []
+        return [stored.backup for stored in found[-LISTED_BACKUPS_MAX:]]
+
+    async def find_backup(self, backup_id: str) -> StoredBackup:
+        for stored in await self._list_backups(backup_id):
+            if stored.backup.id.startswith(backup_id):
+                return stored
+        raise StepFailed(f"Repository {self._name} has no backup {backup_id[:8]}.")
+
+    async def check_access(self) -> None:
+        """Fail now if the target is unreachable or the password is wrong."""
+        await self._run("cat", "config", "--no-lock")
+
+    async def upload(
+        self,
+        folder_by_volume: Mapping[str, Path],
+        size_by_volume: Mapping[str, VolumeSize],
+        backup: api.VolumeBackup,
+        progress: ReportProgress,
+    ) -> api.VolumeBackup:
+        """Back up the folders with the time, series and hostname of `backup`."""
+        total_bytes = sum(size.size_bytes for size in size_by_volume.values())
+        ids: list[str] = []
+
+        def read_status(line: bytes) -> None:
+            status = _parse_object(line)
+            if "snapshot_id" in status:
+                ids.append(status["snapshot_id"])
+            elif status.get("message_type") == "status":
+                progress("uploading", min(status.get("bytes_done", 0), total_bytes), total_bytes)
+
+        tags = [f"series={backup.series}", _time_tag(backup)]
+        tags += (f"bytes.{name}={size}/{used}" for name, (size, used) in size_by_volume.items())
+        taken_at = datetime.fromtimestamp(backup.taken_at_ns / 1e9, UTC)
+        folders = {f"{VOLUMES}/{name}": folder for name, folder in folder_by_volume.items()}
+        progress("uploading", 0, total_bytes)
+        # Without --force, restic would skip files by their times, which miss writes through mmap.
+        ended = await self._run(
+            "backup", "--json", "--force", f"--host={backup.hostname}", f"--tag={','.join(tags)}",
+            f"--time={taken_at:%Y-%m-%d %H:%M:%S.%f}", *folders,
+            sandbox=Sandbox(read_only=folders), on_output=read_status, allowed=_EXIT_INCOMPLETE,
+        )  # fmt: skip
+        if ended.exit_code or not ids:
+            raise await self._discard_incomplete(ids, ended)
+        return (await self.find_backup(ids[0])).backup
+
+    async def _discard_incomplete(self, ids: Sequence[str], ended: Ended) -> StepFailed:
+        items = (_parse_object(line.encode()).get("item") for line in ended.errors)
+        unread = next(filter(None, items), "some files")
+        text = f"The backup is incomplete, because restic couldn't read {printable(unread.encode())}."
+        try:
+            for backup_id in ids:
+                await self._run("forget", backup_id)
+        except StepFailed:
+            text += f" Don't restore backup {ids[0][:8]}, which couldn't be deleted."
+        return StepFailed(f"{text} If tasks delete files, don't set swarm.snapshot.max-pause to 0.")
+
+    async def expire(self, newest: api.VolumeBackup, keep: Mapping[str, int]) -> None:
+        """Delete the backups of the series of `newest` that no rule keeps, and their data."""
+        if rules := [f"--keep-{rule}={count}" for rule, count in keep.items() if count]:
+            # A node with a wrong clock may have made backups that seem newer than this one.
+            await self._run(
+                "forget", "--prune", f"--tag=series={newest.series}", "--group-by=",
+                f"--keep-tag={_time_tag(newest)}", *rules,
+            )  # fmt: skip
+
+    async def check(self) -> None:
+        """Verify the repository's structure, and a random part of its data."""
+        await self._run("check", f"--read-data-subset={_CHECKED_PART}")
+
+    async def restores_holes(self) -> bool:
+        lines: list[bytes] = []
+        await Sandbox().run(["restic", "restore", "--help"], on_output=lines.append)
+        return any(b"--sparse" in line for line in lines)
+
+    async def restore(
+        self, backup_id: str, volumes: Sequence[str], target: Path, *, with_holes: bool
+    ) -> None:
+        """Write volumes of a backup to `target`/volumes. Nothing in there can be trusted."""
+        # Without a lock, neither a dead node's lock nor read-only keys can prevent a restore.
+        await self._run(
+            "restore", "--no-lock", f"--target={_TARGET}", *(["--sparse"] if with_holes else []),
+            *(f"--include={VOLUMES}/{name}" for name in volumes), backup_id,
+            sandbox=Sandbox(writable={_TARGET: target}, fills=[target]),
+        )  # fmt: skip
+
+    async def _list_backups(self, *ids: str) -> list[StoredBackup]:
+        lines: list[bytes] = []
+
+        def keep_list(line: bytes) -> None:
+            if line.startswith((b"[", b"null")):
+                lines[:] = [line]
+
+        ended = await self._run("snapshots", "--json", "--no-lock", *ids, on_output=keep_list)
+        try:
+            return await asyncio.to_thread(_parse_backups, lines[0])
+        except (LookupError, ValueError, TypeError):
+            raise self._explain(ended.errors or ["its list of backups is invalid"]) from None
+
+    async def _run(
+        self,
+        *arguments: str,
+        sandbox: Sandbox | None = None,
+        password: str = "",
+        stdin: bytes = b"",
+        on_output: OnLine = lambda _: None,
+        allowed: int = 0,
+    ) -> Ended:
+        """Run a command. Raise StepFailed unless its exit code is 0 or `allowed`."""
+        sandbox = self._complete_sandbox(sandbox or Sandbox(), password)
+        ended = await self._run_once(sandbox, [*_AS_PID_3, *arguments], stdin, on_output)
+        if ended.exit_code not in (0, allowed) and any(map(_LOCKED.search, ended.errors)):
+            await self._run_once(sandbox, [*_AFTER_PID_3, "unlock"], b"", lambda _: None)
+            ended = await self._run_once(sandbox, [*_AS_PID_3, *arguments], stdin, on_output)
+        if ended.exit_code not in (0, allowed):
+            raise self._explain(ended.errors or [f"its exit code is {ended.exit_code}"])
+        return ended
+
+    def _complete_sandbox(self, sandbox: Sandbox, password: str) -> Sandbox:
+        repository, cache = self._repository, self._cache
+        location = repository.s3_location.rstrip("/")
+        if cache:
+            cache.mkdir(exist_ok=True)
+        return replace(
+            sandbox,
+            read_only={**sandbox.read_only, _RESTIC: Path(find_program("restic"))},
+            writable={**sandbox.writable, **({_CACHE: cache} if cache else {})},
+            fills=[*sandbox.fills, *([cache] if cache else [])],
+            env={
+                **s3.filter_environment(repository.environment),
+                "RESTIC_REPOSITORY": f"{location}/{repository.name}"
+                if location
+                else _SFTP_REPOSITORY,
+                "RESTIC_PASSWORD": password or repository.password,
+                "RESTIC_CACHE_DIR": _CACHE,
+                "RESTIC_PROGRESS_FPS": "1",
+                "TMPDIR": _CACHE,
+            },
+            has_network=bool(location),
+            hostname=f"swarm-{self._node_id}",
+        )
+
+    async def _run_once(
+        self, sandbox: Sandbox, argv: list[str], stdin: bytes, on_output: OnLine
+    ) -> Ended:
+        first_failure_by_request: dict[str, float] = {}
+
+        def limit_retries(line: bytes) -> None:
+            """Give up on a request that restic would repeat for a quarter of an hour."""
+            if retry := _RETRY.search(printable(line)):
+                request, reason = retry.groups()
+                now = time.monotonic()
+                is_old = now - first_failure_by_request.setdefault(request, now) > s3.OUTAGE_S_MAX
+                if is_old or _FULL.search(reason) or _DENIED.search(reason):
+                    raise self._explain([reason])
+
+        argv = argv if self._cache else [*argv, "--no-cache"]
+        if self._repository.s3_location:
+            running = sandbox.run(argv, stdin=stdin, on_output=on_output, on_error=limit_retries)
+            return await s3.while_reachable(self._repository, running)
+        async with self._open_pipe() as pipe:
+            return await replace(sandbox, pass_fds=[pipe.fd]).run(
+                [*argv, f"--option=sftp.command={pipe.command}"],
+                stdin=stdin,
+                on_output=on_output,
+                on_error=limit_retries,
+            )
+
+    def _explain(self, errors: Sequence[str]) -> StepFailed:
+        """Turn restic's last lines into an error for the user."""
+        target = self._repository.target_name
+        secrets = (self._repository.password, *self._repository.environment.values())
+        lines = [_parse_object(line.encode()).get("message") or line for line in errors]
+
+        def quote(pattern: re.Pattern[str]) -> str:
+            text = next((printable(line.encode()) for line in lines if pattern.search(line)), "")
+            # A short value would also hide parts of ordinary words.
+            for secret in (each for each in secrets if len(each) >= 8):
+                text = text.replace(secret, "***")
+            return text.removeprefix("Fatal: ").rstrip(".")
+
+        if quote(_WRONG_PASSWORD):
+            return _WrongPassword(
+                f"The password of backup target {target} doesn't open repository {self._name}. "
+                "Add the target again, with the password that the backups were made with."
+            )
+        if reason := quote(_LOCKED):
+            return StepFailed(
+                f"Another restic uses repository {self._name} ({reason}). Try again later. The "
+                "lock of a restic that was killed ends after 30 minutes."
+            )
+        # Other lines name the files of a volume, and these names can have any words.
+        lines = [line for line in lines if f"{VOLUMES}/" not in line] or lines
+        if reason := quote(_DENIED):
+            return StepFailed(
+                f"Backup target {target} refuses access ({reason}). Check the keys in its "
+                "--env-file, and their rights."
+            )
+        if quote(_MISSING):
+            return _MissingRepository(f"Repository {self._name} doesn't exist.")
+        if reason := quote(_FULL):
+            return StepFailed(
+                f"Backup target {target} is full ({reason}). Free some space there, or keep fewer "
+                "backups with the label swarm.backup.keep."
+            )
+        reason = quote(_FATAL) or quote(re.compile(re.escape(lines[-1])))
+        return StepFailed(f"restic has failed on repository {self._name}: {reason}.")
+
+
+def _time_tag(backup: api.VolumeBackup) -> str:
+    return f"time={backup.taken_at_ns // 1_000_000_000}"
+
+
+def _parse_object(line: bytes) -> dict[str, Any]:
+    """Return the JSON object in a line, or an empty one. restic also prints plain text."""
+    # restic 0.14 begins a status line with a terminal's control sequence.
+    with suppress(ValueError):
+        return json.loads(line[line.index(b"{") :])
+    return {}
+
+
+def _parse_backups(listed: bytes) -> list[StoredBackup]:
+    found = filter(None, map(_parse_backup, json.loads(listed) or ()))
+    return sorted(found, key=lambda stored: stored.backup.taken_at_ns)
+
+
+def _parse_backup(shown: dict[str, Any]) -> StoredBackup | None:
+    """Return None for a snapshot of restic that is invalid or holds no volumes."""
+    tags: list[str] = shown.get("tags") or []
+    value_by_tag = {name: value for name, _, value in (tag.partition("=") for tag in tags)}
+    size_by_volume: dict[str, VolumeSize] = {}
+    for path in filter(None, map(_VOLUME_PATH.fullmatch, shown.get("paths") or ())):
+        sizes = _SIZES.fullmatch(value_by_tag.get(f"bytes.{path[1]}", ""))
+        size_by_volume[path[1]] = VolumeSize(*map(int, sizes.groups() if sizes else ()))
+    try:
+        backup = api.VolumeBackup(
+            id=shown["id"],
+            taken_at_ns=round(datetime.fromisoformat(shown["time"]).timestamp() * 1e6) * 1000,
+            volumes=sorted(size_by_volume),
+            size_bytes=sum(size.size_bytes for size in size_by_volume.values()),
+            series=printable(value_by_tag.get("series", "").encode())[:_TEXT_LENGTH_MAX],
+            hostname=printable(shown.get("hostname", "").encode())[:_TEXT_LENGTH_MAX],
+        )
+    except ValueError:
+        return None
+    is_valid = size_by_volume and _BACKUP_ID.fullmatch(backup.id)
+    return StoredBackup(backup, size_by_volume) if is_valid else None

@@ -1,0 +1,102 @@
+"""Copies volumes as they are at one instant, with a short pause of their tasks (decision 61)."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import math
+import os
+import time
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from swarm.host.background import cancel_and_wait
+from swarm.model.volumes import describe_volume
+from swarm.worker.runtime.pauses import PauseFailed, Pauses
+from swarm.worker.volumes.changes import COPY, VOLUME
+from swarm.worker.volumes.outcome import StepFailed
+from swarm.worker.volumes.passes import RSYNC_FLAGS, finish_pass, list_changes
+from swarm.worker.volumes.sandbox import Sandbox, disk_full
+
+# rsync exits with these codes if files have changed or vanished while it was reading them.
+_RSYNC_PARTIAL = (23, 24)
+
+
+class Snapshot(NamedTuple):
+    folder_by_volume: Mapping[str, Path]
+    taken_at_ns: int
+    paused_ns: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class _Copy:
+    name: str
+    volume: Path
+    folder: Path
+    work: Path
+
+    async def make_pass(self, *, is_last: bool) -> None:
+        await list_changes(self.volume, self.work, is_last=is_last, copy=self.folder)
+        sandbox = Sandbox(
+            {VOLUME: self.volume}, {COPY: self.folder}, fills=[self.folder], is_urgent=is_last
+        )
+        # In the first pass, rsync would copy a clone again whose file has changed since.
+        flags = (*RSYNC_FLAGS, *(() if is_last else ["--ignore-existing"]))
+        exit_code, errors = await sandbox.run(["rsync", *flags, f"{VOLUME}/", f"{COPY}/"])
+        if any(os.strerror(errno.ENOSPC) in line for line in errors):
+            raise disk_full(self.folder)
+        if exit_code and (is_last or exit_code not in _RSYNC_PARTIAL):
+            reason = errors[0] if errors else f"rsync's exit code is {exit_code}"
+            raise StepFailed(f"Can't copy {describe_volume(self.name)}: {reason}")
+        # After a failed read, rsync may leave a wrong copy of a file. It gives that copy an mtime
+        # of 0, so the last pass replaces it.
+        finish_pass(self.work)
+
+
+async def take_snapshot(
+    folder_by_volume: Mapping[str, Path], into: Path, pauses: Pauses, max_pause_s: float
+) -> Snapshot:
+    """Copy the volumes into the new folder `into`, which the caller must delete in any case.
+
+    The copies hold what killing all tasks at one instant would leave. Otherwise raise StepFailed.
+    """
+    into.mkdir(mode=0o700)
+    copies = [
+        _Copy(name, volume, into / "copies" / name, into / "work" / name)
+        for name, volume in folder_by_volume.items()
+    ]
+    for copy in copies:
+        copy.folder.mkdir(parents=True)
+        copy.work.mkdir(parents=True)
+        await copy.make_pass(is_last=False)
+    try:
+        async with pauses.pause_writers(folder_by_volume, max_pause_s) as pause:
+            taken_at_ns = time.time_ns()
+            # The pass continues after the pause has expired, to find out how long it takes.
+            failure = await _make_last_passes(copies)
+    except PauseFailed as error:
+        raise StepFailed(str(error)) from None
+    if pause.expired:
+        raise StepFailed(
+            f"The snapshot needs a pause of {pause.seconds:.1f} s, but the tasks were resumed "
+            f"after {max_pause_s:g} s. Set the label swarm.snapshot.max-pause="
+            f"{math.ceil(2 * pause.seconds)}s, or keep the volumes on XFS or btrfs. You can also "
+            "write a dump with swarm.snapshot.before, and set swarm.snapshot.max-pause=0."
+        )
+    if failure is not None:
+        raise failure
+    folders = {copy.name: copy.folder for copy in copies}
+    return Snapshot(folders, taken_at_ns, int(pause.seconds * 1e9))
+
+
+async def _make_last_passes(copies: list[_Copy]) -> StepFailed | None:
+    passes = [asyncio.create_task(copy.make_pass(is_last=True)) for copy in copies]
+    try:
+        await asyncio.gather(*passes)
+    except StepFailed as error:
+        return error
+    finally:
+        await cancel_and_wait(*passes)
+    return None
