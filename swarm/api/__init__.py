@@ -21,6 +21,7 @@ from swarm.api.v1.logs_pb2 import *
 from swarm.api.v1.managers_pb2 import *
 from swarm.api.v1.network_pb2 import *
 from swarm.api.v1.node_pb2 import *
+from swarm.api.v1.pipe_pb2 import *
 from swarm.api.v1.problem_pb2 import *
 from swarm.api.v1.raft_pb2 import *
 from swarm.api.v1.registry_pb2 import *

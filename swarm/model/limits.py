@@ -58,6 +58,12 @@ WAITING_REQUESTS_PER_NODE_MAX = 60
 OPEN_SESSIONS_PER_NODE_MAX = 4
 # An agent may still be opening a stream for `attach` or `exec` after the client has left.
 SPARE_ATTACH_STREAMS_PER_NODE_MAX = 4
+# Each pipe runs a program. A node has two transfers, and a manager also lists backups for users.
+PIPES_PER_NODE_MAX = 8
+# The receiving agent handles a chunk of a pipe in well under a millisecond.
+PIPE_CHUNK_BYTES_MAX = 256 << 10
+# A node whose disk is full still takes this much through a pipe, which suffices for restic's locks.
+FULL_TARGET_BYTES_MAX = 1 << 20
 
 
 # Anybody can connect to the join port. Each connection carries one call at a time.

@@ -44,6 +44,8 @@ class StateFolder:
         self.worker = folder / "worker"
         # The oci runtime keeps its named volumes in this folder.
         self.volumes = self.worker / "runtime" / "oci" / "volumes"
+        # The repositories of a "node:" backup target are in this folder.
+        self.backups = self.worker / "backups"
         self.images = self.worker / "images"
         self.lock = KeyLock(folder)
         self._path = folder / "node.json"
@@ -116,7 +118,7 @@ class StateFolder:
         shutil.rmtree(self.raft, ignore_errors=True)
 
     def forget_all(self) -> None:
-        """Delete the cluster's files but keep volume data and named images, as Docker does.
+        """Delete the cluster's files but keep volumes, their backups and named images.
 
         node.json is renamed first, so that a node never starts from half-deleted state.
         """
@@ -124,13 +126,13 @@ class StateFolder:
             self._path.rename(self._forgotten)
         shutil.rmtree(self.raft, ignore_errors=True)
         # Other files go first, because the images' index needs room on the disk.
-        _remove_except([self.volumes, self.images], self.worker)
+        _remove_except([self.volumes, self.backups, self.images], self.worker)
         try:
             has_images = leave_cluster(Layout(self.images))
         except (OSError, *MALFORMED) as error:
             has_images = isinstance(error, OSError)  # `init` and `join` try again.
         if not has_images:
-            _remove_except([self.volumes], self.worker)
+            _remove_except([self.volumes, self.backups], self.worker)
         self.lock.remove_lock()
         self._forgotten.unlink(missing_ok=True)
 

@@ -37,6 +37,7 @@ from swarm.worker.runtime.mounts import check_required, local_folders, writable_
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused, TaskRun
 from swarm.worker.session import ManagerStreams, OpenChannel
 from swarm.worker.vitals import Vitals
+from swarm.worker.volumes.steps import Steps
 
 log = logging.getLogger(__name__)
 
@@ -86,6 +87,7 @@ class AgentDependencies:
     build_networks: BuildNetworks | None = None
     localhost_lock: str = ""
     docker_socket: TaskDockerSocket | None = None
+    steps: Steps | None = None
 
 
 class Agent:
@@ -102,6 +104,7 @@ class Agent:
         self._images = dependencies.images
         self._build_networks = dependencies.build_networks
         self._docker_socket = dependencies.docker_socket
+        self._steps = dependencies.steps
         self._notify = report
         self._loop = asyncio.get_running_loop()
         self._disk = ThreadPoolExecutor(1, "agent-database")
@@ -157,6 +160,8 @@ class Agent:
             self._timer.cancel()
         await self._streams.close(FLUSH_TIMEOUT_S)
         await cancel_and_wait(*self._running)
+        if self._steps is not None:
+            await self._steps.close()
         await self._network.close()
         await self._loop.run_in_executor(self._disk, self._database.close)
         self._disk.shutdown()
@@ -218,6 +223,9 @@ class Agent:
             case _:
                 if isinstance(effect, effects.NetworkEffect):
                     self._network.perform_effect(effect)
+                elif isinstance(effect, effects.StepEffect):
+                    if self._steps is not None:
+                        self._steps.perform_effect(effect)
                 else:
                     self._perform_on_task(effect)
 

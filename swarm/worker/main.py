@@ -58,6 +58,9 @@ from swarm.worker.network.node import choose_fallback, open_router
 from swarm.worker.network.router import Router, remove_router
 from swarm.worker.runtime.port import Identity, Runtime, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import Choice, choose_runtime, explain_choice
+from swarm.worker.volumes.folders import Folders
+from swarm.worker.volumes.serving import VolumeNode
+from swarm.worker.volumes.steps import StepDependencies, Steps
 
 log = logging.getLogger(__name__)
 
@@ -239,6 +242,8 @@ class Process:
         self._choice = choice
         reason = _runtime_reason(config.runtime, choice)
         self._events.write_event(event="runtime", name=choice.runtime.name, reason=reason)
+        folders = Folders(choice.runtime, self._identity)
+        await folders.finish_installs()
         volumes = await choice.runtime.volumes.on_disk()
         core = AgentCore(
             config.node_id, random.Random(), AgentConfig(parallel_prepares=IMAGES_AWAITED)
@@ -251,16 +256,16 @@ class Process:
             choice.runtime,
             lambda: self._bundle,
             self._images_changed,
-            lambda: self._deliver_event(events.VolumesRemoved()),
             Doctor(self._router, core.network.plan, self._request_repair) if self._router else None,
             builds.connect_build if builds else None,
         )
         images.managers = lambda: core.managers
         images.insecure.entries = config.insecure_registries
         disk = DiskSpace(
-            Path(config.state_dir), choice.runtime, images, core.tasks, self._deliver_event
+            Path(config.state_dir), choice.runtime, images, folders, core.tasks, self._deliver_event
         )
         images.server.serve_disk(partial(DiskNode, disk))
+        steps = self._serve_volumes(choice.runtime, folders, images)
         image_port = await images.start(config.listen_host, config.advertise_host)
         dependencies = AgentDependencies(
             node_id=config.node_id,
@@ -283,6 +288,7 @@ class Process:
                 runs_containers=choice.runtime.capabilities.runs_containers,
             ),
             localhost_lock=config.localhost_lock,
+            steps=steps,
         )
         agent = self._agent = Agent(core, dependencies, self._on_notice)
         description = self._describe_node()
@@ -322,6 +328,22 @@ class Process:
             await background.cancel()
             await agent.close()
             await images.close()
+
+    def _serve_volumes(self, runtime: Runtime, folders: Folders, images: NodeImages) -> Steps:
+        dependencies = StepDependencies(
+            runtime=runtime,
+            folders=folders,
+            # This folder is kept when the node leaves its cluster (see `node.state`).
+            backups=Path(self._config.state_dir) / "backups",
+            hostname=self._config.hostname,
+            bundle=lambda: self._bundle,
+            fetch_image=images.fetch_image,
+            deliver=self._deliver_event,
+        )
+        steps = Steps(dependencies)
+        rescan = partial(self._deliver_event, events.VolumesRemoved())
+        images.server.serve_volumes(partial(VolumeNode, runtime, steps, rescan))
+        return steps
 
     def _images_changed(self) -> None:
         self._deliver_event(events.Described(self._describe_node()))

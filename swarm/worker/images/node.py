@@ -57,8 +57,8 @@ _REPLICA_FETCHES_MAX = 4
 class NodeImages:
     """Provides images for this node's tasks, and stores image replicas assigned by managers.
 
-    `changed` is called when the node's image status changes, and `volumes_removed` after a user
-    removes volumes. The image server also exposes the `doctor` diagnostics to managers.
+    `changed` is called when the node's image status changes. The image server also exposes the
+    `doctor` diagnostics to managers.
     """
 
     def __init__(
@@ -69,7 +69,6 @@ class NodeImages:
         runtime: Runtime,
         bundle: Callable[[], NodeBundle],
         changed: Callable[[], None],
-        volumes_removed: Callable[[], None] = lambda: None,
         doctor: Doctor | None = None,
         connect_build: ConnectBuild | None = None,
     ) -> None:
@@ -102,7 +101,6 @@ class NodeImages:
             runtime,
             cluster_id,
             bundle,
-            volumes_removed,
             doctor,
             self.builder,
             self.insecure,
@@ -258,6 +256,13 @@ class NodeImages:
         if not self._runtime.capabilities.has_engine:
             return run.with_image(f"{name}@{digest}")
         return run.with_image(await self.load_into(self._runtime.images, name, digest))
+
+    async def fetch_image(self, reference: str, registry_auth: str) -> None:
+        """Get the image of a task that will come to this node, so that it starts quickly."""
+        run = TaskRun("", "", api.ContainerSpec(image=reference), registry_auth=registry_auth)
+        image = (await self.provide_image(run)).container.image
+        if not is_demo(image):
+            await self._runtime.images.unpack(image)
 
     async def evict_if_damaged(self, reference: str) -> bool:
         """Remove the local copy of an image if it is corrupt, and return True if it was removed.

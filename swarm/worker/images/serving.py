@@ -20,6 +20,7 @@ from swarm.api.v1 import image_pb2_grpc
 from swarm.api.v1.container_pb2_grpc import add_ContainerNodeServicer_to_server
 from swarm.api.v1.disk_pb2_grpc import DiskNodeServicer, add_DiskNodeServicer_to_server
 from swarm.api.v1.network_pb2_grpc import add_NetworkNodeServicer_to_server
+from swarm.api.v1.pipe_pb2_grpc import add_VolumePeerServicer_to_server
 from swarm.api.v1.usage_pb2_grpc import add_TaskNodeServicer_to_server
 from swarm.api.v1.volume_pb2_grpc import add_VolumeNodeServicer_to_server
 from swarm.host.keepalive import SERVER_KEEPALIVE
@@ -49,6 +50,7 @@ from swarm.worker.measuring import Guard, TaskNode
 from swarm.worker.network.doctor import Doctor, NetworkNode
 from swarm.worker.runtime.builtin_images.demo import write_demo_image
 from swarm.worker.runtime.port import PathNotFound, Runtime, RuntimeFailed, RuntimeRefused
+from swarm.worker.volumes.outcome import StepFailed
 from swarm.worker.volumes.serving import VolumeNode
 
 log = logging.getLogger(__name__)
@@ -79,13 +81,17 @@ _ALLOWED: Final = {
     "/swarm.api.v1.NetworkNode/Examine": frozenset({Role.MANAGER}),
     **{f"/swarm.api.v1.DiskNode/{n}": frozenset({Role.MANAGER}) for n in ("Measure", "Prune")},
     "/swarm.api.v1.TaskNode/Measure": frozenset({Role.MANAGER}),
-    **{f"/swarm.api.v1.VolumeNode/{n}": frozenset({Role.MANAGER}) for n in ("List", "Remove")},
+    **{
+        f"/swarm.api.v1.VolumeNode/{n}": frozenset({Role.MANAGER})
+        for n in ("List", "Remove", "Progress", "ReadRepository")
+    },
+    "/swarm.api.v1.VolumePeer/Pipe": _NODES,
 }
 # Managers on other nodes may call these RPCs. Other management RPCs must come from this node.
 # A former manager's certificate is accepted too. Checking a list of current managers wouldn't keep
 # it out, because it knows the root key and can sign a certificate for any node. See SECURITY.md.
 _OF_ANY_MANAGER: Final = frozenset(
-    {"Prune", "Measure", "Examine", "List", "Remove", *_CONTAINER_METHODS}
+    {"Prune", "Measure", "Examine", "List", "Remove", "Progress", *_CONTAINER_METHODS}
 )
 _OPTIONS = (
     ("grpc.max_receive_message_length", 8 << 20),
@@ -104,7 +110,6 @@ class ImageServer:
         runtime: Runtime,
         cluster_id: str,
         bundle: Callable[[], NodeBundle],
-        volumes_removed: Callable[[], None] = lambda: None,
         doctor: Doctor | None = None,
         builder: NodeBuilder | None = None,
         insecure: InsecureRegistries | None = None,
@@ -115,8 +120,6 @@ class ImageServer:
         image_pb2_grpc.add_ImagePeerServicer_to_server(peer, self._server)
         add_TaskNodeServicer_to_server(TaskNode(runtime, guard), self._server)
         add_ContainerNodeServicer_to_server(ContainerNode(runtime, store, guard), self._server)
-        volumes = VolumeNode(runtime, guard, volumes_removed)
-        add_VolumeNodeServicer_to_server(volumes, self._server)
         if doctor is not None:
             add_NetworkNodeServicer_to_server(NetworkNode(doctor, guard), self._server)
         builder = builder or NodeBuilder(runtime)
@@ -127,6 +130,12 @@ class ImageServer:
     def serve_disk(self, new_servicer: Callable[[Guard], DiskNodeServicer]) -> None:
         """Add the service that measures and prunes the disk. Call this before `start`."""
         add_DiskNodeServicer_to_server(new_servicer(self._guard), self._server)
+
+    def serve_volumes(self, new_servicer: Callable[[Guard], VolumeNode]) -> None:
+        """Add the services for volumes and their transfers. Call this before `start`."""
+        servicer = new_servicer(self._guard)
+        add_VolumeNodeServicer_to_server(servicer, self._server)
+        add_VolumePeerServicer_to_server(servicer, self._server)
 
     async def start(self, host: str) -> int:
         """Listen on a free port and return it, or raise RuntimeFailed if `host` isn't local."""
@@ -167,6 +176,8 @@ class _Guard:
             authorize(caller, method, _ALLOWED, cluster_id=self._cluster_id)
             if service == "ImagePeer":
                 self.read_ticket(context)
+            elif service == "VolumePeer":
+                pass  # The node's steps say who may open a pipe.
             elif name not in _OF_ANY_MANAGER and caller.node_id != self._bundle().identity.node_id:
                 raise AccessDenied(f"{caller.who} is not the manager on this node")
             yield
@@ -178,7 +189,7 @@ class _Guard:
             await context.abort(grpc.StatusCode.NOT_FOUND, str(error))
         except RuntimeRefused as error:
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, str(error))
-        except (RuntimeFailed, ImageDamaged) as error:
+        except (RuntimeFailed, ImageDamaged, StepFailed) as error:
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, str(error))
         except OSError as error:
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, error.strerror or str(error))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from pathlib import Path
 
 from swarm import api
 from swarm.model.stacks import ANONYMOUS_LABEL
@@ -36,6 +37,20 @@ class Volumes:
         container uses the volume or is about to.
         """
         return 0
+
+    async def find_spare_folder(self) -> Path | None:
+        """Return a path beside the volumes for copies of them. It must survive `swarm leave`."""
+        return None
+
+    async def inspect(self, name: str) -> api.Volume:
+        """Return a volume's driver, options and folder. If it is missing, so is that folder."""
+        return api.Volume(name=name, driver="local")
+
+    async def register(self, name: str, labels: Mapping[str, str]) -> None:
+        """Make a volume this cluster's. The caller then renames a folder to its mountpoint."""
+
+    async def unregister(self, name: str) -> None:
+        """Stop reporting a volume. The caller has renamed its folder, or has never filled it."""
 
 
 def node_volume(name: str, labels: Mapping[str, str]) -> api.NodeVolume:

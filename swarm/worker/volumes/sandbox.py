@@ -85,6 +85,7 @@ class Sandbox:
         stdin: bytes = b"",
         on_output: OnLine = lambda _: None,
         on_error: OnLine = lambda _: None,
+        line_end: bytes = b"\n",
     ) -> Ended:
         """Run a program to its end, and pass each line of its stdout and stderr to a callback.
 
@@ -102,7 +103,7 @@ class Sandbox:
             process.stdin.write(stdin)
             process.stdin.close()
             readers = (
-                asyncio.create_task(_read_lines(process.stdout, on_output)),
+                asyncio.create_task(_read_lines(process.stdout, on_output, line_end)),
                 asyncio.create_task(_read_lines(process.stderr, keep_error)),
             )
             try:
@@ -187,9 +188,7 @@ class Sandbox:
 
     def _check_disks(self) -> None:
         for folder in self.fills:
-            disk = os.statvfs(folder)
-            lacks_space = shutil.disk_usage(folder).free < reserve_bytes(folder)
-            if lacks_space or disk.f_favail < reserved_inodes(disk.f_files):
+            if is_disk_full(folder):
                 raise disk_full(folder)
 
     async def _watch_disks(self, process: Process) -> None:
@@ -200,6 +199,13 @@ class Sandbox:
             except (StepFailed, OSError):
                 _kill(process)
                 raise
+
+
+def is_disk_full(folder: Path) -> bool:
+    """Return True if the folder's disk has only its reserve left."""
+    disk = os.statvfs(folder)
+    lacks_space = shutil.disk_usage(folder).free < reserve_bytes(folder)
+    return lacks_space or disk.f_favail < reserved_inodes(disk.f_files)
 
 
 def disk_full(folder: Path) -> StepFailed:
@@ -214,11 +220,13 @@ def printable(line: bytes) -> str:
     return "".join(each if each.isprintable() else " " for each in text)
 
 
-async def _read_lines(stream: asyncio.StreamReader, on_line: OnLine) -> None:
+async def _read_lines(stream: asyncio.StreamReader, on_line: OnLine, end: bytes = b"\n") -> None:
     while True:
         try:
-            line = await stream.readline()
-        except ValueError:
+            line = await stream.readuntil(end)
+        except asyncio.IncompleteReadError as error:
+            line = error.partial
+        except asyncio.LimitOverrunError:
             raise StepFailed("A program has written a line that is too long to read.") from None
         if not line:
             return

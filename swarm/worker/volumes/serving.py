@@ -1,20 +1,29 @@
-"""The gRPC service through which managers list and remove this node's volumes."""
+"""The gRPC services through which managers and peers reach this node's volumes."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 
 from swarm import api
+from swarm.api.v1.pipe_pb2_grpc import VolumePeerServicer
 from swarm.api.v1.volume_pb2_grpc import VolumeNodeServicer
+from swarm.host.disk import FatalDiskError
+from swarm.host.uninterrupted import uninterrupted
+from swarm.security.roles import caller_from_auth_context
 from swarm.worker.measuring import Context, Guard
 from swarm.worker.runtime.port import Runtime, RuntimeFailed, RuntimeRefused
+from swarm.worker.volumes.outcome import StepFailed, describe_failure
+from swarm.worker.volumes.steps import Steps
 
 
-class VolumeNode(VolumeNodeServicer):
+class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
     """Serves volume requests, and calls `rescan` when the node's report may be out of date."""
 
-    def __init__(self, runtime: Runtime, guard: Guard, rescan: Callable[[], None]) -> None:
+    def __init__(
+        self, runtime: Runtime, steps: Steps, rescan: Callable[[], None], guard: Guard
+    ) -> None:
+        self._steps = steps
         self._runtime = runtime
         self._rescan = rescan
         self._guard = guard
@@ -25,22 +34,50 @@ class VolumeNode(VolumeNodeServicer):
         async with self._guard(context, "VolumeNode", "List"):
             # A user may deploy right after `volume ls`, and the scheduler needs the same list.
             self._rescan()
-            return api.NodeVolumesResponse(volumes=await self._runtime.volumes.list())
+            volumes = await self._runtime.volumes.list()
+            return api.NodeVolumesResponse(
+                volumes=volumes, kept=await self._steps.folders.list_kept()
+            )
 
     async def Remove(  # type: ignore[override]
         self, request: api.RemoveNodeVolumesRequest, context: Context
     ) -> api.RemoveNodeVolumesResponse:
         async with self._guard(context, "VolumeNode", "Remove"):
+            volumes, folders = self._runtime.volumes, self._steps.folders
             try:
-                removals = await asyncio.gather(*map(self._remove_volume, request.names))
+                removals = await asyncio.gather(
+                    *(_try_removal(name, volumes.remove(name)) for name in request.names),
+                    *(
+                        _try_removal(key, uninterrupted(folders.remove_kept(key)))
+                        for key in request.kept_ids
+                    ),
+                )
             finally:  # Notify the agent of removed volumes even if the gRPC call timed out.
                 self._rescan()
             return api.RemoveNodeVolumesResponse(removals=removals)
 
-    async def _remove_volume(self, name: str) -> api.VolumeRemoval:
-        try:
-            return api.VolumeRemoval(
-                name=name, reclaimed_bytes=await self._runtime.volumes.remove(name)
-            )
-        except (RuntimeFailed, RuntimeRefused) as error:
-            return api.VolumeRemoval(name=name, refusal=str(error))
+    async def Progress(  # type: ignore[override]
+        self, request: api.NodeProgressRequest, context: Context
+    ) -> api.NodeProgressResponse:
+        async with self._guard(context, "VolumeNode", "Progress"):
+            return api.NodeProgressResponse(transfers=self._steps.list_progress())
+
+    async def ReadRepository(  # type: ignore[override]
+        self, request: api.ReadRepositoryRequest, context: Context
+    ) -> api.ReadRepositoryResponse:
+        async with self._guard(context, "VolumeNode", "ReadRepository"):
+            return api.ReadRepositoryResponse(backups=await self._steps.read_repository(request))
+
+    async def Pipe(  # type: ignore[override]
+        self, request_iterator: AsyncIterator[api.PipeRequest], context: Context
+    ) -> None:
+        async with self._guard(context, "VolumePeer", "Pipe"):
+            caller = caller_from_auth_context(context.auth_context())
+            await self._steps.receiver.serve_pipe(caller, aiter(request_iterator), context)
+
+
+async def _try_removal(name: str, removal: Awaitable[int | None]) -> api.VolumeRemoval:
+    try:
+        return api.VolumeRemoval(name=name, reclaimed_bytes=await removal)
+    except (RuntimeFailed, RuntimeRefused, StepFailed, FatalDiskError, OSError) as error:
+        return api.VolumeRemoval(name=name, refusal=describe_failure(error))

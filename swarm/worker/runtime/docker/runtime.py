@@ -19,6 +19,7 @@ from aiodocker.containers import DockerContainer
 from aiodocker.execs import Exec
 
 from swarm import api
+from swarm.host.trees import remove_tree
 from swarm.host.uninterrupted import uninterrupted
 from swarm.model.docker.versions import PLATFORM_NAME
 from swarm.model.reference import is_demo
@@ -132,7 +133,14 @@ class DockerRuntime(port.Runtime):
 
     @property
     def volumes(self) -> DockerVolumes:
-        return DockerVolumes(self._docker, self._identity, self._scratch / "volumes")
+        return DockerVolumes(
+            self._docker, self._identity, self._scratch / "volumes", self._find_root
+        )
+
+    async def _find_root(self) -> Path:
+        if not self._data_folders:
+            await self.ping()
+        return self._data_folders[0]
 
     @property
     def data_folders(self) -> Sequence[Path]:
@@ -205,6 +213,7 @@ class DockerRuntime(port.Runtime):
             for name in sorted(set(volume_names(mounts))):
                 lock = self._lock_by_volume.setdefault(name, asyncio.Lock())
                 await locked.enter_async_context(lock)
+            await self.volumes.renew_moved(volume_names(mounts))
             try:
                 config = await self._build_config(run, files, image)
                 await self._networks.create_networks(run, config)
@@ -557,6 +566,7 @@ class DockerRuntime(port.Runtime):
             # A container that the user has started in Docker may still use the volume.
             with suppress(port.RuntimeRefused):
                 await self.volumes.remove(volume.name)
+        await asyncio.to_thread(remove_tree, await self.volumes.find_spare_folder())
         async with engine_errors("remove the cluster's networks"):
             await self._engine_networks.remove_unused()
         await self.images.remove_added(await self.images.list_added())

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Mapping
+import hashlib
+import os
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any, cast
 
@@ -24,9 +26,19 @@ class DockerVolumes(Volumes):
     Docker sets labels only when it creates a volume, so an existing volume can't be relabelled as
     ours. Instead, the folder `adopted` has a marker file for each volume of another cluster that
     one of our tasks has used. If several nodes share the engine, every volume needs such a marker.
+
+    Docker can't remove a volume while a stopped container refers to it. So a volume that has moved
+    to another node may stay as a name without a folder, and then counts as missing.
     """
 
-    def __init__(self, docker: Docker, identity: Identity, adopted: Path) -> None:
+    def __init__(
+        self,
+        docker: Docker,
+        identity: Identity,
+        adopted: Path,
+        find_root: Callable[[], Awaitable[Path]],
+    ) -> None:
+        self._find_root = find_root
         self._docker = docker
         self._cluster_id = identity.cluster_id
         self._shares_engine = identity.shares_engine
@@ -43,7 +55,8 @@ class DockerVolumes(Volumes):
     async def _list_matching(self, filters: dict[str, list[str]]) -> list[dict[str, Any]]:
         # aiodocker has no type annotations for its volume calls.
         answer = cast("dict[str, Any]", await self._docker.volumes.list(filters=filters))
-        return answer["Volumes"] or []
+        found: list[dict[str, Any]] = answer["Volumes"] or []
+        return await asyncio.to_thread(lambda: [one for one in found if not _has_moved(one)])
 
     async def on_disk(self, names: Collection[str] | None = None) -> list[api.NodeVolume]:
         async with engine_errors("list volumes"):
@@ -92,6 +105,55 @@ class DockerVolumes(Volumes):
                 if error.status != 404:
                     raise
         return None
+
+    async def find_spare_folder(self) -> Path:
+        # Docker would take a folder among its volumes for a volume, and `prune` would delete it.
+        node = hashlib.sha256(os.fsencode(self._adopted)).hexdigest()[:12]
+        return await self._find_root() / f"swarm-spare-{node}"
+
+    async def inspect(self, name: str) -> api.Volume:
+        async with engine_errors(f"inspect volume {name}"):
+            try:
+                volume = await self._docker.volumes.get(name)
+                return _parse_volume(cast("dict[str, Any]", await volume.show()), in_use=False)
+            except DockerError as error:
+                if error.status != 404:
+                    raise
+        folder = await self._find_root() / "volumes" / name / "_data"
+        return api.Volume(name=name, driver="local", mountpoint=str(folder))
+
+    async def register(self, name: str, labels: Mapping[str, str]) -> None:
+        config = {"Name": name, "Labels": {**labels, CLUSTER_LABEL: self._cluster_id}}
+        async with engine_errors(f"create volume {name}"):
+            await self._docker.volumes.create(config)  # pyright: ignore[reportUnknownMemberType]
+            self._adopted.mkdir(parents=True, exist_ok=True)
+            (self._adopted / name).touch()
+
+    async def unregister(self, name: str) -> None:
+        async with engine_errors(f"remove volume {name}"):
+            try:
+                volume = await self._docker.volumes.get(name)
+                await volume.delete()
+            except DockerError as error:
+                if error.status not in (404, 409):
+                    raise
+            (self._adopted / name).unlink(missing_ok=True)
+
+    async def renew_moved(self, names: Collection[str]) -> None:
+        """Give volumes that have moved to another node an empty folder, so that tasks can start."""
+        for name in names:
+            folder = await self._find_root() / "volumes" / name / "_data"
+            if _is_missing(folder):
+                folder.mkdir(mode=0o755)
+
+
+def _has_moved(shown: Mapping[str, Any]) -> bool:
+    return shown["Driver"] == "local" and _is_missing(Path(shown["Mountpoint"]))
+
+
+def _is_missing(folder: Path) -> bool:
+    """Return True if a volume has no folder, and False if swarmd can't see Docker's files."""
+    return os.access(folder.parent, os.X_OK) and not os.path.lexists(folder)
 
 
 def _parse_volume(shown: dict[str, Any], *, in_use: bool) -> api.Volume:

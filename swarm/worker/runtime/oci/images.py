@@ -138,6 +138,9 @@ class OciImages:
         except (ImageDamaged, KeyError, TypeError) as error:
             raise RuntimeRefused(f'image "{reference}" is damaged: {error}', "image") from None
 
+    async def unpack(self, reference: str) -> None:
+        await self.unpack_layers(await self.get_image(reference))
+
     async def unpack_layers(self, image: StoredImage) -> list[Path]:
         """Unpack the image's layers if needed, and return their directories, lowest first.
 

@@ -13,7 +13,7 @@ import socket
 import subprocess
 import tarfile
 import threading
-from collections.abc import Generator, Mapping
+from collections.abc import Collection, Generator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -36,6 +36,8 @@ from swarm.worker.runtime.port import Identity, RuntimeRefused
 _MS_REMOUNT, _MS_REC, _MS_SLAVE = 0x20, 0x4000, 0x80000
 # A volume contains this file while it is being filled with the image's files.
 _COPYING = ".swarm-copying"
+# This file is beside the mount point of a subpath, and names its volume and the subpath.
+_ORIGIN = "origin.json"
 _THREADS_MAX = 32
 # Maps each word of `o` that is a flag of mount(2) to its bit. Other words go to the file system.
 _FLAG_BY_WORD = {
@@ -114,10 +116,25 @@ class VolumeMounts:
         with self._lock_of(self._folder_for(volume.source)), _subpath_errors(volume):
             self._add_user(folder, task_id)
             if target not in read_host_mounts():
+                (folder / _ORIGIN).write_text(json.dumps([str(root), volume.volume_subpath]))
                 _bind_subpath(root, volume.volume_subpath, target)
             if target.is_dir():
                 _fill_if_empty(target, content)
         return target
+
+    def rebind_subpaths(self, roots: Collection[Path]) -> None:
+        """Mount the subpaths of these volumes again, because their folders have been replaced.
+
+        If a subpath is missing now, its task can't start.
+        """
+        for origin in list(self._directory.glob(f"*/{_ORIGIN}")):
+            target = origin.with_name("data")
+            with self._lock_of(origin.parent), suppress(OSError, ValueError, RecursionError):
+                root, subpath = json.loads(origin.read_text())
+                if Path(root) in roots:
+                    unmount(target)
+                    _remove_mount_point(target)
+                    _bind_subpath(Path(root), subpath, target)
 
     def is_user(self, task_id: str) -> bool:
         """Return True if the task has a mounted volume. This doesn't block."""
@@ -134,6 +151,7 @@ class VolumeMounts:
                 with self._lock, suppress(OSError):  # Only empty folders can be removed.
                     user.parent.rmdir()
                     _remove_mount_point(folder / "data")
+                    (folder / _ORIGIN).unlink(missing_ok=True)
                     folder.rmdir()
                     self._directory.rmdir()
 

@@ -8,12 +8,13 @@ import json
 import secrets
 import threading
 import time
-from collections.abc import Callable, Collection, Generator, Sequence
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 from swarm import api
+from swarm.host.disk import make_folder, write_durably
 from swarm.host.trees import remove_tree, tree_bytes
 from swarm.images.layout import replace_file
 from swarm.model.messages import copy_with
@@ -188,6 +189,27 @@ class OciVolumes(Volumes):
             while self._leftovers:
                 await asyncio.to_thread(_delete_folder, self._leftovers.pop())
             return freed
+
+    async def find_spare_folder(self) -> Path:
+        return self.directory / ".spare"
+
+    async def inspect(self, name: str) -> api.Volume:
+        folder = self.directory / name
+        record = await asyncio.to_thread(lambda: self._read_record(name) if folder.exists() else {})
+        options = record.get("options", {})
+        return api.Volume(name=name, driver="local", mountpoint=str(folder), options=options)
+
+    async def register(self, name: str, labels: Mapping[str, str]) -> None:
+        def write_record() -> None:
+            make_folder(self.directory)
+            with self._claiming:
+                record = self._claim_volume(api.Mount(source=name, volume_labels=labels))
+                write_durably(self._record_path(name), json.dumps(record).encode())
+
+        await asyncio.to_thread(write_record)
+
+    async def unregister(self, name: str) -> None:
+        self._record_path(name).unlink(missing_ok=True)
 
     def _in_use(self) -> dict[str, list[str]]:
         users = self._users()

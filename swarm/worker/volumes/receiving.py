@@ -1,0 +1,233 @@
+"""The receiving end of pipes, which runs rsync or sftp-server for another node (decision 62)."""
+
+from __future__ import annotations
+
+import asyncio
+from asyncio.subprocess import Process
+from collections import Counter
+from collections.abc import AsyncIterator, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import grpc
+import grpc.aio
+
+from swarm import api
+from swarm.host.background import cancel_and_wait
+from swarm.host.disk import make_folder
+from swarm.host.uninterrupted import uninterrupted
+from swarm.model.limits import PIPE_CHUNK_BYTES_MAX, PIPES_PER_NODE_MAX
+from swarm.security.certificates import Role
+from swarm.security.roles import Caller
+from swarm.worker.measuring import Context
+from swarm.worker.runtime.oci.root import sync_file_system
+from swarm.worker.volumes import rsync
+from swarm.worker.volumes.folders import Folders, check_name, check_root, fingerprint
+from swarm.worker.volumes.outcome import StepFailed, describe_failure
+from swarm.worker.volumes.sandbox import Sandbox, is_disk_full, printable
+from swarm.worker.volumes.sftp import SFTP_SERVER, SftpWatcher
+
+# A caller has this long to name its program, and to hang up after the program's end.
+_CALLER_TIMEOUT_S = 10.0
+_ERROR_BYTES_MAX = 500
+
+_Requests = AsyncIterator[api.PipeRequest]
+
+
+@dataclass(frozen=True, slots=True)
+class _Permit:
+    """A running step that lets a peer open pipes, and the programs of these pipes."""
+
+    step: api.VolumeStep
+    programs: set[asyncio.Task[api.PipeEnd]] = field(default_factory=set[Any])
+    # Only one rsync at a time may write to the staging folders.
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    def allows(self, node_id: str, request: api.PipeRequest) -> bool:
+        step, served = self.step, self.step.serve_repository
+        if request.HasField("rsync"):
+            asked = (node_id, request.rsync.transfer_id)
+            return step.HasField("receive") and asked == (
+                step.receive.peer_node_id,
+                step.transfer_id,
+            )
+        asked = (node_id, request.repository.target_name, request.repository.repository)
+        return asked == (served.peer_node_id, served.target_name, served.repository)
+
+
+class Receiver:
+    """Accepts pipes. It stores each repository in `backups`/TARGET/REPOSITORY."""
+
+    def __init__(self, folders: Folders, backups: Path) -> None:
+        self._folders = folders
+        self._backups = backups
+        self._permit_by_step_id: dict[str, _Permit] = {}
+        self._pipes_by_node_id = Counter[str]()
+
+    async def permit(self, step: api.VolumeStep) -> None:
+        """Accept the step's peer until this call is cancelled, and then kill its programs."""
+        permit = self._permit_by_step_id[step.id] = _Permit(step)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            del self._permit_by_step_id[step.id]
+            await uninterrupted(cancel_and_wait(*permit.programs))
+
+    async def serve_pipe(self, caller: Caller, requests: _Requests, context: Context) -> None:
+        if self._pipes_by_node_id[caller.node_id] >= PIPES_PER_NODE_MAX:
+            await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "Too many pipes are open.")
+        self._pipes_by_node_id[caller.node_id] += 1
+        try:
+            await self._accept_pipe(caller, requests, context)
+        finally:
+            self._pipes_by_node_id -= Counter([caller.node_id])
+
+    async def _accept_pipe(self, caller: Caller, requests: _Requests, context: Context) -> None:
+        first = api.PipeRequest()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_CALLER_TIMEOUT_S):
+                first = await anext(requests, first)
+        permits = self._permit_by_step_id.values()
+        permit = next((one for one in permits if one.allows(caller.node_id, first)), None)
+        if first.HasField("repository") and caller.role is Role.MANAGER:
+            permit = permit or _Permit(api.VolumeStep())
+        if permit is None:
+            await context.abort(
+                grpc.StatusCode.NOT_FOUND, "It has no such transfer with this node."
+            )
+        stream = _Stream(requests, context)
+        program = asyncio.create_task(self._run_program(permit, first, stream))
+        permit.programs.add(program)
+        try:
+            await asyncio.wait([program])
+        finally:
+            await uninterrupted(cancel_and_wait(program))
+            permit.programs.discard(program)
+        withdrawn = api.PipeEnd(error="The transfer has ended there.")
+        await stream.finish(withdrawn if program.cancelled() else program.result())
+
+    async def _run_program(
+        self, permit: _Permit, first: api.PipeRequest, stream: _Stream
+    ) -> api.PipeEnd:
+        try:
+            await stream.write(api.PipeResponse())
+            if first.HasField("repository"):
+                return await self._serve_repository(first.repository, stream)
+            async with permit.turn:
+                return await self._receive_volumes(permit.step, first.rsync, stream)
+        except Exception as error:
+            return api.PipeEnd(error=describe_failure(error))
+
+    async def _receive_volumes(
+        self, step: api.VolumeStep, pipe: api.RsyncPipe, stream: _Stream
+    ) -> api.PipeEnd:
+        for folder in (await self._folders.find_movable(step.volumes, exist=False)).values():
+            if folder.exists() and fingerprint(folder) in pipe.fingerprints:
+                raise StepFailed(
+                    "Both nodes use the same Docker, so they already share their volumes. To move "
+                    "volumes between nodes on one machine, start them with `--runtime oci`."
+                )
+        staging = await self._folders.make_staging(step.transfer_id, step.volumes)
+        for folder in staging.values():
+            folder.mkdir(exist_ok=True)
+        disk = next(iter(staging.values()))
+        sandbox = Sandbox(writable=rsync.mount_volumes(staging), fills=[disk])
+        command = rsync.server_command(in_place=pipe.in_place)
+        code, error = await stream.connect(sandbox, command, stream.read())
+        if code not in (0, *rsync.PARTIAL_CODES):
+            raise StepFailed(f"rsync can't receive the volumes: {error}")
+        # The sender won't send these files again, even if this node loses its power.
+        await asyncio.to_thread(sync_file_system, disk)
+        return api.PipeEnd(is_partial=bool(code))
+
+    async def _serve_repository(self, pipe: api.RepositoryPipe, stream: _Stream) -> api.PipeEnd:
+        check_root()
+        folder = self._backups / check_name(pipe.target_name) / check_name(pipe.repository)
+        await asyncio.to_thread(make_folder, folder)
+        # A restore must work from a full disk, although restic writes a lock file.
+        is_full = await asyncio.to_thread(is_disk_full, folder)
+        sandbox = Sandbox(
+            read_only={"/etc/passwd": Path("/etc/passwd")},
+            writable={"/repository": folder},
+            fills=[] if is_full else [folder],
+        )
+        watcher = SftpWatcher(folder, is_full=is_full)
+        code, error = await stream.connect(sandbox, SFTP_SERVER, watcher.watch(stream.read()))
+        if code:
+            raise StepFailed(f"sftp-server has failed: {error}")
+        await asyncio.to_thread(sync_file_system, folder)
+        return api.PipeEnd()
+
+
+class _Stream:
+    """One call of `VolumePeer.Pipe`.
+
+    gRPC forbids a new write while a cancelled one is pending. So each write is a task that survives
+    the cancellation of its caller.
+    """
+
+    def __init__(self, requests: _Requests, context: Context) -> None:
+        self._requests = requests
+        self._context = context
+        self._writing: asyncio.Future[None] | None = None
+
+    async def write(self, response: api.PipeResponse) -> None:
+        if self._writing is not None:
+            await asyncio.shield(self._writing)
+        self._writing = asyncio.ensure_future(self._write_quietly(response))
+        await asyncio.shield(self._writing)
+
+    async def _write_quietly(self, response: api.PipeResponse) -> None:
+        # If the caller is gone, gRPC cancels the whole call.
+        with suppress(grpc.aio.BaseError, grpc.aio.InternalError):
+            await self._context.write(response)
+
+    async def read(self) -> AsyncIterator[bytes]:
+        async for request in self._requests:
+            yield request.data
+
+    async def connect(
+        self, sandbox: Sandbox, command: Sequence[str], chunks: AsyncIterator[bytes]
+    ) -> tuple[int, str]:
+        """Run a program with this input, and send its output. Return its exit code and errors."""
+        async with sandbox.start(command) as process:
+            assert process.stdout
+            feeding = asyncio.create_task(_feed(process, chunks))
+            errors = asyncio.create_task(_read_errors(process))
+            try:
+                while data := await process.stdout.read(PIPE_CHUNK_BYTES_MAX):
+                    await self.write(api.PipeResponse(data=data))
+                code = await process.wait()
+                if feeding.done():
+                    feeding.result()
+                return code, await errors or f"exit code {code}"
+            finally:
+                await cancel_and_wait(feeding, errors)
+
+    async def finish(self, end: api.PipeEnd) -> None:
+        """Send the result, and wait until the caller hangs up.
+
+        If the call ended while the caller is writing, the caller would see only an internal error.
+        """
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_CALLER_TIMEOUT_S):
+                await self.write(api.PipeResponse(end=end))
+                await asyncio.Event().wait()
+
+
+async def _read_errors(process: Process) -> str:
+    assert process.stderr
+    errors = b""
+    while data := await process.stderr.read(PIPE_CHUNK_BYTES_MAX):
+        errors = (errors + data)[:_ERROR_BYTES_MAX]
+    return printable(errors)
+
+
+async def _feed(process: Process, chunks: AsyncIterator[bytes]) -> None:
+    assert process.stdin
+    with closing(process.stdin), suppress(ConnectionError):
+        async for data in chunks:
+            process.stdin.write(data)
+            await process.stdin.drain()

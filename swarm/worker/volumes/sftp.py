@@ -1,0 +1,57 @@
+"""Runs beside sftp-server, and protects a repository from power failures and a full disk.
+
+The packets are described in draft-ietf-secsh-filexfer-02, section 3.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import struct
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+
+from swarm.model.limits import FULL_TARGET_BYTES_MAX
+from swarm.worker.runtime.oci.root import sync_file_system
+from swarm.worker.volumes.sandbox import disk_full
+
+# restic needs no links, and plain restic would follow them on this machine.
+SFTP_SERVER = ("sftp-server", "-e", "-u", "077", "-P", "symlink,hardlink")
+
+# The length counts the packet's type and its data.
+_HEADER = struct.Struct(">IB")
+_WRITE, _REMOVE, _MKDIR = 6, 13, 14
+_BLOCK_BYTES = 4096
+
+
+class SftpWatcher:
+    """Watches the packets of one client."""
+
+    def __init__(self, folder: Path, *, is_full: bool) -> None:
+        self._folder = folder
+        self._is_full = is_full
+        self._header = b""
+        self._skipped_bytes = 0
+
+    async def watch(self, chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+        """Pass the client's bytes on. Raise StepFailed if it writes much to a full disk."""
+        written_bytes, is_synced = 0, True
+        async for data in chunks:
+            for length, kind in self._parse_headers(data):
+                if kind in (_WRITE, _MKDIR):
+                    written_bytes, is_synced = written_bytes + max(length, _BLOCK_BYTES), False
+                elif kind == _REMOVE and not is_synced:
+                    # restic never syncs, and deletes old files once it has copied their data.
+                    await asyncio.to_thread(sync_file_system, self._folder)
+                    is_synced = True
+            if self._is_full and written_bytes > FULL_TARGET_BYTES_MAX:
+                raise disk_full(self._folder)
+            yield data
+
+    def _parse_headers(self, data: bytes) -> Iterator[tuple[int, int]]:
+        """Yield the length and the type of each packet whose header ends in this chunk."""
+        data, offset = self._header + data, self._skipped_bytes
+        while offset + _HEADER.size <= len(data):
+            length, kind = _HEADER.unpack_from(data, offset)
+            yield length, kind
+            offset += _HEADER.size + max(0, length - 1)
+        self._header, self._skipped_bytes = data[offset:], max(0, offset - len(data))
