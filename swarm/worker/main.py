@@ -335,6 +335,7 @@ class Process:
             folders=folders,
             # This folder is kept when the node leaves its cluster (see `node.state`).
             backups=Path(self._config.state_dir) / "backups",
+            node_id=self._config.node_id,
             hostname=self._config.hostname,
             bundle=lambda: self._bundle,
             fetch_image=images.fetch_image,

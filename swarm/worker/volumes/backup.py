@@ -57,7 +57,9 @@ async def back_up(
         backup = await restic.upload(
             folders,
             {name: await measure_volume(folder) for name, folder in folders.items()},
-            api.VolumeBackup(taken_at_ns=snapshot.taken_at_ns, series=step.series, hostname=hostname),
+            api.VolumeBackup(
+                taken_at_ns=snapshot.taken_at_ns, series=step.series, hostname=hostname
+            ),
             progress,
         )
     result = api.StepResult(backup=backup, paused_ns=snapshot.paused_ns)
@@ -187,7 +189,7 @@ async def _remove(folder: Path) -> None:
 async def _report_growth(
     folder: Path, activity: str, total_bytes: int, progress: ReportProgress
 ) -> AsyncGenerator[None]:
-    """Estimate progress from the use of the folder's disk. restic 0.14 reports none in a restore."""
+    """Estimate progress from the use of the disk. restic 0.14 reports none in a restore."""
     before = shutil.disk_usage(folder).used
 
     async def report() -> None:

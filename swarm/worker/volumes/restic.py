@@ -6,18 +6,19 @@ import asyncio
 import json
 import re
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, suppress
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 from swarm import api
 from swarm.model.limits import LISTED_BACKUPS_MAX
 from swarm.worker.volumes import s3
 from swarm.worker.volumes.outcome import ReportProgress, StepFailed
 from swarm.worker.volumes.passes import VolumeSize
+from swarm.worker.volumes.pipe import Pipes
 from swarm.worker.volumes.programs import find_program
 from swarm.worker.volumes.sandbox import Ended, OnLine, Sandbox, printable
 
@@ -52,16 +53,6 @@ _DENIED = re.compile("access denied|access key|signature|forbidden", re.IGNORECA
 _FATAL = re.compile("Fatal: .*")
 
 
-class Pipe(Protocol):
-    """A connection to a node's sftp-server, with the command by which restic can use it."""
-
-    @property
-    def fd(self) -> int: ...
-
-    @property
-    def command(self) -> str: ...
-
-
 class StoredBackup(NamedTuple):
     backup: api.VolumeBackup
     size_by_volume: Mapping[str, VolumeSize]
@@ -78,19 +69,19 @@ class _WrongPassword(StepFailed):
 class Restic:
     """One repository. All methods raise StepFailed, and can be cancelled and repeated.
 
-    `open_pipe` connects to the node of a "node:" target. The node's id marks its locks. restic
+    `pipes` lead to the node of a "node:" target. The node's id marks its locks. restic
     keeps encrypted files below the folder `cache`, which `upload`, `expire` and `check` need.
     """
 
     def __init__(
         self,
         repository: api.Repository,
-        open_pipe: Callable[[], AbstractAsyncContextManager[Pipe]],
+        pipes: Pipes | None,
         node_id: str,
         cache: Path | None = None,
     ) -> None:
         self._repository = repository
-        self._open_pipe = open_pipe
+        self._pipes = pipes
         self._node_id = node_id
         self._cache = cache / "restic" if cache else None
         self._name = f"{repository.target_name}/{repository.name}"
@@ -163,7 +154,9 @@ class Restic:
     async def _discard_incomplete(self, ids: Sequence[str], ended: Ended) -> StepFailed:
         items = (_parse_object(line.encode()).get("item") for line in ended.errors)
         unread = next(filter(None, items), "some files")
-        text = f"The backup is incomplete, because restic couldn't read {printable(unread.encode())}."
+        text = (
+            f"The backup is incomplete, because restic couldn't read {printable(unread.encode())}."
+        )
         try:
             for backup_id in ids:
                 await self._run("forget", backup_id)
@@ -239,7 +232,11 @@ class Restic:
             cache.mkdir(exist_ok=True)
         return replace(
             sandbox,
-            read_only={**sandbox.read_only, _RESTIC: Path(find_program("restic"))},
+            read_only={
+                **sandbox.read_only,
+                **(self._pipes.read_only if self._pipes else {}),
+                _RESTIC: Path(find_program("restic")),
+            },
             writable={**sandbox.writable, **({_CACHE: cache} if cache else {})},
             fills=[*sandbox.fills, *([cache] if cache else [])],
             env={
@@ -271,16 +268,16 @@ class Restic:
                     raise self._explain([reason])
 
         argv = argv if self._cache else [*argv, "--no-cache"]
-        if self._repository.s3_location:
+        if (pipes := self._pipes) is None:
             running = sandbox.run(argv, stdin=stdin, on_output=on_output, on_error=limit_retries)
             return await s3.while_reachable(self._repository, running)
-        async with self._open_pipe() as pipe:
-            return await replace(sandbox, pass_fds=[pipe.fd]).run(
-                [*argv, f"--option=sftp.command={pipe.command}"],
-                stdin=stdin,
-                on_output=on_output,
-                on_error=limit_retries,
-            )
+        command = _quote_command(pipes.command("sftp"))
+        ended = await sandbox.run(
+            [*argv, f"--option={command}"], stdin=stdin, on_output=on_output, on_error=limit_retries
+        )
+        # Nothing may depend on this command before the other node has synced its disk.
+        await pipes.wait()
+        return ended
 
     def _explain(self, errors: Sequence[str]) -> StepFailed:
         """Turn restic's last lines into an error for the user."""
@@ -321,6 +318,15 @@ class Restic:
             )
         reason = quote(_FATAL) or quote(re.compile(re.escape(lines[-1])))
         return StepFailed(f"restic has failed on repository {self._name}: {reason}.")
+
+
+def _quote_command(argv: Sequence[str]) -> str:
+    """Return restic's option for the command that reaches an SFTP server.
+
+    restic reads the option as CSV, in which "" stands for a quote. Then it splits the words.
+    """
+    words = " ".join(f'""{word}""' for word in argv)
+    return f'"sftp.command={words}"'
 
 
 def _time_tag(backup: api.VolumeBackup) -> str:

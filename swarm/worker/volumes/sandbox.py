@@ -72,8 +72,6 @@ class Sandbox:
     env: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
     has_network: bool = False
     hostname: str = "swarm"
-    # The program gets these file descriptors under the same numbers.
-    pass_fds: Sequence[int] = ()
     # The program is ended if the disk of one of these folders has only its reserve left.
     fills: Sequence[Path] = ()
     # If True, the program has normal priority, because paused or stopped tasks wait for it.
@@ -157,7 +155,7 @@ class Sandbox:
                 process = await asyncio.create_subprocess_exec(
                     *prefix, command[0], "--info-fd", str(writer), *command[1:],
                     env={**self.env, "PATH": "/usr/bin:/bin", "HOME": "/", "LC_ALL": "C"},
-                    stdin=stdin, stdout=stdout, stderr=PIPE, pass_fds=[writer, *self.pass_fds],
+                    stdin=stdin, stdout=stdout, stderr=PIPE, pass_fds=[writer],
                     start_new_session=True, limit=_LINE_BYTES_MAX,
                 )  # fmt: skip
             finally:

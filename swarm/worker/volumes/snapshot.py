@@ -62,7 +62,7 @@ async def take_snapshot(
 
     The copies hold what killing all tasks at one instant would leave. Otherwise raise StepFailed.
     """
-    into.mkdir(mode=0o700)
+    await asyncio.to_thread(into.mkdir, mode=0o700)
     copies = [
         _Copy(name, volume, into / "copies" / name, into / "work" / name)
         for name, volume in folder_by_volume.items()

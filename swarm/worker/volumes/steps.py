@@ -35,6 +35,7 @@ class StepDependencies:
     folders: Folders
     # This folder holds the repositories of "node:" targets.
     backups: Path
+    node_id: str
     hostname: str
     bundle: Callable[[], NodeBundle]
     # This gets an image, given its reference and its registry credentials.
@@ -173,11 +174,12 @@ class Steps:
     ) -> AsyncGenerator[Restic]:
         from swarm.worker.volumes.restic import Restic
 
+        node_id = self._node.node_id
         if not repository.HasField("node"):
-            yield Restic(repository, None, cache)
+            yield Restic(repository, None, node_id, cache)
             return
         pipe = api.RepositoryPipe(target_name=repository.target_name, repository=repository.name)
         requests = {"sftp": api.PipeRequest(repository=pipe)}
         with self.folders.use_socket_folder() as sockets:
             async with open_pipes(self._node.bundle(), repository.node, sockets, requests) as pipes:
-                yield Restic(repository, pipes, cache)
+                yield Restic(repository, pipes, node_id, cache)

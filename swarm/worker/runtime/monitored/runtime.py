@@ -253,7 +253,12 @@ class MonitoredRuntime(Runtime):
             return await run_check(await self._start_check(task_id, command))
 
         async for health in healthcheck.watch_health(
-            check, started.started_at_ns, once, lambda: self.wait(task_id), shell, lambda: self.pauses.count_pauses(task_id)
+            check,
+            started.started_at_ns,
+            once,
+            lambda: self.wait(task_id),
+            shell,
+            lambda: self.pauses.count_pauses(task_id),
         ):
             yield health
 

@@ -101,7 +101,9 @@ class OciRuntime(MonitoredRuntime):
         self._preparing: dict[str, asyncio.Lock] = {}
         self._demo = asyncio.Lock()
         self._pauses = Pauses(
-            Freezer(state_dir / "paused", self._written_volumes, self._find_writers, self._runc_argv)
+            Freezer(
+                state_dir / "paused", self._written_volumes, self._find_writers, self._runc_argv
+            )
         )
 
     @classmethod
