@@ -71,8 +71,7 @@ class Sandbox:
     writable: Mapping[str, Path] = field(default_factory=dict[str, Path])
     env: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
     has_network: bool = False
-    # The program gets these file descriptors under the same numbers.
-    pass_fds: Sequence[int] = ()
+    hostname: str = "swarm"
     # The program is ended if the disk of one of these folders has only its reserve left.
     fills: Sequence[Path] = ()
     # If True, the program has normal priority, because paused or stopped tasks wait for it.
@@ -85,6 +84,7 @@ class Sandbox:
         stdin: bytes = b"",
         on_output: OnLine = lambda _: None,
         on_error: OnLine = lambda _: None,
+        line_end: bytes = b"\n",
     ) -> Ended:
         """Run a program to its end, and pass each line of its stdout and stderr to a callback.
 
@@ -102,7 +102,7 @@ class Sandbox:
             process.stdin.write(stdin)
             process.stdin.close()
             readers = (
-                asyncio.create_task(_read_lines(process.stdout, on_output)),
+                asyncio.create_task(_read_lines(process.stdout, on_output, line_end)),
                 asyncio.create_task(_read_lines(process.stderr, keep_error)),
             )
             try:
@@ -155,7 +155,7 @@ class Sandbox:
                 process = await asyncio.create_subprocess_exec(
                     *prefix, command[0], "--info-fd", str(writer), *command[1:],
                     env={**self.env, "PATH": "/usr/bin:/bin", "HOME": "/", "LC_ALL": "C"},
-                    stdin=stdin, stdout=stdout, stderr=PIPE, pass_fds=[writer, *self.pass_fds],
+                    stdin=stdin, stdout=stdout, stderr=PIPE, pass_fds=[writer],
                     start_new_session=True, limit=_LINE_BYTES_MAX,
                 )  # fmt: skip
             finally:
@@ -169,7 +169,8 @@ class Sandbox:
     def _build_command(self, program: str, arguments: Sequence[str]) -> list[str]:
         return [
             find_program("bwrap"), "--die-with-parent", "--unshare-pid", "--unshare-ipc",
-            "--unshare-uts", *(() if self.has_network else ["--unshare-net"]), "--cap-drop", "ALL",
+            "--unshare-uts", "--hostname", self.hostname,
+            *(() if self.has_network else ["--unshare-net"]), "--cap-drop", "ALL",
             *(word for name in _CAPABILITIES for word in ("--cap-add", f"CAP_{name}")),
             *(word for mount in self._list_mounts(program) for word in mount),
             "--remount-ro", "/", "--chdir", "/", "--", program, *arguments,
@@ -187,9 +188,7 @@ class Sandbox:
 
     def _check_disks(self) -> None:
         for folder in self.fills:
-            disk = os.statvfs(folder)
-            lacks_space = shutil.disk_usage(folder).free < reserve_bytes(folder)
-            if lacks_space or disk.f_favail < reserved_inodes(disk.f_files):
+            if is_disk_full(folder):
                 raise disk_full(folder)
 
     async def _watch_disks(self, process: Process) -> None:
@@ -200,6 +199,13 @@ class Sandbox:
             except (StepFailed, OSError):
                 _kill(process)
                 raise
+
+
+def is_disk_full(folder: Path) -> bool:
+    """Return True if the folder's disk has only its reserve left."""
+    disk = os.statvfs(folder)
+    lacks_space = shutil.disk_usage(folder).free < reserve_bytes(folder)
+    return lacks_space or disk.f_favail < reserved_inodes(disk.f_files)
 
 
 def disk_full(folder: Path) -> StepFailed:
@@ -214,11 +220,13 @@ def printable(line: bytes) -> str:
     return "".join(each if each.isprintable() else " " for each in text)
 
 
-async def _read_lines(stream: asyncio.StreamReader, on_line: OnLine) -> None:
+async def _read_lines(stream: asyncio.StreamReader, on_line: OnLine, end: bytes = b"\n") -> None:
     while True:
         try:
-            line = await stream.readline()
-        except ValueError:
+            line = await stream.readuntil(end)
+        except asyncio.IncompleteReadError as error:
+            line = error.partial
+        except asyncio.LimitOverrunError:
             raise StepFailed("A program has written a line that is too long to read.") from None
         if not line:
             return
