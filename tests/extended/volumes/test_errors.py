@@ -25,7 +25,7 @@ WORDS_BY_SERVICE = {
     "locked": "password",
     "crowded": "full",
     "bare": "apt-get install restic",
-    "cutoff": "can't be reached",
+    "cutoff": "Can't reach",
 }
 
 

@@ -6,6 +6,7 @@ import json
 import shlex
 import subprocess
 import tempfile
+import time
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
@@ -41,11 +42,11 @@ class S3:
         command = ["setpriv", "--pdeathsig", "KILL", find_program("weed"), "server", *flags.split()]
         with self._outside.entered(), (self.folder / "log").open("a") as log:
             self._server = subprocess.Popen(command, cwd=self.folder, stdout=log, stderr=log)
-        url = self.location.removeprefix("s3:")
-        signed = f"curl -sf -m 5 --aws-sigv4 aws:amz:us-east-1:s3 -u swarm:{SECRET_KEY} -X PUT"
-        # The server answers some seconds before it can store a file of this size.
-        probe = f"{signed} {url}; {signed} -d {'x' * 2000} {url}/probe && echo STORED; true"
-        until(lambda: "STORED" in self._outside.run(probe), saying="S3 stores a file")
+        # The server answers some seconds before it can store a file.
+        until(
+            lambda: "created" in self.run_restic(f"probe-{time.time_ns()}", "init || true"),
+            saying="S3 stores a file",
+        )
 
     def kill(self) -> None:
         if self._server is not None:

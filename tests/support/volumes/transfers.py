@@ -9,11 +9,11 @@ from pathlib import Path
 
 from swarm import api
 from tests.support.leftovers import check_log
-from tests.support.needs import needs, require
+from tests.support.needs import TRANSFERS, needs, require
 from tests.support.networks.lab import AGENT, SWARMD, Lab, Node
 from tests.support.waiting import WAIT_S, until
 
-needs_copy_programs = needs("bwrap", "restic", "rsync", "sftp-server")
+needs_copy_programs = needs(*TRANSFERS)
 
 
 def refusal_of(lab: Lab, arguments: str) -> str:
