@@ -28,6 +28,9 @@ from swarm.node.errors import AddressError, ListenError
 from swarm.node.listeners import check_ports_free
 from swarm.worker.runtime.port import Identity, RuntimeConfig, RuntimeFailed
 from swarm.worker.runtime.select import choose_runtime, driver_class
+from swarm.worker.volumes.outcome import StepFailed
+from swarm.worker.volumes.programs import PACKAGE_BY_PROGRAM, locate_program
+from swarm.worker.volumes.sandbox import Sandbox
 
 _GIB = 1 << 30
 _SPACE_LEAST, _SPACE_COMFORTABLE = _GIB // 2, 4 * _GIB
@@ -83,6 +86,8 @@ def run_checks(config: NodeConfig) -> Iterator[Finding]:
     yield _check_address(config)
     yield _check_ports(config)
     yield from _check_runtimes(config.runtime, config.state_dir)
+    if os.geteuid() == 0:
+        yield _check_volume_programs()
 
 
 def _check_user() -> Finding:
@@ -282,6 +287,22 @@ async def _probe_runtime(name: str, place: Path | None) -> tuple[str, str]:
             return choice.version, ""
         finally:
             await choice.runtime.close()
+
+
+def _check_volume_programs() -> Finding:
+    limit = "This node can't do all backups, restores and moves of volumes."
+    if missing := [name for name in PACKAGE_BY_PROGRAM if not locate_program(name)]:
+        packages = " ".join(PACKAGE_BY_PROGRAM[name] for name in missing)
+        return _warning(
+            "volumes", f"{limit} It lacks {', '.join(missing)}. Run `apt-get install {packages}`."
+        )
+    try:
+        exit_code, errors = asyncio.run(Sandbox().run(["restic", "version"]))
+    except StepFailed as error:
+        return _warning("volumes", f"{limit} {error}")
+    if exit_code:
+        return _warning("volumes", f"{limit} restic fails in its sandbox: {' '.join(errors)}")
+    return _ok("volumes", "the programs for backups and moves are installed, and their sandbox works")
 
 
 def has_module(name: str, root: Path = Path("/")) -> bool:

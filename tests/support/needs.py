@@ -50,6 +50,7 @@ NEEDS = {
     "x86-or-arm": Need(is_met=lambda: platform.machine() in ("x86_64", "aarch64")),
     "buildah": Need("buildah"),
     "busybox": Need("busybox-static"),
+    "bwrap": Need("bubblewrap"),
     "chromium": Need("chromium"),
     "conntrack": Need("conntrack"),
     "etcd": Need("etcd-server"),
@@ -67,6 +68,7 @@ NEEDS = {
     "libatomic": Need("libatomic1", is_met=lambda: bool(ctypes.util.find_library("atomic"))),
     "make": Need("make"),
     "mkfs.ext4": Need("e2fsprogs"),
+    "mkfs.xfs": Need("xfsprogs"),
     "mount": Need("mount"),
     "nft": Need("nftables"),
     "openssl": Need("openssl"),
@@ -85,7 +87,10 @@ NEEDS = {
     "python3-psycopg2": Need("python3-psycopg2", is_met=_system_python_has("psycopg2")),
     "python3-pytest": Need("python3-pytest", is_met=_system_python_has("pytest")),
     "python3-venv": Need("python3-venv", is_met=_system_python_has("ensurepip")),
+    "restic": Need("restic"),
+    "rsync": Need("rsync"),
     "runc": Need("runc"),
+    "sftp-server": Need("openssh-sftp-server", is_met=Path("/usr/lib/openssh/sftp-server").exists),
     "shellcheck": Need("shellcheck"),
     "skopeo": Need("skopeo"),
     "systemd-analyze": Need("systemd"),
@@ -106,6 +111,8 @@ NEEDS = {
 OCI = ("root", "runc", "busybox", "ip", "nft", "tini")
 DOCKER = (*OCI, "dockerd", "docker")
 BY_RUNTIME = {"process": (), "oci": OCI, "docker": DOCKER}
+# The needs of a node that backs up and moves volumes.
+TRANSFERS = ("root", "bwrap", "restic", "rsync", "sftp-server")
 
 
 def needs(*names: str) -> pytest.MarkDecorator:
