@@ -238,20 +238,29 @@ class Folders:
         """Turn volumes into kept folders, so that the node no longer has them."""
         async with self._renaming:
             for name, folder in (await self.find_movable(step.volumes, exist=False)).items():
-                if folder.exists():
+                # If the step is repeated, a new volume may have taken the name.
+                if folder.exists() and not await self._has_retired(step, name):
                     rename = _Rename.plan(folder, await self._make_kept(step, name, "moved"))
                     await _run_in_thread(rename.perform)
-                await self._runtime.volumes.unregister(name)
+                await self._unregister_if_missing(name)
 
     async def delete_retired(self, step: api.VolumeStep) -> None:
+        check_root()
         for name in step.volumes:
-            if await self._find_kept(kept_id := self._kept_id(step, name)):
-                await self.remove_kept(kept_id)
-            # Docker keeps a volume's name as long as a stopped container refers to it.
-            volume = await self._runtime.volumes.inspect(check_name(name))
+            if await self._has_retired(step, name):
+                await self.remove_kept(self._kept_id(step, name))
+            # Docker has kept the volume's name if a stopped container referred to it.
             async with self._renaming:
-                if not await asyncio.to_thread(Path(volume.mountpoint).exists):
-                    await self._runtime.volumes.unregister(name)
+                await self._unregister_if_missing(name)
+
+    async def _has_retired(self, step: api.VolumeStep, name: str) -> bool:
+        kept_id = self._kept_id(step, name)
+        return any(kept.id == kept_id and kept.has_moved for kept in await self.list_kept())
+
+    async def _unregister_if_missing(self, name: str) -> None:
+        volume = await self._runtime.volumes.inspect(check_name(name))
+        if volume.driver == "local" and not os.path.lexists(volume.mountpoint):  # noqa: ASYNC240
+            await self._runtime.volumes.unregister(name)
 
     async def list_kept(self) -> list[api.KeptFolder]:
         """Return the kept folders, oldest first."""
@@ -286,12 +295,10 @@ class Folders:
         spare = await self._runtime.volumes.find_spare_folder()
         return await asyncio.to_thread(_read_kept, spare / "kept") if spare else []
 
-    async def _find_kept(self, kept_id: str) -> Path | None:
-        return next((path for kept, path in await self._read_kept() if kept.id == kept_id), None)
-
     async def _get_kept(self, kept_id: str) -> Path:
-        if folder := await self._find_kept(kept_id):
-            return folder
+        for kept, folder in await self._read_kept():
+            if kept.id == kept_id:
+                return folder
         raise StepFailed(
             f"The node has no kept folder {kept_id}. List them with `swarmctl volume ls --kept`."
         )

@@ -63,7 +63,8 @@ class Pipes:
 
         Raise StepFailed if a pipe has failed since the previous call.
         """
-        assert self._process.stdin and self._process.stdout
+        assert self._process.stdin
+        assert self._process.stdout
         self._process.stdin.write(b"\n")
         line = await self._process.stdout.readline()
         error, is_partial = json.loads(line) if line else ("The pipe's process has died.", True)

@@ -18,6 +18,7 @@ from swarm import api
 from swarm.host.background import cancel_and_wait
 from swarm.host.disk import make_folder
 from swarm.host.uninterrupted import uninterrupted
+from swarm.images.room import is_disk_full_error
 from swarm.model.limits import PIPE_CHUNK_BYTES_MAX, PIPES_PER_NODE_MAX
 from swarm.security.certificates import Role
 from swarm.security.roles import Caller
@@ -26,14 +27,12 @@ from swarm.worker.runtime.oci.root import sync_file_system
 from swarm.worker.volumes import rsync
 from swarm.worker.volumes.folders import Folders, check_name, check_root, fingerprint
 from swarm.worker.volumes.outcome import StepFailed, describe_failure
-from swarm.worker.volumes.sandbox import Sandbox, is_disk_full, printable
+from swarm.worker.volumes.sandbox import Sandbox, disk_full, is_disk_full, printable
 from swarm.worker.volumes.sftp import SFTP_SERVER, SftpWatcher
 
 # A caller has this long to name its program, and to hang up after the program's end.
 _CALLER_TIMEOUT_S = 10.0
 _ERROR_BYTES_MAX = 500
-
-_Requests = AsyncIterator[api.PipeRequest]
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,20 +74,20 @@ class Receiver:
             del self._permit_by_step_id[step.id]
             await uninterrupted(cancel_and_wait(*permit.programs))
 
-    async def serve_pipe(self, caller: Caller, requests: _Requests, context: Context) -> None:
+    async def serve_pipe(self, caller: Caller, context: Context) -> None:
         if self._pipes_by_node_id[caller.node_id] >= PIPES_PER_NODE_MAX:
             await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "Too many pipes are open.")
         self._pipes_by_node_id[caller.node_id] += 1
         try:
-            await self._accept_pipe(caller, requests, context)
+            await self._accept_pipe(caller, context)
         finally:
             self._pipes_by_node_id -= Counter([caller.node_id])
 
-    async def _accept_pipe(self, caller: Caller, requests: _Requests, context: Context) -> None:
+    async def _accept_pipe(self, caller: Caller, context: Context) -> None:
         first = api.PipeRequest()
         with suppress(TimeoutError):
             async with asyncio.timeout(_CALLER_TIMEOUT_S):
-                first = await anext(requests, first)
+                first = await context.read() or first
         permits = self._permit_by_step_id.values()
         permit = next((one for one in permits if one.allows(caller.node_id, first)), None)
         if first.HasField("repository") and caller.role is Role.MANAGER:
@@ -97,7 +96,7 @@ class Receiver:
             await context.abort(
                 grpc.StatusCode.NOT_FOUND, "It has no such transfer with this node."
             )
-        stream = _Stream(requests, context)
+        stream = _Stream(context)
         program = asyncio.create_task(self._run_program(permit, first, stream))
         permit.programs.add(program)
         try:
@@ -137,7 +136,8 @@ class Receiver:
         command = rsync.server_command(in_place=pipe.in_place)
         code, error = await stream.connect(sandbox, command, stream.read())
         if code not in (0, *rsync.PARTIAL_CODES):
-            raise StepFailed(f"rsync can't receive the volumes: {error}")
+            failure = StepFailed(f"rsync can't receive the volumes: {error}")
+            raise disk_full(disk.parent) if is_disk_full_error(error) else failure
         # The sender won't send these files again, even if this node loses its power.
         await asyncio.to_thread(sync_file_system, disk)
         return api.PipeEnd(is_partial=bool(code))
@@ -146,11 +146,14 @@ class Receiver:
         check_root()
         folder = self._backups / check_name(pipe.target_name) / check_name(pipe.repository)
         await asyncio.to_thread(make_folder, folder)
+        # sftp-server opens /dev/null for writing, and a peer could change the mode of the real one.
+        null = self._backups / ".null"
+        null.write_bytes(b"")
         # A restore must work from a full disk, although restic writes a lock file.
         is_full = await asyncio.to_thread(is_disk_full, folder)
         sandbox = Sandbox(
             read_only={"/etc/passwd": Path("/etc/passwd")},
-            writable={"/repository": folder},
+            writable={"/repository": folder, "/dev/null": null},
             fills=[] if is_full else [folder],
         )
         watcher = SftpWatcher(folder, is_full=is_full)
@@ -168,8 +171,7 @@ class _Stream:
     the cancellation of its caller.
     """
 
-    def __init__(self, requests: _Requests, context: Context) -> None:
-        self._requests = requests
+    def __init__(self, context: Context) -> None:
         self._context = context
         self._writing: asyncio.Future[None] | None = None
 
@@ -185,7 +187,7 @@ class _Stream:
             await self._context.write(response)
 
     async def read(self) -> AsyncIterator[bytes]:
-        async for request in self._requests:
+        while request := await self._context.read():
             yield request.data
 
     async def connect(

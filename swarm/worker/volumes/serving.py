@@ -73,7 +73,7 @@ class VolumeNode(VolumeNodeServicer, VolumePeerServicer):
     ) -> None:
         async with self._guard(context, "VolumePeer", "Pipe"):
             caller = caller_from_auth_context(context.auth_context())
-            await self._steps.receiver.serve_pipe(caller, aiter(request_iterator), context)
+            await self._steps.receiver.serve_pipe(caller, context)
 
 
 async def _try_removal(name: str, removal: Awaitable[int | None]) -> api.VolumeRemoval:

@@ -1,0 +1,361 @@
+"""The steps of a move, with real rsync, sandboxes, runtimes and mutual TLS, but without swarmd."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import mmap
+import os
+import struct
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import grpc
+import grpc.aio
+import pytest
+
+from swarm import api
+from swarm.api.v1.pipe_pb2_grpc import VolumePeerStub
+from swarm.api.v1.volume_pb2_grpc import VolumeNodeStub
+from swarm.model.limits import PIPES_PER_NODE_MAX
+from swarm.security.certificates import Role
+from swarm.security.tls import node_channel
+from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
+from swarm.worker.runtime.port import LogQuery
+from swarm.worker.volumes import pipe
+from swarm.worker.volumes.folders import Folders
+from tests.support.disks import mount_tmpfs
+from tests.support.needs import OCI, needs
+from tests.support.step_nodes import TRANSFER, StepNode, StepNodes, describe_tree
+from tests.support.task_runs import make_run
+
+pytestmark = needs(*OCI, "bwrap", "rsync", "sftp-server")
+
+DATA = ["data"]
+BOTH = ["data", "wal"]
+
+
+class Crash(BaseException):
+    """Stands for the agent's death, because no code handles it."""
+
+
+@pytest.fixture
+async def nodes(tmp_path: Path) -> AsyncIterator[StepNodes]:
+    made = StepNodes(tmp_path)
+    yield made
+    await made.close()
+
+
+@pytest.fixture(params=["oci", "docker"])
+async def node(request: pytest.FixtureRequest, nodes: StepNodes) -> StepNode:
+    dockerd = request.getfixturevalue("dockerd") if request.param == "docker" else None
+    return await nodes.add("node", dockerd=dockerd)
+
+
+async def send(old: StepNode, new: StepNode, names: list[str], *, is_last: bool = True) -> str:
+    receiving = new.start(names, receive={"peer_node_id": old.id})
+    error = await old.run(names, send={"to": new.address, "is_last": is_last})
+    await new.cancel(receiving)
+    return error
+
+
+async def stage(node: StepNode, names: list[str], text: str) -> None:
+    for folder in (await node.folders.make_staging(TRANSFER, names)).values():
+        (folder / "sub").mkdir(parents=True)
+        (folder / "file").write_text(text)
+        (folder / "sub" / "file").write_text(text)
+
+
+async def read_volumes(node: StepNode, names: list[str]) -> list[str]:
+    return [(await node.folder_of(name) / "file").read_text() for name in names]
+
+
+async def prepare_task(node: StepNode, task_id: str, script: str, **mount: Any) -> None:
+    mounts = [api.Mount(type=api.MOUNT_TYPE_VOLUME, source="data", target="/data", **mount)]
+    run = make_run(task_id, task_id, DEMO_REFERENCE, args=("sh", "-c", script), mounts=mounts)
+    await node.runtime.prepare(run)
+
+
+async def run_task(node: StepNode, task_id: str) -> bytes:
+    await node.runtime.start(task_id)
+    await node.runtime.wait(task_id)
+    return b"".join([line.data async for line in node.runtime.logs(task_id, LogQuery())])
+
+
+def write_odd_files(folder: Path) -> None:
+    for name in ("mapped", "backdated", "one/file", "two/file", "linked", "becomes-folder", "-x"):
+        (folder / name).parent.mkdir(exist_ok=True)
+        (folder / name).write_bytes(name.encode().ljust(20_000))
+        os.utime(folder / name, (1, 1))
+    (folder / "split").hardlink_to(folder / "linked")
+    (folder / "still-linked").hardlink_to(folder / "linked")
+    with (folder / "sparse").open("wb") as file:
+        file.seek(20 << 20)
+        file.write(b"end")
+    (folder / os.fsdecode(b"caf\xe9\n")).write_text("odd")
+    (folder / "becomes-link").mkdir()
+    (folder / "becomes-link" / "passwd").write_text("mine")
+    (folder / "becomes-file" / "deep").mkdir(parents=True)
+    (folder / "was-link").symlink_to("one")
+    os.mkfifo(folder / "fifo")
+    os.mknod(folder / "device", 0o20600, os.makedev(1, 3))
+    os.setxattr(folder / "mapped", "user.note", b"kept")
+    os.setxattr(folder / "-x", "security.capability", struct.pack("<5I", 0x2000001, 1024, 0, 0, 0))
+    os.chown(folder, 999, 998)
+    folder.chmod(0o2750)
+
+
+def change_odd_files(folder: Path) -> None:
+    """Change files in ways that leave their sizes and mtimes as they are, and change some types."""
+    for name in ("backdated", "split"):
+        if name == "split":
+            (folder / name).unlink()
+        (folder / name).write_bytes(b"changed".ljust(20_000))
+        os.utime(folder / name, (1, 1))
+    for source, target in (("one", "three"), ("two", "one"), ("three", "two")):
+        (folder / source).rename(folder / target)
+    (folder / "becomes-link").rename(folder / "elsewhere")
+    (folder / "becomes-link").symlink_to("/etc")
+    (folder / "becomes-folder").unlink()
+    (folder / "becomes-file").rename(folder / "becomes-folder")
+    (folder / "becomes-file").write_text("file")
+    (folder / "was-link").unlink()
+    (folder / "was-link").mkdir()
+    (folder / "was-link" / "file").write_text("not the file of the link's folder")
+    os.removexattr(folder / "mapped", "user.note")
+
+
+async def test_odd_files_arrive_exactly(nodes: StepNodes):
+    old, new = await nodes.add("old"), await nodes.add("new")
+    data, wal = [await old.create_volume(name) for name in BOTH]
+    write_odd_files(data)
+    with (data / "mapped").open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+        mapped[0] = 1
+        await asyncio.sleep(2.1)  # A pass trusts only a ctime that is 2 s old.
+        assert await send(old, new, BOTH, is_last=False) == ""
+        mapped[0] = 2
+    change_odd_files(data)
+    assert await send(old, new, BOTH) == ""
+    assert await new.run(BOTH, install={}) == ""
+    assert describe_tree(await new.folder_of("data")) == describe_tree(data)
+    assert describe_tree(await new.folder_of("wal")) == describe_tree(wal)
+    assert (await new.folder_of("data") / "sparse").stat().st_blocks < 100
+
+
+async def test_volume_moves_away_and_back(nodes: StepNodes, node: StepNode):
+    other = await nodes.add("other")
+    await prepare_task(node, "writer", "echo first > /data/file")
+    await run_task(node, "writer")
+    for old, new in ((node, other), (other, node)):
+        assert await send(old, new, DATA) == ""
+        for _ in range(2):
+            assert await new.run(DATA, install={"labels": [{"labels": {"a": "b"}}]}) == ""
+            assert await old.run(DATA, retire={}) == ""
+        assert (await old.list_names(), await new.list_names()) == ([], DATA)
+        assert await old.runtime.volumes.list() == []
+        assert [(k.volume, k.has_moved) for k in await old.folders.list_kept()] == [("data", True)]
+        assert await old.run(DATA, delete_retired={}) == ""
+        assert await old.folders.list_kept() == []
+        if new is other:
+            assert [dict(one.labels) for one in await new.runtime.volumes.list()] == [{"a": "b"}]
+    await prepare_task(node, "reader", "cat /data/file")
+    assert await run_task(node, "reader") == b"first\n"
+
+
+async def test_name_of_a_moved_volume_can_be_used_again(node: StepNode):
+    await prepare_task(node, "writer", "echo first > /data/file")
+    await run_task(node, "writer")
+    assert await node.run(DATA, retire={}) == ""
+    await prepare_task(node, "reader", "ls /data; echo empty")
+    assert await run_task(node, "reader") == b"empty\n"
+    assert await node.run(DATA, retire={}) == ""
+    assert await node.list_names() == DATA
+
+
+async def test_nodes_with_one_docker_refuse_a_move(nodes: StepNodes, dockerd: Path):
+    old, new = await nodes.add("old", dockerd=dockerd), await nodes.add("new", dockerd=dockerd)
+    await old.create_volume("data")
+    assert "Both nodes use the same Docker" in await send(old, new, DATA)
+
+
+async def test_missing_volume_or_copy_is_an_error(nodes: StepNodes, node: StepNode):
+    assert "Volume data is missing" in await send(node, await nodes.add("other"), DATA)
+    await stage(node, DATA, "new")
+    assert "The copy of volume wal is missing" in await node.run(BOTH, install={})
+    assert await node.list_names() == []
+
+
+@pytest.mark.parametrize("subpath", ["", "sub"])
+async def test_prepared_task_sees_the_installed_data(node: StepNode, subpath: str):
+    (await node.create_volume("data", "old") / "sub").mkdir()
+    await prepare_task(node, "reader", "cat /data/file", volume_subpath=subpath)
+    await stage(node, DATA, "new")
+    assert await node.run(DATA, install={}) == ""
+    assert await run_task(node, "reader") == b"new"
+
+
+def fail_rename(monkeypatch: pytest.MonkeyPatch, number: int, error: BaseException) -> None:
+    """Make the rename with this number fail. The first one has the number 0."""
+    numbers, rename = iter(range(100)), Path.rename
+
+    def rename_or_fail(path: Path, target: Path) -> Path:
+        if next(numbers) == number:
+            raise error
+        return rename(path, target)
+
+    monkeypatch.setattr(Path, "rename", rename_or_fail)
+
+
+@pytest.mark.parametrize("number", range(4))
+async def test_install_is_finished_after_a_crash(
+    node: StepNode, number: int, monkeypatch: pytest.MonkeyPatch
+):
+    await node.create_volume("data", "old")
+    await stage(node, BOTH, "new")
+    fail_rename(monkeypatch, number, Crash())
+    with pytest.raises(Crash):
+        await node.folders.install(api.VolumeStep(transfer_id=TRANSFER, volumes=BOTH))
+    await node.folders.delete_transfers(lambda _: True)
+    await Folders(node.runtime, node.identity).finish_installs()
+    assert await read_volumes(node, BOTH) == ["new", "new"]
+    assert await node.run(BOTH, install={}) == ""
+    (kept,) = await node.folders.list_kept()
+    assert await node.run(["wal"], "transfer2", install={"kept_id": kept.id}) == ""
+    assert await read_volumes(node, BOTH) == ["new", "old"]
+
+
+@pytest.mark.parametrize("number", range(3))
+async def test_failed_install_changes_no_volume(
+    node: StepNode, number: int, monkeypatch: pytest.MonkeyPatch
+):
+    await node.create_volume("data", "old")
+    await stage(node, BOTH, "new")
+    fail_rename(monkeypatch, number, OSError(errno.EIO, "Input/output error"))
+    assert await node.run(BOTH, install={}) == "Input/output error"
+    await node.folders.finish_installs()
+    assert (await node.list_names(), await read_volumes(node, DATA)) == (DATA, ["old"])
+    assert await node.folders.list_kept() == []
+
+
+@pytest.mark.parametrize("number", range(2))
+async def test_retire_is_repeated_after_a_crash(
+    node: StepNode, number: int, monkeypatch: pytest.MonkeyPatch
+):
+    for name in BOTH:
+        await node.create_volume(name)
+    fail_rename(monkeypatch, number, Crash())
+    with pytest.raises(Crash):
+        await node.folders.retire(api.VolumeStep(transfer_id=TRANSFER, volumes=BOTH))
+    assert await node.run(BOTH, retire={}) == ""
+    assert await node.list_names() == []
+    assert [kept.volume for kept in await node.folders.list_kept()] == BOTH
+
+
+async def test_only_a_user_removes_a_replaced_folder(nodes: StepNodes):
+    node, manager = await nodes.add("node"), await nodes.add("manager", Role.MANAGER)
+    await node.create_volume("data", "old")
+    await stage(node, DATA, "new")
+    assert await node.run(DATA, install={}) == ""
+    assert await node.run(DATA, delete_retired={}) == ""
+    await node.folders.delete_transfers(lambda _: True)
+    assert [item.size_bytes > 0 for item in await node.folders.measure_kept()] == [True]
+    async with node_channel(node.address.address, node.id, manager.bundle) as channel:
+        stub = VolumeNodeStub(channel)
+        (kept,) = (await stub.List(api.NodeVolumesRequest())).kept
+        answer = await stub.Remove(api.RemoveNodeVolumesRequest(kept_ids=[kept.id, ".."]))
+        assert [bool(removal.refusal) for removal in answer.removals] == [False, True]
+        assert not (await stub.List(api.NodeVolumesRequest())).kept
+
+
+async def test_move_ends_before_the_disk_is_full(nodes: StepNodes, tmp_path: Path):
+    with mount_tmpfs(tmp_path / "new", "20m") as disk:
+        old, new = await nodes.add("old"), await nodes.add("new")
+        (await old.create_volume("data") / "large").write_bytes(os.urandom(1 << 20) * 30)
+        error = await send(old, new, DATA, is_last=False)
+        assert error.startswith("Node new: The node's disk is too full")
+        await new.folders.delete_transfers(lambda _: True)
+        assert not list(disk.rglob("*large*"))
+
+
+async def test_sender_names_a_peer_that_is_gone(nodes: StepNodes, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(pipe, "ACCEPT_TIMEOUT_S", 1.0)
+    old, new = await nodes.add("old"), await nodes.add("new")
+    await old.create_volume("data")
+    await new.images.server.stop()
+    assert "Node new can't be reached" in await old.run(DATA, send={"to": new.address})
+
+
+class RawPipe:
+    """A pipe that a hostile node has opened."""
+
+    def __init__(self, caller: StepNode, node: StepNode) -> None:
+        self._channel = node_channel(node.address.address, node.id, caller.bundle)
+        self._calls: list[Any] = []
+
+    async def open(self, **first: Any) -> grpc.StatusCode:
+        self._calls.append(VolumePeerStub(self._channel).Pipe())
+        await self._calls[-1].write(api.PipeRequest(**first))
+        try:
+            await self._calls[-1].read()
+        except grpc.aio.AioRpcError as error:
+            return error.code()
+        return grpc.StatusCode.OK
+
+    async def read_end(self) -> api.PipeEnd:
+        while not (response := await self._calls[-1].read()).HasField("end"):
+            pass
+        return response.end
+
+    async def ask_sftp(self, kind: int, *strings: bytes, tail: bytes = b"") -> bytes:
+        """Send an SFTP packet with the id 3, and return the answer without its length."""
+        body = struct.pack(">BI", kind, 3)
+        body += b"".join(struct.pack(">I", len(one)) + one for one in strings) + tail
+        await self._calls[-1].write(api.PipeRequest(data=struct.pack(">I", len(body)) + body))
+        return (await self._calls[-1].read()).data[4:]
+
+    async def close(self) -> None:
+        await self._channel.close()
+
+
+async def test_pipe_needs_a_step_that_names_the_caller(nodes: StepNodes):
+    node, peer, stranger = [await nodes.add(name) for name in ("node", "peer", "stranger")]
+    receiving = node.start(DATA, receive={"peer_node_id": peer.id})
+    node.start(serve_repository={"peer_node_id": peer.id, "target_name": "t", "repository": "db"})
+    own, foreign = RawPipe(peer, node), RawPipe(stranger, node)
+    for caller, first in (
+        (foreign, {"rsync": {"transfer_id": TRANSFER}}),
+        (foreign, {"repository": {"target_name": "t", "repository": "db"}}),
+        (own, {"rsync": {"transfer_id": "another"}}),
+        (own, {"repository": {"target_name": "t", "repository": "db/../other"}}),
+        (own, {"data": b"x"}),
+    ):
+        assert await caller.open(**first) == grpc.StatusCode.NOT_FOUND
+    for _ in range(PIPES_PER_NODE_MAX):
+        assert await own.open(rsync={"transfer_id": TRANSFER}) == grpc.StatusCode.OK
+    await node.cancel(receiving)
+    assert (await own.read_end()).error == "The transfer has ended there."
+    assert await own.open(rsync={"transfer_id": TRANSFER}) == grpc.StatusCode.RESOURCE_EXHAUSTED
+    await own.close()
+    own = RawPipe(peer, node)
+    assert await own.open(rsync={"transfer_id": TRANSFER}) != grpc.StatusCode.OK
+    await own.close()
+    await foreign.close()
+
+
+async def test_sftp_reaches_only_its_repository(nodes: StepNodes):
+    node, manager = await nodes.add("node"), await nodes.add("manager", Role.MANAGER)
+    raw = RawPipe(manager, node)
+    await raw.open(repository={"target_name": "..", "repository": "volumes"})
+    assert "is not a valid name" in (await raw.read_end()).error
+    (node.backups / "t" / "other").mkdir(parents=True)
+    await raw.open(repository={"target_name": "t", "repository": "db"})
+    init, mkdir, stat, symlink, attributes, success = 1, 14, 17, 20, 105, bytes(4)
+    await raw.ask_sftp(init)
+    assert (await raw.ask_sftp(stat, b"/repository"))[0] == attributes
+    for path in (b"/repository/../other", b"/etc/shadow", bytes(node.backups)):
+        assert (await raw.ask_sftp(stat, path))[0] != attributes
+    assert (await raw.ask_sftp(mkdir, b"/repository/a", tail=bytes(4)))[5:9] == success
+    assert (await raw.ask_sftp(mkdir, b"/repository/../a", tail=bytes(4)))[5:9] != success
+    assert (await raw.ask_sftp(symlink, b"/etc", b"/repository/link"))[5:9] != success
+    await raw.close()
