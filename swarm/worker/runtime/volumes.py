@@ -6,10 +6,7 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 
 from swarm import api
-from swarm.model.stacks import ANONYMOUS_LABEL
-
-SERVICE_LABEL = "com.docker.swarm.service.id"
-SLOT_LABEL = "swarm.slot"
+from swarm.model.stacks import ANONYMOUS_LABEL, SERVICE_LABEL, SLOT_LABEL
 
 
 class Volumes:
