@@ -86,8 +86,9 @@ def run_transfer(
 
 
 def show_transfer(display: ProgressDisplay, view: api.TransferView) -> None:
-    activity = f"{describe_transfer(view.transfer)}: {describe_activity(view)}"
-    display.update_copy(activity, view.progress.done_bytes, view.progress.total_bytes)
+    if activity := describe_activity(view):
+        line = f"{describe_transfer(view.transfer)}: {activity}"
+        display.update_copy(line, view.progress.done_bytes, view.progress.total_bytes)
 
 
 def show_restart(client: Client, services: Iterable[str], *, quiet: bool) -> None:

@@ -19,9 +19,7 @@ from swarm.model.volumes import is_anonymous_name
 # Progress is never stored, so no watch reports it.
 _POLL_S = 0.25
 _ACTIVITY_BY_PHASE = {
-    api.TRANSFER_PHASE_WAITING: "waiting",
     api.TRANSFER_PHASE_PREPARING: "preparing",
-    api.TRANSFER_PHASE_COPYING: "copying",
     api.TRANSFER_PHASE_STOPPING: "stopping the tasks",
     api.TRANSFER_PHASE_LAST_PASS: "copying the last changes",
     api.TRANSFER_PHASE_INSTALLING: "putting the data in place",
@@ -117,8 +115,7 @@ class DrainMoves:
 
 
 def describe_activity(view: api.TransferView) -> str:
-    """Return what a running transfer does now, such as "uploading"."""
+    """Return what a running transfer does now, such as "uploading". Between two steps it is ""."""
     if view.waits_for:
         return f"waits for {view.waits_for}"
-    is_copying = view.transfer.phase == api.TRANSFER_PHASE_COPYING
-    return (is_copying and view.progress.activity) or _ACTIVITY_BY_PHASE[view.transfer.phase]
+    return _ACTIVITY_BY_PHASE.get(view.transfer.phase, view.progress.activity)
