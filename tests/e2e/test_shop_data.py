@@ -11,12 +11,16 @@ import pytest
 
 from swarm import api
 from tests.support.debian_images import write_debian_image, write_postgres_image
-from tests.support.needs import needs
+from tests.support.needs import TRANSFERS, needs
 from tests.support.networks.lab import IMAGE, IMAGE_MOUNT, STATE, SWARMD, Lab, Node, start_lab
 from tests.support.shop import PORT, copy_shop
+from tests.support.volumes.s3 import target_command
 from tests.support.waiting import until
 
-pytestmark = [needs("buildah", "postgresql", "python3-psycopg2"), pytest.mark.timeout(600)]
+pytestmark = [
+    needs("buildah", "postgresql", "python3-psycopg2", *TRANSFERS),
+    pytest.mark.timeout(600),
+]
 
 # Only the database runs on the two workers.
 PLACEMENT = """\
@@ -42,9 +46,9 @@ class Shop:
             write(archive, name)
             lab.swarmctl(f"image load <{archive}")
 
-    def deploy(self) -> None:
+    def deploy(self) -> str:
         files = f"-c {self._folder}/compose.yaml -c {self._folder}/placement.yaml"
-        self.lab.swarmctl(f"stack deploy -q --detach=false {files} shop")
+        return self.lab.swarmctl(f"stack deploy -q --detach=false {files} shop 2>&1")
 
     def refusal_of(self, arguments: str) -> str:
         """Run swarmctl, and return its output followed by its exit code."""
@@ -79,8 +83,10 @@ class Shop:
         before = self.acknowledged
         until(lambda: self.acknowledged > before, saying="the shop accepts an order")
         expected = self.acknowledged
-        counts = until(lambda: re.findall(r"(\d+) sold", self._request(self._url)))
-        assert sum(map(int, counts)) >= expected
+        assert self.count_sold() >= expected
+
+    def count_sold(self) -> int:
+        return sum(map(int, until(lambda: re.findall(r"(\d+) sold", self._request(self._url)))))
 
 
 def create_stray_volume(lab: Lab, node: Node) -> None:
@@ -96,9 +102,31 @@ def is_down(lab: Lab, node: Node) -> bool:
     return lab.client.nodes.get(node.name).node.status.state == api.NODE_STATE_DOWN
 
 
+def check_restore_and_move(shop: Shop) -> None:
+    lab = shop.lab
+    lab.swarmctl(target_command(lab, "offsite", "node:n1"))
+    with shop.ordering():
+        shop.check_orders()
+        before = shop.acknowledged
+        lab.swarmctl("volume backup shop_data")
+        after = shop.count_sold()
+        until(lambda: shop.acknowledged > after, saying="an order that the backup lacks")
+    lab.swarmctl("volume restore --force shop_data")
+    shop.acknowledged = shop.count_sold()
+    assert before <= shop.acknowledged <= after
+
+    home, _ = shop.find_database()
+    with shop.ordering():
+        lab.swarmctl("volume move shop_data")
+        shop.check_orders()
+    assert shop.find_database()[0] != home
+    until(lambda: len(lab.client.volumes.list().kept) == 2, saying="both old folders are kept")
+
+
 def check_orders_survive(lab: Lab) -> None:
     shop = Shop(lab)
     shop.deploy()
+    check_restore_and_move(shop)
     home, _ = shop.find_database()
     (other,) = (node for node in lab.nodes[1:] if node != home)
     idle = f"--detach {IMAGE_MOUNT} --env TASK_ID=idle --stop-grace-period 0s"

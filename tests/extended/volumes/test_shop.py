@@ -1,0 +1,44 @@
+"""The README of examples/shop gets the shop back after its database's node is lost."""
+
+import shlex
+import sys
+
+from tests.e2e.test_shop_data import Shop, is_down, pytestmark
+from tests.support.networks.lab import start_lab
+from tests.support.pages import blocks_of
+from tests.support.paths import ROOT
+from tests.support.waiting import until
+
+__all__ = ["pytestmark"]
+
+# This runs a script in a terminal, as a user would.
+IN_TERMINAL = "import os, pty, sys; sys.exit(bool(pty.spawn(['sh', '-ec', sys.argv[1]])))"
+
+
+def test_shop_returns_with_its_orders() -> None:
+    blocks = [block.text for block in blocks_of(ROOT / "examples" / "shop" / "README.md")]
+    (back_up,) = (text for text in blocks if "volume backup" in text)
+    (restore,) = (text for text in blocks if "volume restore" in text)
+    assert len(restore.splitlines()) <= 3
+
+    with start_lab(managers=1, workers=2) as lab:
+
+        def follow(block: str) -> None:
+            script = shlex.quote(f"cd; PATH={sys.prefix}/bin:$PATH; {block}")
+            print(lab.nodes[0].shell(f'echo y | {sys.executable} -c "{IN_TERMINAL}" {script}'))
+
+        shop = Shop(lab)
+        assert "backup-target add" in shop.deploy()
+        with shop.ordering():
+            shop.check_orders()
+        follow(back_up)
+        home, _ = shop.find_database()
+        home.machine.cut_power()
+        until(lambda: is_down(lab, home), saying="the database's node is down")
+
+        follow(restore)
+
+        assert shop.count_sold() == shop.acknowledged
+        with shop.ordering():
+            shop.check_orders()
+        lab.swarmctl(f"node rm {home.name}")
