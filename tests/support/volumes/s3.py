@@ -42,6 +42,8 @@ class S3:
         command = ["setpriv", "--pdeathsig", "KILL", find_program("weed"), "server", *flags.split()]
         with self._outside.entered(), (self.folder / "log").open("a") as log:
             self._server = subprocess.Popen(command, cwd=self.folder, stdout=log, stderr=log)
+        ping = f"curl -s {self.location.removeprefix('s3:')} || true"
+        until(lambda: self._outside.run(ping), saying="S3 answers")
         # The server answers some seconds before it can store a file.
         until(
             lambda: "created" in self.run_restic(f"probe-{time.time_ns()}", "init || true"),
