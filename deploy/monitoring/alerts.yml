@@ -116,6 +116,14 @@ groups:
           summary: The update or rollback of {{ $labels.service }} is paused.
           runbook_url: docs/how-to/monitor.md#swarmupdatepaused
 
+      - alert: SwarmBackupFailed
+        expr: max by (service, stack) (swarm_service_backup_failed) > 0
+        keep_firing_for: 30s
+        labels: {severity: warning}
+        annotations:
+          summary: The latest backup of {{ $labels.service }} has failed.
+          runbook_url: docs/how-to/monitor.md#swarmbackupfailed
+
   - name: tasks
     rules:
       - alert: SwarmTaskHasNoNode

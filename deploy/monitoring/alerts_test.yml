@@ -273,6 +273,22 @@ tests:
               runbook_url: docs/how-to/monitor.md#swarmupdatepaused
       - {alertname: SwarmUpdatePaused, eval_time: 2m35s, exp_alerts: []}
 
+  - name: A backup fails, and the next one succeeds
+    interval: 5s
+    input_series:
+      - series: swarm_service_backup_failed{instance="n1", service="db"}
+        values: 0x11 1x11 0x23
+    alert_rule_test:
+      - {alertname: SwarmBackupFailed, eval_time: 55s, exp_alerts: []}
+      - alertname: SwarmBackupFailed
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: warning, service: db}
+            exp_annotations:
+              summary: The latest backup of db has failed.
+              runbook_url: docs/how-to/monitor.md#swarmbackupfailed
+      - {alertname: SwarmBackupFailed, eval_time: 2m35s, exp_alerts: []}
+
   - name: Failures under two leaders are added up
     interval: 5s
     input_series:

@@ -15,13 +15,14 @@ from swarm.host.metrics import Definition, MetricGroup
 from swarm.manager.core.raft import Status
 from swarm.manager.core.scheduler.nodes import is_available
 from swarm.manager.core.store import Store, is_down
+from swarm.manager.core.volumes.groups import backup_target_of, data_of_service
 from swarm.manager.manager import Manager
 from swarm.model.conditions import conditions_of, is_blocked
 from swarm.model.containers import is_container
 from swarm.model.docker.enum_names import CONDITION_EFFECT, CONDITION_KIND, UPDATE_STATE
 from swarm.model.modes import desired_tasks, is_job
 from swarm.model.stacks import stack_of
-from swarm.model.units import NANO_CPUS
+from swarm.model.units import NANO_CPUS, NS_PER_SECOND
 
 _Row = TypeVar("_Row")
 # A metric, the values of its labels, and its value.
@@ -61,6 +62,19 @@ _FAILURES = LEADER_ONLY.define(
     "swarm_service_task_failures_total",
     "counter",
     "Tasks that have failed or were rejected since this manager became the leader.",
+    _SERVICE_LABELS,
+)
+_BACKUP_TIME = LEADER_ONLY.define(
+    "swarm_service_backup_timestamp_seconds",
+    "gauge",
+    "When the service's volumes were last backed up, or 0 if one of them never was. Only services "
+    "with the label swarm.backup have a series.",
+    _SERVICE_LABELS,
+)
+_BACKUP_FAILED = LEADER_ONLY.define(
+    "swarm_service_backup_failed",
+    "gauge",
+    "1 if the latest backup of one of the service's volumes has failed, otherwise 0.",
     _SERVICE_LABELS,
 )
 _NODE_UP = LEADER_ONLY.define(
@@ -165,6 +179,11 @@ class LeaderMetrics:
         yield _UPDATE_STATE, (*labels, UPDATE_STATE.name_of(service.update.state)), 1
         yield _WAITING, labels, store.count_unscheduled(service.id)
         yield _FAILURES, labels, self._failures_by_service_id[service.id]
+        if backup_target_of(spec):
+            statuses = [row.backup for row in data_of_service(store, service)]
+            oldest_ns = min((status.last.taken_at_ns for status in statuses), default=0)
+            yield _BACKUP_TIME, labels, oldest_ns / NS_PER_SECOND
+            yield _BACKUP_FAILED, labels, any(status.error for status in statuses)
 
     def _measure_node(self, node: api.Node) -> Iterator[_Series]:
         labels, capacity = (node.description.hostname, node.id), node.description.resources

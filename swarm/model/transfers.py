@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarm import api
-from swarm.model.units import join_names
+from swarm.model.units import human_duration, join_names
 from swarm.model.volumes import short_volume_name
 
 NODE_SCHEME = "node:"
@@ -27,6 +27,13 @@ def describe_conflict(transfer: api.Transfer) -> str:
         f"The {describe_transfer(transfer)} hasn't ended. Wait for it, or end it with `swarmctl "
         f"volume {kind_name(transfer)} --cancel {short_volume_name(transfer.volumes[0])}`."
     )
+
+
+def describe_backup(status: api.BackupStatus, now_ns: int) -> str:
+    """Return "no backup", or a text such as "a backup from 9 hours ago"."""
+    if not status.HasField("last"):
+        return "no backup"
+    return f"a backup from {human_duration(now_ns - status.last.taken_at_ns).lower()} ago"
 
 
 def has_ended(transfer: api.Transfer) -> bool:

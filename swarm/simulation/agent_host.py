@@ -15,6 +15,7 @@ from swarm.simulation.invariants.files import check_given, check_held
 from swarm.simulation.invariants.host_access import check_allowed
 from swarm.simulation.loop import Restartable
 from swarm.simulation.violation import Violation
+from swarm.simulation.volume_steps import StepRunner
 from swarm.worker.core import effects, events
 from swarm.worker.core.state_machine import AgentCore
 
@@ -151,6 +152,7 @@ class AgentHost(Restartable):
         self._resumed_at = float("-inf")
         self._ports_rng = cluster.streams.of(f"ports/{machine.name}")
         self._rng = cluster.streams.of(f"agent/{machine.name}")
+        self.steps = StepRunner(self)
 
     def start(self, description: api.NodeDescription) -> None:
         self.epoch += 1
@@ -192,6 +194,7 @@ class AgentHost(Restartable):
         self.listening.clear()
         self._closed_at.clear()
         self.containers.agent_gone()
+        self.steps.running.clear()
         for stream in self._streams.values():
             stream.agent_gone()
         self._streams.clear()
@@ -369,6 +372,8 @@ class AgentHost(Restartable):
                 self.call_later(0.01, self.machine.router.report_ports)
             case effects.ResumeBuild():
                 self.machine.router.resume_build(effect)
+            case _ if isinstance(effect, effects.StepEffect):
+                self.steps.perform_effect(effect)
             case _ if isinstance(effect, effects.RouterEffect):
                 self.machine.router.perform_effect(effect)
             case _:

@@ -10,7 +10,7 @@ from swarm.manager.core.consensus import Timing
 from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store
 from swarm.manager.core.validate import cluster as bootstrap
-from swarm.simulation.containers import Behaviour
+from swarm.simulation.containers import Behaviour, Volume
 from swarm.simulation.disk import Disk
 from swarm.simulation.invariants import Invariants
 from swarm.simulation.load import Loads
@@ -47,6 +47,8 @@ class Cluster:
         self.receiver = Receiver(self)
         self.behaviour = Behaviour()
         self.starts: dict[str, str] = {}
+        # Maps the id of each backup in the target to its volumes.
+        self.backups: dict[str, dict[str, Volume]] = {}
         self.check_mutation = scenario.check_mutation
         self.timing = Timing(
             election_ticks=scenario.election_ticks,

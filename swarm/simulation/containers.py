@@ -82,10 +82,12 @@ class Container:
 
 @dataclass(slots=True, eq=False)
 class Volume:
-    """A volume on a machine's disk. Each task that starts with write access adds its id."""
+    """A volume on a machine's disk. A task with write access adds a row at its start and end."""
 
     description: api.NodeVolume
     rows: set[str] = field(default_factory=set[str])
+    # True for a copy that is unfinished, or that was made while a task wrote to the original.
+    is_torn: bool = False
 
 
 @dataclass(slots=True)
@@ -170,7 +172,12 @@ class Containers:
     def written_by(self, task_id: str) -> list[Volume]:
         """Return the volumes that a task's container can write to."""
         mounts = container_mounts(self.by_task[task_id].run, {}, self.name)
-        return [self.volumes[name] for name in writable_sources(mounts, api.MOUNT_TYPE_VOLUME)]
+        names = writable_sources(mounts, api.MOUNT_TYPE_VOLUME)
+        return [self.volumes[name] for name in names if name in self.volumes]
+
+    def written_now(self) -> list[Volume]:
+        """Return the volumes that a running container can write to."""
+        return [volume for task_id in self.running_ids() for volume in self.written_by(task_id)]
 
     def start(self, task_id: str, now_ns: int) -> tuple[float, events.Event]:
         delay = self.rng.uniform(0.01, 0.2)
@@ -283,6 +290,8 @@ class Containers:
             return
         container.state = ContainerState.EXITED
         container.exit = Exit(code, 0)
+        for volume in self.written_by(task_id):
+            volume.rows.add(f"end of {task_id}")
         self.router.delete_links(container.run)
         tell = self._waiting.pop(task_id, None)
         if tell is not None:

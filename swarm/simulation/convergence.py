@@ -24,6 +24,7 @@ from swarm.simulation.invariants.routers import find_routing_problems
 from swarm.simulation.invariants.tasks import status_problem
 from swarm.simulation.releases import MIGRATION
 from swarm.simulation.trace import short_id, state
+from swarm.simulation.transfers import find_unfinished
 from swarm.worker.core.volumes import REMOVED_SERVICE
 
 if TYPE_CHECKING:
@@ -41,7 +42,11 @@ def why_not_converged(cluster: Cluster) -> str | None:
     leader = cluster.leader()
     if leader is None:
         return "there is no leader"
-    problem = _managers_problem(cluster, leader) or _tasks_problem(cluster, leader.store)
+    problem = (
+        find_unfinished(cluster, leader.store)
+        or _managers_problem(cluster, leader)
+        or _tasks_problem(cluster, leader.store)
+    )
     if not problem and "notices" in cluster.scenario.workloads:
         problem = cluster.receiver.find_fault(leader)
     if problem or not cluster.scenario.has_networks:

@@ -108,6 +108,7 @@ WORKLOADS = {
     "canaries": 2,
     "volumes": 4,
     "databases": 3,
+    "transfers": 3,
     "secrets": 4,
     "ports": 4,
     "placement": 4,

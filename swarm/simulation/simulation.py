@@ -22,6 +22,7 @@ from swarm.simulation.patching import patched
 from swarm.simulation.releases import ReleaseUser
 from swarm.simulation.scenario import Scenario
 from swarm.simulation.trace import Trace
+from swarm.simulation.transfers import TransferUser
 from swarm.simulation.violation import Violation
 from swarm.simulation.workload import Client
 
@@ -101,13 +102,15 @@ def _run_scenario(cluster: Cluster, nemesis: Nemesis) -> None:
         spawn(loop, cluster.container_user.run(scenario.fault_period_s))
     if "notices" in scenario.workloads:
         spawn(loop, cluster.receiver.run())
-    users: list[ReleaseUser | CanaryUser | DatabaseUser] = []
+    users: list[ReleaseUser | CanaryUser | DatabaseUser | TransferUser] = []
     if "releases" in scenario.workloads:
         users.append(ReleaseUser(cluster))
     if "canaries" in scenario.workloads:
         users.append(CanaryUser(cluster))
     if "databases" in scenario.workloads:
         users.append(DatabaseUser(cluster))
+    if "transfers" in scenario.workloads:
+        users.append(TransferUser(cluster))
     awaited = [spawn(loop, user.run(scenario.fault_period_s)) for user in users]
     spawn(loop, ingress.watch_backends(cluster))
     spawn(loop, files.watch_usage(cluster))
@@ -116,10 +119,14 @@ def _run_scenario(cluster: Cluster, nemesis: Nemesis) -> None:
     nemesis.stop_faults()
 
     def is_busy() -> bool:
-        return any(c.busy for c in clients) or loop.now < cluster.container_user.busy_until
+        # The last user may still change nodes, if it is the one who drains them.
+        drains = "transfers" in scenario.workloads and not awaited[len(users) - 1].done.is_set
+        return (
+            drains or any(c.busy for c in clients) or loop.now < cluster.container_user.busy_until
+        )
 
     awaited.append(spawn(loop, nemesis.make_satisfiable(is_busy)))
-    if scenario.workloads & {"volumes", "databases"}:
+    if scenario.workloads & {"volumes", "databases", "transfers"}:
         spawn(loop, follow_advice(cluster, awaited[-1].done))
     _await_convergence(cluster, lambda: all(process.done.is_set for process in awaited))
     if scenario.rebalance_after_ns:

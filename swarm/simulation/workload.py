@@ -143,13 +143,13 @@ class Client:
     def _send_doomed(self) -> control.Steps:
         rng = self._rng_of("refusals")
         if rng.random() < 0.7:
-            yield from self._write("is refused", lambda view, ids, _: draw_doomed(rng, view, ids))
+            yield from self.write("is refused", lambda view, ids, _: draw_doomed(rng, view, ids))
         else:
             yield from self._remove_service("mistyped", "mistyped")
 
     def _change_files(self) -> control.Steps:
         what, build, removes = self._files.draw_request()
-        yield from self._write(what, build, removes=removes)
+        yield from self.write(what, build, removes=removes)
 
     def _change_networks(self) -> control.Steps:
         """Create or remove a network. Once two networks exist, do this only 20% of the time."""
@@ -157,7 +157,7 @@ class Client:
         if len(self._networks) >= 2 and rng.random() >= 0.2:
             return
         what, build, removes = overlays.draw_request(rng, self._networks, self.name)
-        yield from self._write(what, build, removes=removes)
+        yield from self.write(what, build, removes=removes)
         found = yield from self._caller.read(overlays.list_networks)
         if isinstance(found, control.Done):
             self._networks = found.answer
@@ -189,7 +189,7 @@ class Client:
 
     def create_service(self, spec: api.ServiceSpec) -> control.Steps:
         intent = self._sign_spec(spec)
-        yield from self._write(
+        yield from self.write(
             "creates", lambda view, ids, _: service.create(view, spec, ids, self.name), intent
         )
 
@@ -265,7 +265,7 @@ class Client:
     def _replace_spec(self, service_id: str, version: int, spec: api.ServiceSpec) -> control.Steps:
         """Update the service to `spec`, which must be a modified copy of its current spec."""
         intent = self._sign_spec(spec)
-        yield from self._write(
+        yield from self.write(
             "updates",
             lambda view, _ids, _ns: service.update(view, service_id, version, spec, self.name),
             intent,
@@ -273,7 +273,7 @@ class Client:
 
     def _run_job(self, service_id: str) -> control.Steps:
         replace = self._rng_of("schedules").random() < 0.3
-        yield from self._write(
+        yield from self.write(
             "runs",
             lambda view, _, now_ns: service.run(
                 view, service_id, now_ns, self.name, replace=replace
@@ -285,7 +285,7 @@ class Client:
         if not isinstance(found, control.Done) or found.answer is None:
             return
         version, intent = found.answer
-        yield from self._write(
+        yield from self.write(
             "rolls back",
             lambda view, _, now_ns: service.rollback(view, service_id, version, now_ns, self.name),
             intent,
@@ -293,7 +293,7 @@ class Client:
 
     def _remove_service(self, service_id: str, name: str) -> control.Steps:
         return (
-            yield from self._write(
+            yield from self.write(
                 "removes",
                 lambda view, _ids, _now_ns: objects.remove(
                     view, api.Service, service_id, self.name
@@ -370,7 +370,7 @@ class Client:
         self, name: str, nodes: Sequence[str], action: api.VolumeAction.ValueType
     ) -> control.Steps:
         request = api.ChooseVolumesRequest(names=[name], nodes=nodes, action=action, force=True)
-        yield from self._write(
+        yield from self.write(
             f"{api.VolumeAction.Name(action).rpartition('_')[2].lower()}s {name}",
             lambda view, _ids, _ns: volume_choices.choose(view, request, self.name),
         )
@@ -385,7 +385,7 @@ class Client:
             found = yield from self._caller.read(lambda view: view.node(name))
             if isinstance(found, control.Done) and found.answer is None:
                 return
-            yield from self._write(f"removes {name}", build)
+            yield from self.write(f"removes {name}", build)
             yield 0.2
 
     def scale_named(self, name: str, replicas: int) -> control.Steps:
@@ -407,7 +407,7 @@ class Client:
         version, spec = found.answer
         change(spec)
         return (
-            yield from self._write(
+            yield from self.write(
                 f"changes {name}",
                 lambda view, _ids, _ns: node.update(
                     view, name, version, spec, _live_members(self._cluster), self.name
@@ -461,7 +461,7 @@ class Client:
                 else:
                     yield from self._replace_spec(service_id, version, spec)
 
-    def _write(
+    def write(
         self,
         what: str,
         build: control.Build,
@@ -469,6 +469,7 @@ class Client:
         *,
         removes: bool = False,
     ) -> control.Steps:
+        """Send a request, record it in the history, and sometimes send it again."""
         self._requests += 1
         request_id = f"{self.name}.{self._requests}"
         request = control.Change(request_id, build, removes)

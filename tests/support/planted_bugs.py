@@ -19,6 +19,8 @@ CONVERGES = "the cluster converges"
 OVERLAP = "no two tasks of a slot run at once when the order is stop-first"
 UNROUTED = "connections go only to tasks with a route"
 WITH_DATA = "a task sees all acknowledged writes"
+MOVED = "a move loses no write"
+COMPLETE = "a task starts only on a complete copy"
 # Committing an entry without a quorum can violate any of these invariants.
 LOST = (
     "a quorum has what is committed",
@@ -249,6 +251,17 @@ BUGS = {
     "renamed-service-starts-empty": Bug(WITH_DATA, needs="databases"),
     "stopping-writer-ignored": Bug(
         "no task starts on a volume that a stopping task writes to", needs="databases"
+    ),
+    "last-pass-too-early": Bug(MOVED, COMPLETE, needs="transfers"),
+    "restore-under-running-task": Bug(
+        "no volume is replaced under a running task", needs="transfers"
+    ),
+    "download-not-awaited": Bug(COMPLETE, needs="transfers"),
+    "move-not-recorded": Bug(WITH_DATA, CONVERGES, needs="transfers"),
+    "cancelled-move-holds-tasks": Bug(CONVERGES, needs="transfers"),
+    "failed-step-ignored": Bug(MOVED, COMPLETE, needs="transfers"),
+    "transfers-overlap": Bug(
+        "a volume or repository has one transfer at a time", needs="transfers"
     ),
     "volumes-ignored": Bug(WITH_DATA, needs="databases"),
     "vote-without-fsync": Bug(*LOST),

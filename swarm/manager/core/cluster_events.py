@@ -12,6 +12,7 @@ from swarm.model.conditions import is_blocked, list_kinds
 from swarm.model.containers import is_container
 from swarm.model.modes import replicas_of
 from swarm.model.schedules import describe_left_out, describe_run, is_scheduled, state_name
+from swarm.model.transfers import has_ended, kind_name
 from swarm.model.updates import describe_canary, has_canary, is_canary_waiting, was_rolled_back
 
 # Only these task states produce an event. The others are too brief to interest users.
@@ -95,8 +96,31 @@ def _event_of(change: StoreChange, view: View) -> api.ClusterEvent | None:
             return _object_event(change, row.id, row.spec.annotations.name, {"": ""})
         case api.Task() as row:
             return _task_event(change, row, view)
+        case api.Transfer() as row:
+            return _transfer_event(change, row, view)
         case _:
             return None
+
+
+def _transfer_event(
+    change: StoreChange, transfer: api.Transfer, view: View
+) -> api.ClusterEvent | None:
+    if not isinstance(change.old, api.Transfer):
+        action = "create"
+    elif has_ended(transfer) and not has_ended(change.old):
+        action = "failed" if transfer.error else "complete"
+    else:
+        return None
+    attributes = {
+        "name": ",".join(transfer.volumes),
+        "kind": kind_name(transfer),
+        "node": transfer.node_id and view.node_name(transfer.node_id),
+        "to": transfer.to_node_id and view.node_name(transfer.to_node_id),
+        "backup": transfer.backup.id,
+        "error": transfer.error,
+    }
+    shown = {key: value for key, value in attributes.items() if value}
+    return api.ClusterEvent(kind="transfer", action=action, id=transfer.id, attributes=shown)
 
 
 def _object_event(

@@ -10,6 +10,7 @@ from swarm.manager.core import effects as fx
 from swarm.manager.core.consensus import AppliedEntry
 from swarm.manager.core.recovery import NewCluster
 from swarm.manager.core.store import Store
+from swarm.simulation.containers import Containers
 from swarm.simulation.invariants.autoscaling import check_autoscaling
 from swarm.simulation.invariants.canaries import CanaryInvariants
 from swarm.simulation.invariants.conditions import check_conditions
@@ -32,6 +33,7 @@ from swarm.simulation.invariants.releases import ReleaseInvariants
 from swarm.simulation.invariants.schedules import ScheduleInvariants
 from swarm.simulation.invariants.states import States
 from swarm.simulation.invariants.tasks import StatusInvariants, TaskInvariants
+from swarm.simulation.invariants.transfers import TransferInvariants
 from swarm.simulation.invariants.updates import UpdateInvariants
 from swarm.simulation.invariants.volumes import VolumeInvariants
 
@@ -52,7 +54,12 @@ class Invariants:
         self._loads = cluster.loads
         self.placement = PlacementInvariants(mirror)
         self.carried = KeepInPlaceInvariants(mirror)
-        self.volumes = VolumeInvariants(mirror, lambda name: cluster.machine_of(name).containers)
+
+        def disk_of(name: str) -> Containers:
+            return cluster.machine_of(name).containers
+
+        self.volumes = VolumeInvariants(mirror, disk_of)
+        self.transfers = TransferInvariants(self.volumes, disk_of)
         self.networks = NetworkInvariants()
         self.ports = PortInvariants(mirror)
         self.files = FileInvariants()
@@ -96,6 +103,7 @@ class Invariants:
     def on_new_cluster(self, beginning: NewCluster) -> None:
         """Reset the invariant checkers after a recovery with `init --force-new-cluster`."""
         self.log.on_new_cluster(beginning)
+        self.transfers.on_new_cluster()
         self.raft.on_new_cluster(beginning.index)
         self.refusals.begin(beginning.image.rows, beginning.image.header.store_version)
 
@@ -132,6 +140,7 @@ class Invariants:
         self.expiry.check_entry(changes, {revision for _, revision in effects})
         for check in (self.files, self.updates, self.jobs, self.overlap, self.history, self.delays):
             check.check_entry(changes)
+        self.transfers.check_entry(changes)
         self.outages.check_entry(changes)
         self.moves.check_entry(changes)
         self.releases.check_entry(changes)

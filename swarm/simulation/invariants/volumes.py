@@ -77,6 +77,13 @@ class VolumeInvariants:
         for task in self._task_by_id.values():
             if task.node_id and self._disk_of(task.node_id).volumes is disk:
                 self._given_up.add((task.id, record.name))
+        if record.name in disk:  # A move may have brought rows from other disks.
+            self._given_up |= {(task_id, record.name) for task_id in disk[record.name].rows}
+
+    def follow_move(self, old: Volume, new: Volume, disk: Containers) -> None:
+        """Expect the rows of a volume in its copy from now on."""
+        for rows in self._acknowledged_by_owner.values():
+            rows[:] = [_Row(row.task_id, new, disk) if row.volume is old else row for row in rows]
 
     def on_start(self, disk: Containers, task_id: str) -> None:
         """Check the volumes of a container that starts, and write its row to them."""
@@ -84,6 +91,11 @@ class VolumeInvariants:
         if task is None:
             return
         for volume in disk.written_by(task_id):
+            if volume.is_torn:
+                raise Violation(
+                    "a task starts only on a complete copy",
+                    f"task {short_id(task.id)} finds {volume.description.name} torn on {disk.name}",
+                )
             self._check_alone(task, volume, disk)
             if task.slot and (task_id, volume.description.name) not in self._given_up:
                 self._check_complete(task, volume, disk)

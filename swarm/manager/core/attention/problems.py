@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
+from itertools import islice
 
 from swarm import api
 from swarm.manager.core.membership.quorum import count_voters
@@ -11,6 +12,8 @@ from swarm.manager.core.orchestrator.depends_on import unmet_dependencies, waite
 from swarm.manager.core.scheduler.scheduler import needs_node
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.objects import hostname_of
+from swarm.manager.core.volumes.groups import backup_target_of, data_of_service, group_of
+from swarm.manager.core.volumes.holds import transfers_of
 from swarm.manager.core.volumes.records import current_spec
 from swarm.model import restart
 from swarm.model.autoscaling import describe_autoscaling
@@ -27,8 +30,17 @@ from swarm.model.schedules import (
 )
 from swarm.model.stacks import stack_of
 from swarm.model.tasks import has_failed, is_desired_running, is_terminal, slot_key
-from swarm.model.units import NS_PER_HOUR, NS_PER_MINUTE, NS_PER_SECOND, ellipsis, join_names
+from swarm.model.transfers import describe_backup, describe_transfer, has_ended, kind_name
+from swarm.model.units import (
+    NS_PER_HOUR,
+    NS_PER_MINUTE,
+    NS_PER_SECOND,
+    ellipsis,
+    human_duration,
+    join_names,
+)
 from swarm.model.updates import awaits_promotion, describe_canary, is_paused, was_rolled_back
+from swarm.model.volumes import describe_volume
 
 # A reboot takes less than this, and nobody should be woken for one.
 NODE_PATIENCE_NS = NS_PER_MINUTE
@@ -37,6 +49,8 @@ SERVICE_PATIENCE_NS = 2 * NS_PER_MINUTE
 # A drill's finding may be gone once a deployment has ended and its images are copied.
 _DRILL_PATIENCE_NS = 10 * NS_PER_MINUTE
 _EXPIRY_WARNING_NS = 14 * 24 * NS_PER_HOUR
+# A transfer that takes longer than this may hang, and holds up the next backups.
+_TRANSFER_PATIENCE_NS = 6 * NS_PER_HOUR
 _ERROR_WIDTH_MAX = 300
 # A task in one of these states is no problem, unless it follows a failure.
 _GOOD_STATES = (api.TASK_STATE_RUNNING, api.TASK_STATE_COMPLETE, api.TASK_STATE_SHUTDOWN)
@@ -56,6 +70,27 @@ def problems_of_service(view: View, service: api.Service, now_ns: int) -> list[a
 
 def problems_of_cluster(view: View, now_ns: int) -> list[api.Problem]:
     return _about("cluster", "", "cluster", [*_examine_quorum(view), *_examine_certs(view, now_ns)])
+
+
+def problems_of_transfers(view: View, volume: str, now_ns: int) -> list[api.Problem]:
+    """Return the problems of the transfers whose first volume has this name."""
+    rows = [row for row in transfers_of(view, volume) if row.volumes[0] == volume]
+    rows.sort(key=lambda row: (row.meta.created_at_ns, row.id))
+    # Only the latest result counts, and a retry that is under way doesn't resolve it.
+    latest = {(row.kind, row.node_id, has_ended(row)): row for row in rows}
+    found: list[api.Problem] = []
+    for row in latest.values():
+        group = group_of(view, row.volumes, row.node_id)
+        problem = _examine_transfer(row, now_ns, is_labelled=group.backed_up_by is not None)
+        if problem is None:
+            continue
+        problem.id += f"-{volume}-{row.node_id}"
+        if not group.replicas:
+            found += _about("cluster", "", "cluster", [problem])
+        for service, spec, _ in group.replicas[:1]:
+            stack = stack_of(spec.annotations.labels)
+            found += _about("service", service.id, service.name, [problem], stack)
+    return found
 
 
 def problems_of_drill(view: View, losses: Iterable[api.Loss]) -> list[api.Problem]:
@@ -170,6 +205,7 @@ def _examine_service(view: View, service: api.Service, now_ns: int) -> Iterator[
         problem.episode = service.task_revision
         yield problem
     yield from _examine_runs(service)
+    yield from islice(_examine_backups(view, service, now_ns), 1)
     if service.needs_more_replicas:
         yield _warning("autoscale", describe_autoscaling(service), SERVICE_PATIENCE_NS)
     if (problem := _examine_tasks(view, service, now_ns)) is not None:
@@ -193,6 +229,49 @@ def _examine_runs(service: api.Service) -> Iterator[api.Problem]:
         # A run that hangs is reported once, however many times it blocks.
         problem.episode = service.schedule.left_out.after_run + 1
         yield problem
+
+
+def _examine_backups(view: View, service: api.Service, now_ns: int) -> Iterator[api.Problem]:
+    """Yield the reasons why the service's data isn't backed up as its labels say, worst first."""
+    target = backup_target_of(current_spec(view, service.id))
+    if not target:
+        return
+    if view.get_by_name(api.BackupTarget, target) is None:
+        text = (
+            f"Nothing is backed up, because the target {target} doesn't exist. Add it with "
+            "`swarmctl backup-target add`."
+        )
+        yield _warning("backup", text, SERVICE_PATIENCE_NS)
+    rows = data_of_service(view, service)
+    for row in (row for row in rows if row.backup.error):
+        text = (
+            f"The backup of {describe_volume(row.name)} failed. {row.backup.error.rstrip('.')}. It "
+            f"has {describe_backup(row.backup, now_ns)}."
+        )
+        yield _problem("backup", text, 0, row.backup.attempted_at_ns)
+    for row in (row for row in rows if row.backup.warning):
+        text = (
+            f"The {describe_volume(row.name)} was backed up, with a warning: {row.backup.warning}"
+        )
+        yield _warning("backup", text, 0, row.backup.attempted_at_ns)
+    if not rows and view.running_tasks(service.id):
+        text = "Nothing is backed up, because this service writes to no volume on its node's disk"
+        yield _warning("backup", text, SERVICE_PATIENCE_NS)
+
+
+def _examine_transfer(
+    transfer: api.Transfer, now_ns: int, *, is_labelled: bool
+) -> api.Problem | None:
+    kind, what = kind_name(transfer), describe_transfer(transfer)
+    if not has_ended(transfer):
+        age_ns = now_ns - transfer.meta.created_at_ns
+        text = f"The {what} began {human_duration(age_ns).lower()} ago, and hasn't ended"
+        return _warning(f"slow-{kind}", text) if age_ns > _TRANSFER_PATIENCE_NS else None
+    # A service with backup labels has its own problem, which lasts until a backup succeeds.
+    is_reported = is_labelled and transfer.kind == api.TRANSFER_KIND_BACKUP
+    if not transfer.error or transfer.cancelled or is_reported:
+        return None
+    return _problem(kind, f"The {what} failed. {transfer.error}", 0, transfer.ended_at_ns)
 
 
 def _examine_tasks(view: View, service: api.Service, now_ns: int) -> api.Problem | None:

@@ -8,12 +8,14 @@ from swarm import api
 from swarm.manager.core.attention import problems
 from swarm.manager.core.quarantine import reason_of
 from swarm.manager.core.store import Store, StoreChange, View, is_down
+from swarm.manager.core.store.kinds import by_writing_service
+from swarm.model.transfers import has_ended
 from swarm.model.units import NS_PER_SECOND
 
 # Some problems begin or end only because time passes, so they are examined again this often.
 _RECHECK_NS = 5 * NS_PER_SECOND
 
-# Names a node, a service or the cluster by its table and id.
+# Names a node, a service or the cluster by its table and id, or transfers by a volume's name.
 _Subject = tuple[api.Table.ValueType, str]
 _CLUSTER: _Subject = (api.TABLE_CLUSTER, "")
 _DRILL: _Subject = (api.TABLE_UNSPECIFIED, "")
@@ -42,6 +44,8 @@ class ProblemTracker:
         if changes is None or not 0 <= now_ns - self._rechecked_at_ns < _RECHECK_NS:
             self._rechecked_at_ns = now_ns
             self._mark_dirty([_CLUSTER, *(s for s in self._problems_by_subject if s != _DRILL)])
+            rows = (row for row in store.rows(api.Transfer) if row.error or not has_ended(row))
+            self._mark_dirty((api.TABLE_TRANSFER, row.volumes[0]) for row in rows)
         for change in changes or ():
             self._mark_dirty(_affected_by(change, store))
             yield
@@ -79,6 +83,13 @@ def _affected_by(change: StoreChange, view: View) -> Iterator[_Subject]:
             yield from ((api.TABLE_NODE, row.id), _CLUSTER)
             if not isinstance(change.old, api.Node) or is_down(change.old) != is_down(row):
                 yield from ((api.TABLE_SERVICE, t.service_id) for t in view.tasks_of_node(row.id))
+        case api.VolumeRecord():
+            services = filter(None, map(view.service_by_name, by_writing_service(row)))
+            yield from ((api.TABLE_SERVICE, service.id) for service in services)
+        case api.Transfer():
+            yield api.TABLE_TRANSFER, row.volumes[0]
+        case api.BackupTarget():
+            yield from ((api.TABLE_SERVICE, service.id) for service in view.services())
         case api.Cluster() | api.Member():
             yield _CLUSTER
         case _:
@@ -94,6 +105,8 @@ def _examine(view: View, subject: _Subject, now_ns: int) -> list[api.Problem]:
         if table == api.TABLE_SERVICE:
             service = view.service(key)
             return problems.problems_of_service(view, service, now_ns) if service else []
+        if table == api.TABLE_TRANSFER:
+            return problems.problems_of_transfers(view, key, now_ns)
         return problems.problems_of_cluster(view, now_ns)
     except Exception as error:
         # One bad object must not hide the problems of all others.

@@ -16,10 +16,14 @@ from swarm.manager.core.scheduler.constraint import label_key, value_of
 from swarm.manager.core.store import Ids, Store, View, is_down
 from swarm.manager.core.store.objects import hostname_of, replacement_of
 from swarm.manager.core.validate import InvalidRequest, resolve
-from swarm.manager.core.volumes.records import current_spec, unique_name
+from swarm.manager.core.volumes.groups import has_data_to_copy
+from swarm.manager.core.volumes.records import current_spec, node_name, unique_name
 from swarm.model.messages import copy_with
+from swarm.model.transfers import describe_backup
 from swarm.model.units import ellipsis, join_names
+from swarm.model.volumes import short_volume_name
 
+_VOLUMES_SHOWN_MAX = 100
 _SHOWN_LENGTH_MAX = 80
 
 
@@ -45,7 +49,7 @@ class Drill:
         self.losses.sort(key=lambda loss: (-len(self._tasks_on(loss.node_ids)), loss.name))
         self.overview = api.DrillResponse(
             losses_planned=len(self.losses),
-            notes=_describe_limits(store, request),
+            notes=[*_describe_backups(store, now_ns), *_describe_limits(store, request)],
             started_at_ns=now_ns,
             has_down_nodes=any(map(is_down, store.nodes())),
         )
@@ -125,6 +129,18 @@ def _check_label(view: View, text: str) -> str:
         f"No node has the label {ellipsis(text, _SHOWN_LENGTH_MAX)}. "
         + (f"Did you mean {nearest[0]}?" if nearest else advice)
     )
+
+
+def _describe_backups(view: View, now_ns: int) -> Iterator[str]:
+    """Yield the volumes that have no backup, and the age of the others' backups."""
+    names_by_age: dict[str, list[str]] = {}
+    rows = [row for row in view.rows(api.VolumeRecord) if row.writers or row.adopted]
+    for row in sorted(rows, key=lambda row: (row.backup.last.taken_at_ns, row.id)):
+        if has_data_to_copy(view, row):
+            name = f"{short_volume_name(row.name)} on {node_name(view, row.name, row.node_id)}"
+            names_by_age.setdefault(describe_backup(row.backup, now_ns), []).append(name)
+    for age, names in names_by_age.items():
+        yield f"Volumes with {age}: {join_names(names, _VOLUMES_SHOWN_MAX)}."
 
 
 def _describe_limits(view: View, request: api.DrillRequest) -> Iterator[str]:

@@ -23,10 +23,10 @@ from swarm.model.containers import is_container
 from swarm.model.modes import is_job, is_per_node
 from swarm.model.networks import fixed_addresses_of
 from swarm.model.reference import display_image
-from swarm.model.settings import DRILL, SHARED_VOLUMES
+from swarm.model.settings import BACKUP, DRILL, SHARED_VOLUMES
 from swarm.model.tasks import data_of, is_desired_running
 from swarm.model.units import join_names
-from swarm.model.volumes import describe_volume
+from swarm.model.volumes import describe_volume, is_folder, short_volume_name
 
 # Every node has these paths, so a task that mounts one can start anywhere.
 _SYSTEM_PATHS = (
@@ -141,12 +141,24 @@ class Aftermath:
         for name, node_ids in node_ids_by_volume.items():
             if all(is_down(self.after.node(node_id)) for node_id in node_ids):
                 holders = join_names([self.after.node_name(node_id) for node_id in node_ids])
-                return _stays_down(
-                    f"its {describe_volume(name)} is only on {holders}.",
-                    f"Keep the data on a file server, or back it up and {_ACCEPT}.",
-                )
+                problem = f"its {describe_volume(name)} is only on {holders}."
+                record = records.get_record(self.before, name, node_ids[0]) or api.VolumeRecord()
+                return _stays_down(problem, self._advise_on_backup(record))
         advice = explain.advice_for(self.after, self._nodes, task, ())
         return _stays_down("its data ties it to the lost node.", advice)
+
+    def _advise_on_backup(self, record: api.VolumeRecord) -> str:
+        if is_folder(record.name):
+            return f"Keep the data on a file server, or in a volume with backups, or {_ACCEPT}."
+        if not record.backup.HasField("last"):
+            return f"It has no backup. Add the label {BACKUP.label}, and then {_ACCEPT}."
+        target = self.before.get_by_name(api.BackupTarget, record.backup.target_name)
+        if target is not None and target.node_id in self.lost_ids:
+            return f"Its backups in {target.name} are lost too. Use a target elsewhere."
+        return (
+            f"`swarmctl volume restore {short_volume_name(record.name)}` would bring back its last "
+            f"backup. If that is enough, {_ACCEPT}."
+        )
 
     def _check_image(self, task: api.Task, kept: Collection[api.Task]) -> api.DrillFinding | None:
         """Return a finding if no node is left with the task's image, and no registry has it."""

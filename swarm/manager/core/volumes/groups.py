@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.manager.core.store import View
-from swarm.manager.core.store.kinds import by_mounted_volume
+from swarm.manager.core.store.kinds import by_mounted_volume, by_writing_service
 from swarm.manager.core.volumes import records
 from swarm.model.modes import is_per_node
 from swarm.model.settings import BACKUP, SHARED_VOLUMES, has_snapshot_settings
@@ -102,6 +102,18 @@ def find_users(view: View, names: Iterable[str], node_id: str) -> list[api.Task]
     wanted = set(names)
     tasks = view.tasks_of_node(node_id) if node_id else ()
     return [task for task in tasks if not (is_terminal(task) or wanted.isdisjoint(data_of(task)))]
+
+
+def data_of_service(view: View, service: api.Service) -> list[api.VolumeRecord]:
+    """Return the records of the volumes that the service has written to, and still mounts."""
+
+    def is_mounted(row: api.VolumeRecord) -> bool:
+        node = view.node(row.node_id) or api.Node(id=row.node_id)
+        slots = (writer.slot for writer in row.writers if writer.service_name == service.name)
+        return any(row.name in mounted_by(view, _replica(view, service, n), node) for n in slots)
+
+    written = view.find(api.VolumeRecord, by_writing_service, service.name)
+    return [row for row in written if has_data_to_copy(view, row) and is_mounted(row)]
 
 
 def has_data_to_copy(view: View, record: api.VolumeRecord) -> bool:

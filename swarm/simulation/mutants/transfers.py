@@ -1,0 +1,61 @@
+"""Planted bugs in backups, restores and moves."""
+
+# pyright: reportPrivateUsage=false
+from __future__ import annotations
+
+from swarm import api
+from swarm.manager.core.store import Draft, View
+from swarm.manager.core.transfers import outcomes, phases, steps, turns
+from swarm.model import transfers
+from swarm.model.messages import copy_with
+from swarm.simulation.patching import Real, mutant, stub
+from swarm.worker.core import steps as agent_steps
+
+
+@mutant(turns._list_users)
+def last_pass_too_early(real: Real, view: View, transfer: api.Transfer) -> object:
+    """Plant a bug in which neither the leader nor the agent waits for a move's tasks to end."""
+    return () if transfer.kind == api.TRANSFER_KIND_MOVE else real(view, transfer)
+
+
+@mutant(agent_steps._needs_quiet, part_of="last-pass-too-early")
+def _last_pass_needs_no_quiet(real: Real, step: api.VolumeStep) -> bool:
+    return real(step) and not step.send.is_last
+
+
+@mutant(turns._list_users)
+def restore_under_running_task(real: Real, view: View, transfer: api.Transfer) -> object:
+    """Plant a bug in which neither the leader nor the agent waits for a restore's tasks to end."""
+    return () if transfer.kind == api.TRANSFER_KIND_RESTORE else real(view, transfer)
+
+
+stub("restore-under-running-task", agent_steps._needs_quiet, returns=False)
+
+
+@mutant(steps.is_standing)
+def download_not_awaited(real: Real, step: api.VolumeStep) -> bool:
+    """Plant a bug that installs a backup before all of it is on the disk."""
+    return real(step) or step.HasField("download")
+
+
+@mutant(outcomes.record_new_place)
+def move_not_recorded(real: Real, draft: Draft, transfer: api.Transfer, now_ns: int) -> None:
+    """Plant a bug that ends a move without telling the scheduler where the data is."""
+    real(draft, transfer, now_ns)
+    if transfer.kind == api.TRANSFER_KIND_MOVE:
+        draft.undo_changes(lambda row: isinstance(row, api.VolumeRecord))
+
+
+@mutant(transfers.held_node_ids)
+def cancelled_move_holds_tasks(real: Real, transfer: api.Transfer) -> list[str]:
+    """Plant a bug in which the tasks of a cancelled move never start again."""
+    return real(
+        copy_with(transfer, phase=api.TRANSFER_PHASE_STOPPING) if transfer.cancelled else transfer
+    )
+
+
+# This planted bug takes a failed step for one that has succeeded.
+stub("failed-step-ignored", phases._failures, returns=iter(()))
+
+# This planted bug starts a transfer while another one has its volumes or its repository.
+stub("transfers-overlap", turns._find_rivals, returns=iter(()))
