@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from swarm import api
 from swarm.manager.core.store import Ids, View
 from swarm.manager.core.validate import backup_targets, objects, service, transfers
+from swarm.manager.core.volumes.records import records_named
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
 from swarm.model.transfers import describe_transfer, has_ended
 from swarm.model.units import NS_PER_SECOND
@@ -33,7 +34,7 @@ class TransferUser:
 
     def run(self, until: float) -> control.Steps:
         rng, client = self._rng, self._client
-        actions = (*[self._move] * 3, self._back_up, self._restore, self._cancel, self._drain)
+        actions = (*[self._move, self._restore] * 2, self._back_up, self._cancel, self._drain)
         yield from client.write("adds a target", _add_target)
         yield from client.create_service(_new_ledger(schedule="*/4 * * * * *"))
         yield from client.create_service(_new_spec(_READER, "ledger-log", read_only=True))
@@ -58,8 +59,12 @@ class TransferUser:
 
     def _restore(self, record: api.VolumeRecord) -> control.Steps:
         def build(view: View, request: api.CreateTransferRequest, key: str) -> api.Transfer:
-            return transfers.new_restore(view, request, key, [record.backup.last])
+            found = [row.backup.last for row in records_named(view, record.name)]
+            return transfers.new_restore(view, request, key, found)
 
+        if not record.backup.HasField("last"):
+            yield from self._back_up(record)
+            yield 2.0
         to_node = self._rng.choice(["", "", self._rng.choice(list(self._cluster.machines))])
         yield from self._start(build, api.TRANSFER_KIND_RESTORE, record, to_node)
 

@@ -84,12 +84,15 @@ def problems_of_transfers(view: View, volume: str, now_ns: int) -> list[api.Prob
         problem = _examine_transfer(row, now_ns, is_labelled=group.backed_up_by is not None)
         if problem is None:
             continue
-        problem.id += f"-{volume}-{row.node_id}"
-        if not group.replicas:
-            found += _about("cluster", "", "cluster", [problem])
+        kind = problem.id
         for service, spec, _ in group.replicas[:1]:
-            stack = stack_of(spec.annotations.labels)
-            found += _about("service", service.id, service.name, [problem], stack)
+            _about(
+                "service", service.id, service.name, [problem], stack_of(spec.annotations.labels)
+            )
+        if not group.replicas:
+            _about("cluster", "", "cluster", [problem])
+        problem.id = f"{kind}:{volume}@{row.node_id}"  # It stays if the service is removed.
+        found.append(problem)
     return found
 
 

@@ -158,7 +158,7 @@ def _check_destination(
     if info is None:
         yield f"Node {view.node_name(transfer.to_node_id)} is in quarantine."
     elif reason := _why_unfit(view, nodes, group, info):
-        yield reason
+        yield f"The data can't go there. {reason}"
 
 
 def _why_unfit(view: View, nodes: NodeSet, group: Group, info: NodeInfo) -> str:

@@ -172,10 +172,11 @@ def _record_unnamed(draft: Draft, task: api.Task, name: str, node: api.Node) -> 
     record = records.reopen_record(old, name, node)
     if is_anonymous_name(name):
         is_full = len(records.anonymous_records(draft, task)) >= IMAGE_VOLUMES_MAX
-        has_moved = is_terminal(task) and any(
-            map(records.holds_data, records.records_named(draft, name))
-        )
-        if old is not None or is_full or has_moved or draft.service(task.service_id) is None:
+        # A user may have named the volume before any task had written to it. It has no owner then.
+        is_owned = old is not None and old.service_id
+        others = filter(records.holds_data, records.records_named(draft, name))
+        has_moved = is_terminal(task) and any(not row.abandoned for row in others)
+        if is_owned or is_full or has_moved or draft.service(task.service_id) is None:
             return
         record.service_id, record.slot, record.created = task.service_id, task.slot, True
     elif (
