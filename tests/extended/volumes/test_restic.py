@@ -1,0 +1,256 @@
+"""The agent's steps for backups when things go wrong, with real restic and without a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import secrets
+import signal
+import subprocess
+import time
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import nullcontext
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from swarm import api
+from swarm.worker.runtime.process.runtime import ProcessRuntime
+from swarm.worker.volumes.outcome import StepFailed
+from swarm.worker.volumes.passes import VolumeSize
+from tests.support.disks import mount_tmpfs
+from tests.support.needs import TRANSFERS, needs
+from tests.support.task_runs import make_run
+from tests.support.volumes.odd_files import MIB, describe_tree, odd_files
+from tests.support.volumes.repository import PASSWORD, Steps, serve_repository
+from tests.support.volumes.s3 import S3, SECRET_KEY, serve_s3
+from tests.support.waiting import until
+
+pytestmark = needs(*TRANSFERS)
+
+
+@pytest.fixture
+async def steps(tmp_path: Path) -> AsyncIterator[Steps]:
+    async with serve_repository(tmp_path) as steps:
+        await steps.prepare()
+        yield steps
+
+
+@pytest.fixture
+def volumes(tmp_path: Path) -> dict[str, Path]:
+    (tmp_path / "volume").mkdir()
+    (tmp_path / "volume/file").write_bytes(os.urandom(MIB))
+    return {"data": tmp_path / "volume"}
+
+
+@pytest.fixture
+def s3(tmp_path: Path) -> Iterator[S3]:
+    """Serve S3 on an address of the loopback interface that no other test uses."""
+    address = f"127.36.{secrets.randbelow(250)}.{1 + secrets.randbelow(250)}"
+    machine = SimpleNamespace(address=address, entered=nullcontext, run=subprocess.getoutput)
+    lab: Any = SimpleNamespace(outside=machine)
+    (tmp_path / "s3").mkdir()
+    with serve_s3(lab, tmp_path / "s3") as s3:
+        yield s3
+
+
+def steps_for(location: str, folder: Path, secret: str = SECRET_KEY) -> Steps:
+    keys = {"AWS_ACCESS_KEY_ID": "swarm", "AWS_SECRET_ACCESS_KEY": secret}
+    folder.mkdir()
+    repository = api.Repository(
+        target_name="offsite", name="db", s3_location=location, environment=keys
+    )
+    return Steps(folder, repository, None)
+
+
+async def list_ids(steps: Steps) -> list[str]:
+    return [backup.id for backup in await steps.open_restic().read_backups()]
+
+
+async def wait_for(condition: Callable[[], object]) -> None:
+    await asyncio.to_thread(until, condition)
+
+
+async def test_repository_is_created_once_and_needs_its_password(tmp_path: Path):
+    async with serve_repository(tmp_path) as steps:
+        assert await steps.open_restic(PASSWORD).read_backups() == []
+        assert not [*(tmp_path / "repository").iterdir()]
+        await steps.open_restic(PASSWORD).read_backups(create=True)
+        wrong = steps.open_restic("another-password")
+        for attempt in (wrong.read_backups(create=True), wrong.prepare_repository("another-key")):
+            with pytest.raises(StepFailed, match="password of backup target offsite doesn't open"):
+                await attempt
+        await steps.prepare()
+        await steps.prepare()
+    assert len([*(tmp_path / "repository/keys").iterdir()]) == 2
+
+
+async def test_only_older_backups_of_the_series_expire(steps: Steps, volumes: dict[str, Path]):
+    other = await steps.back_up(volumes, series="other")
+    await steps.back_up(volumes)
+    tomorrow = api.VolumeBackup(series="one", taken_at_ns=time.time_ns() + 86_400 * 10**9)
+    future = await steps.open_restic().upload(volumes, {}, tomorrow, lambda *_: None)
+    last = await steps.back_up(volumes, keep={"last": 1}, check=True)
+    assert (last.warning, last.checked) == ("", True)
+    assert await list_ids(steps) == [other.backup.id, last.backup.id, future.id]
+
+
+async def test_damaged_repository_is_a_warning(steps: Steps, volumes: dict[str, Path]):
+    await steps.back_up(volumes)
+    max((steps.folder / "repository/data").glob("*/*"), key=lambda f: f.stat().st_size).unlink()
+    result = await steps.back_up(volumes, check=True)
+    assert result.warning.startswith("The repository's check has failed.")
+    assert not result.checked
+    with pytest.raises(StepFailed):
+        await steps.download(result.backup, "data", steps.folder / "staging")
+    assert not (steps.folder / "staging").exists()
+
+
+async def test_incomplete_backup_fails_and_is_deleted(steps: Steps, volumes: dict[str, Path]):
+    # restic can't open a path that is longer than PATH_MAX.
+    script = f"for i in $(seq 25); do mkdir {'x' * 200}; cd -P {'x' * 200}; done 2>/dev/null"
+    subprocess.run(["bash", "-c", script], cwd=volumes["data"], check=True)
+    backup = api.VolumeBackup(series="one", taken_at_ns=time.time_ns())
+    with pytest.raises(StepFailed, match="backup is incomplete"):
+        await steps.open_restic().upload(volumes, {"data": VolumeSize()}, backup, lambda *_: None)
+    assert await list_ids(steps) == []
+
+
+async def test_own_stale_lock_is_removed_and_no_other(steps: Steps, volumes: dict[str, Path]):
+    locks = steps.folder / "repository/locks"
+
+    async def leave_lock(node_id: str) -> None:
+        while not [*locks.glob("?" * 64)]:
+            checking = asyncio.create_task(steps.open_restic(node_id=node_id).check())
+            while not checking.done() and not [*locks.glob("?" * 64)]:
+                await asyncio.sleep(0.001)
+            checking.cancel()
+            await asyncio.wait([checking])
+
+    await leave_lock("n1")
+    result = await steps.back_up(volumes, keep={"last": 1})
+    assert result.warning == ""
+    await leave_lock("n2")
+    with pytest.raises(StepFailed, match="Another restic uses repository offsite/db"):
+        await steps.back_up(volumes)
+    await steps.prepare()
+    await steps.download(result.backup, "data", steps.folder / "staging")
+
+
+async def test_download_checks_room_and_can_be_repeated(steps: Steps, volumes: dict[str, Path]):
+    (large := steps.folder / "large").mkdir()
+    (large / "file").write_bytes(b"a" * 30 * MIB)
+    backup = (await steps.back_up(volumes | {"large": large}, max_pause_ns=0)).backup
+    with mount_tmpfs(steps.folder / "disk", "20m") as disk:
+        with pytest.raises(StepFailed, match=r"needs 31.*MB, but the node's disk has room"):
+            await steps.download(backup, "large", disk / "staging")
+        with pytest.raises(StepFailed, match="doesn't have volume other"):
+            await steps.download(backup, "other", disk / "staging")
+        for _ in range(2):
+            await steps.download(backup, "data", disk / "staging")
+            assert describe_tree(disk / "staging") == describe_tree(volumes["data"])
+            (disk / "staging/leftover").touch()
+        assert [path.name for path in disk.iterdir()] == ["staging"]
+
+
+async def test_forged_backup_cannot_make_a_link_the_volume(steps: Steps):
+    forge = [
+        *("bwrap", "--tmpfs", "/", "--symlink", "/etc", "/volumes/data", "--tmpfs", "/tmp"),
+        *(word for path in ("/usr", "/lib", "/lib64") for word in ("--ro-bind-try", path, path)),
+        *("--ro-bind", subprocess.getoutput("realpath $(command -v restic)"), "/restic"),
+        *("--bind", steps.folder / "repository", "/repository"),
+        *("/restic", "--no-cache", "-r", "/repository", "backup", "/volumes/data"),
+    ]
+    subprocess.run(forge, env=os.environ | {"RESTIC_PASSWORD": PASSWORD}, check=True)
+    (backup,) = await steps.open_restic().read_backups()
+    with pytest.raises(StepFailed, match="has no folder for volume data"):
+        await steps.download(backup, "data", steps.folder / "staging")
+
+
+async def test_commands_run_around_the_snapshot(steps: Steps, volumes: dict[str, Path]):
+    runtime, data = ProcessRuntime(steps.folder / "tasks"), volumes["data"]
+    await runtime.prepare(make_run("t", "t", "none", command=("sleep", "1000")))
+    await runtime.start("t")
+    try:
+        result = await steps.back_up(
+            volumes, runtime, task_id="t", before=f"touch {data}/before", after=f"rm {data}/b*; ["
+        )
+        assert result.warning.startswith("The command in swarm.snapshot.after has failed")
+        assert not (data / "before").exists()
+        await steps.download(result.backup, "data", steps.folder / "staging")
+        assert (steps.folder / "staging/before").exists()
+
+        after = {"task_id": "t", "after": f"touch {data}/after"}
+        with pytest.raises(StepFailed, match=r"before has failed \(exit code 7: no dump\)"):
+            await steps.back_up(volumes, runtime, before="echo no dump >&2; exit 7", **after)
+        (data / "after").unlink()
+
+        before = f"touch {data}/waits; sleep 1000"
+        running = asyncio.create_task(steps.back_up(volumes, runtime, before=before, **after))
+        await wait_for((data / "waits").exists)
+        running.cancel()
+        await asyncio.wait([running])
+        await wait_for((data / "after").exists)
+        assert await list_ids(steps) == [result.backup.id]
+    finally:
+        await runtime.remove("t")
+        await runtime.close()
+
+
+async def test_full_target_says_so(tmp_path: Path):
+    """This server lets every request for a file fail as MinIO does when its disk is full."""
+
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        head = await reader.readuntil(b"\r\n\r\n")
+        status, body = "404 Not Found", ""
+        if b"?location" in head:
+            status, body = "200 OK", "<LocationConstraint></LocationConstraint>"
+        elif b"list-type" in head or b"delimiter" in head:
+            status, body = "200 OK", "<ListBucketResult></ListBucketResult>"
+        elif head.startswith(b"HEAD /b/ "):
+            status = "200 OK"
+        elif head.startswith(b"PUT"):
+            status = "507 Insufficient Storage"
+            body = "<Error><Message>Storage backend has reached its minimum free drive threshold."
+            body += "</Message></Error>"
+        writer.write(f"HTTP/1.0 {status}\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode())
+        await reader.read()
+        writer.close()
+
+    async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
+        port = server.sockets[0].getsockname()[1]
+        with pytest.raises(StepFailed, match="Backup target offsite is full"):
+            await steps_for(f"s3:http://127.0.0.1:{port}/b", tmp_path / "steps").prepare()
+
+
+async def test_s3_keeps_odd_files_and_refuses_wrong_keys(s3: S3, tmp_path: Path):
+    steps = steps_for(s3.location, tmp_path / "steps")
+    (volume := tmp_path / "volume").mkdir()
+    with odd_files(volume):
+        await steps.prepare()
+        result = await steps.back_up({"data": volume}, keep={"daily": 1}, check=True)
+    assert result.warning == ""
+    await steps.download(result.backup, "data", tmp_path / "staging")
+    assert describe_tree(tmp_path / "staging") == describe_tree(volume)
+    with pytest.raises(StepFailed, match="Backup target offsite refuses access"):
+        await steps_for(s3.location, tmp_path / "wrong", "another-secret").prepare()
+    s3.kill()
+    with pytest.raises(StepFailed, match=r"Can't reach backup target .*connection refused"):
+        await steps.prepare()
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
+async def test_s3_outage_ends_an_upload_soon(
+    s3: S3, tmp_path: Path, volumes: dict[str, Path], number: int
+):
+    steps = steps_for(s3.location, tmp_path / "steps")
+    await steps.prepare()
+    (volumes["data"] / "large").write_bytes(os.urandom(200 * MIB))
+    running = asyncio.create_task(steps.back_up(volumes))
+    await wait_for(lambda: steps.activities.count("uploading") > 1)
+    s3._server.send_signal(number)  # pyright: ignore
+    with pytest.raises(StepFailed, match="Can't reach backup target offsite"):
+        await asyncio.wait_for(running, 45)
+    assert not (tmp_path / "steps/work/snapshot").exists()

@@ -1,0 +1,106 @@
+"""A backup target on this machine, for tests of the agent's steps without a cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import subprocess
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+from swarm import api
+from swarm.host.background import Background
+from swarm.host.sockets.unix_path import short_path
+from swarm.worker.runtime.port import Runtime
+from swarm.worker.volumes import backup
+from swarm.worker.volumes.pipe import Pipes
+from swarm.worker.volumes.restic import Restic
+from swarm.worker.volumes.sandbox import Sandbox
+from swarm.worker.volumes.sftp import SFTP_SERVER
+from tests.support.fake_runtime import FakeRuntime
+
+PASSWORD, KEY = "password-of-the-user", "key-of-the-nodes"
+
+
+class Steps:
+    """Runs the steps of backups and restores in a folder."""
+
+    def __init__(self, folder: Path, repository: api.Repository, pipes: Pipes | None) -> None:
+        self.folder = folder
+        self.repository = repository
+        self.activities: list[str] = []
+        self._pipes = pipes
+        (folder / "work").mkdir()
+
+    def open_restic(self, password: str = KEY, node_id: str = "n1") -> Restic:
+        repository = api.Repository(password=password)
+        repository.MergeFrom(self.repository)
+        return Restic(repository, self._pipes, node_id, self.folder / "work")
+
+    async def prepare(self) -> None:
+        await self.open_restic(PASSWORD).prepare_repository(KEY)
+
+    async def back_up(
+        self, volumes: Mapping[str, Path], runtime: Runtime | None = None, **fields: Any
+    ) -> api.StepResult:
+        step = api.BackUpStep(**{"series": "one", "max_pause_ns": 60 * 10**9, **fields})
+        restic, work = self.open_restic(), self.folder / "work"
+        return await backup.back_up(
+            step, restic, volumes, work, runtime or FakeRuntime(), "host", self._record
+        )
+
+    async def download(self, stored: api.VolumeBackup, source: str, staging: Path) -> None:
+        step = api.DownloadStep(backup=stored, sources=[source])
+        await backup.download(step, self.open_restic(), [staging], self._record)
+
+    def run_plain_restic(self, *arguments: str | Path) -> str:
+        command = ["restic", "--no-cache", "-r", self.folder / "repository", *arguments]
+        env = os.environ | {"RESTIC_PASSWORD": PASSWORD}
+        return subprocess.run(command, env=env, check=True, capture_output=True, text=True).stdout
+
+    def _record(self, activity: str, _done: int, _total: int) -> None:
+        self.activities.append(activity)
+
+
+class _LocalPipes(Pipes):
+    """Leads to an sftp-server on this machine, without gRPC in between."""
+
+    def __init__(self, sockets: Path) -> None:
+        self.read_only = {"/pipes": sockets}
+
+    async def wait(self) -> bool:
+        return True
+
+
+@asynccontextmanager
+async def serve_repository(folder: Path) -> AsyncGenerator[Steps]:
+    """Serve `folder`/repository as the node of a "node:" target would."""
+    for name in ("repository", "sockets"):
+        (folder / name).mkdir(exist_ok=True)
+    writable = {"/repository": folder / "repository"}
+    sandbox, servers = Sandbox({"/etc/passwd": Path("/etc/passwd")}, writable), Background()
+
+    async def serve(connection: socket.socket) -> None:
+        connection.setblocking(True)
+        with connection:
+            fd = connection.fileno()
+            async with sandbox.start(SFTP_SERVER, stdin=fd, stdout=fd) as server:
+                await server.wait()
+
+    async def accept() -> None:
+        while True:
+            servers.spawn(serve((await asyncio.get_running_loop().sock_accept(listener))[0]))
+
+    with short_path(folder / "sockets/sftp") as path:
+        listener = socket.create_server(str(path), family=socket.AF_UNIX)
+    with listener:
+        listener.setblocking(False)
+        servers.spawn(accept())
+        repository = api.Repository(target_name="offsite", name="db", node={"node_id": "n2"})
+        try:
+            yield Steps(folder, repository, _LocalPipes(folder / "sockets"))
+        finally:
+            await servers.cancel()
