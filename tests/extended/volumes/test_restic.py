@@ -209,7 +209,7 @@ async def test_full_target_says_so(tmp_path: Path):
             status, body = "200 OK", "<LocationConstraint></LocationConstraint>"
         elif b"list-type" in head or b"delimiter" in head:
             status, body = "200 OK", "<ListBucketResult></ListBucketResult>"
-        elif head.startswith(b"HEAD /b/ "):
+        elif head.startswith(b"HEAD /bucket/ "):
             status = "200 OK"
         elif head.startswith(b"PUT"):
             status = "507 Insufficient Storage"
@@ -222,7 +222,7 @@ async def test_full_target_says_so(tmp_path: Path):
     async with await asyncio.start_server(answer, "127.0.0.1", 0) as server:
         port = server.sockets[0].getsockname()[1]
         with pytest.raises(StepFailed, match="Backup target offsite is full"):
-            await steps_for(f"s3:http://127.0.0.1:{port}/b", tmp_path / "steps").prepare()
+            await steps_for(f"s3:http://127.0.0.1:{port}/bucket", tmp_path / "steps").prepare()
 
 
 async def test_s3_keeps_odd_files_and_refuses_wrong_keys(s3: S3, tmp_path: Path):

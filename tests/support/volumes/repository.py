@@ -80,7 +80,8 @@ async def serve_repository(folder: Path) -> AsyncGenerator[Steps]:
     """Serve `folder`/repository as the node of a "node:" target would."""
     for name in ("repository", "sockets"):
         (folder / name).mkdir(exist_ok=True)
-    writable = {"/repository": folder / "repository"}
+    (folder / "null").touch()
+    writable = {"/repository": folder / "repository", "/dev/null": folder / "null"}
     sandbox, servers = Sandbox({"/etc/passwd": Path("/etc/passwd")}, writable), Background()
 
     async def serve(connection: socket.socket) -> None:
