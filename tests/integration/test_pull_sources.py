@@ -67,6 +67,7 @@ class Node(NodeImages):
 
     async def unpack(self, reference: str) -> None:
         """Get an image, and check that the runtime can use its layers."""
+        await self.fetch_image(reference, "")
         image = (await self.provide_image(make_run("t", "t", reference))).container.image
         if isinstance(self.runtime, OciRuntime):
             stored = await self.runtime.images.get_image(image)

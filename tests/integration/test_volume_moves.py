@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import mmap
 import os
 import struct
 from collections.abc import AsyncIterator
@@ -14,6 +13,7 @@ from typing import Any
 import grpc
 import grpc.aio
 import pytest
+from tests.support.volumes.odd_files import describe_tree, odd_files
 
 from swarm import api
 from swarm.api.v1.pipe_pb2_grpc import VolumePeerStub
@@ -26,11 +26,11 @@ from swarm.worker.runtime.port import LogQuery
 from swarm.worker.volumes import pipe
 from swarm.worker.volumes.folders import Folders
 from tests.support.disks import mount_tmpfs
-from tests.support.needs import OCI, needs
-from tests.support.step_nodes import TRANSFER, StepNode, StepNodes, describe_tree
+from tests.support.needs import OCI, TRANSFERS, needs
 from tests.support.task_runs import make_run
+from tests.support.volumes.nodes import TRANSFER, StepNode, StepNodes, send
 
-pytestmark = needs(*OCI, "bwrap", "rsync", "sftp-server")
+pytestmark = needs(*OCI, *TRANSFERS)
 
 DATA = ["data"]
 BOTH = ["data", "wal"]
@@ -51,13 +51,6 @@ async def nodes(tmp_path: Path) -> AsyncIterator[StepNodes]:
 async def node(request: pytest.FixtureRequest, nodes: StepNodes) -> StepNode:
     dockerd = request.getfixturevalue("dockerd") if request.param == "docker" else None
     return await nodes.add("node", dockerd=dockerd)
-
-
-async def send(old: StepNode, new: StepNode, names: list[str], *, is_last: bool = True) -> str:
-    receiving = new.start(names, receive={"peer_node_id": old.id})
-    error = await old.run(names, send={"to": new.address, "is_last": is_last})
-    await new.cancel(receiving)
-    return error
 
 
 async def stage(node: StepNode, names: list[str], text: str) -> None:
@@ -83,59 +76,23 @@ async def run_task(node: StepNode, task_id: str) -> bytes:
     return b"".join([line.data async for line in node.runtime.logs(task_id, LogQuery())])
 
 
-def write_odd_files(folder: Path) -> None:
-    for name in ("mapped", "backdated", "one/file", "two/file", "linked", "becomes-folder", "-x"):
-        (folder / name).parent.mkdir(exist_ok=True)
-        (folder / name).write_bytes(name.encode().ljust(20_000))
-        os.utime(folder / name, (1, 1))
-    (folder / "split").hardlink_to(folder / "linked")
-    (folder / "still-linked").hardlink_to(folder / "linked")
-    with (folder / "sparse").open("wb") as file:
-        file.seek(20 << 20)
-        file.write(b"end")
-    (folder / os.fsdecode(b"caf\xe9\n")).write_text("odd")
-    (folder / "becomes-link").mkdir()
-    (folder / "becomes-link" / "passwd").write_text("mine")
-    (folder / "becomes-file" / "deep").mkdir(parents=True)
-    (folder / "was-link").symlink_to("one")
-    os.mkfifo(folder / "fifo")
-    os.mknod(folder / "device", 0o20600, os.makedev(1, 3))
-    os.setxattr(folder / "mapped", "user.note", b"kept")
-    os.setxattr(folder / "-x", "security.capability", struct.pack("<5I", 0x2000001, 1024, 0, 0, 0))
-    os.chown(folder, 999, 998)
-    folder.chmod(0o2750)
-
-
-def change_odd_files(folder: Path) -> None:
-    """Change files in ways that leave their sizes and mtimes as they are, and change some types."""
-    for name in ("backdated", "split"):
-        if name == "split":
-            (folder / name).unlink()
-        (folder / name).write_bytes(b"changed".ljust(20_000))
-        os.utime(folder / name, (1, 1))
-    for source, target in (("one", "three"), ("two", "one"), ("three", "two")):
-        (folder / source).rename(folder / target)
-    (folder / "becomes-link").rename(folder / "elsewhere")
-    (folder / "becomes-link").symlink_to("/etc")
-    (folder / "becomes-folder").unlink()
-    (folder / "becomes-file").rename(folder / "becomes-folder")
-    (folder / "becomes-file").write_text("file")
-    (folder / "was-link").unlink()
-    (folder / "was-link").mkdir()
-    (folder / "was-link" / "file").write_text("not the file of the link's folder")
-    os.removexattr(folder / "mapped", "user.note")
-
-
 async def test_odd_files_arrive_exactly(nodes: StepNodes):
     old, new = await nodes.add("old"), await nodes.add("new")
     data, wal = [await old.create_volume(name) for name in BOTH]
-    write_odd_files(data)
-    with (data / "mapped").open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
-        mapped[0] = 1
+    for name in ("folder/passwd", "full/deep/file", "real/file"):
+        (wal / name).parent.mkdir(parents=True)
+        (wal / name).write_text(name)
+    (wal / "link").symlink_to("real")
+    with odd_files(data) as change:
         await asyncio.sleep(2.1)  # A pass trusts only a ctime that is 2 s old.
         assert await send(old, new, BOTH, is_last=False) == ""
-        mapped[0] = 2
-    change_odd_files(data)
+        change()
+    # These paths change their types.
+    (wal / "link").unlink()
+    for source, target in (("folder", "link"), ("file", "link/file"), ("full", "file")):
+        (wal / source).rename(wal / target)
+    (wal / "folder").symlink_to("/etc")
+    (wal / "full").write_text("a file")
     assert await send(old, new, BOTH) == ""
     assert await new.run(BOTH, install={}) == ""
     assert describe_tree(await new.folder_of("data")) == describe_tree(data)

@@ -13,9 +13,11 @@ from itertools import chain, islice
 from swarm import api
 from swarm.manager.core.orchestrator.image_placement import serves_images
 from swarm.manager.core.store import Store, View
-from swarm.manager.core.store.kinds import by_image
+from swarm.manager.core.store.kinds import by_image, by_involved_node
+from swarm.manager.core.volumes.groups import group_of
 from swarm.model.reference import image_key
 from swarm.model.tasks import is_terminal
+from swarm.model.transfers import is_running
 
 DOWNLOAD_WINDOW_S = 30.0
 PEERS_MAX = 24
@@ -84,7 +86,17 @@ class ImagePeers:
 
 
 def has_task_with(view: View, node_id: str, reference: str) -> bool:
-    """Return True if the node should run a task with this image. Only then may it copy a pull."""
+    """Return True if the node should run a task with this image. Only then may it copy a pull.
+
+    A task that will come with a move of its volumes counts too.
+    """
+    for move in view.find(api.Transfer, by_involved_node, node_id):
+        if move.kind == api.TRANSFER_KIND_MOVE and move.to_node_id == node_id and is_running(move):
+            replicas = group_of(view, move.volumes, move.node_id).replicas
+            if any(
+                image_key(one.spec.task.container.image) == image_key(reference) for one in replicas
+            ):
+                return True
     rows = view.find(api.ServiceRevision, by_image, image_key(reference))
     revisions = {(row.service_id, row.revision) for row in rows}
     return any(

@@ -101,3 +101,26 @@ def test_pulled_image_is_only_for_nodes_with_its_task() -> None:
     assert peers[:2] == [("manager", True), ("holder", False)]
     assert len(peers) == PEERS_MAX
     assert [peer.node_id for peer in find_pull_peers(store, "asker", "app:1")] == ["manager"]
+
+
+def test_new_node_of_a_move_may_copy_the_pulled_image() -> None:
+    store = Nodes()
+    store.put("old", "new", "waiting", "done")
+    draft = Draft(store)
+    revision = api.ServiceRevision(id="s.1", service_id="s", revision=1)
+    revision.spec.task.container.image = "db:1"
+    revision.spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="data", target="/d")
+    draft.create(api.Service(id="s", name="s", revision=1))
+    draft.create(revision)
+    for node_id, phase in (
+        ("new", api.TRANSFER_PHASE_PREPARING),
+        ("waiting", api.TRANSFER_PHASE_WAITING),
+        ("done", api.TRANSFER_PHASE_KEEPING),
+    ):
+        move = api.Transfer(id=node_id, kind=api.TRANSFER_KIND_MOVE, phase=phase, volumes=["data"])
+        move.node_id, move.to_node_id = "old", node_id
+        draft.create(move)
+    store.commit(draft)
+
+    assert [node.id for node in store.nodes() if has_task_with(store, node.id, "db:1")] == ["new"]
+    assert not has_task_with(store, "new", "other:1")

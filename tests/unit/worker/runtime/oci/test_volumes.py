@@ -132,7 +132,11 @@ async def test_a_node_that_joins_its_swarm_again_has_its_volumes(tmp_path: Path)
         mount("db"),
         api.Mount(type=api.MOUNT_TYPE_VOLUME, target="/data", source="cafe", volume_labels=slot),
     )
+    others = [await before.find_spare_folder() / "kept", state.backups / "target"]
+    for folder in others:
+        folder.mkdir(parents=True)
     state.forget_all()
+    assert all(folder.exists() for folder in others)
     for cluster, names in (("swarm", ["cafe", "db"]), ("another", [])):
         found = await OciVolumes(state.volumes, cluster, dict).on_disk()
         assert [volume.name for volume in found] == names

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import secrets
-import stat
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from functools import partial
@@ -127,18 +125,9 @@ class StepNodes:
             await node.close()
 
 
-def describe_tree(root: Path) -> dict[bytes, tuple[object, ...]]:
-    """Return everything about a folder's files that a copy must preserve."""
-    described: dict[bytes, tuple[object, ...]] = {}
-    first_by_inode: dict[int, Path] = {}
-    for path in sorted([root, *root.rglob("*")]):
-        found, name = path.lstat(), path.relative_to(root)
-        content = path.read_bytes() if stat.S_ISREG(found.st_mode) else None
-        keys = os.listxattr(path, follow_symlinks=False)
-        described[os.fsencode(name)] = (
-            found.st_mode, found.st_uid, found.st_gid, found.st_mtime_ns, found.st_rdev,
-            hash(content), path.is_symlink() and path.readlink(),
-            first_by_inode.setdefault(found.st_ino, name),
-            {key: os.getxattr(path, key, follow_symlinks=False) for key in keys},
-        )  # fmt: skip
-    return described
+async def send(old: StepNode, new: StepNode, names: list[str], *, is_last: bool = True) -> str:
+    """Run the steps of one phase of a move, and return the sender's error."""
+    receiving = new.start(names, receive={"peer_node_id": old.id})
+    error = await old.run(names, send={"to": new.address, "is_last": is_last})
+    await new.cancel(receiving)
+    return error

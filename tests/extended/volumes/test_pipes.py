@@ -1,0 +1,198 @@
+"""Pipes between nodes with large files, hostile tasks and faults, without swarmd."""
+
+from __future__ import annotations
+
+import asyncio
+import filecmp
+import random
+import shutil
+import subprocess
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.support.volumes.odd_files import MIB, describe_tree
+
+from swarm import api
+from swarm.security.certificates import Role
+from tests.support.disks import mount_tmpfs
+from tests.support.needs import OCI, TRANSFERS, needs
+from tests.support.volumes.nodes import TRANSFER, StepNode, StepNodes, send
+from tests.support.waiting import until
+
+pytestmark = needs(*OCI, *TRANSFERS)
+
+DATA = ["data"]
+
+
+@pytest.fixture
+async def nodes(tmp_path: Path) -> AsyncIterator[StepNodes]:
+    made = StepNodes(tmp_path)
+    yield made
+    await made.close()
+
+
+def write_large(path: Path, size_mib: int) -> None:
+    randbytes = random.Random(size_mib).randbytes
+    with path.open("wb") as file:
+        file.writelines(randbytes(MIB) for _ in range(size_mib))
+
+
+def list_programs(text: str) -> list[Path]:
+    """Return the processes whose command line has this text."""
+    found: list[Path] = []
+    for path in Path("/proc").glob("[0-9]*/cmdline"):
+        with suppress(OSError):
+            found += [path] if text.encode() in path.read_bytes() else []
+    return found
+
+
+async def wait_for(condition: Callable[[], object]) -> None:
+    await asyncio.to_thread(until, condition)
+
+
+async def test_last_pass_is_short_and_no_heartbeat_is_late(nodes: StepNodes):
+    old, new = await nodes.add("old"), await nodes.add("new")
+    data = await old.create_volume("data")
+    write_large(data / "large", 500)
+    (data / "linked").hardlink_to(data / "large")
+    write_large(data / "busy", 20)
+    await asyncio.sleep(2.1)  # A pass trusts only a ctime that is 2 s old.
+    began, longest_s, progress = time.monotonic(), 0.0, list[api.TransferProgress]()
+    sending = asyncio.create_task(send(old, new, DATA, is_last=False))
+    while not sending.done():
+        before = time.monotonic()
+        await asyncio.sleep(0.01)
+        longest_s = max(longest_s, time.monotonic() - before)
+        progress += old.steps.list_progress()
+    first_s = time.monotonic() - began
+    assert sending.result() == ""
+    assert any(
+        one.activity == "pass 1" and 0 < one.done_bytes < one.total_bytes for one in progress
+    )
+    write_large(data / "busy", 21)
+    began = time.monotonic()
+    assert await send(old, new, DATA) == ""
+    assert await new.run(DATA, install={}) == ""
+    last_s = time.monotonic() - began
+    print(f"copying {first_s:.2f} s, stopped {last_s:.2f} s, longest turn {longest_s:.3f} s")
+    assert longest_s < 0.5
+    assert last_s < first_s / 2
+    assert describe_tree(await new.folder_of("data")) == describe_tree(data)
+
+
+@pytest.mark.parametrize("side", ["sender", "receiver"])
+async def test_cancelled_pass_leaves_no_program_and_is_repeated(
+    nodes: StepNodes, side: str, tmp_path: Path
+):
+    old, new = await nodes.add("old"), await nodes.add("new")
+    data = await old.create_volume("data")
+    write_large(data / "large", 300)
+    receiving = new.start(DATA, receive={"peer_node_id": old.id})
+    sending = old.start(DATA, send={"to": new.address})
+    await wait_for(lambda: any((tmp_path / "new").rglob(".large.*")))
+    if side == "sender":
+        await old.cancel(sending)
+        assert not list_programs(str(tmp_path / "old"))
+    await new.cancel(receiving)
+    assert not list_programs(str(tmp_path / "new"))
+    error = (await old.wait(sending)).error
+    assert error in ("The step was cancelled.", "Node new: The transfer has ended there.")
+    assert await send(old, new, DATA) == ""
+    assert await new.run(DATA, install={}) == ""
+    assert describe_tree(await new.folder_of("data")) == describe_tree(data)
+
+
+async def test_sender_waits_for_the_step_and_notices_a_silent_peer(nodes: StepNodes):
+    old, new = await nodes.add("old"), await nodes.add("new")
+    write_large(await old.create_volume("data") / "large", 20)
+    connections: list[asyncio.StreamWriter] = []
+
+    async def forward_at_first(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        for _ in range(100):
+            writer.write(await reader.read(1 << 16))
+
+    async def connect(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        back, onward = await asyncio.open_connection(*new.address.address.split(":"))
+        connections.extend([writer, onward])
+        await asyncio.gather(forward_at_first(reader, onward), forward_at_first(back, writer))
+
+    proxy = await asyncio.start_server(connect, "127.0.0.1")
+    port = proxy.sockets[0].getsockname()[1]
+    to = {"node_id": new.id, "hostname": "new", "address": f"127.0.0.1:{port}"}
+    sending = old.start(DATA, send={"to": to})
+    await wait_for(lambda: connections)
+    new.start(DATA, receive={"peer_node_id": old.id})
+    async with asyncio.timeout(30):
+        assert "The connection to node new has broken" in (await old.wait(sending)).error
+        await wait_for(lambda: not list_programs(f"{TRANSFER}/staging"))
+    proxy.close()
+    for writer in connections:
+        writer.transport.abort()
+
+
+async def test_task_that_swaps_folders_for_links_leaks_nothing(nodes: StepNodes, tmp_path: Path):
+    old, new = await nodes.add("old"), await nodes.add("new")
+    data = await old.create_volume("data", "own\n")
+    script = "while :; do mkdir d; echo own >d/passwd; rm -r d; ln -s /etc d; rm d; done"
+    with subprocess.Popen(["sh", "-c", script], cwd=data) as task:  # noqa: ASYNC220
+        try:
+            for _ in range(5):
+                assert await send(old, new, DATA, is_last=False) == ""
+                files = (path for path in (tmp_path / "new").rglob("*") if path.is_file())
+                assert {path.read_text() for path in files} <= {"", "own\n"}
+        finally:
+            task.kill()
+
+
+async def test_volume_moves_from_a_full_disk(nodes: StepNodes, tmp_path: Path):
+    with mount_tmpfs(tmp_path / "old", "20m"):
+        old, new = await nodes.add("old"), await nodes.add("new")
+        data = await old.create_volume("data")
+        with pytest.raises(OSError, match="No space"):
+            write_large(data / "large", 30)
+        assert await send(old, new, DATA) == ""
+        assert await old.run(DATA, retire={}) == ""
+
+
+class Target:
+    """A "node:" target, and the steps that use its repository `db`."""
+
+    def __init__(self, node: StepNode, user: StepNode) -> None:
+        self._node, self._user = node, user
+        served = {"target_name": "offsite", "repository": "db", "peer_node_id": user.id}
+        node.start(serve_repository=served)
+
+    def repository(self, password: str = "the-key-of-nodes") -> dict[str, Any]:
+        place = {"target_name": "offsite", "name": "db", "node": self._node.address}
+        return {**place, "password": password}
+
+    async def back_up(self) -> api.StepResult:
+        step = {"repository": self.repository(), "series": "one", "keep": {"last": 1}}
+        return await self._user.wait(self._user.start(DATA, back_up=step))
+
+
+async def test_full_target_refuses_backups_but_restores(nodes: StepNodes, tmp_path: Path):
+    with mount_tmpfs(tmp_path / "target", "60m") as disk:
+        node, user = await nodes.add("target", Role.MANAGER), await nodes.add("user")
+        target, data = Target(node, user), await user.create_volume("data")
+        owner = target.repository("the-password")
+        prepare = {"repository": owner, "key": "the-key-of-nodes"}
+        assert await node.run(prepare_repository=prepare) == ""
+        write_large(data / "large", 5)
+        first = await target.back_up()
+        assert (first.error, first.warning) == ("", "")
+        write_large(disk / "other", shutil.disk_usage(disk).free // MIB - 4)
+        write_large(data / "more", 10)
+        assert "Node target: The node's disk is too full" in (await target.back_up()).error
+        request = api.ReadRepositoryRequest(repository=owner)
+        assert await node.steps.read_repository(request) == [first.backup]
+        download = {"repository": target.repository(), "backup": first.backup, "sources": DATA}
+        assert await user.run(["copy"], download=download) == ""
+        assert await user.run(["copy"], install={}) == ""
+        assert filecmp.cmp(await user.folder_of("copy") / "large", data / "large", shallow=False)
+        plain = ["restic", "--no-cache", "-r", node.backups / "offsite" / "db", "check"]
+        await asyncio.to_thread(subprocess.run, plain, input=b"the-password", check=True)
