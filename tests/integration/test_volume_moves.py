@@ -13,7 +13,6 @@ from typing import Any
 import grpc
 import grpc.aio
 import pytest
-from tests.support.volumes.odd_files import describe_tree, odd_files
 
 from swarm import api
 from swarm.api.v1.pipe_pb2_grpc import VolumePeerStub
@@ -29,6 +28,7 @@ from tests.support.disks import mount_tmpfs
 from tests.support.needs import OCI, TRANSFERS, needs
 from tests.support.task_runs import make_run
 from tests.support.volumes.nodes import TRANSFER, StepNode, StepNodes, send
+from tests.support.volumes.odd_files import describe_tree, odd_files
 
 pytestmark = needs(*OCI, *TRANSFERS)
 
@@ -284,6 +284,7 @@ async def test_pipe_needs_a_step_that_names_the_caller(nodes: StepNodes):
         (foreign, {"rsync": {"transfer_id": TRANSFER}}),
         (foreign, {"repository": {"target_name": "t", "repository": "db"}}),
         (own, {"rsync": {"transfer_id": "another"}}),
+        (own, {"rsync": {"transfer_id": TRANSFER, "is_last": True}}),
         (own, {"repository": {"target_name": "t", "repository": "db/../other"}}),
         (own, {"data": b"x"}),
     ):

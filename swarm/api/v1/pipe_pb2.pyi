@@ -27,9 +27,12 @@ class RsyncPipe(_message.Message):
     TRANSFER_ID_FIELD_NUMBER: _builtins.int
     IN_PLACE_FIELD_NUMBER: _builtins.int
     FINGERPRINTS_FIELD_NUMBER: _builtins.int
+    IS_LAST_FIELD_NUMBER: _builtins.int
     transfer_id: _builtins.str
     in_place: _builtins.bool
     """If true, rsync rewrites existing files in place. Otherwise it mirrors the folders."""
+    is_last: _builtins.bool
+    """The receiver's step must have the same value. It may still run the previous phase's step."""
     @_builtins.property
     def fingerprints(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """They identify the sender's folders. The receiver refuses if it has the very same folders."""
@@ -40,10 +43,11 @@ class RsyncPipe(_message.Message):
         transfer_id: _builtins.str = ...,
         in_place: _builtins.bool = ...,
         fingerprints: _abc.Iterable[_builtins.str] | None = ...,
+        is_last: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["fingerprints", b"fingerprints", "in_place", b"in_place", "transfer_id", b"transfer_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["fingerprints", b"fingerprints", "in_place", b"in_place", "is_last", b"is_last", "transfer_id", b"transfer_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -420,15 +420,19 @@ class ReceiveStep(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PEER_NODE_ID_FIELD_NUMBER: _builtins.int
+    IS_LAST_FIELD_NUMBER: _builtins.int
     peer_node_id: _builtins.str
+    is_last: _builtins.bool
+    """If true, the tasks are stopped, so the programs don't run at low priority."""
     def __init__(
         self,
         *,
         peer_node_id: _builtins.str = ...,
+        is_last: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["peer_node_id", b"peer_node_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_last", b"is_last", "peer_node_id", b"peer_node_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -128,6 +128,9 @@ class Folders:
         folder.mkdir(parents=True, exist_ok=True)
         return folder
 
+    def clear_memory(self) -> None:
+        shutil.rmtree(self._memory, ignore_errors=True)
+
     @contextmanager
     def hold(self, transfer_id: str) -> Generator[None]:
         """Protect a transfer's files from `delete_transfers`."""
@@ -180,7 +183,7 @@ class Folders:
             (name,) = folders
             sources[name] = await self._get_kept(kept_id)
         for name, source in sources.items():
-            if not source.is_dir():
+            if source.is_symlink() or not source.is_dir():
                 raise StepFailed(
                     f"The copy of volume {short_volume_name(name)} is missing. Try again."
                 )

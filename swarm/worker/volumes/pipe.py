@@ -10,10 +10,11 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import socket
 import sys
 from asyncio.subprocess import PIPE, Process
 from collections.abc import AsyncGenerator, Mapping
-from contextlib import asynccontextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -41,7 +42,6 @@ _RETRY_CODES = (
     grpc.StatusCode.RESOURCE_EXHAUSTED,
 )
 _SOCKETS = "/pipes"
-_NICE = 10
 
 _Call = grpc.aio.StreamStreamCall[api.PipeRequest, api.PipeResponse]
 
@@ -84,23 +84,27 @@ async def open_pipes(
 
     A pipe's error replaces the block's StepFailed, because it says why the program has failed.
     """
-    settings = {
-        "bundle": bundle.to_texts(),
-        "peer": peer.SerializeToString().hex(),
-        "accept_timeout_s": ACCEPT_TIMEOUT_S,
-        "requests": {
-            str(sockets / name): request.SerializeToString().hex()
+    # Programs can connect while the child is still starting, because the agent opens the sockets.
+    with ExitStack() as opened:
+        request_by_fd = {
+            opened.enter_context(
+                _listen(sockets / name)
+            ).fileno(): request.SerializeToString().hex()
             for name, request in request_by_name.items()
-        },
-    }
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-P", "-m", __name__, stdin=PIPE, stdout=PIPE
-    )
+        }
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-P", "-m", __name__, stdin=PIPE, stdout=PIPE, pass_fds=[*request_by_fd]
+        )
     try:
+        settings = {
+            "bundle": bundle.to_texts(),
+            "peer": peer.SerializeToString().hex(),
+            "accept_timeout_s": ACCEPT_TIMEOUT_S,
+            "requests": request_by_fd,
+        }
         assert process.stdin
         process.stdin.write(json.dumps(settings).encode() + b"\n")
         pipes = Pipes(process, sockets)
-        await pipes.wait()  # The first answer says that the sockets exist.
         try:
             yield pipes
         except StepFailed:
@@ -111,6 +115,11 @@ async def open_pipes(
         with suppress(ProcessLookupError):
             process.kill()
         await uninterrupted(process.communicate())
+
+
+def _listen(path: Path) -> socket.socket:
+    with short_path(path) as short:
+        return socket.create_server(str(short), family=socket.AF_UNIX)
 
 
 class _Caller:
@@ -147,9 +156,11 @@ class _Caller:
         try:
             call = await self._open_call(request)
             with suppress(grpc.aio.AioRpcError):
-                end.CopyFrom(await _carry(call, reader, writer) or end)
-                if end.error and call.cancelled():
-                    end.error = f"Node {self._name}: {printable(end.error.encode())}"
+                if (sent := await _carry(call, reader, writer)) is not None:
+                    end.is_partial = sent.is_partial
+                    end.error = (
+                        sent.error and f"Node {self._name}: {printable(sent.error.encode())}"
+                    )
         except StepFailed as error:
             end.error = str(error)
         finally:
@@ -211,15 +222,14 @@ async def _serve() -> None:
         return
     settings = json.loads(line)
     caller, reports = _Caller(settings), Background()
-    for path, request in settings["requests"].items():
+    for fd, request in settings["requests"].items():
         accept = partial(caller.on_connection, api.PipeRequest.FromString(bytes.fromhex(request)))
-        with short_path(Path(path)) as short:
-            await asyncio.start_unix_server(accept, short, limit=PIPE_CHUNK_BYTES_MAX)
+        listener = socket.socket(fileno=int(fd))
+        await asyncio.start_unix_server(accept, sock=listener, limit=PIPE_CHUNK_BYTES_MAX)
     while await stdin.readline():
         reports.spawn(caller.report_ends())
     os._exit(0)  # The agent has died, and nobody waits for the open pipes.
 
 
 if __name__ == "__main__":
-    os.nice(_NICE)
     asyncio.run(_serve())

@@ -45,13 +45,10 @@ class _Permit:
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     def allows(self, node_id: str, request: api.PipeRequest) -> bool:
-        step, served = self.step, self.step.serve_repository
+        receive, served = self.step.receive, self.step.serve_repository
         if request.HasField("rsync"):
-            asked = (node_id, request.rsync.transfer_id)
-            return step.HasField("receive") and asked == (
-                step.receive.peer_node_id,
-                step.transfer_id,
-            )
+            asked = (node_id, request.rsync.transfer_id, request.rsync.is_last)
+            return asked == (receive.peer_node_id, self.step.transfer_id, receive.is_last)
         asked = (node_id, request.repository.target_name, request.repository.repository)
         return asked == (served.peer_node_id, served.target_name, served.repository)
 
@@ -91,7 +88,7 @@ class Receiver:
         permits = self._permit_by_step_id.values()
         permit = next((one for one in permits if one.allows(caller.node_id, first)), None)
         if first.HasField("repository") and caller.role is Role.MANAGER:
-            permit = permit or _Permit(api.VolumeStep())
+            permit = _Permit(api.VolumeStep())
         if permit is None:
             await context.abort(
                 grpc.StatusCode.NOT_FOUND, "It has no such transfer with this node."
@@ -132,7 +129,9 @@ class Receiver:
         for folder in staging.values():
             folder.mkdir(exist_ok=True)
         disk = next(iter(staging.values()))
-        sandbox = Sandbox(writable=rsync.mount_volumes(staging), fills=[disk])
+        sandbox = Sandbox(
+            writable=rsync.mount_volumes(staging), fills=[disk], is_urgent=step.receive.is_last
+        )
         command = rsync.server_command(in_place=pipe.in_place)
         code, error = await stream.connect(sandbox, command, stream.read())
         if code not in (0, *rsync.PARTIAL_CODES):

@@ -55,7 +55,9 @@ async def send(
     """Copy the step's volumes into the staging folders of another node."""
     volumes = await folders.find_movable(step.volumes, exist=True)
     pipe = api.RsyncPipe(
-        transfer_id=step.transfer_id, fingerprints=map(fingerprint, volumes.values())
+        transfer_id=step.transfer_id,
+        is_last=step.send.is_last,
+        fingerprints=map(fingerprint, volumes.values()),
     )
     requests = {"mirror": api.PipeRequest(rsync=pipe), "in-place": api.PipeRequest(rsync=pipe)}
     requests["in-place"].rsync.in_place = True

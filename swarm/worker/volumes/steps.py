@@ -84,6 +84,7 @@ class Steps:
         """End all steps. The agent must ignore their results, because the next one repeats them."""
         self._transfer_ids = None
         await self._background.cancel()
+        self.folders.clear_memory()
 
     async def _run_step(self, step: api.VolumeStep, result: api.StepResult) -> None:
         try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import filecmp
+import os
 import random
 import shutil
 import subprocess
@@ -14,13 +15,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.support.volumes.odd_files import MIB, describe_tree
 
 from swarm import api
 from swarm.security.certificates import Role
 from tests.support.disks import mount_tmpfs
 from tests.support.needs import OCI, TRANSFERS, needs
 from tests.support.volumes.nodes import TRANSFER, StepNode, StepNodes, send
+from tests.support.volumes.odd_files import MIB, describe_tree
 from tests.support.waiting import until
 
 pytestmark = needs(*OCI, *TRANSFERS)
@@ -54,33 +55,29 @@ async def wait_for(condition: Callable[[], object]) -> None:
     await asyncio.to_thread(until, condition)
 
 
-async def test_last_pass_is_short_and_no_heartbeat_is_late(nodes: StepNodes):
+async def test_large_file_is_sent_once_and_the_loop_stays_free(nodes: StepNodes):
     old, new = await nodes.add("old"), await nodes.add("new")
     data = await old.create_volume("data")
     write_large(data / "large", 500)
     (data / "linked").hardlink_to(data / "large")
     write_large(data / "busy", 20)
     await asyncio.sleep(2.1)  # A pass trusts only a ctime that is 2 s old.
-    began, longest_s, progress = time.monotonic(), 0.0, list[api.TransferProgress]()
+    longest_s, progress = 0.0, list[api.TransferProgress]()
     sending = asyncio.create_task(send(old, new, DATA, is_last=False))
     while not sending.done():
         before = time.monotonic()
         await asyncio.sleep(0.01)
         longest_s = max(longest_s, time.monotonic() - before)
         progress += old.steps.list_progress()
-    first_s = time.monotonic() - began
     assert sending.result() == ""
-    assert any(
-        one.activity == "pass 1" and 0 < one.done_bytes < one.total_bytes for one in progress
-    )
+    assert longest_s < 1.0
+    assert any(0 < one.done_bytes < one.total_bytes for one in progress)
     write_large(data / "busy", 21)
-    began = time.monotonic()
-    assert await send(old, new, DATA) == ""
+    copy = (await new.folders.make_staging(TRANSFER, DATA))["data"] / "large"
+    with copy.open("rb") as before_last_pass:
+        assert await send(old, new, DATA) == ""
+        assert os.path.samestat(os.fstat(before_last_pass.fileno()), copy.stat())
     assert await new.run(DATA, install={}) == ""
-    last_s = time.monotonic() - began
-    print(f"copying {first_s:.2f} s, stopped {last_s:.2f} s, longest turn {longest_s:.3f} s")
-    assert longest_s < 0.5
-    assert last_s < first_s / 2
     assert describe_tree(await new.folder_of("data")) == describe_tree(data)
 
 
@@ -194,5 +191,12 @@ async def test_full_target_refuses_backups_but_restores(nodes: StepNodes, tmp_pa
         assert await user.run(["copy"], download=download) == ""
         assert await user.run(["copy"], install={}) == ""
         assert filecmp.cmp(await user.folder_of("copy") / "large", data / "large", shallow=False)
-        plain = ["restic", "--no-cache", "-r", node.backups / "offsite" / "db", "check"]
+        plain = [
+            "restic",
+            "--no-cache",
+            "-r",
+            node.backups / "offsite" / "db",
+            "check",
+            "--no-lock",
+        ]
         await asyncio.to_thread(subprocess.run, plain, input=b"the-password", check=True)

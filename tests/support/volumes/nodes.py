@@ -127,7 +127,7 @@ class StepNodes:
 
 async def send(old: StepNode, new: StepNode, names: list[str], *, is_last: bool = True) -> str:
     """Run the steps of one phase of a move, and return the sender's error."""
-    receiving = new.start(names, receive={"peer_node_id": old.id})
+    receiving = new.start(names, receive={"peer_node_id": old.id, "is_last": is_last})
     error = await old.run(names, send={"to": new.address, "is_last": is_last})
     await new.cancel(receiving)
     return error

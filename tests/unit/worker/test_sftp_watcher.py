@@ -13,7 +13,7 @@ from swarm.worker.volumes import sftp
 WRITE, READ, REMOVE = 6, 5, 13
 
 
-@pytest.mark.parametrize("chunk_bytes", [1, 3, 7, 20])
+@pytest.mark.parametrize("chunk_bytes", [1, 2, 10, 20])
 async def test_disk_is_synced_between_a_write_and_a_removal(
     chunk_bytes: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -91,7 +91,7 @@ class _Steps:
             case api.TRANSFER_PHASE_COPYING | api.TRANSFER_PHASE_LAST_PASS if is_move:
                 to = _address_of(self.view, transfer.to_node_id)
                 send = api.SendStep(to=to, is_last=transfer.phase == api.TRANSFER_PHASE_LAST_PASS)
-                receive = api.ReceiveStep(peer_node_id=transfer.node_id)
+                receive = api.ReceiveStep(peer_node_id=transfer.node_id, is_last=send.is_last)
                 yield self._step(transfer.node_id, send=send)
                 yield self._step(transfer.to_node_id, receive=receive)
             case api.TRANSFER_PHASE_PREPARING | api.TRANSFER_PHASE_COPYING:
