@@ -134,9 +134,11 @@ class Receiver:
         )
         command = rsync.server_command(in_place=pipe.in_place)
         code, error = await stream.connect(sandbox, command, stream.read())
-        if code not in (0, *rsync.PARTIAL_CODES):
-            failure = StepFailed(f"rsync can't receive the volumes: {error}")
-            raise disk_full(disk.parent) if is_disk_full_error(error) else failure
+        if code and is_disk_full_error(error):
+            raise disk_full(disk.parent)
+        # If the sender has hung up, its own error says why.
+        if code not in (0, rsync.HUNG_UP_CODE, *rsync.PARTIAL_CODES):
+            raise StepFailed(f"rsync can't receive the volumes: {error}")
         # The sender won't send these files again, even if this node loses its power.
         await asyncio.to_thread(sync_file_system, disk)
         return api.PipeEnd(is_partial=bool(code))

@@ -22,6 +22,7 @@ from swarm.worker.volumes.sandbox import OnLine, Sandbox
 VOLUMES = "/volumes"
 # rsync exits with these codes if it has skipped files, for example because they have vanished.
 PARTIAL_CODES = (23, 24)
+HUNG_UP_CODE = 12
 
 _PASSES_MAX = 3
 # Another pass is worth its time only if the latest one took at most this share of the previous one.
