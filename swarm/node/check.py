@@ -87,7 +87,7 @@ def run_checks(config: NodeConfig) -> Iterator[Finding]:
     yield _check_ports(config)
     yield from _check_runtimes(config.runtime, config.state_dir)
     if os.geteuid() == 0:
-        yield _check_volume_programs()
+        yield check_volume_programs()
 
 
 def _check_user() -> Finding:
@@ -289,7 +289,7 @@ async def _probe_runtime(name: str, place: Path | None) -> tuple[str, str]:
             await choice.runtime.close()
 
 
-def _check_volume_programs() -> Finding:
+def check_volume_programs() -> Finding:
     limit = "This node can't do all backups, restores and moves of volumes."
     if missing := [name for name in PACKAGE_BY_PROGRAM if not locate_program(name)]:
         packages = " ".join(PACKAGE_BY_PROGRAM[name] for name in missing)
@@ -302,7 +302,9 @@ def _check_volume_programs() -> Finding:
         return _warning("volumes", f"{limit} {error}")
     if exit_code:
         return _warning("volumes", f"{limit} restic fails in its sandbox: {' '.join(errors)}")
-    return _ok("volumes", "the programs for backups and moves are installed, and their sandbox works")
+    return _ok(
+        "volumes", "the programs for backups and moves are installed, and their sandbox works"
+    )
 
 
 def has_module(name: str, root: Path = Path("/")) -> bool:

@@ -97,7 +97,9 @@ async def node(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[
 
 def find_pauser(parent: int) -> int:
     children = Path(f"/proc/{parent}/task/{parent}/children").read_text().split()
-    return next(int(pid) for pid in children if "pauser" in Path(f"/proc/{pid}/cmdline").read_text())
+    return next(
+        int(pid) for pid in children if "pauser" in Path(f"/proc/{pid}/cmdline").read_text()
+    )
 
 
 async def test_start_exec_and_stop_wait_for_the_pause(node: Node):

@@ -240,7 +240,7 @@ class Restic:
             writable={**sandbox.writable, **({_CACHE: cache} if cache else {})},
             fills=[*sandbox.fills, *([cache] if cache else [])],
             env={
-                **s3.filter_environment(repository.environment),
+                **repository.environment,
                 "RESTIC_REPOSITORY": f"{location}/{repository.name}"
                 if location
                 else _SFTP_REPOSITORY,

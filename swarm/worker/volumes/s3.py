@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import time
-from collections.abc import Coroutine, Mapping
+from collections.abc import Coroutine
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
-from urllib.request import proxy_bypass_environment  # pyright: ignore - it has no type stub
 
 import aiohttp
 
@@ -19,14 +17,8 @@ from swarm.worker.volumes.outcome import StepFailed
 OUTAGE_S_MAX = 20.0  # A server can restart in this time.
 _PROBE_TIMEOUT_S = 10.0
 _PROBE_PAUSE_S = 3.0
-# Other variables, such as LD_PRELOAD, would act on the programs that start the sandbox.
-_ALLOWED_VARIABLE = re.compile(r"(AWS|MINIO)_\w+|(HTTPS?|NO)_PROXY", re.IGNORECASE)
 
 _T = TypeVar("_T")
-
-
-def filter_environment(environment: Mapping[str, str]) -> dict[str, str]:
-    return {name: value for name, value in environment.items() if _ALLOWED_VARIABLE.fullmatch(name)}
 
 
 async def while_reachable(repository: api.Repository, work: Coroutine[Any, Any, _T]) -> _T:
@@ -45,13 +37,9 @@ async def _watch_server(repository: api.Repository) -> None:
     location = repository.s3_location.removeprefix("s3:")
     url = urlsplit(location if "://" in location else f"https://{location}")
     server = url.netloc.rpartition("@")[2]
-    proxies = {
-        name.lower().removesuffix("_proxy"): value for name, value in repository.environment.items()
-    }
-    proxy = None if proxy_bypass_environment(server, proxies) else proxies.get(url.scheme)
     deadline = 0.0  # The first request must succeed.
     while True:
-        if not (reason := await _probe(f"{url.scheme}://{server}/", proxy)):
+        if not (reason := await _probe(f"{url.scheme}://{server}/")):
             deadline = time.monotonic() + OUTAGE_S_MAX
         elif time.monotonic() > deadline:
             raise StepFailed(
@@ -61,14 +49,14 @@ async def _watch_server(repository: api.Repository) -> None:
         await asyncio.sleep(_PROBE_PAUSE_S)
 
 
-async def _probe(url: str, proxy: str | None) -> str:
+async def _probe(url: str) -> str:
     """Return "" if the server gives any answer, and otherwise the reason."""
     try:
         # The request has no secret, so only restic needs to verify the server's certificate.
         async with (
             asyncio.timeout(_PROBE_TIMEOUT_S),
             aiohttp.ClientSession() as session,
-            session.head(url, proxy=proxy, ssl=False),
+            session.head(url, ssl=False),
         ):
             return ""
     except TimeoutError:

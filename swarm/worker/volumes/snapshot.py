@@ -50,8 +50,7 @@ class _Copy:
         if exit_code and (is_last or exit_code not in _RSYNC_PARTIAL):
             reason = errors[0] if errors else f"rsync's exit code is {exit_code}"
             raise StepFailed(f"Can't copy {describe_volume(self.name)}: {reason}")
-        # After a failed read, rsync may leave a wrong copy of a file. It gives that copy an mtime
-        # of 0, so the last pass replaces it.
+        # A file that rsync has skipped has no copy, so the last pass makes one.
         finish_pass(self.work)
 
 

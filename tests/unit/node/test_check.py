@@ -86,6 +86,13 @@ def test_port_in_use_is_reported_with_its_holder(tmp_path: Path) -> None:
     assert not (tmp_path / "not").exists()
 
 
+def test_missing_programs_for_volumes_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", "/nowhere")
+    finding = check.check_volume_programs()
+    assert finding.severity is Severity.WARNING
+    assert "apt-get install bubblewrap restic rsync" in finding.text
+
+
 def test_suitable_machine_passes(tmp_path: Path) -> None:
     flags = ("--state-dir", str(tmp_path), "--socket", f"{tmp_path}/s")
     done = run_check(*flags, "--listen-addr", f"127.83.{os.getpid() % 250}.1")
