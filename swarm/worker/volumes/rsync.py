@@ -22,6 +22,7 @@ from swarm.worker.volumes.sandbox import OnLine, Sandbox
 VOLUMES = "/volumes"
 # rsync exits with these codes if it has skipped files, for example because they have vanished.
 PARTIAL_CODES = (23, 24)
+HUNG_UP_CODE = 12
 
 _PASSES_MAX = 3
 # Another pass is worth its time only if the latest one took at most this share of the previous one.
@@ -55,7 +56,9 @@ async def send(
     """Copy the step's volumes into the staging folders of another node."""
     volumes = await folders.find_movable(step.volumes, exist=True)
     pipe = api.RsyncPipe(
-        transfer_id=step.transfer_id, fingerprints=map(fingerprint, volumes.values())
+        transfer_id=step.transfer_id,
+        is_last=step.send.is_last,
+        fingerprints=map(fingerprint, volumes.values()),
     )
     requests = {"mirror": api.PipeRequest(rsync=pipe), "in-place": api.PipeRequest(rsync=pipe)}
     requests["in-place"].rsync.in_place = True
