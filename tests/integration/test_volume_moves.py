@@ -24,6 +24,8 @@ from swarm.worker.runtime.builtin_images.demo import DEMO_REFERENCE
 from swarm.worker.runtime.port import LogQuery
 from swarm.worker.volumes import pipe
 from swarm.worker.volumes.folders import Folders
+from swarm.worker.volumes.passes import RSYNC_FLAGS
+from swarm.worker.volumes.sandbox import Sandbox
 from tests.support.disks import mount_tmpfs
 from tests.support.needs import OCI, TRANSFERS, needs
 from tests.support.task_runs import make_run
@@ -317,3 +319,20 @@ async def test_sftp_reaches_only_its_repository(nodes: StepNodes):
     assert (await raw.ask_sftp(mkdir, b"/repository/../a", tail=bytes(4)))[5:9] != success
     assert (await raw.ask_sftp(symlink, b"/etc", b"/repository/link"))[5:9] != success
     await raw.close()
+
+
+async def test_rsync_of_a_peer_reaches_only_the_staging_folders(nodes: StepNodes, tmp_path: Path):
+    node, peer = await nodes.add("node"), await nodes.add("peer")
+    node.start(DATA, receive={"peer_node_id": peer.id})
+    (forged := tmp_path / "forged").mkdir()
+    (forged / "data").symlink_to("/etc")
+    (forged / "planted").touch()
+    requests = {"mirror": api.PipeRequest(rsync={"transfer_id": TRANSFER})}
+    async with pipe.open_pipes(peer.bundle, node.address, tmp_path, requests) as pipes:
+        shell = " ".join(f'"{word}"' for word in pipes.command("mirror"))
+        command = ["rsync", *RSYNC_FLAGS, f"--rsh={shell}", "/forged/", "node:/volumes/../.."]
+        await Sandbox({"/forged": forged, **pipes.read_only}).run(command)
+        assert not await pipes.wait()
+    staging = (await node.folders.make_staging(TRANSFER, DATA))["data"]
+    assert not staging.is_symlink()
+    assert not list((tmp_path / "node").rglob("planted"))
