@@ -84,6 +84,9 @@ class Database:
 
     def create_service(self, flags: str = "") -> None:
         """Start PostgreSQL on a worker, with a health check every second."""
+        # Docker before version 25 has no start interval.
+        if self.lab.runtime == "oci":
+            flags += " --health-start-interval 200ms"
         self.lab.swarmctl(
             f"service create -q --name db -p 5432:5432 {IMAGE_MOUNT} --restart-delay 100ms "
             "--mount src=db_data,dst=/data --mount src=db_wal,dst=/wal --stop-grace-period 1m "
