@@ -27,7 +27,8 @@ Spec = TypeVar("Spec")
 _START_TIMEOUT_S = 120.0
 # Leaving the cluster can take a long time, because each task gets its full stop grace period.
 _LEAVE_TIMEOUT_S = 24 * 3600.0
-_RESTORE_TIMEOUT_S = 600.0
+# A backup can hold many gigabytes of images.
+_RESTORE_TIMEOUT_S = 24 * 3600.0
 _LOAD_TIMEOUT_S = 3600.0
 _SEND_TIMEOUT_S = 60.0
 # A manager waits this long for a backup target to answer.
@@ -521,9 +522,11 @@ class Cluster(_Calls):
             yield response
             request.after_store_version = response.store_version or request.after_store_version
 
-    def backup(self, passphrase: str) -> Iterator[api.BackupResponse]:
+    def backup(
+        self, passphrase: str, *, without_images: bool = False
+    ) -> Iterator[api.BackupResponse]:
         """Stream an encrypted backup. If a response has `begins` set, discard earlier data."""
-        request = api.BackupRequest(passphrase=passphrase)
+        request = api.BackupRequest(passphrase=passphrase, without_images=without_images)
         return self._connection.follow(lambda s: s.control.Backup, request)
 
 

@@ -3,9 +3,10 @@
 import asyncio
 import logging
 import os
-from collections.abc import AsyncGenerator, AsyncIterator, Generator
+from collections.abc import AsyncGenerator, AsyncIterator, Generator, Sequence
 from contextlib import aclosing, contextmanager, suppress
-from typing import Any
+from tempfile import TemporaryFile
+from typing import IO, Any
 
 import grpc.aio
 
@@ -31,6 +32,8 @@ from swarm.node.node import Node
 from swarm.version import VERSION
 
 log = logging.getLogger(__name__)
+
+_ARCHIVE_CHUNK_BYTES = 1 << 20
 
 
 class DaemonApi(DaemonServicer):
@@ -81,15 +84,16 @@ class DaemonApi(DaemonServicer):
     ) -> api.RestoreResponse:
         node = self._node
         settings = (await anext(aiter(request_iterator))).settings
-        with _as_request_errors():
+        with _as_request_errors(), TemporaryFile(dir=node.identity.config.state_dir) as archive:
             node.identity.refuse_if_exists()
-            opener = BackupReader(settings.passphrase)
+            opener = BackupReader(settings.passphrase, archive)
             async for request in request_iterator:
                 await asyncio.to_thread(opener.feed, request.data)
             backup = opener.finish()
             await node.restore(settings, backup.store, backup.header)
-        cluster = await self._read_cluster()
-        await self._register_former_images(context)
+            cluster = await self._read_cluster()
+            await self._register_former_images(context)
+            images = await self._load_images(archive, context) if archive.tell() else ()
         store = self._manager.store
         return api.RestoreResponse(
             node_id=node.identity.state.node_id,
@@ -98,7 +102,26 @@ class DaemonApi(DaemonServicer):
             services=len(store.services()),
             nodes=len(store.nodes()),
             store_version=backup.header.store_version,
+            images=len(images),
         )
+
+    async def _load_images(self, archive: IO[bytes], context: Context) -> Sequence[api.Image]:
+        async def read_requests() -> AsyncIterator[api.LoadImageRequest]:
+            yield api.LoadImageRequest(size_bytes=archive.tell())
+            archive.seek(0)
+            while data := await asyncio.to_thread(archive.read, _ARCHIVE_CHUNK_BYTES):
+                yield api.LoadImageRequest(data=data)
+
+        assert self._node.manager_server is not None
+        try:
+            loaded = await self._node.manager_server.control.LoadImage(read_requests(), context)
+        except (Unavailable, grpc.aio.AioRpcError) as error:
+            why = error if isinstance(error, Unavailable) else error.details()
+            raise FailedPrecondition(
+                f"The cluster is restored, but its images aren't: {why}. To start over, run "
+                "`swarmctl leave --force`."
+            ) from None
+        return loaded.images
 
     async def Join(self, request: api.JoinRequest, context: Context) -> api.JoinResponse:  # type: ignore[override]
         with _as_request_errors():

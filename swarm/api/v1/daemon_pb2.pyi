@@ -291,6 +291,7 @@ class RestoreResponse(_message.Message):
     SERVICES_FIELD_NUMBER: _builtins.int
     NODES_FIELD_NUMBER: _builtins.int
     STORE_VERSION_FIELD_NUMBER: _builtins.int
+    IMAGES_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     cluster_id: _builtins.str
     join_address: _builtins.str
@@ -298,6 +299,8 @@ class RestoreResponse(_message.Message):
     services: _builtins.int
     nodes: _builtins.int
     store_version: _builtins.int
+    images: _builtins.int
+    """The number of images that came from the backup."""
     def __init__(
         self,
         *,
@@ -307,10 +310,11 @@ class RestoreResponse(_message.Message):
         services: _builtins.int = ...,
         nodes: _builtins.int = ...,
         store_version: _builtins.int = ...,
+        images: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "join_address", b"join_address", "node_id", b"node_id", "nodes", b"nodes", "services", b"services", "store_version", b"store_version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "images", b"images", "join_address", b"join_address", "node_id", b"node_id", "nodes", b"nodes", "services", b"services", "store_version", b"store_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -83,6 +83,7 @@ class Volume(_message.Message):
     META_FIELD_NUMBER: _builtins.int
     STATUS_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
+    IS_LOST_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     node_id: _builtins.str
     driver: _builtins.str
@@ -99,6 +100,8 @@ class Volume(_message.Message):
     """The id of the volume's definition, or empty if a task has created the volume without one."""
     status: _builtins.str
     """Says why tasks can't use the volume, such as "abandoned" or "node is down". Managers set this."""
+    is_lost: _builtins.bool
+    """True if replicas wait for this data, but its node is down or was removed. Managers set this."""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -126,10 +129,11 @@ class Volume(_message.Message):
         meta: _types_pb2.Meta | None = ...,
         status: _builtins.str = ...,
         backup: _backup_pb2.BackupStatus | None = ...,
+        is_lost: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "created_at_ns", b"created_at_ns", "dangling", b"dangling", "driver", b"driver", "hostname", b"hostname", "id", b"id", "in_use", b"in_use", "labels", b"labels", "meta", b"meta", "mountpoint", b"mountpoint", "name", b"name", "node_id", b"node_id", "options", b"options", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "created_at_ns", b"created_at_ns", "dangling", b"dangling", "driver", b"driver", "hostname", b"hostname", "id", b"id", "in_use", b"in_use", "is_lost", b"is_lost", "labels", b"labels", "meta", b"meta", "mountpoint", b"mountpoint", "name", b"name", "node_id", b"node_id", "options", b"options", "status", b"status"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,4 +1,4 @@
-"""`swarmctl cluster`: backs up and restores the cluster's state."""
+"""`swarmctl cluster`: backs up and restores the cluster's state and images."""
 
 from __future__ import annotations
 
@@ -13,10 +13,11 @@ import click
 from swarm import api
 from swarm.cli.cluster.group import advertise_addr_option, listen_addr_option
 from swarm.cli.framework.command import DockerGroup
-from swarm.cli.framework.errors import CliError
-from swarm.cli.framework.flags import STRING
+from swarm.cli.framework.errors import CliError, print_warnings
+from swarm.cli.framework.flags import STRING, docker_bool_option
 from swarm.cli.framework.passwords import read_password
 from swarm.cli.framework.session import Session
+from swarm.cli.volume.lost import restore_lost
 from swarm.host import regular_file
 from swarm.host.disk import FatalDiskError, fsync_folder, sync_file
 
@@ -29,20 +30,30 @@ _PASSPHRASE_FILE = click.option(
 cluster = DockerGroup("cluster", help="Back up and restore the cluster")
 
 
-@cluster.command("backup", help="Save the state of the cluster to an encrypted file")
+@cluster.command(
+    "backup",
+    help="Save the cluster's state and images to an encrypted file",
+    epilog="Volumes have their own backups. See `swarmctl volume backup --help`.",
+)
+@docker_bool_option("--no-images", help="Leave out the images")
 @_PASSPHRASE_FILE
 @click.argument("file", metavar="FILE|-")
 @click.pass_obj
-def backup(session: Session, file: str, passphrase_file: str | None) -> None:
-    answers = session.client.cluster.backup(
-        read_password(passphrase_file, "passphrase", confirm=True)
-    )
+def backup(session: Session, file: str, passphrase_file: str | None, no_images: bool) -> None:
+    passphrase = read_password(passphrase_file, "passphrase", confirm=True)
+    answers = _warn(session.client.cluster.backup(passphrase, without_images=no_images))
     if file == "-":
         _to_stdout(answers)
         return
     with _open_atomic(Path(file)) as target:
         size = _write_backup(answers, target)
     click.echo(f"Backed up the swarm to {file} ({size} bytes).")
+
+
+def _warn(answers: Iterator[api.BackupResponse]) -> Iterator[api.BackupResponse]:
+    for answer in answers:
+        print_warnings(filter(None, [answer.warning]))
+        yield answer
 
 
 def _to_stdout(answers: Iterator[api.BackupResponse]) -> None:
@@ -94,6 +105,9 @@ def _open_atomic(path: Path) -> Generator[IO[bytes]]:
 @cluster.command("restore", help="Create a new cluster from a backup")
 @advertise_addr_option
 @listen_addr_option
+@docker_bool_option(
+    "--volumes", help="Also restore the volumes of the nodes that don't return, from their backups"
+)
 @_PASSPHRASE_FILE
 @click.argument("file", metavar="FILE|-")
 @click.pass_obj
@@ -103,6 +117,7 @@ def restore(
     advertise_addr: str | None,
     listen_addr: str | None,
     passphrase_file: str | None,
+    volumes: bool,
 ) -> None:
     with _open_input(file) as source:
         settings = api.RestoreSettings(
@@ -113,11 +128,14 @@ def restore(
         answer = session.client.daemon.restore(_restore_requests(source, settings))
     click.echo(
         f"Restored swarm {answer.cluster_id} from revision {answer.store_version}: "
-        f"{answer.services} services, {answer.nodes} nodes.\nThis node ({answer.node_id}) is "
+        f"{answer.services} services, {answer.nodes} nodes, {answer.images} images.\n"
+        f"This node ({answer.node_id}) is "
         f"now its only manager, at {answer.join_address}.\nKeep the old managers switched "
         "off. Find nodes that are down with 'swarmctl node ls', and remove the ones that "
         "won't return.\nTo add managers, run 'swarmctl swarm join-token manager'."
     )
+    if volumes:
+        restore_lost(session.client, force=True, plan=False, quiet=False)
 
 
 def _restore_requests(

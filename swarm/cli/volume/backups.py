@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import datetime
-
 import click
 
 from swarm import api
@@ -14,7 +12,7 @@ from swarm.cli.framework.session import Session
 from swarm.cli.output.tables import Column, print_list, time_ago
 from swarm.cli.volume import transfers
 from swarm.model.transfers import name_volumes
-from swarm.model.units import NS_PER_SECOND, human_size, truncate_id
+from swarm.model.units import human_size, truncate_id
 
 _COLUMNS = (
     Column("ID", "ID", truncate_id),
@@ -94,14 +92,10 @@ def backups(
     print_list(rows, _COLUMNS, format=format, quiet=quiet, no_trunc=no_trunc)
 
 
-def format_time(unix_ns: int) -> str:
-    return f"{datetime.fromtimestamp(unix_ns // NS_PER_SECOND).astimezone():%Y-%m-%d %H:%M:%S %Z}"
-
-
 def _to_row(found: api.VolumeBackup) -> dict[str, object]:
     return {
         "ID": found.id,
-        "TakenAt": format_time(found.taken_at_ns),
+        "TakenAt": transfers.format_time(found.taken_at_ns),
         "TakenSince": time_ago(found.taken_at_ns),
         "Size": human_size(found.size_bytes, 3) if found.size_bytes else "",
         "Node": found.hostname,

@@ -10,11 +10,10 @@ from swarm.cli.framework.command import docker_command
 from swarm.cli.framework.errors import EXIT_USAGE, CliError
 from swarm.cli.framework.pruning import require_consent
 from swarm.cli.framework.session import Session
-from swarm.cli.output.tables import time_ago
 from swarm.cli.volume import transfers
-from swarm.cli.volume.backups import format_time, from_flag
+from swarm.cli.volume.backups import from_flag
+from swarm.cli.volume.lost import restore_lost
 from swarm.model.transfers import name_volumes
-from swarm.model.units import truncate_id
 
 
 @docker_command(
@@ -30,6 +29,7 @@ from swarm.model.units import truncate_id
 @from_flag
 @click.option("--to", type=flags.NODE, help="Restore on this node (default: the volume's node)")
 @click.option("--kept", type=flags.STRING, help="Restore this ID from `volume ls --kept` instead")
+@flags.docker_bool_option("--lost", help="Restore all volumes whose nodes are down or were removed")
 @flags.docker_bool_option("--force", "-f", help="Don't ask before present data is replaced")
 @transfers.transfer_flags
 @click.argument("name", metavar="VOLUME", required=False)
@@ -43,6 +43,7 @@ def restore(
     origin: str | None,
     to: str | None,
     kept: str | None,
+    lost: bool,
     force: bool,
     node: str | None,
     cancel: bool,
@@ -50,6 +51,10 @@ def restore(
     quiet: bool,
     plan: bool,
 ) -> int | None:
+    if lost:
+        if any((name, as_name, origin, to, kept, node, cancel, detach)):
+            raise CliError("--lost can be used only with --force, --plan and --quiet", EXIT_USAGE)
+        return restore_lost(session.client, force=force, plan=plan, quiet=quiet)
     if not (name or kept):
         raise CliError("Name the volume to restore. `swarmctl volume ls` lists them.", EXIT_USAGE)
     if kept and (backup_id or origin):
@@ -68,7 +73,7 @@ def restore(
     if cancel:
         return transfers.cancel_transfers(client, request, plan=plan)
     view = transfers.preview_transfer(client, request)
-    lines = _describe_restore(view)
+    lines = _list_effects(view)
     if plan:
         return transfers.print_transfer_plan(lines)
     if view.replaced and not force:
@@ -80,16 +85,8 @@ def restore(
     return transfers.run_transfer(client, request, detach=detach, quiet=quiet)
 
 
-def _describe_restore(view: api.TransferView) -> list[str]:
-    transfer, backup = view.transfer, view.transfer.backup
-    source = f"kept folder {transfer.kept_id}"
-    if not transfer.kept_id:
-        source = (
-            f"backup {truncate_id(backup.id)} of {view.target_name}/{transfer.repository}, taken "
-            f"{time_ago(backup.taken_at_ns).lower()} ({format_time(backup.taken_at_ns)})"
-        )
-    place = f" on {view.to_hostname}" if view.to_hostname else ""
-    lines = [f"Restore {name_volumes(transfer.volumes)}{place} from {source}."]
+def _list_effects(view: api.TransferView) -> list[str]:
+    lines = [transfers.describe_restore(view)]
     if view.replaced:
         lines.append(
             f"This replaces the present data of {name_volumes(view.replaced)}, which stays on "

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from datetime import datetime
 
 import click
 
@@ -10,6 +11,7 @@ from swarm import api
 from swarm.cli.framework import flags
 from swarm.cli.framework.errors import EXIT_USAGE, CliError, print_warnings
 from swarm.cli.output.progress import ProgressDisplay
+from swarm.cli.output.tables import time_ago
 from swarm.cli.service.change_flags import plan_flag, wait_limit_s
 from swarm.cli.service.plan import EXIT_CHANGES
 from swarm.cli.service.wait import explain_interrupt, new_display
@@ -21,7 +23,14 @@ from swarm.client.operations.transfers import (
     wait_for_transfer,
 )
 from swarm.model.transfers import describe_transfer, kind_name, name_volumes
-from swarm.model.units import NS_PER_MS, format_duration, human_size, join_names, truncate_id
+from swarm.model.units import (
+    NS_PER_MS,
+    NS_PER_SECOND,
+    format_duration,
+    human_size,
+    join_names,
+    truncate_id,
+)
 
 node_flag = click.option(
     "--node", type=flags.NODE, help="Take the volume on this node, if several nodes have one"
@@ -114,9 +123,25 @@ def describe_result(view: api.TransferView) -> str:
     ) + (f" The pause took {pause}." if transfer.paused_ns else "")
 
 
+def describe_restore(view: api.TransferView) -> str:
+    """Say what a restore will bring back, and where."""
+    transfer, backup = view.transfer, view.transfer.backup
+    source = f"kept folder {transfer.kept_id}"
+    if not transfer.kept_id:
+        source = (
+            f"backup {truncate_id(backup.id)} of {view.target_name}/{transfer.repository}, taken "
+            f"{time_ago(backup.taken_at_ns).lower()} ({format_time(backup.taken_at_ns)})"
+        )
+    return f"Restore {name_volumes(transfer.volumes)} on {view.to_hostname} from {source}."
+
+
 def describe_services(view: api.TransferView, what_happens: str) -> list[str]:
     """Return the line of a plan that names the transfer's services, if it has any."""
     return [f"These services {what_happens}: {join_names(view.services)}"] if view.services else []
+
+
+def format_time(unix_ns: int) -> str:
+    return f"{datetime.fromtimestamp(unix_ns // NS_PER_SECOND).astimezone():%Y-%m-%d %H:%M:%S %Z}"
 
 
 def _describe_controls(view: api.TransferView) -> str:

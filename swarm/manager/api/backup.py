@@ -2,23 +2,33 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+
+import grpc.aio
 
 from swarm import api
 from swarm.manager.api.authorization import who_of
 from swarm.manager.api.interceptor import Context
 from swarm.manager.api.requests import ControlRequests
-from swarm.manager.core.validate import InvalidRequest
-from swarm.manager.storage.backup import BackupError, check_passphrase, write_backup
+from swarm.manager.core.orchestrator.image_placement import serves_images
+from swarm.manager.core.store import View
+from swarm.manager.core.validate import FailedPrecondition, InvalidRequest
+from swarm.manager.image_nodes import ImageNodes
+from swarm.manager.storage.backup import BackupError, BackupWriter, check_passphrase
+from swarm.model.units import join_names
 
 log = logging.getLogger(__name__)
 
 
+@dataclass
 class BackupMethods(ControlRequests):
+    image_nodes: ImageNodes
+
     async def Backup(
         self, request: api.BackupRequest, context: Context
     ) -> AsyncIterator[api.BackupResponse]:
-        """Stream an encrypted snapshot of everything committed before the call.
+        """Stream an encrypted snapshot of everything committed before the call, and the images.
 
         Pieces are encrypted one at a time on a thread, to limit memory use and keep the event loop
         free.
@@ -32,8 +42,34 @@ class BackupMethods(ControlRequests):
         who, _ = who_of(context)
         image = self.manager.core.consensus.store_image()
         log.info("a backup at index %d for %s", image.header.index, who)
-        data = write_backup(image.serialised(), request.passphrase)
-        begins = True
-        while (piece := await asyncio.to_thread(next, data, None)) is not None:
-            yield api.BackupResponse(begins=begins, data=piece)
-            begins = False
+        digests, warning = ([], "") if request.without_images else _find_images(self.store)
+        writer = await asyncio.to_thread(BackupWriter, request.passphrase)
+        yield api.BackupResponse(begins=True, data=writer.header)
+        frames = writer.seal_store(image.serialised())
+        while (frame := await asyncio.to_thread(next, frames, None)) is not None:
+            yield api.BackupResponse(data=frame)
+        async for data in self._save_images(digests):
+            yield api.BackupResponse(data=await asyncio.to_thread(writer.seal_images, data))
+        yield api.BackupResponse(data=writer.seal_end(), warning=warning)
+
+    async def _save_images(self, digests: Sequence[str]) -> AsyncIterator[bytes]:
+        if not digests:
+            return
+        try:
+            async with self.image_nodes.local_agent() as node:
+                async for piece in node.Save(api.SaveImageRequest(references=digests)):
+                    yield piece.data
+        except grpc.aio.AioRpcError as error:
+            raise FailedPrecondition(
+                f"The images can't be saved: {error.details()}. To back up only the cluster's "
+                "state, add --no-images."
+            ) from None
+
+
+def _find_images(view: View) -> tuple[list[str], str]:
+    """Return the digests of the images that can be saved, and a warning about the others."""
+    nodes = filter(serves_images, view.nodes())
+    held = {digest for node in nodes for digest in node.description.images.digests}
+    lacking = [[*row.names, row.id][0] for row in view.images() if row.id not in held]
+    warning = f"The backup lacks these images, as their nodes are down: {join_names(lacking)}."
+    return [row.id for row in view.images() if row.id in held], warning if lacking else ""

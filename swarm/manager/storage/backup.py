@@ -1,4 +1,4 @@
-"""The backup file format: a snapshot of the store, encrypted with a passphrase.
+"""The backup file format: a snapshot of the store and an image archive, under a passphrase.
 
 A backup must be usable after the manager and its key are lost, so its key is derived from a
 passphrase with scrypt (see docs/decisions).
@@ -15,6 +15,7 @@ import zlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from enum import IntEnum
+from typing import IO
 
 from google.protobuf.message import DecodeError
 
@@ -48,6 +49,7 @@ class BackupError(Exception):
 class _Kind(IntEnum):
     CHUNK = 1
     END = 2
+    IMAGES = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,31 +69,42 @@ def check_passphrase(passphrase: str) -> None:
         )
 
 
-def write_backup(pieces: Iterable[bytes], passphrase: str) -> Iterator[bytes]:
-    """Encrypt the serialised pieces of a store, and yield the bytes of the backup file."""
-    salt = os.urandom(16)
-    key = _derive_key(passphrase, salt, *_SCRYPT)
-    fields = _HEADER.pack(_MAGIC, _VERSION, *_SCRYPT, key_id_of(key), salt)
-    header = (fields + _CHECK.pack(zlib.crc32(fields))).ljust(_HEADER_BYTES, b"\0")
-    encrypter = Encrypter(key)
-    yield header
-    number = 0
-    for number, piece in enumerate(pieces, 1):
-        yield _seal_frame(encrypter, header, _Kind.CHUNK, number, piece)
-    yield _seal_frame(encrypter, header, _Kind.END, number + 1, b"")
+class BackupWriter:
+    """Encrypts a backup. The file is `header`, followed by what the methods return, in order."""
 
+    def __init__(self, passphrase: str) -> None:
+        salt = os.urandom(16)
+        key = _derive_key(passphrase, salt, *_SCRYPT)
+        fields = _HEADER.pack(_MAGIC, _VERSION, *_SCRYPT, key_id_of(key), salt)
+        self.header = (fields + _CHECK.pack(zlib.crc32(fields))).ljust(_HEADER_BYTES, b"\0")
+        self._encrypter = Encrypter(key)
+        self._number = 0
 
-def _seal_frame(
-    encrypter: Encrypter, header: bytes, kind: _Kind, number: int, plaintext: bytes
-) -> bytes:
-    sealed = encrypter.seal(plaintext, header + _PLACE.pack(kind, number))
-    return _FRAME.pack(kind, len(sealed)) + sealed
+    def seal_store(self, pieces: Iterable[bytes]) -> Iterator[bytes]:
+        """Yield a frame for each serialised piece of a store."""
+        return (self._seal(_Kind.CHUNK, piece) for piece in pieces)
+
+    def seal_images(self, data: bytes) -> bytes:
+        """Return the frame for the next part of the image archive."""
+        return self._seal(_Kind.IMAGES, data)
+
+    def seal_end(self) -> bytes:
+        return self._seal(_Kind.END, b"")
+
+    def _seal(self, kind: _Kind, plaintext: bytes) -> bytes:
+        self._number += 1
+        sealed = self._encrypter.seal(plaintext, self.header + _PLACE.pack(kind, self._number))
+        return _FRAME.pack(kind, len(sealed)) + sealed
 
 
 class BackupReader:
-    """Decrypts and verifies a backup that arrives in chunks of any size."""
+    """Decrypts and verifies a backup that arrives in chunks of any size.
 
-    def __init__(self, passphrase: str) -> None:
+    The image archive is written to `images`. It can be trusted once `finish` has returned.
+    """
+
+    def __init__(self, passphrase: str, images: IO[bytes]) -> None:
+        self._images = images
         self._passphrase = passphrase
         self._buffer = bytearray()
         self._offset = 0
@@ -165,6 +178,8 @@ class BackupReader:
             raise self._damage_error(str(error)) from None
         if kind == _Kind.END:
             self._ended = True
+        elif kind == _Kind.IMAGES:
+            self._images.write(plaintext)
         else:
             self._restore_piece(plaintext)
         self._consume_bytes(_FRAME.size + length)

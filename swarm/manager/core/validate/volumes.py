@@ -17,6 +17,7 @@ from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.validate.volume_choices import check_untouched
 from swarm.manager.core.volumes import records
+from swarm.manager.core.volumes.groups import has_data_to_copy
 from swarm.manager.core.volumes.holds import find_transfers
 from swarm.model.limits import VOLUME_DEFINITIONS_MAX
 from swarm.model.messages import copy_with
@@ -123,6 +124,9 @@ def with_records(view: View, listed: Mapping[str, Sequence[api.Volume]]) -> Iter
             hostname=record.hostname,
             driver=_LOCAL_DRIVER,
             in_use=True,  # Nothing can prune it.
+            is_lost=(node is None or is_down(node))
+            and records.holds_data(record)
+            and has_data_to_copy(view, record),
         )
         yield _with_record(view, volume, record, status)
 

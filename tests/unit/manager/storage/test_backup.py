@@ -1,7 +1,9 @@
 """Tests that a backup is either restored completely or rejected with a clear error."""
 
+import io
 import random
 import re
+from collections.abc import Iterable
 
 import pytest
 
@@ -10,9 +12,14 @@ from swarm.manager.core.store import Store
 from swarm.manager.core.store.kinds import TABLES
 from swarm.manager.core.store.objects import wrap
 from swarm.manager.storage import backup
-from swarm.manager.storage.backup import BackupError, BackupReader, check_passphrase, write_backup
+from swarm.manager.storage.backup import BackupError, BackupReader, BackupWriter, check_passphrase
 
 PASSPHRASE = "correct horse battery"
+
+
+def write_backup(pieces: Iterable[bytes], passphrase: str) -> list[bytes]:
+    writer = BackupWriter(passphrase)
+    return [writer.header, *writer.seal_store(pieces), writer.seal_end()]
 
 
 @pytest.fixture(autouse=True)
@@ -39,7 +46,7 @@ def written(store: Store) -> bytes:
 
 
 def read(data: bytes, passphrase: str = PASSPHRASE, portion: int = 1 << 16) -> backup.Backup:
-    reader = BackupReader(passphrase)
+    reader = BackupReader(passphrase, io.BytesIO())
     for start in range(0, len(data), portion):
         reader.feed(data[start : start + portion])
     return reader.finish()
