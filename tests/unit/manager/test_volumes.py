@@ -27,11 +27,15 @@ class Nodes:
     def __init__(self) -> None:
         self.asked: list[Mapping[str, Sequence[str]]] = []
 
-    async def list(self) -> dict[str, list[api.Volume]]:
-        return {"n1": [api.Volume(name="rows", node_id="n1"), api.Volume(name="old", node_id="n1")]}
+    async def list(self) -> dict[str, api.NodeVolumesResponse]:
+        found = [api.Volume(name=name, node_id="n1") for name in ("rows", "old")]
+        return {"n1": api.NodeVolumesResponse(volumes=found)}
 
-    async def remove(self, names: Mapping[str, Sequence[str]]) -> list[api.VolumeRemoval]:
-        self.asked.append(dict(names))
+    async def remove(
+        self, requests: Mapping[str, api.RemoveNodeVolumesRequest]
+    ) -> Sequence[api.VolumeRemoval]:
+        names = {key: request.names for key, request in requests.items()}
+        self.asked.append(names)
         return [api.VolumeRemoval(name=name, node_id=key) for key in names for name in names[key]]
 
 

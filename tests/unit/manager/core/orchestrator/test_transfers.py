@@ -1,0 +1,377 @@
+"""Backups, restores and moves as the leader runs them. The tests play the agents' part."""
+
+import pytest
+
+from swarm import api
+from swarm.manager.core.attention.tracker import ProblemTracker
+from swarm.manager.core.planning.drill import Drill
+from swarm.manager.core.recovery import new_cluster
+from swarm.manager.core.store import Store
+from swarm.manager.core.transfers import steps
+from swarm.manager.core.validate import InvalidRequest, backup_targets, objects, transfers
+from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
+from tests.support.small_cluster import SmallCluster
+from tests.unit.manager.core.orchestrator.test_data_placement import (
+    ABANDON,
+    ANONYMOUS,
+    CHOOSE,
+    DRAIN,
+    choose,
+    labelled,
+    lose,
+    node_of,
+    on,
+    remove,
+    start,
+    with_volume,
+)
+
+PASSWORD = "the user's password"
+HOUR_S = 3600
+NEW_ROW_BY_KIND = {"backup": transfers.new_backup, "move": transfers.new_move}
+
+
+@pytest.fixture
+def cluster(cluster: SmallCluster) -> SmallCluster:
+    """Return a cluster in which c is the manager, and db has the volumes data and wal on a."""
+    cluster.propose(lambda draft: draft.create(api.Member(id="1", raft_id=1, node_id="c")))
+    add_target(cluster, "s3:host/bucket")
+    assert start(cluster, "db", database(cluster)) == "a"
+    return cluster
+
+
+def database(cluster, **task) -> api.ServiceSpec:
+    spec = labelled(with_volume(cluster, **task), BACKUP.label, "offsite")
+    spec.annotations.name = "db"
+    spec.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="wal", target="/wal")
+    return labelled(spec, BACKUP_SCHEDULE.label, "manual")
+
+
+def add_target(cluster, location: str, name: str = "offsite") -> None:
+    request = api.CreateBackupTargetRequest(name=name, location=location, password=PASSWORD)
+    cluster.request(objects.create(backup_targets.new_target(cluster.store, request, name), "user"))
+
+
+def begin(cluster, kind: str, volume: str = "data", found=(), **fields) -> str:
+    key = cluster.ids.new()
+    number = api.TransferKind.Value(f"TRANSFER_KIND_{kind.upper()}")
+    request = api.CreateTransferRequest(kind=number, volume=volume, **fields)
+    if kind == "restore":
+        row = transfers.new_restore(cluster.store, request, key, found)
+    else:
+        row = NEW_ROW_BY_KIND[kind](cluster.store, request, key)
+    cluster.request(objects.create(row, "user"))
+    return key
+
+
+def list_steps(cluster) -> dict[str, tuple[str, api.VolumeStep]]:
+    """Map the action of each step that has to end to its node and the step."""
+    found = (
+        one
+        for row in cluster.store.rows(api.Transfer)
+        for one in steps.steps_of(cluster.store, row)
+    )
+    return {one[1].WhichOneof("action"): one for one in found if not steps.is_standing(one[1])}
+
+
+def answer(cluster, node: str, step: api.VolumeStep, error: str = "") -> None:
+    result = api.StepResult(step_id=step.id, error=error, backup=api.VolumeBackup(id=step.id))
+    cluster.change_node(node, lambda row: row.description.step_results.append(result))
+    cluster.obey()
+
+
+def work(cluster, until: str = "") -> list[str]:
+    """Let steps succeed until one has the action `until`, and return their actions."""
+    done: list[str] = []
+    while found := [one for one in list_steps(cluster).items() if one[1][0] not in cluster.silent]:
+        action, (node, step) = found[0]
+        if action == until:
+            break
+        answer(cluster, node, step)
+        done.append(action)
+    return done
+
+
+def row_of(cluster, key: str) -> api.Transfer:
+    return cluster.store.get(api.Transfer, key)
+
+
+def back_up(cluster, volume: str = "data") -> api.VolumeBackup:
+    key = begin(cluster, "backup", volume)
+    work(cluster)
+    return row_of(cluster, key).backup
+
+
+def list_problems(cluster) -> list[str]:
+    tracker = ProblemTracker()
+    list(tracker.refresh(cluster.store, cluster.now_ns))
+    return [problem.text for problem in tracker.list_problems() if problem.subject != "node"]
+
+
+def skip_hours(cluster, hours: float) -> None:
+    cluster.clock_set_s += hours * HOUR_S
+    cluster.obey()
+
+
+def drain(cluster, node: str) -> None:
+    def change(row: api.Node) -> None:
+        row.spec.availability = DRAIN
+        row.spec.drain.CopyFrom(api.DrainInTurn(max_unavailable=1, move_volumes=True))
+
+    cluster.change_node(node, change)
+    cluster.obey()
+
+
+def test_move_takes_the_whole_group_and_counts_no_failure(cluster) -> None:
+    cluster.unnamed_data["reader"] = [ANONYMOUS]
+    start(cluster, "reader", with_volume(cluster, "wal"))
+    key = begin(cluster, "move", to_node="b")
+    assert row_of(cluster, key).volumes == [ANONYMOUS, "data", "wal"]
+
+    assert work(cluster, until="install") == ["fetch_images", "send", "send"]
+    assert not cluster.running("db")
+    assert "being moved" in cluster.pending("db")
+    cluster.fail_over()
+    assert work(cluster) == ["install", "retire"]
+
+    assert (node_of(cluster, "db"), node_of(cluster, "reader")) == ("b", "b")
+    (task,) = cluster.running("db")
+    assert all(volume.must_exist for volume in task.volumes)
+    assert (task.failures, task.restarts_at_ns) == (0, [])
+    assert {row.node_id for row in cluster.store.rows(api.VolumeRecord)} == {"b"}
+
+
+def test_old_copy_is_deleted_only_after_the_new_one_has_worked_for_a_day(cluster) -> None:
+    key = begin(cluster, "move", to_node="b")
+    work(cluster)
+    skip_hours(cluster, 25)
+    assert not list_steps(cluster), "b doesn't report the volumes"
+    for name in ("data", "wal"):
+        cluster.change_node("b", lambda row, name=name: row.description.volumes.add(name=name))
+    assert work(cluster) == ["delete_retired"]
+    assert row_of(cluster, key) is None
+
+
+def test_old_copy_stays_if_the_new_one_is_given_up(cluster) -> None:
+    begin(cluster, "move", to_node="b")
+    work(cluster)
+    choose(cluster, ABANDON)
+    skip_hours(cluster, 25)
+    assert not work(cluster)
+    assert not cluster.store.rows(api.Transfer)
+
+
+@pytest.mark.parametrize("fault", ["error", "node", "cancel", "room"])
+def test_tasks_start_again_on_the_old_node_after_a_fault(cluster, fault: str) -> None:
+    key = begin(cluster, "move", to_node="b")
+    work(cluster, until="install")
+    match fault:
+        case "error":
+            answer(cluster, *list_steps(cluster)["install"], error="no space\x1b[2J left")
+        case "node":
+            lose(cluster, "b")
+        case "cancel":
+            cluster.request(transfers.cancel(cluster.store, key, "user"))
+        case _:
+            cluster.set_availability("b", DRAIN)
+    cluster.obey()
+    assert node_of(cluster, "db") == "a"
+    assert row_of(cluster, key).error.isprintable()
+    assert len(list_problems(cluster)) == (fault != "cancel")
+
+
+def test_only_the_steps_own_node_can_end_it(cluster) -> None:
+    begin(cluster, "move", to_node="b")
+    answer(cluster, "c", list_steps(cluster)["fetch_images"][1])
+    assert "fetch_images" in list_steps(cluster)
+
+
+def test_destination_needs_room_for_all_tasks_of_the_group(cluster) -> None:
+    three_cpus = api.ResourceRequirements(reservations=api.Resources(nano_cpus=3 * 10**9))
+    two_cpus = api.ResourceRequirements(reservations=api.Resources(nano_cpus=2 * 10**9))
+    cluster.update_service("db", database(cluster, resources=two_cpus))
+    start(cluster, "reader", with_volume(cluster, resources=two_cpus))
+    start(cluster, "other", cluster.spec(placement=on("b"), resources=three_cpus))
+    with pytest.raises(InvalidRequest, match="b can't run db"):
+        begin(cluster, "move", to_node="b")
+    assert row_of(cluster, begin(cluster, "move")).to_node_id == "c"
+
+
+@pytest.mark.parametrize(
+    ("replicas", "source", "reason"),
+    [(None, "wal", "global service"), (1, "x-{{.Node.ID}}", "another name"), (1, "/srv", "folder")],
+)
+def test_data_that_cant_move_is_refused(cluster, replicas, source: str, reason: str) -> None:
+    spec = with_volume(cluster, replicas=replicas)
+    spec.task.container.mounts.extend(with_volume(cluster, source).task.container.mounts)
+    cluster.unnamed_data["other"] = [source] if source.startswith("/") else []
+    cluster.create_service("other", spec)
+    cluster.obey()
+    with pytest.raises(InvalidRequest, match=reason):
+        begin(cluster, "move", node="a")
+
+
+def test_volume_in_transfer_cant_be_moved_or_abandoned(cluster) -> None:
+    begin(cluster, "move")
+    for request in (lambda: begin(cluster, "move", "wal"), lambda: choose(cluster, ABANDON)):
+        with pytest.raises(InvalidRequest, match="volume move --cancel data"):
+            request()
+
+
+def test_drain_moves_one_group_at_a_time_and_retries(cluster) -> None:
+    start(cluster, "files", with_volume(cluster, "files", placement=on("a")))
+    cluster.update_service("files", with_volume(cluster, "files"))
+    drain(cluster, "a")
+    assert len(cluster.store.rows(api.Transfer)) == 1
+    assert node_of(cluster, "db") == "a"
+
+    work(cluster, until="install")
+    answer(cluster, *list_steps(cluster)["install"], error="no space left")
+    assert node_of(cluster, "db") == "a", "it starts again, though its node is drained"
+    work(cluster)
+    assert (node_of(cluster, "db"), node_of(cluster, "files")) == ("a", "b")
+
+    cluster.pass_time(61)
+    work(cluster)
+    assert node_of(cluster, "db") != "a"
+    assert not list_problems(cluster)
+
+
+def test_only_a_manager_gets_the_users_password(cluster) -> None:
+    begin(cluster, "backup")
+    node, prepare = list_steps(cluster)["prepare_repository"]
+    assert (node, prepare.prepare_repository.repository.password) == ("c", PASSWORD)
+    work(cluster, until="back_up")
+    sent = steps.steps_of_node(cluster.store, "a")
+    assert PASSWORD.encode() not in sent.SerializeToString()
+    assert sent.steps[0].back_up.repository.password == prepare.prepare_repository.key
+    assert not steps.steps_of_node(cluster.store, "b").steps
+
+
+def test_schedule_catches_up_once_and_retries_after_a_failure(cluster) -> None:
+    cluster.update_service("db", labelled(database(cluster), BACKUP_SCHEDULE.label, "@daily"))
+    assert not work(cluster), "a new, empty database isn't backed up at once"
+    skip_hours(cluster, 72)
+    cluster.fail_over()
+    cluster.obey()
+    work(cluster, until="back_up")
+    answer(cluster, *list_steps(cluster)["back_up"], error="S3 doesn't answer")
+    assert not work(cluster)
+    assert list_problems(cluster) == [
+        "The backup of volume data failed. On a: S3 doesn't answer. It has no backup."
+    ]
+    skip_hours(cluster, 1.1)
+    assert work(cluster) == ["prepare_repository", "back_up"]
+    assert not list_problems(cluster)
+
+
+def test_backup_that_cant_start_is_a_problem(cluster) -> None:
+    cluster.update_service("db", labelled(database(cluster), BACKUP_SCHEDULE.label, "@hourly"))
+    lose(cluster, "a")
+    skip_hours(cluster, 1)
+    assert any("Node a, which has the data, is down" in text for text in list_problems(cluster))
+
+
+def test_target_on_the_volumes_own_node_is_refused(cluster) -> None:
+    add_target(cluster, "node:a", "near")
+    with pytest.raises(InvalidRequest, match="would be lost together"):
+        begin(cluster, "backup", origin="near")
+
+
+@pytest.mark.parametrize("action", [ABANDON, CHOOSE])
+def test_empty_database_never_expires_the_backups_of_a_lost_one(cluster, action) -> None:
+    first = back_up(cluster)
+    begin(cluster, "move", to_node="b")
+    work(cluster)
+    assert back_up(cluster).series == first.series
+    for name in ("data", "wal"):
+        choose(cluster, action, "b", volume=name)  # b doesn't report them, so they are missing.
+    cluster.report(cluster.running("db")[0], api.TASK_STATE_FAILED)
+    cluster.pass_time(6)
+    assert back_up(cluster).series != first.series
+
+
+def test_restore_stops_the_tasks_only_after_the_download(cluster) -> None:
+    own = back_up(cluster)
+    foreign = api.VolumeBackup(id="newer", volumes=own.volumes, series="of another replica")
+    key = begin(cluster, "restore", found=[own, foreign])
+    assert row_of(cluster, key).backup.id == own.id
+    work(cluster, until="download")
+    assert cluster.running("db")
+    work(cluster, until="install")
+    assert not cluster.running("db")
+    with pytest.raises(InvalidRequest, match="replacing the data now"):
+        transfers.cancel(cluster.store, key, "user")
+    work(cluster)
+    assert node_of(cluster, "db") == "a"
+
+
+def test_restore_replaces_a_lost_node_whose_return_starts_nothing(cluster) -> None:
+    backup = back_up(cluster)
+    lose(cluster, "a")
+    assert "volume restore data" in cluster.pending("db")
+    begin(cluster, "restore", found=[backup])
+    work(cluster)
+    cluster.revive("a")
+    cluster.obey()
+    assert node_of(cluster, "db") == "b"
+    assert all(
+        row.abandoned == (row.node_id == "a") for row in cluster.store.rows(api.VolumeRecord)
+    )
+
+
+def test_restore_fails_if_a_task_has_begun_with_an_empty_volume_meanwhile(cluster) -> None:
+    backup = api.VolumeBackup(id="b", volumes=["new"])
+    key = begin(cluster, "restore", "new", [backup], origin="offsite/old", to_node="b")
+    start(cluster, "late", with_volume(cluster, "new", placement=on("c")))
+    assert "Tasks use a volume new on c" in row_of(cluster, key).error
+
+
+def test_backup_cant_name_another_services_volume(cluster) -> None:
+    start(cluster, "bank", with_volume(cluster, "accounts", placement=on("a")))
+    forged = api.VolumeBackup(id="b", volumes=["accounts", "data", "wal"])
+    assert row_of(cluster, begin(cluster, "restore", found=[forged])).volumes == ["data", "wal"]
+
+
+def test_anonymous_volume_is_restored_under_its_new_name(cluster) -> None:
+    remove(cluster, "db")
+    cluster.unnamed_data["pg"] = [ANONYMOUS]
+    start(cluster, "pg", cluster.spec())
+    backup = api.VolumeBackup(id="b", volumes=["5e" * 32])
+    row = row_of(cluster, begin(cluster, "restore", ANONYMOUS[:12], [backup]))
+    assert (row.volumes, row.sources, row.repository) == ([ANONYMOUS], backup.volumes, "pg")
+
+
+def test_drill_names_the_volumes_without_a_backup(cluster) -> None:
+    start(cluster, "files", with_volume(cluster, "files", placement=on("b")))
+    back_up(cluster)
+    copy = Store.from_image(cluster.store.snapshot(cluster.index, 1, api.ConfState()))
+    drill = Drill(copy, api.DrillRequest(), cluster.ids, cluster.now_ns + 9 * HOUR_S * 10**9)
+    assert drill.overview.notes[:2] == [
+        "Volumes with no backup: files on b.",
+        "Volumes with a backup from 9 hours ago: data on a, wal on a.",
+    ]
+
+
+def test_recovered_cluster_forgets_its_transfers(cluster) -> None:
+    begin(cluster, "move")
+    member, node = api.Member(raft_id=2, node_id="c"), cluster.store.node("c")
+    recovered = new_cluster(cluster.store, index=999, term=9, member=member, node=node, now_ns=1)
+    assert not Store.from_image(recovered.image).rows(api.Transfer)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"location": "/var/backups"},
+        {"location": "rclone:remote:path"},
+        {"location": "s3:https://key:secret@host/bucket"},
+        {"password": "secret"},
+        {"environment": {"RESTIC_PASSWORD_COMMAND": "secret"}},
+    ],
+)
+def test_unsafe_target_is_refused_without_quoting_it(cluster, change) -> None:
+    fields = {"name": "new", "location": "s3:host/bucket", "password": PASSWORD} | change
+    with pytest.raises(InvalidRequest) as raised:
+        backup_targets.new_target(cluster.store, api.CreateBackupTargetRequest(**fields), "id")
+    assert "secret" not in raised.value.message

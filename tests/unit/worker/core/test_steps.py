@@ -1,0 +1,36 @@
+"""An agent checks again what the managers have checked, before it replaces a volume."""
+
+from swarm import api
+from swarm.worker.core import effects
+from swarm.worker.core.steps import Steps
+
+RECEIVE = api.VolumeStep(id="r", transfer_id="t", volumes=["data"], receive=api.ReceiveStep())
+INSTALL = api.VolumeStep(id="i", transfer_id="t", volumes=["data"], install=api.InstallStep())
+
+
+def assign(steps: Steps, *assigned: api.VolumeStep) -> list[effects.Effect]:
+    return steps.assign(api.VolumeSteps(steps=assigned, transfer_ids=["t"] * bool(assigned)))
+
+
+def test_install_waits_for_the_receiver_to_end_and_for_the_disk() -> None:
+    steps = Steps()
+    assign(steps, RECEIVE)
+    assert effects.RunStep(RECEIVE) in steps.start_steps([], is_saved=True)
+    assert assign(steps, INSTALL) == [effects.CancelStep("r")]
+    assert not steps.start_steps([], is_saved=True)
+
+    steps.end_step(api.StepResult(step_id="r", error="cancelled"))
+    assert not steps.results
+    assert not steps.start_steps([], is_saved=False)
+    assert steps.start_steps([], is_saved=True) == [effects.RunStep(INSTALL)]
+    assert steps.held_volumes == {"data"}
+
+
+def test_files_of_a_withdrawn_transfer_stay_until_its_step_has_ended() -> None:
+    steps = Steps()
+    assign(steps, INSTALL)
+    steps.start_steps([], is_saved=True)
+    assign(steps)
+    assert not steps.start_steps([], is_saved=True)
+    steps.end_step(api.StepResult(step_id="i"))
+    assert steps.start_steps([], is_saved=True) == [effects.KeepTransferFiles([])]
