@@ -124,7 +124,7 @@ async def test_pause_fails_no_health_check_and_hides_no_failure(node: Node):
     test = ["CMD-SHELL", "test ! -e /data/sick"]
     check = api.HealthCheck(test=test, interval_ns=50 * _MS, timeout_ns=400 * _MS, retries=3)
     await node.run("writer", health_check=check)
-    async with aclosing(node.runtime.health("writer")) as changes:  # pyright: ignore
+    async with aclosing(node.runtime.health("writer")) as changes:
         while (await anext(changes)).status is not HealthStatus.HEALTHY:
             pass
         change = asyncio.ensure_future(anext(changes))

@@ -81,7 +81,7 @@ async def test_links_in_the_copy_are_not_followed(volume: Path, tmp_path: Path):
 
 async def test_snapshot_ignores_folders_swapped_for_etc(volume: Path, tmp_path: Path):
     script = "while :; do mkdir d; echo own >d/passwd; rm -r d; ln -s /etc d; rm d; done"
-    with subprocess.Popen(["sh", "-c", script], cwd=volume) as task:
+    with subprocess.Popen(["sh", "-c", script], cwd=volume) as task:  # noqa: ASYNC220
         try:
             for number in range(5):
                 into = tmp_path / str(number)

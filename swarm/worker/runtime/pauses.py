@@ -12,7 +12,6 @@ from collections.abc import (
     Awaitable,
     Callable,
     Collection,
-    Coroutine,
     Generator,
     Mapping,
 )
@@ -20,7 +19,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from swarm.host.uninterrupted import uninterrupted
 
@@ -29,9 +28,7 @@ if TYPE_CHECKING:
 
 _PAUSER = Path(__file__).with_name("pauser.py")
 
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
-_R = TypeVar("_R", bound="Runtime")
+_Method = TypeVar("_Method", bound=Callable[..., Awaitable[Any]])
 
 
 class PauseFailed(Exception):  # noqa: N818 - like RuntimeFailed
@@ -94,15 +91,17 @@ class Pauses:
                 yield pause
                 return
             _mark(freezer, containers)
-            pauser = await _start_pauser(freezer, str(max_s), containers)
+            # asyncio would kill the pauser if its start were cancelled.
+            starting = asyncio.create_task(_start_pauser(freezer, str(max_s), containers))
             try:
+                pauser = await asyncio.shield(starting)
                 errors: dict[str, str] = (await _read_report(pauser))["errors"]
                 # A task that has just exited can't be paused, and needn't be.
                 running = await freezer.find_writers(names) if errors else ()
                 _raise_first("Can't pause", {c: errors[c] for c in errors if c in running})
                 yield pause
             finally:
-                report = await uninterrupted(_end_pause(freezer, pauser, containers))
+                report = await uninterrupted(_end_pause(freezer, starting, containers))
             pause.seconds, pause.expired = report["seconds"], report["expired"]
             _raise_first("Something has ended the pause of", report["errors"])
 
@@ -151,17 +150,15 @@ class Pauses:
             claim.ended.set()
 
 
-def between_pauses(
-    method: Callable[Concatenate[_R, str, _P], Coroutine[Any, Any, _T]],
-) -> Callable[Concatenate[_R, str, _P], Coroutine[Any, Any, _T]]:
+def between_pauses(method: _Method) -> _Method:
     """Decorate a driver's method, so that it never overlaps with a pause of its task's volumes."""
 
     @wraps(method)
-    async def call(runtime: _R, task_id: str, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+    async def call(runtime: Runtime, task_id: str, *args: Any, **kwargs: Any) -> Any:
         async with runtime.pauses.keep_running(task_id):
             return await method(runtime, task_id, *args, **kwargs)
 
-    return call
+    return cast("_Method", call)
 
 
 def _mark(freezer: Freezer, containers: Collection[str]) -> None:
@@ -196,16 +193,19 @@ async def _read_report(pauser: Process) -> dict[str, Any]:
 
 
 async def _end_pause(
-    freezer: Freezer, pauser: Process, containers: Collection[str]
+    freezer: Freezer, starting: Awaitable[Process], containers: Collection[str]
 ) -> dict[str, Any]:
     """Resume the containers, and return the pauser's last report."""
+    pauser = await starting
     assert pauser.stdin is not None
     pauser.stdin.close()
     lines = (await pauser.communicate())[0].splitlines()
     report: dict[str, Any] = {} if pauser.returncode else json.loads(lines[-1])
     if not report or report["errors"]:
+        # The marks stay, so that the next agent tries it again.
         await _resume(freezer, containers)
-    _unmark(freezer, containers)
+    else:
+        _unmark(freezer, containers)
     if not report:
         raise PauseFailed("The process that pauses the tasks was killed.")
     return report

@@ -1,7 +1,5 @@
 """Snapshots of PostgreSQL under pgbench, in a real container and without a cluster."""
 
-# pyright: reportPrivateUsage=false
-
 from __future__ import annotations
 
 import asyncio

@@ -1,5 +1,7 @@
 """The agent's steps for backups when things go wrong, with real restic and without a cluster."""
 
+# ruff: noqa: ASYNC110, ASYNC221 - nothing else needs the event loop meanwhile
+
 from __future__ import annotations
 
 import asyncio
@@ -250,7 +252,7 @@ async def test_s3_outage_ends_an_upload_soon(
     (volumes["data"] / "large").write_bytes(os.urandom(200 * MIB))
     running = asyncio.create_task(steps.back_up(volumes))
     await wait_for(lambda: steps.activities.count("uploading") > 1)
-    s3._server.send_signal(number)  # pyright: ignore
+    s3._server.send_signal(number)
     with pytest.raises(StepFailed, match="Can't reach backup target offsite"):
         await asyncio.wait_for(running, 45)
     assert not (tmp_path / "steps/work/snapshot").exists()
