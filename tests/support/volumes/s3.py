@@ -39,7 +39,10 @@ class S3:
             f"-dir=. -ip={self._outside.address} -s3 -s3.config=s3.json -volume.max=100 "
             "-master.volumeSizeLimitMB=1024 -master.telemetry=false -master.peers=none"
         )
-        command = ["setpriv", "--pdeathsig", "KILL", find_program("weed"), "server", *flags.split()]
+        # SeaweedFS has sockets with fixed names in /tmp, so two servers would use each other's.
+        script = f'exec 3<"$0"; mount --bind . /tmp; cd /tmp; exec /proc/self/fd/3 server {flags}'
+        isolated = ("setpriv", "--pdeathsig", "KILL", "unshare", "--mount")
+        command = [*isolated, "sh", "-ec", script, find_program("weed")]
         with self._outside.entered(), (self.folder / "log").open("a") as log:
             self._server = subprocess.Popen(command, cwd=self.folder, stdout=log, stderr=log)
         ping = f"curl -s {self.location.removeprefix('s3:')} || true"
