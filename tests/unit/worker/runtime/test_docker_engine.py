@@ -166,7 +166,8 @@ def a_volume(
     name: str, cluster: str = "", driver: str = "local", **options: str
 ) -> dict[str, object]:
     labels = {"swarm.cluster.id": cluster} if cluster else None
-    return {"Name": name, "Driver": driver, "Labels": labels, "Options": options or None}
+    shown = {"Name": name, "Driver": driver, "Labels": labels, "Options": options or None}
+    return shown | {"Mountpoint": f"/nowhere/volumes/{name}/_data"}
 
 
 async def test_only_volumes_on_local_disk_are_reported(
