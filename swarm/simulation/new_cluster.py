@@ -56,7 +56,7 @@ def force_new_cluster(cluster: Cluster, rng: random.Random) -> control.Steps:
     _recreate_cluster(cluster, survivor)
     for host in lost:
         yield rng.uniform(0.0, 1.0)
-        if rng.random() < 0.5 or reaches[host.name] == _NOTHING:
+        if rng.random() < 0.5 or reaches[host.name] == _NOTHING or _forgets_voters(host):
             _reset_manager(host, "its disk is lost")
         else:
             yield from _comes_back(host)
@@ -73,6 +73,16 @@ def _agreed_voters(hosts: Sequence[ManagerHost]) -> frozenset[int]:
     }
     there = {host.raft_id for host in hosts}
     return views.pop() & there if len(views) == 1 else frozenset()
+
+
+def _forgets_voters(host: ManagerHost) -> bool:
+    """Return True if the manager would restart with older voters, because its commit index lags.
+
+    It could then be the only voter, and lead the old cluster next to the new one.
+    """
+    storage, _, hard_state = host.disk.open(check_mutation=False)
+    unsure = (entry for entry in entries_of(storage) if entry.index > hard_state.commit)
+    return any(entry.type == api.ENTRY_CONF_CHANGE for entry in unsure)
 
 
 def _recreate_cluster(cluster: Cluster, survivor: ManagerHost) -> None:
