@@ -142,7 +142,8 @@ def _progress_line(client: Client, left: Sequence[api.Task], volumes: Sequence[s
     shown = ", ".join(sorted(names, key=natural_key)[:_NAMES_MAX])
     more = f" and {len(left) - _NAMES_MAX} more" if len(left) > _NAMES_MAX else ""
     tasks = "task" if len(left) == 1 else "tasks"
-    waits = "".join(f"; {line}" for line in _pending_reasons(client, left))
+    # Until its volumes have moved, a service's reason would only advise the user to move them.
+    waits = "".join(f"; {line}" for line in _pending_reasons(client, () if volumes else left))
     return f"{len(left)} {tasks} left: {shown}{more}{waits}"
 
 
