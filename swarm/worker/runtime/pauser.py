@@ -16,10 +16,12 @@ import subprocess
 import sys
 import threading
 import time
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
+from pathlib import Path
 
 _ENGINE_TIMEOUT_S = 60.0
+_RESUME_S = 0.25  # An engine usually needs a tenth of this.
 _ERROR_LENGTH_MAX = 300
 
 Engine = list[str] | str
@@ -75,7 +77,24 @@ def _pause(engine: Engine, container: str) -> str:
 
 
 def _resume(engine: Engine, container: str) -> str:
-    return _ask_engine(engine, container, "resume", "unpause")
+    with ThreadPoolExecutor(1) as thread:
+        resuming = thread.submit(_ask_engine, engine, container, "resume", "unpause")
+        while wait([resuming], _RESUME_S).not_done:
+            _kill_starting_execs(container)
+        return resuming.result()
+
+
+def _kill_starting_execs(container: str) -> None:
+    """Kill each `runc exec` that was about to start a command when the container was frozen.
+
+    Docker can't resume the container until these have ended. For a health check, that would take
+    its whole timeout.
+    """
+    for path in Path("/proc").glob("[0-9]*/cmdline"):
+        with suppress(OSError):
+            words = path.read_bytes().split(b"\0")[:-1]
+            if words[-1:] == [container.encode()] and {b"exec", b"--process"} <= {*words}:
+                os.kill(int(path.parent.name), signal.SIGKILL)
 
 
 def _ask_engine(engine: Engine, container: str, oci_verb: str, docker_verb: str) -> str:
