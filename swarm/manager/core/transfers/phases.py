@@ -16,6 +16,7 @@ from swarm.manager.core.transfers.obstacles import find_obstacle
 from swarm.manager.core.transfers.turns import choose_manager, waits_for
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import find_users
+from swarm.manager.core.volumes.holds import transfers_of
 from swarm.model.messages import copy_with
 from swarm.model.transfers import has_ended
 from swarm.model.units import NS_PER_HOUR
@@ -111,28 +112,41 @@ def _clean_up(ctx: PassContext, transfer: api.Transfer) -> int | None:
     elif warning := next(_failures(draft, transfer), ""):
         warning = outcomes.as_text(f"The old copy is left. {warning}")
         draft.replace(copy_with(transfer, phase=api.TRANSFER_PHASE_DONE, warning=warning))
-    elif draft.node(transfer.node_id) is None:
+    elif draft.node(transfer.node_id) is None or _is_new_copy_lost(draft, transfer):
         draft.replace(copy_with(transfer, phase=api.TRANSFER_PHASE_DONE))
     elif phase != api.TRANSFER_PHASE_KEEPING:
         if _collect_results(draft, transfer) is not None:
             draft.replace(copy_with(transfer, phase=phase + 1))
     elif ctx.now_ns < transfer.ended_at_ns + KEEP_NS:
         return transfer.ended_at_ns + KEEP_NS
-    elif (next_phase := _judge_new_copy(draft, transfer)) != phase:
-        draft.replace(copy_with(transfer, phase=next_phase))
+    elif _does_new_copy_work(draft, transfer):
+        draft.replace(copy_with(transfer, phase=api.TRANSFER_PHASE_DELETING))
     else:
         return ctx.now_ns + NS_PER_HOUR
     return None
 
 
-def _judge_new_copy(view: View, transfer: api.Transfer) -> _Phase:
-    """Return DELETING if the moved data works, KEEPING if that is open, or DONE if it is lost."""
-    node = view.node(transfer.to_node_id)
-    found = (records.get_record(view, name, transfer.to_node_id) for name in transfer.volumes)
-    rows = [row for row in found if row is not None]
-    if node is None or any(row.abandoned for row in rows):
-        return api.TRANSFER_PHASE_DONE
-    tasks = find_users(view, transfer.volumes, node.id)
-    is_there = not is_down(node) and all(records.is_reported(node, row.name) for row in rows)
+def _is_new_copy_lost(view: View, move: api.Transfer) -> bool:
+    """Return True if the old node may have the only copy of a volume, and must keep it."""
+    for name in move.volumes:
+        record = records.get_record(view, name, move.to_node_id)
+        if record is None and not _has_moved_on(view, move, name):
+            return True
+        if record is not None and (record.abandoned or not record.created):
+            return True
+    return view.node(move.to_node_id) is None
+
+
+def _has_moved_on(view: View, move: api.Transfer, name: str) -> bool:
+    later = (row for row in transfers_of(view, name) if row.ended_at_ns >= move.ended_at_ns)
+    moves = (row for row in later if row.kind == move.kind and not row.error)
+    return any(row.node_id == move.to_node_id for row in moves)
+
+
+def _does_new_copy_work(view: View, move: api.Transfer) -> bool:
+    node = view.node(move.to_node_id) or api.Node()
+    stayed = [name for name in move.volumes if records.get_record(view, name, node.id)]
+    tasks = find_users(view, stayed, node.id)
+    is_there = all(not is_down(node) and records.is_reported(node, name) for name in stayed)
     runs = all(task.status.state == api.TASK_STATE_RUNNING and not task.failures for task in tasks)
-    return api.TRANSFER_PHASE_DELETING if is_there and runs else api.TRANSFER_PHASE_KEEPING
+    return is_there and runs

@@ -17,12 +17,14 @@ from tests.unit.manager.core.orchestrator.test_data_placement import (
     CHOOSE,
     DRAIN,
     choose,
+    have,
     labelled,
     lose,
     node_of,
     on,
     remove,
     start,
+    stop_and_start,
     with_volume,
 )
 
@@ -147,18 +149,34 @@ def test_old_copy_is_deleted_only_after_the_new_one_has_worked_for_a_day(cluster
     skip_hours(cluster, 25)
     assert not list_steps(cluster), "b doesn't report the volumes"
     for name in ("data", "wal"):
-        cluster.change_node("b", lambda row, name=name: row.description.volumes.add(name=name))
+        have(cluster, "b", name)
     assert work(cluster) == ["delete_retired"]
     assert row_of(cluster, key) is None
 
 
-def test_old_copy_stays_if_the_new_one_is_given_up(cluster) -> None:
+@pytest.mark.parametrize("loss", ["abandoned", "started empty", "removed"])
+def test_old_copy_stays_if_the_new_one_is_given_up(cluster, loss: str) -> None:
     begin(cluster, "move", to_node="b")
     work(cluster)
-    choose(cluster, ABANDON)
+    if loss == "removed":
+        remove(cluster, "db")
+        cluster.propose(lambda draft: draft.delete(api.TABLE_VOLUME_RECORD, "data@b"))
+    else:
+        choose(cluster, ABANDON if loss == "abandoned" else CHOOSE, "b")
+        stop_and_start(cluster, "db")
+    for name in ("data", "wal"):
+        have(cluster, "b", name)
     skip_hours(cluster, 25)
     assert not work(cluster)
     assert not cluster.store.rows(api.Transfer)
+
+
+def test_old_copy_is_deleted_if_the_data_has_moved_on(cluster) -> None:
+    for node in "bc":
+        begin(cluster, "move", to_node=node)
+        work(cluster)
+    skip_hours(cluster, 25)
+    assert list_steps(cluster)["delete_retired"][0] == "a"
 
 
 @pytest.mark.parametrize("fault", ["error", "node", "cancel", "room"])
