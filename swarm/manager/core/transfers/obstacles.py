@@ -124,7 +124,7 @@ def _check_movable(view: View, transfer: api.Transfer, group: Group) -> Iterator
     for replica in group.replicas:
         name = replica.service.name
         if not replica.slot:
-            yield f"The global service {name} mounts this data, and its task can't move."
+            yield f"The global service {name} writes to this data, and its task can't move."
         for volume, mount in mounted_by(view, replica, node).items():
             if ".Node" in mount.source:
                 yield f"Service {name} would look for {volume} under another name on another node."
@@ -165,8 +165,8 @@ def _why_unfit(view: View, nodes: NodeSet, group: Group, info: NodeInfo) -> str:
     """Return a sentence that says why the node can't take the group and its tasks, or ""."""
     name = hostname_of(info.node)
     for volume in group.volumes:
-        record = records.get_record(view, volume, info.node.id)
-        if record is not None and (_is_in_use(record) or records.users_of(view, record)):
+        record = records.get_record(view, volume, info.node.id) or api.VolumeRecord()
+        if _is_in_use(record) or any(task.slot for task in records.users_of(view, record)):
             return f"{name} has its own {describe_volume(volume)}."
     if reason := explain_rejection(info, "", NO_DEMAND):
         return f"{name} {reason}."

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from itertools import chain
 from typing import NamedTuple
 
 from swarm import api
@@ -76,11 +77,9 @@ def group_of(view: View, names: Iterable[str], node_id: str) -> Group:
             key = (replica.service.name, replica.slot)
             # A global reader, such as a log shipper, must not tie all of a node's volumes together.
             if key not in replicas and (replica.slot or _writes_to(view, replica, name, node)):
-                mounted = mounted_by(view, replica, node)
-                volumes += [
-                    one for one in mounted if one not in volumes and _exists(view, one, node)
-                ]
-            replicas[key] = replica
+                replicas[key] = replica
+                used = _used_by(view, replica, node)
+                volumes += [one for one in used if one not in volumes and _exists(view, one, node)]
     return Group(sorted(volumes), [replicas[key] for key in sorted(replicas)])
 
 
@@ -121,6 +120,15 @@ def has_data_to_copy(view: View, record: api.VolumeRecord) -> bool:
     node = view.node(record.node_id) or api.Node()
     is_there = record.created or record.adopted or records.is_reported(node, record.name)
     return is_there and not (record.abandoned or is_folder(record.name))
+
+
+def _used_by(view: View, replica: Replica, node: api.Node) -> set[str]:
+    """Return the replica's volumes. While an update waits, its tasks may mount further ones."""
+    service_id = replica.service.id
+    tasks = view.tasks_of_slot(service_id, replica.slot, "" if replica.slot else node.id)
+    here = (task for task in tasks if task.node_id == node.id and not is_terminal(task))
+    names = {*mounted_by(view, replica, node), *chain.from_iterable(map(data_of, here))}
+    return names.difference(records.shared_sources(view, service_id))
 
 
 def _exists(view: View, name: str, node: api.Node) -> bool:

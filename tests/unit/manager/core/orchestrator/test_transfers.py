@@ -360,6 +360,23 @@ def test_anonymous_volume_is_restored_under_its_new_name(cluster) -> None:
     assert (row.volumes, row.sources, row.repository) == ([ANONYMOUS], backup.volumes, "pg")
 
 
+def test_group_has_the_volumes_of_a_task_whose_update_waits(cluster) -> None:
+    cluster.update_service("db", with_volume(cluster, placement=on("nowhere")))
+    assert row_of(cluster, begin(cluster, "backup")).volumes == ["data", "wal"]
+
+
+@pytest.mark.parametrize("kind", ["move", "restore"])
+def test_global_reader_is_no_obstacle(cluster, kind: str) -> None:
+    reader = with_volume(cluster, replicas=None)
+    reader.task.container.mounts[0].read_only = True
+    cluster.create_service("logs", reader)
+    begin(cluster, kind, found=[back_up(cluster)], to_node="b")
+    work(cluster, until="install")
+    assert node_of(cluster, "logs") == "c"
+    work(cluster)
+    assert (node_of(cluster, "db"), len(cluster.running("logs"))) == ("b", 3)
+
+
 def test_drill_names_the_volumes_without_a_backup(cluster) -> None:
     start(cluster, "files", with_volume(cluster, "files", placement=on("b")))
     back_up(cluster)
