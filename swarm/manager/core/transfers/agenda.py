@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Iterable
-from itertools import islice
+from itertools import chain, islice
 
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
@@ -30,6 +30,8 @@ class Agenda:
     """
 
     def __init__(self) -> None:
+        # Transfers come first, because their tasks may be stopped.
+        self._dirty_transfers: dict[RowKey, None] = {}
         self._dirty: dict[RowKey, None] = {}
         self._next_ns_by_item: dict[RowKey, int] = {}
         # A heap. It may also hold times that no longer apply.
@@ -81,7 +83,7 @@ class Agenda:
 
     @property
     def has_work(self) -> bool:
-        return bool(self._dirty)
+        return bool(self._dirty_transfers or self._dirty)
 
     def next_timer_ns(self) -> int | None:
         return self._timers[0][0] if self._timers else None
@@ -93,8 +95,9 @@ class Agenda:
             if self._next_ns_by_item.get(item) == at_ns:
                 del self._next_ns_by_item[item]
                 self._dirty[item] = None
-        for item in list(islice(self._dirty, _DECISIONS_PER_PASS)):
-            del self._dirty[item]
+        for item in list(islice(chain(self._dirty_transfers, self._dirty), _DECISIONS_PER_PASS)):
+            self._dirty_transfers.pop(item, None)
+            self._dirty.pop(item, None)
             if not ctx.quarantine.contains(*item):
                 with ctx.quarantine.guard(*item):
                     self._set_timer(item, _decide_on(ctx, *item))
@@ -122,7 +125,7 @@ class Agenda:
     def _mark_transfers(self, transfers: Iterable[api.Transfer]) -> None:
         # Users wait for restores and moves, so these get a free turn before the backups do.
         for row in sorted(transfers, key=lambda row: row.kind == api.TRANSFER_KIND_BACKUP):
-            self._dirty[api.TABLE_TRANSFER, row.id] = None
+            self._dirty_transfers[api.TABLE_TRANSFER, row.id] = None
 
 
 def _decide_on(ctx: PassContext, table: api.Table.ValueType, key: str) -> int | None:

@@ -5,15 +5,20 @@ from __future__ import annotations
 from swarm import api
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.store import View
+from swarm.manager.core.store.kinds import by_phase
+from swarm.manager.core.transfers.turns import waits_for
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import Group, backup_target_of, group_of, has_data_to_copy
 from swarm.manager.core.volumes.holds import find_transfers
 from swarm.model.cron import next_time_ns
 from swarm.model.settings import BACKUP_SCHEDULE
-from swarm.model.units import NS_PER_HOUR
+from swarm.model.units import NS_PER_HOUR, NS_PER_SECOND
 
 # A failed backup may have paused its tasks, so it isn't repeated more often than this.
 RETRY_NS = NS_PER_HOUR
+# All waiting transfers are examined whenever a turn ends. So further backups wait without a row.
+_WAITING_MAX = 10
+_DEFER_NS = 10 * NS_PER_SECOND
 # If an attempt is further in the future than this, a leader's clock was wrong.
 _CLOCK_AHEAD_MAX_NS = 24 * NS_PER_HOUR
 
@@ -31,10 +36,15 @@ def start_if_due(ctx: PassContext, record_id: str) -> int | None:
     due_ns = _due_at_ns(record, BACKUP_SCHEDULE.value_in(replica.spec), ctx.now_ns)
     if due_ns is None or due_ns > ctx.now_ns:
         return due_ns
-    if not any(find_transfers(one, group.volumes, record.node_id) for one in (view, view.base)):
-        # If the target is missing or the node is down, the transfer fails and so reports it.
-        target = view.get_by_name(api.BackupTarget, backup_target_of(replica.spec))
-        view.create(new_backup(view, ctx.ids.new(), group, record, target or api.BackupTarget()))
+    if any(find_transfers(one, group.volumes, record.node_id) for one in (view, view.base)):
+        return None
+    # If the target is missing or the node is down, the transfer fails and so reports it.
+    target = view.get_by_name(api.BackupTarget, backup_target_of(replica.spec))
+    transfer = new_backup(view, ctx.ids.new(), group, record, target or api.BackupTarget())
+    waiting = view.find(api.Transfer, by_phase, api.TRANSFER_PHASE_WAITING)
+    if len(waiting) >= _WAITING_MAX and waits_for(view, transfer):
+        return ctx.now_ns + _DEFER_NS
+    view.create(transfer)
     return None
 
 
@@ -72,12 +82,12 @@ def _has_labelled_writer(view: View, record: api.VolumeRecord) -> bool:
 def _due_at_ns(record: api.VolumeRecord, expression: str, now_ns: int) -> int | None:
     """Return the time of the next backup, or None if the schedule is `manual`.
 
-    Times that were missed count as one. A new volume waits for the schedule's next time, so that an
-    empty database isn't backed up just before a user restores it.
+    Times that were missed count as one. A new or emptied volume waits for the schedule's next time,
+    so that an empty database isn't backed up just before a user restores it.
     """
     if not expression:
         return None
-    since_ns = record.backup.attempted_at_ns or record.meta.created_at_ns or now_ns
+    since_ns = record.backup.attempted_at_ns or record.meta.updated_at_ns or now_ns
     if since_ns > now_ns + _CLOCK_AHEAD_MAX_NS:
         return now_ns
     due_ns = next_time_ns(expression, "UTC", since_ns)

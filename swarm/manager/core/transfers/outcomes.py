@@ -24,7 +24,9 @@ def record_failure(draft: Draft, transfer: api.Transfer, error: str, now_ns: int
     draft.replace(_ended(transfer, now_ns, error=error))
     if transfer.kind == api.TRANSFER_KIND_BACKUP:
         for record in _copy_records(draft, transfer):
-            record.backup.attempted_at_ns, record.backup.error = now_ns, error
+            record.backup.attempted_at_ns = now_ns
+            if not transfer.cancelled:
+                record.backup.error = error
             draft.replace(record)
 
 

@@ -20,7 +20,13 @@ from swarm.manager.core.volumes.groups import Group, backup_target_of, group_of,
 from swarm.manager.core.volumes.holds import find_transfers
 from swarm.model.limits import TRANSFERS_MAX
 from swarm.model.messages import copy_with
-from swarm.model.transfers import describe_conflict, describe_transfer, has_ended, used_node_ids
+from swarm.model.transfers import (
+    describe_conflict,
+    describe_transfer,
+    has_ended,
+    kind_name,
+    used_node_ids,
+)
 from swarm.model.units import join_names
 from swarm.model.volumes import describe_volume, is_anonymous_name, is_folder, short_volume_name
 
@@ -237,8 +243,11 @@ def _is_known(view: View, name: str) -> bool:
 
 def _checked(view: View, transfer: api.Transfer, to_node_id: str) -> api.Transfer:
     """Give the transfer its destination, and raise InvalidRequest if it would fail."""
-    if len(view.rows(api.Transfer)) >= TRANSFERS_MAX:
-        raise FailedPrecondition(f"There were {TRANSFERS_MAX} transfers in the last hour.")
+    # Scheduled backups have no limit, and must not use up the turns of restores.
+    if sum(row.kind == transfer.kind for row in view.rows(api.Transfer)) >= TRANSFERS_MAX:
+        raise FailedPrecondition(
+            f"There were {TRANSFERS_MAX} {kind_name(transfer)}s lately. Try again later."
+        )
     nodes = count_nodes(view)
     if transfer.kind != api.TRANSFER_KIND_BACKUP:
         transfer.to_node_id = to_node_id or choose_destination(view, nodes, transfer)

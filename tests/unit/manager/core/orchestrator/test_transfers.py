@@ -377,6 +377,34 @@ def test_global_reader_is_no_obstacle(cluster, kind: str) -> None:
     assert (node_of(cluster, "db"), len(cluster.running("logs"))) == ("b", 3)
 
 
+def test_emptied_volume_isnt_backed_up_at_once(cluster) -> None:
+    cluster.update_service("db", labelled(with_volume(cluster), BACKUP.label, "offsite"))
+    cluster.obey()
+    skip_hours(cluster, 24)
+    assert work(cluster)
+    choose(cluster, CHOOSE, "a")
+    assert not work(cluster)
+
+
+def test_cancelled_backup_is_no_problem_and_isnt_repeated(cluster) -> None:
+    cluster.update_service("db", labelled(database(cluster), BACKUP_SCHEDULE.label, "@yearly"))
+    cluster.request(transfers.cancel(cluster.store, begin(cluster, "backup"), "user"))
+    skip_hours(cluster, 2)
+    assert not work(cluster)
+    assert not list_problems(cluster)
+
+
+def test_few_of_many_due_backups_wait_in_the_store(cluster) -> None:
+    for name in map(str, range(30)):
+        cluster.create_service(name, labelled(with_volume(cluster, name), BACKUP.label, "offsite"))
+    cluster.obey()
+    skip_hours(cluster, 24)
+    assert len(cluster.store.rows(api.Transfer)) < 30
+    while work(cluster):
+        skip_hours(cluster, 0.01)
+    assert sum(row.backup.HasField("last") for row in cluster.store.rows(api.VolumeRecord)) == 30
+
+
 def test_drill_names_the_volumes_without_a_backup(cluster) -> None:
     start(cluster, "files", with_volume(cluster, "files", placement=on("b")))
     back_up(cluster)
