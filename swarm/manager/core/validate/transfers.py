@@ -7,6 +7,7 @@ from functools import cached_property
 from swarm import api
 from swarm.manager.core.scheduler.nodes import count_nodes
 from swarm.manager.core.store import View, is_down
+from swarm.manager.core.store.kinds import by_owner
 from swarm.manager.core.transfers import backups
 from swarm.manager.core.transfers.obstacles import choose_destination, find_obstacle, is_irrevocable
 from swarm.manager.core.validate import objects, resolve
@@ -30,6 +31,9 @@ from swarm.model.transfers import (
 from swarm.model.units import join_names
 from swarm.model.volumes import describe_volume, is_anonymous_name, is_folder, short_volume_name
 
+# A node can write any names into its repository, and the leader works on each of them.
+_VOLUMES_MAX = 200
+
 
 @dataclass(frozen=True)
 class Subject:
@@ -48,8 +52,8 @@ class Subject:
     @cached_property
     def record(self) -> api.VolumeRecord | None:
         """The record of the copy that tasks use, or None if there is none."""
-        named = list(records.records_named(self.view, self.name))
-        rows = [row for row in named if has_data_to_copy(self.view, row)]
+        named = [row for row in records.records_named(self.view, self.name) if not row.abandoned]
+        rows = [row for row in named if row.writers or has_data_to_copy(self.view, row)]
         if self.node:
             return find_on_node(self.view, rows, self.node) if rows else None
         rows = [row for row in rows if row.writers or row.adopted] or rows
@@ -65,8 +69,18 @@ class Subject:
     def group(self) -> Group:
         return group_of(self.view, [self.name], self.record.node_id if self.record else "")
 
+    @property
+    def has_siblings(self) -> bool:
+        """True if other replicas have volumes whose backups could be taken for this one's."""
+        own = self.record or api.VolumeRecord()
+        rows = records.records_named(self.view, self.name)
+        if own.service_id:
+            rows = self.view.find(api.VolumeRecord, by_owner, own.service_id)
+        active = (row for row in rows if row.writers and not row.abandoned)
+        return any((row.node_id, row.slot) != (own.node_id, own.slot) for row in active)
+
     def require_record(self) -> api.VolumeRecord:
-        if self.record is not None:
+        if self.record is not None and has_data_to_copy(self.view, self.record):
             return self.record
         hint = "List volumes with `swarmctl volume ls`."
         if reporters := records.find_unrecorded(self.view, self.name):
@@ -145,6 +159,10 @@ def new_restore(
     if not request.as_name:
         source_by_name |= _match_others(subject, backup, source)
     names = sorted(source_by_name)
+    if len(names) > _VOLUMES_MAX:
+        raise FailedPrecondition(
+            f"The backup has more than {_VOLUMES_MAX} volumes. Restore them one by one with --as."
+        )
     for name in names:
         check_volume_name(name)
     transfer = api.Transfer(
@@ -158,6 +176,7 @@ def new_restore(
         repository=repository,
         backup=backup,
     )
+    transfer.backup.volumes[:] = sorted(transfer.sources)
     if lacking := sorted({*replaced.group.volumes} - {*names, replaced.name}):
         transfer.warning = (
             f"Tasks also mount {join_names([*map(short_volume_name, lacking)])}, which this "
@@ -221,7 +240,13 @@ def _choose_backup(
         raise InvalidRequest(f"{len(fitting)} backups begin with {prefix}. Type more of the id.")
     # Each replica of a service has its own series in the repository.
     series = subject.record.backup.series if subject.record else ""
-    return ([one for one in fitting if one.series == series] or fitting)[-1]
+    own = [one for one in fitting if one.series == series]
+    if not (own or prefix) and subject.has_siblings:
+        raise InvalidRequest(
+            f"The backups of the {describe_volume(subject.name)} may be those of other replicas. "
+            f"Add the ID of one from `swarmctl volume backups --from {origin}`."
+        )
+    return (own or fitting)[-1]
 
 
 def _match_others(subject: Subject, backup: api.VolumeBackup, source: str) -> dict[str, str]:

@@ -405,6 +405,38 @@ def test_few_of_many_due_backups_wait_in_the_store(cluster) -> None:
     assert sum(row.backup.HasField("last") for row in cluster.store.rows(api.VolumeRecord)) == 30
 
 
+def test_restore_stops_no_task_that_couldnt_start_again(cluster) -> None:
+    backup = back_up(cluster)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
+    with pytest.raises(InvalidRequest, match="db would not start again"):
+        begin(cluster, "restore", found=[backup])
+    begin(cluster, "restore", found=[backup], to_node="b")
+    work(cluster)
+    assert node_of(cluster, "db") == "b"
+
+
+def test_restore_replaces_a_volume_whose_task_has_yet_to_start(cluster) -> None:
+    cluster.create_service("new", with_volume(cluster, "new"))
+    begin(cluster, "restore", "new", [api.VolumeBackup(id="b", volumes=["new"])])
+    assert work(cluster)[-1] == "install"
+    assert cluster.running("new")[0].volumes[0].must_exist
+
+
+def test_replica_gets_anothers_backup_only_if_that_is_named(cluster) -> None:
+    cluster.create_service("pair", with_volume(cluster, "own", replicas=2))
+    cluster.obey()
+    found = [api.VolumeBackup(id="id", volumes=["own"], series="of b")]
+    with pytest.raises(InvalidRequest, match="other replicas"):
+        begin(cluster, "restore", "own", found, node="c")
+    begin(cluster, "restore", "own", found, node="c", backup_id="id")
+
+
+def test_backup_cant_name_any_number_of_volumes(cluster) -> None:
+    forged = api.VolumeBackup(id="b", volumes=["data", *map(str, range(1000))])
+    with pytest.raises(InvalidRequest, match="one by one"):
+        begin(cluster, "restore", found=[forged])
+
+
 def test_drill_names_the_volumes_without_a_backup(cluster) -> None:
     start(cluster, "files", with_volume(cluster, "files", placement=on("b")))
     back_up(cluster)
