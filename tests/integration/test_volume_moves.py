@@ -113,7 +113,7 @@ async def test_volume_moves_away_and_back(nodes: StepNodes, node: StepNode):
             assert await old.run(DATA, retire={}) == ""
         assert (await old.list_names(), await new.list_names()) == ([], DATA)
         assert await old.runtime.volumes.list() == []
-        assert [(k.volume, k.has_moved) for k in await old.folders.list_kept()] == [("data", True)]
+        assert [(k.volumes, k.has_moved) for k in await old.folders.list_kept()] == [(DATA, True)]
         assert await old.run(DATA, delete_retired={}) == ""
         assert await old.folders.list_kept() == []
         if new is other:
@@ -180,7 +180,7 @@ async def test_install_is_finished_after_a_crash(
     assert await read_volumes(node, BOTH) == ["new", "new"]
     assert await node.run(BOTH, install={}) == ""
     (kept,) = await node.folders.list_kept()
-    assert await node.run(["wal"], "transfer2", install={"kept_id": kept.id}) == ""
+    assert await node.run(["wal"], "transfer2", install={"kept_id": kept.id, "sources": DATA}) == ""
     assert await read_volumes(node, BOTH) == ["new", "old"]
 
 
@@ -208,7 +208,9 @@ async def test_retire_is_repeated_after_a_crash(
         await node.folders.retire(api.VolumeStep(transfer_id=TRANSFER, volumes=BOTH))
     assert await node.run(BOTH, retire={}) == ""
     assert await node.list_names() == []
-    assert [kept.volume for kept in await node.folders.list_kept()] == BOTH
+    (kept,) = await node.folders.list_kept()
+    assert await node.run(BOTH, "transfer2", install={"kept_id": kept.id, "sources": BOTH}) == ""
+    assert (await node.list_names(), await node.folders.list_kept()) == (BOTH, [])
 
 
 async def test_only_a_user_removes_a_replaced_folder(nodes: StepNodes):

@@ -26,7 +26,7 @@ from swarm.api.v1 import backup_pb2 as swarm_dot_api_dot_v1_dot_backup__pb2
 from swarm.api.v1 import types_pb2 as swarm_dot_api_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bswarm/api/v1/transfer.proto\x12\x0cswarm.api.v1\x1a\x19swarm/api/v1/backup.proto\x1a\x18swarm/api/v1/types.proto\"\xd7\x03\n\x08Transfer\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12(\n\x04kind\x18\x03 \x01(\x0e\x32\x1a.swarm.api.v1.TransferKind\x12*\n\x05phase\x18\x04 \x01(\x0e\x32\x1b.swarm.api.v1.TransferPhase\x12\x0f\n\x07volumes\x18\x05 \x03(\t\x12\x0f\n\x07node_id\x18\x06 \x01(\t\x12\x12\n\nto_node_id\x18\x07 \x01(\t\x12\x11\n\ttarget_id\x18\x08 \x01(\t\x12\x12\n\nrepository\x18\t \x01(\t\x12\x17\n\x0fmanager_node_id\x18\n \x01(\t\x12*\n\x06\x62\x61\x63kup\x18\x0b \x01(\x0b\x32\x1a.swarm.api.v1.VolumeBackup\x12\x0f\n\x07sources\x18\x0c \x03(\t\x12\x0f\n\x07kept_id\x18\r \x01(\t\x12\x10\n\x08\x62y_drain\x18\x0e \x01(\x08\x12\x13\n\x0b\x65nded_at_ns\x18\x0f \x01(\x03\x12\r\n\x05\x65rror\x18\x10 \x01(\t\x12\x0f\n\x07warning\x18\x11 \x01(\t\x12\x11\n\tpaused_ns\x18\x12 \x01(\x03\x12\x11\n\tcancelled\x18\x13 \x01(\x08\x12\x16\n\x0etarget_node_id\x18\x14 \x01(\t\"R\n\x15PrepareRepositoryStep\x12,\n\nrepository\x18\x01 \x01(\x0b\x32\x18.swarm.api.v1.Repository\x12\x0b\n\x03key\x18\x02 \x01(\t\"\xfe\x01\n\nBackUpStep\x12,\n\nrepository\x18\x01 \x01(\x0b\x32\x18.swarm.api.v1.Repository\x12\x0e\n\x06series\x18\x02 \x01(\t\x12\x30\n\x04keep\x18\x03 \x03(\x0b\x32\".swarm.api.v1.BackUpStep.KeepEntry\x12\x14\n\x0cmax_pause_ns\x18\x04 \x01(\x03\x12\x0e\n\x06\x62\x65\x66ore\x18\x05 \x01(\t\x12\r\n\x05\x61\x66ter\x18\x06 \x01(\t\x12\x0f\n\x07task_id\x18\x07 \x01(\t\x12\r\n\x05\x63heck\x18\x08 \x01(\x08\x1a+\n\tKeepEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\r:\x02\x38\x01\"y\n\x0c\x44ownloadStep\x12,\n\nrepository\x18\x01 \x01(\x0b\x32\x18.swarm.api.v1.Repository\x12*\n\x06\x62\x61\x63kup\x18\x02 \x01(\x0b\x32\x1a.swarm.api.v1.VolumeBackup\x12\x0f\n\x07sources\x18\x03 \x03(\t\"T\n\x13ServeRepositoryStep\x12\x13\n\x0btarget_name\x18\x01 \x01(\t\x12\x12\n\nrepository\x18\x02 \x01(\t\x12\x14\n\x0cpeer_node_id\x18\x03 \x01(\t\"{\n\x0f\x46\x65tchImagesStep\x12\x39\n\x06images\x18\x01 \x03(\x0b\x32).swarm.api.v1.FetchImagesStep.ImagesEntry\x1a-\n\x0bImagesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"H\n\x08SendStep\x12+\n\x02to\x18\x01 \x01(\x0b\x32\x1f.swarm.api.v1.VolumePeerAddress\x12\x0f\n\x07is_last\x18\x02 \x01(\x08\"5\n\x0bReceiveStep\x12\x14\n\x0cpeer_node_id\x18\x01 \x01(\t\x12\x10\n\x07is_last\x18\xd2\x01 \x01(\x08\"J\n\x0bInstallStep\x12*\n\x06labels\x18\x01 \x03(\x0b\x32\x1a.swarm.api.v1.VolumeLabels\x12\x0f\n\x07kept_id\x18\x02 \x01(\t\"u\n\x0cVolumeLabels\x12\x36\n\x06labels\x18\x01 \x03(\x0b\x32&.swarm.api.v1.VolumeLabels.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x0c\n\nRetireStep\"\x13\n\x11\x44\x65leteRetiredStep\"\xc9\x04\n\nVolumeStep\x12\n\n\x02id\x18\x01 \x01(\t\x12\x13\n\x0btransfer_id\x18\x02 \x01(\t\x12\x0f\n\x07volumes\x18\x03 \x03(\t\x12\x41\n\x12prepare_repository\x18\n \x01(\x0b\x32#.swarm.api.v1.PrepareRepositoryStepH\x00\x12+\n\x07\x62\x61\x63k_up\x18\x0b \x01(\x0b\x32\x18.swarm.api.v1.BackUpStepH\x00\x12.\n\x08\x64ownload\x18\x0c \x01(\x0b\x32\x1a.swarm.api.v1.DownloadStepH\x00\x12=\n\x10serve_repository\x18\r \x01(\x0b\x32!.swarm.api.v1.ServeRepositoryStepH\x00\x12\x35\n\x0c\x66\x65tch_images\x18\x0e \x01(\x0b\x32\x1d.swarm.api.v1.FetchImagesStepH\x00\x12&\n\x04send\x18\x0f \x01(\x0b\x32\x16.swarm.api.v1.SendStepH\x00\x12,\n\x07receive\x18\x10 \x01(\x0b\x32\x19.swarm.api.v1.ReceiveStepH\x00\x12,\n\x07install\x18\x11 \x01(\x0b\x32\x19.swarm.api.v1.InstallStepH\x00\x12*\n\x06retire\x18\x12 \x01(\x0b\x32\x18.swarm.api.v1.RetireStepH\x00\x12\x39\n\x0e\x64\x65lete_retired\x18\x13 \x01(\x0b\x32\x1f.swarm.api.v1.DeleteRetiredStepH\x00\x42\x08\n\x06\x61\x63tion\"L\n\x0bVolumeSteps\x12\'\n\x05steps\x18\x01 \x03(\x0b\x32\x18.swarm.api.v1.VolumeStep\x12\x14\n\x0ctransfer_ids\x18\x02 \x03(\t\"\x8d\x01\n\nStepResult\x12\x0f\n\x07step_id\x18\x01 \x01(\t\x12\r\n\x05\x65rror\x18\x02 \x01(\t\x12*\n\x06\x62\x61\x63kup\x18\x03 \x01(\x0b\x32\x1a.swarm.api.v1.VolumeBackup\x12\x0f\n\x07warning\x18\x04 \x01(\t\x12\x11\n\tpaused_ns\x18\x05 \x01(\x03\x12\x0f\n\x07\x63hecked\x18\x06 \x01(\x08\"b\n\x10TransferProgress\x12\x13\n\x0btransfer_id\x18\x01 \x01(\t\x12\x10\n\x08\x61\x63tivity\x18\x02 \x01(\t\x12\x12\n\ndone_bytes\x18\x03 \x01(\x04\x12\x13\n\x0btotal_bytes\x18\x04 \x01(\x04\"\xda\x01\n\x15\x43reateTransferRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12(\n\x04kind\x18\x02 \x01(\x0e\x32\x1a.swarm.api.v1.TransferKind\x12\x0e\n\x06volume\x18\x03 \x01(\t\x12\x0c\n\x04node\x18\x04 \x01(\t\x12\x0f\n\x07to_node\x18\x05 \x01(\t\x12\x0e\n\x06origin\x18\x06 \x01(\t\x12\x11\n\tbackup_id\x18\x07 \x01(\t\x12\x0f\n\x07\x61s_name\x18\x08 \x01(\t\x12\x0f\n\x07kept_id\x18\t \x01(\t\x12\x0f\n\x07\x64ry_run\x18\n \x01(\x08\"F\n\x16\x43reateTransferResponse\x12,\n\x08transfer\x18\x01 \x01(\x0b\x32\x1a.swarm.api.v1.TransferView\"\xdd\x01\n\x0cTransferView\x12(\n\x08transfer\x18\x01 \x01(\x0b\x32\x16.swarm.api.v1.Transfer\x12\x10\n\x08hostname\x18\x02 \x01(\t\x12\x13\n\x0bto_hostname\x18\x03 \x01(\t\x12\x13\n\x0btarget_name\x18\x04 \x01(\t\x12\x10\n\x08services\x18\x05 \x03(\t\x12\x10\n\x08replaced\x18\x06 \x03(\t\x12\x11\n\twaits_for\x18\x07 \x01(\t\x12\x30\n\x08progress\x18\x08 \x01(\x0b\x32\x1e.swarm.api.v1.TransferProgress\":\n\x14ListTransfersRequest\x12\x0b\n\x03ids\x18\x01 \x03(\t\x12\x15\n\rwith_progress\x18\x02 \x01(\x08\"F\n\x15ListTransfersResponse\x12-\n\ttransfers\x18\x01 \x03(\x0b\x32\x1a.swarm.api.v1.TransferView\"7\n\x15\x43\x61ncelTransferRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\"\x18\n\x16\x43\x61ncelTransferResponse*[\n\x0cTransferKind\x12\x18\n\x14TRANSFER_KIND_BACKUP\x10\x00\x12\x19\n\x15TRANSFER_KIND_RESTORE\x10\x01\x12\x16\n\x12TRANSFER_KIND_MOVE\x10\x02*\xae\x02\n\rTransferPhase\x12\x1a\n\x16TRANSFER_PHASE_WAITING\x10\x00\x12\x1c\n\x18TRANSFER_PHASE_PREPARING\x10\x01\x12\x1a\n\x16TRANSFER_PHASE_COPYING\x10\x02\x12\x1b\n\x17TRANSFER_PHASE_STOPPING\x10\x03\x12\x1c\n\x18TRANSFER_PHASE_LAST_PASS\x10\x04\x12\x1d\n\x19TRANSFER_PHASE_INSTALLING\x10\x05\x12\x1b\n\x17TRANSFER_PHASE_RETIRING\x10\x06\x12\x1a\n\x16TRANSFER_PHASE_KEEPING\x10\x07\x12\x1b\n\x17TRANSFER_PHASE_DELETING\x10\x08\x12\x17\n\x13TRANSFER_PHASE_DONE\x10\tb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bswarm/api/v1/transfer.proto\x12\x0cswarm.api.v1\x1a\x19swarm/api/v1/backup.proto\x1a\x18swarm/api/v1/types.proto\"\xd7\x03\n\x08Transfer\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12(\n\x04kind\x18\x03 \x01(\x0e\x32\x1a.swarm.api.v1.TransferKind\x12*\n\x05phase\x18\x04 \x01(\x0e\x32\x1b.swarm.api.v1.TransferPhase\x12\x0f\n\x07volumes\x18\x05 \x03(\t\x12\x0f\n\x07node_id\x18\x06 \x01(\t\x12\x12\n\nto_node_id\x18\x07 \x01(\t\x12\x11\n\ttarget_id\x18\x08 \x01(\t\x12\x12\n\nrepository\x18\t \x01(\t\x12\x17\n\x0fmanager_node_id\x18\n \x01(\t\x12*\n\x06\x62\x61\x63kup\x18\x0b \x01(\x0b\x32\x1a.swarm.api.v1.VolumeBackup\x12\x0f\n\x07sources\x18\x0c \x03(\t\x12\x0f\n\x07kept_id\x18\r \x01(\t\x12\x10\n\x08\x62y_drain\x18\x0e \x01(\x08\x12\x13\n\x0b\x65nded_at_ns\x18\x0f \x01(\x03\x12\r\n\x05\x65rror\x18\x10 \x01(\t\x12\x0f\n\x07warning\x18\x11 \x01(\t\x12\x11\n\tpaused_ns\x18\x12 \x01(\x03\x12\x11\n\tcancelled\x18\x13 \x01(\x08\x12\x16\n\x0etarget_node_id\x18\x14 \x01(\t\"R\n\x15PrepareRepositoryStep\x12,\n\nrepository\x18\x01 \x01(\x0b\x32\x18.swarm.api.v1.Repository\x12\x0b\n\x03key\x18\x02 \x01(\t\"\xfe\x01\n\nBackUpStep\x12,\n\nrepository\x18\x01 \x01(\x0b\x32\x18.swarm.api.v1.Repository\x12\x0e\n\x06series\x18\x02 \x01(\t\x12\x30\n\x04keep\x18\x03 \x03(\x0b\x32\".swarm.api.v1.BackUpStep.KeepEntry\x12\x14\n\x0cmax_pause_ns\x18\x04 \x01(\x03\x12\x0e\n\x06\x62\x65\x66ore\x18\x05 \x01(\t\x12\r\n\x05\x61\x66ter\x18\x06 \x01(\t\x12\x0f\n\x07task_id\x18\x07 \x01(\t\x12\r\n\x05\x63heck\x18\x08 \x01(\x08\x1a+\n\tKeepEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\r:\x02\x38\x01\"y\n\x0c\x44ownloadStep\x12,\n\nrepository\x18\x01 \x01(\x0b\x32\x18.swarm.api.v1.Repository\x12*\n\x06\x62\x61\x63kup\x18\x02 \x01(\x0b\x32\x1a.swarm.api.v1.VolumeBackup\x12\x0f\n\x07sources\x18\x03 \x03(\t\"T\n\x13ServeRepositoryStep\x12\x13\n\x0btarget_name\x18\x01 \x01(\t\x12\x12\n\nrepository\x18\x02 \x01(\t\x12\x14\n\x0cpeer_node_id\x18\x03 \x01(\t\"{\n\x0f\x46\x65tchImagesStep\x12\x39\n\x06images\x18\x01 \x03(\x0b\x32).swarm.api.v1.FetchImagesStep.ImagesEntry\x1a-\n\x0bImagesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"H\n\x08SendStep\x12+\n\x02to\x18\x01 \x01(\x0b\x32\x1f.swarm.api.v1.VolumePeerAddress\x12\x0f\n\x07is_last\x18\x02 \x01(\x08\"5\n\x0bReceiveStep\x12\x14\n\x0cpeer_node_id\x18\x01 \x01(\t\x12\x10\n\x07is_last\x18\xd2\x01 \x01(\x08\"[\n\x0bInstallStep\x12*\n\x06labels\x18\x01 \x03(\x0b\x32\x1a.swarm.api.v1.VolumeLabels\x12\x0f\n\x07kept_id\x18\x02 \x01(\t\x12\x0f\n\x07sources\x18\x03 \x03(\t\"u\n\x0cVolumeLabels\x12\x36\n\x06labels\x18\x01 \x03(\x0b\x32&.swarm.api.v1.VolumeLabels.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x0c\n\nRetireStep\"\x13\n\x11\x44\x65leteRetiredStep\"\xc9\x04\n\nVolumeStep\x12\n\n\x02id\x18\x01 \x01(\t\x12\x13\n\x0btransfer_id\x18\x02 \x01(\t\x12\x0f\n\x07volumes\x18\x03 \x03(\t\x12\x41\n\x12prepare_repository\x18\n \x01(\x0b\x32#.swarm.api.v1.PrepareRepositoryStepH\x00\x12+\n\x07\x62\x61\x63k_up\x18\x0b \x01(\x0b\x32\x18.swarm.api.v1.BackUpStepH\x00\x12.\n\x08\x64ownload\x18\x0c \x01(\x0b\x32\x1a.swarm.api.v1.DownloadStepH\x00\x12=\n\x10serve_repository\x18\r \x01(\x0b\x32!.swarm.api.v1.ServeRepositoryStepH\x00\x12\x35\n\x0c\x66\x65tch_images\x18\x0e \x01(\x0b\x32\x1d.swarm.api.v1.FetchImagesStepH\x00\x12&\n\x04send\x18\x0f \x01(\x0b\x32\x16.swarm.api.v1.SendStepH\x00\x12,\n\x07receive\x18\x10 \x01(\x0b\x32\x19.swarm.api.v1.ReceiveStepH\x00\x12,\n\x07install\x18\x11 \x01(\x0b\x32\x19.swarm.api.v1.InstallStepH\x00\x12*\n\x06retire\x18\x12 \x01(\x0b\x32\x18.swarm.api.v1.RetireStepH\x00\x12\x39\n\x0e\x64\x65lete_retired\x18\x13 \x01(\x0b\x32\x1f.swarm.api.v1.DeleteRetiredStepH\x00\x42\x08\n\x06\x61\x63tion\"L\n\x0bVolumeSteps\x12\'\n\x05steps\x18\x01 \x03(\x0b\x32\x18.swarm.api.v1.VolumeStep\x12\x14\n\x0ctransfer_ids\x18\x02 \x03(\t\"\x8d\x01\n\nStepResult\x12\x0f\n\x07step_id\x18\x01 \x01(\t\x12\r\n\x05\x65rror\x18\x02 \x01(\t\x12*\n\x06\x62\x61\x63kup\x18\x03 \x01(\x0b\x32\x1a.swarm.api.v1.VolumeBackup\x12\x0f\n\x07warning\x18\x04 \x01(\t\x12\x11\n\tpaused_ns\x18\x05 \x01(\x03\x12\x0f\n\x07\x63hecked\x18\x06 \x01(\x08\"b\n\x10TransferProgress\x12\x13\n\x0btransfer_id\x18\x01 \x01(\t\x12\x10\n\x08\x61\x63tivity\x18\x02 \x01(\t\x12\x12\n\ndone_bytes\x18\x03 \x01(\x04\x12\x13\n\x0btotal_bytes\x18\x04 \x01(\x04\"\xda\x01\n\x15\x43reateTransferRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12(\n\x04kind\x18\x02 \x01(\x0e\x32\x1a.swarm.api.v1.TransferKind\x12\x0e\n\x06volume\x18\x03 \x01(\t\x12\x0c\n\x04node\x18\x04 \x01(\t\x12\x0f\n\x07to_node\x18\x05 \x01(\t\x12\x0e\n\x06origin\x18\x06 \x01(\t\x12\x11\n\tbackup_id\x18\x07 \x01(\t\x12\x0f\n\x07\x61s_name\x18\x08 \x01(\t\x12\x0f\n\x07kept_id\x18\t \x01(\t\x12\x0f\n\x07\x64ry_run\x18\n \x01(\x08\"F\n\x16\x43reateTransferResponse\x12,\n\x08transfer\x18\x01 \x01(\x0b\x32\x1a.swarm.api.v1.TransferView\"\xdd\x01\n\x0cTransferView\x12(\n\x08transfer\x18\x01 \x01(\x0b\x32\x16.swarm.api.v1.Transfer\x12\x10\n\x08hostname\x18\x02 \x01(\t\x12\x13\n\x0bto_hostname\x18\x03 \x01(\t\x12\x13\n\x0btarget_name\x18\x04 \x01(\t\x12\x10\n\x08services\x18\x05 \x03(\t\x12\x10\n\x08replaced\x18\x06 \x03(\t\x12\x11\n\twaits_for\x18\x07 \x01(\t\x12\x30\n\x08progress\x18\x08 \x01(\x0b\x32\x1e.swarm.api.v1.TransferProgress\":\n\x14ListTransfersRequest\x12\x0b\n\x03ids\x18\x01 \x03(\t\x12\x15\n\rwith_progress\x18\x02 \x01(\x08\"F\n\x15ListTransfersResponse\x12-\n\ttransfers\x18\x01 \x03(\x0b\x32\x1a.swarm.api.v1.TransferView\"7\n\x15\x43\x61ncelTransferRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\"\x18\n\x16\x43\x61ncelTransferResponse*[\n\x0cTransferKind\x12\x18\n\x14TRANSFER_KIND_BACKUP\x10\x00\x12\x19\n\x15TRANSFER_KIND_RESTORE\x10\x01\x12\x16\n\x12TRANSFER_KIND_MOVE\x10\x02*\xae\x02\n\rTransferPhase\x12\x1a\n\x16TRANSFER_PHASE_WAITING\x10\x00\x12\x1c\n\x18TRANSFER_PHASE_PREPARING\x10\x01\x12\x1a\n\x16TRANSFER_PHASE_COPYING\x10\x02\x12\x1b\n\x17TRANSFER_PHASE_STOPPING\x10\x03\x12\x1c\n\x18TRANSFER_PHASE_LAST_PASS\x10\x04\x12\x1d\n\x19TRANSFER_PHASE_INSTALLING\x10\x05\x12\x1b\n\x17TRANSFER_PHASE_RETIRING\x10\x06\x12\x1a\n\x16TRANSFER_PHASE_KEEPING\x10\x07\x12\x1b\n\x17TRANSFER_PHASE_DELETING\x10\x08\x12\x17\n\x13TRANSFER_PHASE_DONE\x10\tb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -39,10 +39,10 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_FETCHIMAGESSTEP_IMAGESENTRY']._serialized_options = b'8\001'
   _globals['_VOLUMELABELS_LABELSENTRY']._loaded_options = None
   _globals['_VOLUMELABELS_LABELSENTRY']._serialized_options = b'8\001'
-  _globals['_TRANSFERKIND']._serialized_start=3248
-  _globals['_TRANSFERKIND']._serialized_end=3339
-  _globals['_TRANSFERPHASE']._serialized_start=3342
-  _globals['_TRANSFERPHASE']._serialized_end=3644
+  _globals['_TRANSFERKIND']._serialized_start=3265
+  _globals['_TRANSFERKIND']._serialized_end=3356
+  _globals['_TRANSFERPHASE']._serialized_start=3359
+  _globals['_TRANSFERPHASE']._serialized_end=3661
   _globals['_TRANSFER']._serialized_start=99
   _globals['_TRANSFER']._serialized_end=570
   _globals['_PREPAREREPOSITORYSTEP']._serialized_start=572
@@ -64,35 +64,35 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_RECEIVESTEP']._serialized_start=1321
   _globals['_RECEIVESTEP']._serialized_end=1374
   _globals['_INSTALLSTEP']._serialized_start=1376
-  _globals['_INSTALLSTEP']._serialized_end=1450
-  _globals['_VOLUMELABELS']._serialized_start=1452
-  _globals['_VOLUMELABELS']._serialized_end=1569
-  _globals['_VOLUMELABELS_LABELSENTRY']._serialized_start=1524
-  _globals['_VOLUMELABELS_LABELSENTRY']._serialized_end=1569
-  _globals['_RETIRESTEP']._serialized_start=1571
-  _globals['_RETIRESTEP']._serialized_end=1583
-  _globals['_DELETERETIREDSTEP']._serialized_start=1585
-  _globals['_DELETERETIREDSTEP']._serialized_end=1604
-  _globals['_VOLUMESTEP']._serialized_start=1607
-  _globals['_VOLUMESTEP']._serialized_end=2192
-  _globals['_VOLUMESTEPS']._serialized_start=2194
-  _globals['_VOLUMESTEPS']._serialized_end=2270
-  _globals['_STEPRESULT']._serialized_start=2273
-  _globals['_STEPRESULT']._serialized_end=2414
-  _globals['_TRANSFERPROGRESS']._serialized_start=2416
-  _globals['_TRANSFERPROGRESS']._serialized_end=2514
-  _globals['_CREATETRANSFERREQUEST']._serialized_start=2517
-  _globals['_CREATETRANSFERREQUEST']._serialized_end=2735
-  _globals['_CREATETRANSFERRESPONSE']._serialized_start=2737
-  _globals['_CREATETRANSFERRESPONSE']._serialized_end=2807
-  _globals['_TRANSFERVIEW']._serialized_start=2810
-  _globals['_TRANSFERVIEW']._serialized_end=3031
-  _globals['_LISTTRANSFERSREQUEST']._serialized_start=3033
-  _globals['_LISTTRANSFERSREQUEST']._serialized_end=3091
-  _globals['_LISTTRANSFERSRESPONSE']._serialized_start=3093
-  _globals['_LISTTRANSFERSRESPONSE']._serialized_end=3163
-  _globals['_CANCELTRANSFERREQUEST']._serialized_start=3165
-  _globals['_CANCELTRANSFERREQUEST']._serialized_end=3220
-  _globals['_CANCELTRANSFERRESPONSE']._serialized_start=3222
-  _globals['_CANCELTRANSFERRESPONSE']._serialized_end=3246
+  _globals['_INSTALLSTEP']._serialized_end=1467
+  _globals['_VOLUMELABELS']._serialized_start=1469
+  _globals['_VOLUMELABELS']._serialized_end=1586
+  _globals['_VOLUMELABELS_LABELSENTRY']._serialized_start=1541
+  _globals['_VOLUMELABELS_LABELSENTRY']._serialized_end=1586
+  _globals['_RETIRESTEP']._serialized_start=1588
+  _globals['_RETIRESTEP']._serialized_end=1600
+  _globals['_DELETERETIREDSTEP']._serialized_start=1602
+  _globals['_DELETERETIREDSTEP']._serialized_end=1621
+  _globals['_VOLUMESTEP']._serialized_start=1624
+  _globals['_VOLUMESTEP']._serialized_end=2209
+  _globals['_VOLUMESTEPS']._serialized_start=2211
+  _globals['_VOLUMESTEPS']._serialized_end=2287
+  _globals['_STEPRESULT']._serialized_start=2290
+  _globals['_STEPRESULT']._serialized_end=2431
+  _globals['_TRANSFERPROGRESS']._serialized_start=2433
+  _globals['_TRANSFERPROGRESS']._serialized_end=2531
+  _globals['_CREATETRANSFERREQUEST']._serialized_start=2534
+  _globals['_CREATETRANSFERREQUEST']._serialized_end=2752
+  _globals['_CREATETRANSFERRESPONSE']._serialized_start=2754
+  _globals['_CREATETRANSFERRESPONSE']._serialized_end=2824
+  _globals['_TRANSFERVIEW']._serialized_start=2827
+  _globals['_TRANSFERVIEW']._serialized_end=3048
+  _globals['_LISTTRANSFERSREQUEST']._serialized_start=3050
+  _globals['_LISTTRANSFERSREQUEST']._serialized_end=3108
+  _globals['_LISTTRANSFERSRESPONSE']._serialized_start=3110
+  _globals['_LISTTRANSFERSRESPONSE']._serialized_end=3180
+  _globals['_CANCELTRANSFERREQUEST']._serialized_start=3182
+  _globals['_CANCELTRANSFERREQUEST']._serialized_end=3237
+  _globals['_CANCELTRANSFERRESPONSE']._serialized_start=3239
+  _globals['_CANCELTRANSFERRESPONSE']._serialized_end=3263
 # @@protoc_insertion_point(module_scope)

@@ -152,7 +152,7 @@ class Transfer(_message.Message):
 
     @_builtins.property
     def sources(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """For each of `volumes`, its name in the backup."""
+        """For each of `volumes`, its name in the backup or kept folder."""
 
     def __init__(
         self,
@@ -448,21 +448,27 @@ class InstallStep(_message.Message):
 
     LABELS_FIELD_NUMBER: _builtins.int
     KEPT_ID_FIELD_NUMBER: _builtins.int
+    SOURCES_FIELD_NUMBER: _builtins.int
     kept_id: _builtins.str
-    """If set, this kept folder takes the place of the only staging folder."""
+    """If set, this kept folder takes the place of the staging folders."""
     @_builtins.property
     def labels(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeLabels]:
         """The labels of each volume, in case it has to be created."""
+
+    @_builtins.property
+    def sources(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """For each of the step's volumes, its name in the kept folder."""
 
     def __init__(
         self,
         *,
         labels: _abc.Iterable[Global___VolumeLabels] | None = ...,
         kept_id: _builtins.str = ...,
+        sources: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kept_id", b"kept_id", "labels", b"labels"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kept_id", b"kept_id", "labels", b"labels", "sources", b"sources"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -141,31 +141,33 @@ Global___Volume: _TypeAlias = Volume  # noqa: Y015
 
 @_typing.final
 class KeptFolder(_message.Message):
-    """The folder of a volume that a restore or a move has replaced. Only its node knows about it."""
+    """The volumes that one restore or move has replaced. Only their node knows about them."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     ID_FIELD_NUMBER: _builtins.int
-    VOLUME_FIELD_NUMBER: _builtins.int
+    VOLUMES_FIELD_NUMBER: _builtins.int
     KEPT_AT_NS_FIELD_NUMBER: _builtins.int
     HAS_MOVED_FIELD_NUMBER: _builtins.int
     NODE_ID_FIELD_NUMBER: _builtins.int
     HOSTNAME_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """Unique in the cluster, and short enough to type."""
-    volume: _builtins.str
-    """The name that the volume had."""
     kept_at_ns: _builtins.int
     has_moved: _builtins.bool
-    """True if the volume has moved to another node. Otherwise this data may exist nowhere else."""
+    """True if the volumes have moved to another node. Otherwise this data may exist nowhere else."""
     node_id: _builtins.str
     """Managers set these."""
     hostname: _builtins.str
+    @_builtins.property
+    def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The names that the volumes had, sorted."""
+
     def __init__(
         self,
         *,
         id: _builtins.str = ...,
-        volume: _builtins.str = ...,
+        volumes: _abc.Iterable[_builtins.str] | None = ...,
         kept_at_ns: _builtins.int = ...,
         has_moved: _builtins.bool = ...,
         node_id: _builtins.str = ...,
@@ -173,7 +175,7 @@ class KeptFolder(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_moved", b"has_moved", "hostname", b"hostname", "id", b"id", "kept_at_ns", b"kept_at_ns", "node_id", b"node_id", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_moved", b"has_moved", "hostname", b"hostname", "id", b"id", "kept_at_ns", b"kept_at_ns", "node_id", b"node_id", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -28,6 +28,7 @@ from swarm.client.operations.volumes import (
     remove_volumes,
 )
 from swarm.model.docker.volume import volume_to_json
+from swarm.model.transfers import name_volumes
 from swarm.model.units import human_size
 
 _COLUMNS = (
@@ -240,7 +241,7 @@ def _format_list(volumes: Sequence[api.Volume]) -> str:
 
 def _describe_kept(folder: api.KeptFolder) -> str:
     when = time_ago(folder.kept_at_ns).lower()
-    return f"the data that volume {folder.volume} had on {folder.hostname} until {when}"
+    return f"the data that {name_volumes(folder.volumes)} had on {folder.hostname} until {when}"
 
 
 def _print_removals(descriptions: Sequence[str]) -> int:
@@ -301,7 +302,7 @@ def _describe_backup_problem(status: api.BackupStatus) -> str:
 def _kept_row(folder: api.KeptFolder) -> dict[str, object]:
     return {
         "ID": folder.id,
-        "Name": folder.volume,
+        "Name": ",".join(folder.volumes),
         "Node": folder.hostname,
         "KeptSince": time_ago(folder.kept_at_ns),
         "Reason": "moved to another node" if folder.has_moved else "replaced",

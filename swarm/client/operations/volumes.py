@@ -59,7 +59,7 @@ def list_volumes(
 def list_kept(client: Client) -> tuple[list[api.KeptFolder], list[str]]:
     """Return the folders that restores and moves have replaced, and warnings as `list_volumes`."""
     answer = client.volumes.list()
-    kept = sorted(answer.kept, key=lambda one: (natural_key(one.volume), one.kept_at_ns))
+    kept = sorted(answer.kept, key=lambda one: (natural_key(",".join(one.volumes)), one.kept_at_ns))
     return kept, _warn_of_missing(answer)
 
 

@@ -5,7 +5,7 @@ The runtime's spare folder is on the same file system as its volumes, and holds 
     transfers/TRANSFER/staging/VOLUME   a copy that isn't installed yet
     transfers/TRANSFER/work             snapshots and restic's own files
     transfers/TRANSFER/install.json     the renames of an unfinished install
-    kept/ID.TIME.REASON/VOLUME          a folder that a move or a restore has replaced
+    kept/ID.TIME.REASON/VOLUME          the folders that one move or restore has replaced
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from swarm import api
 from swarm.host.disk import FatalDiskError, fsync_folder, make_folder, write_durably
 from swarm.host.trees import remove_tree, tree_bytes
 from swarm.host.uninterrupted import uninterrupted
+from swarm.model.transfers import name_volumes
 from swarm.model.volumes import binds_folder, short_volume_name
 from swarm.worker.core.network.facts import router_mark
 from swarm.worker.runtime.mounts import find_host_mount, is_on_local_disk
@@ -179,9 +180,10 @@ class Folders:
     async def _plan_install(self, step: api.VolumeStep, transfer: Path) -> dict[str, Any]:
         folders = await self.find_movable(step.volumes, exist=False)
         sources = {name: transfer / "staging" / name for name in folders}
-        if kept_id := step.install.kept_id:
-            (name,) = folders
-            sources[name] = await self._get_kept(kept_id)
+        if step.install.kept_id:
+            kept = await self._get_kept(step.install.kept_id)
+            pairs = zip(folders, step.install.sources, strict=True)
+            sources = {name: kept / check_name(source) for name, source in pairs}
         for name, source in sources.items():
             if source.is_symlink() or not source.is_dir():
                 raise StepFailed(
@@ -190,7 +192,7 @@ class Folders:
         await _run_in_thread(make_folder, transfer)
         replaced = [name for name, folder in folders.items() if folder.exists()]
         renames = [
-            _Rename.plan(folders[name], await self._make_kept(step, name, "replaced"))
+            _Rename.plan(folders[name], await self._make_kept(step, "replaced") / name)
             for name in replaced
         ]
         renames += [_Rename.plan(sources[name], folders[name]) for name in folders]
@@ -242,23 +244,23 @@ class Folders:
         async with self._renaming:
             for name, folder in (await self.find_movable(step.volumes, exist=False)).items():
                 # If the step is repeated, a new volume may have taken the name.
-                if folder.exists() and not await self._has_retired(step, name):
-                    rename = _Rename.plan(folder, await self._make_kept(step, name, "moved"))
+                if folder.exists() and name not in await self._list_retired(step):
+                    rename = _Rename.plan(folder, await self._make_kept(step, "moved") / name)
                     await _run_in_thread(rename.perform)
                 await self._unregister_if_missing(name)
 
     async def delete_retired(self, step: api.VolumeStep) -> None:
         check_root()
+        if await self._list_retired(step):
+            await self.remove_kept(self._kept_id(step))
         for name in step.volumes:
-            if await self._has_retired(step, name):
-                await self.remove_kept(self._kept_id(step, name))
             # Docker has kept the volume's name if a stopped container referred to it.
             async with self._renaming:
                 await self._unregister_if_missing(name)
 
-    async def _has_retired(self, step: api.VolumeStep, name: str) -> bool:
-        kept_id = self._kept_id(step, name)
-        return any(kept.id == kept_id and kept.has_moved for kept in await self.list_kept())
+    async def _list_retired(self, step: api.VolumeStep) -> list[str]:
+        own = (kept for kept in await self.list_kept() if kept.id == self._kept_id(step))
+        return [name for kept in own if kept.has_moved for name in kept.volumes]
 
     async def _unregister_if_missing(self, name: str) -> None:
         volume = await self._runtime.volumes.inspect(check_name(name))
@@ -273,7 +275,7 @@ class Folders:
         return [
             api.DiskItem(
                 kind=api.DISK_ITEM_KIND_VOLUME,
-                name=f"{short_volume_name(kept.volume)} (kept as {kept.id})",
+                name=f"{name_volumes(kept.volumes)} (kept as {kept.id})",
                 size_bytes=await asyncio.to_thread(tree_bytes, folder),
                 in_use=True,  # No prune removes it.
             )
@@ -289,7 +291,7 @@ class Folders:
                 # The rename ensures that nobody restores a half-deleted folder, even after a crash.
                 trash = await self._transfer_folder(trash_id)
                 await _run_in_thread(make_folder, trash.parent)
-                await _run_in_thread(_Rename.plan(folder.parent, trash).perform)
+                await _run_in_thread(_Rename.plan(folder, trash).perform)
             freed = await asyncio.to_thread(tree_bytes, trash)
             await asyncio.to_thread(remove_tree, trash)
             return freed
@@ -306,19 +308,16 @@ class Folders:
             f"The node has no kept folder {kept_id}. List them with `swarmctl volume ls --kept`."
         )
 
-    async def _make_kept(self, step: api.VolumeStep, name: str, reason: str) -> Path:
-        """Return a new path for a volume's old folder. Only its parent is created."""
-        parent = await self._find_spare() / "kept"
-        for leftover in _list_folder(parent):
-            with suppress(OSError):  # Only an empty folder can be removed.
-                if leftover.name.startswith(self._kept_id(step, name)):
-                    leftover.rmdir()
-        folder = parent / f"{self._kept_id(step, name)}.{time.time_ns()}.{reason}"
+    async def _make_kept(self, step: api.VolumeStep, reason: str) -> Path:
+        """Return the transfer's kept folder, and create it if it is missing."""
+        parent, kept_id = await self._find_spare() / "kept", self._kept_id(step)
+        new = parent / f"{kept_id}.{time.time_ns()}.{reason}"
+        folder = next(parent.glob(f"{kept_id}.*.{reason}"), new)
         await _run_in_thread(make_folder, folder)
-        return folder / name
+        return folder
 
-    def _kept_id(self, step: api.VolumeStep, name: str) -> str:
-        key = f"{step.transfer_id} {self._identity.node_id} {name}"
+    def _kept_id(self, step: api.VolumeStep) -> str:
+        key = f"{step.transfer_id} {self._identity.node_id}"
         return hashlib.sha256(key.encode()).hexdigest()[:_KEPT_ID_LENGTH]
 
     async def _transfer_folder(self, transfer_id: str) -> Path:
@@ -385,13 +384,13 @@ def _read_kept(parent: Path) -> list[tuple[api.KeptFolder, Path]]:
     found = [
         (
             api.KeptFolder(
-                id=name[1], volume=path.name, kept_at_ns=int(name[2]), has_moved=name[3] == "moved"
+                id=name[1], volumes=volumes, kept_at_ns=int(name[2]), has_moved=name[3] == "moved"
             ),
-            path,
+            folder,
         )
         for folder in _list_folder(parent)
         if (name := _KEPT_NAME.fullmatch(folder.name))
-        for path in _list_folder(folder)
+        if (volumes := sorted(path.name for path in _list_folder(folder)))
     ]
     return sorted(found, key=lambda pair: pair[0].kept_at_ns)
 

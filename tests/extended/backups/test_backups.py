@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import tarfile
 import time
@@ -119,11 +118,8 @@ def test_new_cluster_restores_from_target_and_password(runtime: str, tmp_path: P
         assert not database.check_sound(commits) & set(newer)
 
         # The restore has kept the newer data, and it can come back.
-        lab.swarmctl("service scale db=0")
-        kept = map(json.loads, lab.swarmctl("volume ls --kept --format json").splitlines())
-        for row in kept:
-            lab.swarmctl(f"volume restore --force --kept {row['ID']}")
-        lab.swarmctl("service scale db=1")
+        (kept,) = lab.client.volumes.list().kept
+        lab.swarmctl(f"volume restore --force --kept {kept.id}")
         database.check_sound([*commits, *newer])
         lab.swarmctl(f"volume rm --kept --force {lab.swarmctl('volume ls --kept -q | xargs')}")
         assert not lab.client.volumes.list().kept

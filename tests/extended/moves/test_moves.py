@@ -129,7 +129,7 @@ def test_drain_takes_the_database_and_its_reader_along() -> None:
         assert lab.wait_for_tasks("reader", 1)[0].node == other
         assert (find_folder(lab, "db_data") / "other").stat().st_size == 1 << 30
         assert find_volume(lab, "idle").hostname != home.name
-        until(lambda: len(lab.client.volumes.list().kept) == 3, saying="the old folders are kept")
+        until(lambda: len(lab.client.volumes.list().kept) == 2, saying="the old folders are kept")
         # A late heartbeat would have made a node go down.
         events = lab.swarmctl("events --since 1h --until 0s --filter type=node")
         assert "down" not in events.removeprefix(events_before)

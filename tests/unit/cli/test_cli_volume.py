@@ -165,7 +165,7 @@ def removed_kept(manager_class, monkeypatch):
     place = {"node_id": "m1", "hostname": "alpha"}
     answer = api.ListVolumesResponse(
         volumes=[api.Volume(name="data", backup=status, **place)],
-        kept=[api.KeptFolder(id="k1", volume="data", kept_at_ns=last.taken_at_ns, **place)],
+        kept=[api.KeptFolder(id="k1", volumes=["data"], kept_at_ns=last.taken_at_ns, **place)],
     )
     asked = []
 

@@ -99,7 +99,9 @@ class _Steps:
                 yield from self._use_repository(target) if target is not None else ()
             case api.TRANSFER_PHASE_INSTALLING:
                 labels = [api.VolumeLabels(labels=self._labels_of(one)) for one in transfer.volumes]
-                install = api.InstallStep(labels=labels, kept_id=transfer.kept_id)
+                install = api.InstallStep(
+                    labels=labels, kept_id=transfer.kept_id, sources=transfer.sources
+                )
                 yield self._step(transfer.to_node_id, install=install)
             case api.TRANSFER_PHASE_RETIRING:
                 yield self._step(transfer.node_id, retire=api.RetireStep())

@@ -26,6 +26,7 @@ from swarm.model.transfers import (
     describe_transfer,
     has_ended,
     kind_name,
+    name_volumes,
     used_node_ids,
 )
 from swarm.model.units import join_names
@@ -159,12 +160,7 @@ def new_restore(
     if not request.as_name:
         source_by_name |= _match_others(subject, backup, source)
     names = sorted(source_by_name)
-    if len(names) > _VOLUMES_MAX:
-        raise FailedPrecondition(
-            f"The backup has more than {_VOLUMES_MAX} volumes. Restore them one by one with --as."
-        )
-    for name in names:
-        check_volume_name(name)
+    _check_names(names)
     transfer = api.Transfer(
         id=key,
         kind=request.kind,
@@ -179,8 +175,7 @@ def new_restore(
     transfer.backup.volumes[:] = sorted(transfer.sources)
     if lacking := sorted({*replaced.group.volumes} - {*names, replaced.name}):
         transfer.warning = (
-            f"Tasks also mount {join_names([*map(short_volume_name, lacking)])}, which this "
-            "restore leaves as it is."
+            f"Tasks also mount {name_volumes(lacking)}, which this restore leaves as it is."
         )
     node = view.node(transfer.node_id)
     to_node_id = node.id if node is not None and not is_down(node) else ""
@@ -192,24 +187,54 @@ def new_restore(
 def new_restore_of_kept(
     view: View, request: api.CreateTransferRequest, key: str, found: Sequence[api.KeptFolder]
 ) -> api.Transfer:
-    """Return the row of a restore that makes one of the nodes' kept folders a volume again."""
-    kept = next((one for one in found if one.id == request.kept_id), None)
-    if kept is None:
+    """Return the row of a restore that brings back the volumes of a kept folder.
+
+    They come back together, because a database would be torn if its log stayed as it is.
+    """
+    kept = _find_kept(view, found, request.kept_id)
+    sources = sorted({*kept.volumes})
+    named = [one for one in sources if request.volume in ("", one, short_volume_name(one))]
+    if not named or (request.as_name and len(named) > 1):
         raise InvalidRequest(
-            f"No node that answers has the kept folder {request.kept_id}. See `swarmctl volume ls "
-            "--kept`.",
-            ErrorCode.NOT_FOUND,
+            f"The kept folder {kept.id} has {name_volumes(sources)}. To restore one of them under "
+            "another name, name it and add --as."
         )
-    replaced = Subject(view, request.as_name or request.volume or kept.volume, request.node)
-    check_volume_name(replaced.name)
+    replaced = Subject(view, request.as_name or named[0], request.node)
     transfer = api.Transfer(
         id=key,
         kind=request.kind,
-        volumes=[replaced.name],
+        volumes=[replaced.name] if request.as_name else sources,
+        sources=named if request.as_name else sources,
         node_id=replaced.record.node_id if replaced.record else "",
         kept_id=kept.id,
     )
+    _check_names(transfer.volumes)
     return _checked(view, transfer, kept.node_id)
+
+
+def _find_kept(view: View, found: Sequence[api.KeptFolder], kept_id: str) -> api.KeptFolder:
+    fitting = [one for one in found if one.id == kept_id]
+    if not fitting:
+        raise InvalidRequest(
+            f"No node that answers has the kept folder {kept_id}. See `swarmctl volume ls --kept`.",
+            ErrorCode.NOT_FOUND,
+        )
+    if len(fitting) > 1:  # A hostile node could otherwise attract the volumes' tasks.
+        nodes = sorted({view.node_name(one.node_id) for one in fitting})
+        raise FailedPrecondition(
+            f"There is a kept folder {kept_id} on {join_names(nodes)}. Remove the wrong one with "
+            f"`swarmctl volume rm --kept --node NODE {kept_id}`."
+        )
+    return fitting[0]
+
+
+def _check_names(names: Sequence[str]) -> None:
+    if len(names) > _VOLUMES_MAX:
+        raise FailedPrecondition(
+            f"These are more than {_VOLUMES_MAX} volumes. Restore them one by one with --as."
+        )
+    for name in names:
+        check_volume_name(name)
 
 
 def cancel(view: View, key: str, who: str) -> api.Transaction:

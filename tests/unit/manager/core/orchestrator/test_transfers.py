@@ -437,6 +437,18 @@ def test_backup_cant_name_any_number_of_volumes(cluster) -> None:
         begin(cluster, "restore", found=[forged])
 
 
+def test_kept_volumes_come_back_together_and_from_one_node(cluster) -> None:
+    request = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESTORE, kept_id="k", volume="data")
+    kept = [api.KeptFolder(id="k", volumes=["data", "wal"], node_id=node) for node in "ab"]
+    row = transfers.new_restore_of_kept(cluster.store, request, "id", kept[:1])
+    assert (row.volumes, row.node_id, row.to_node_id) == (["data", "wal"], "a", "a")
+    with pytest.raises(InvalidRequest, match="on a, b"):
+        transfers.new_restore_of_kept(cluster.store, request, "id", kept)
+    request.as_name = "old"
+    row = transfers.new_restore_of_kept(cluster.store, request, "id", kept[:1])
+    assert (row.volumes, row.sources) == (["old"], ["data"])
+
+
 def test_drill_names_the_volumes_without_a_backup(cluster) -> None:
     start(cluster, "files", with_volume(cluster, "files", placement=on("b")))
     back_up(cluster)
