@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
 import re
 import time
@@ -10,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -125,9 +127,13 @@ class Restic:
         backup: api.VolumeBackup,
         progress: ReportProgress,
     ) -> api.VolumeBackup:
-        """Back up the folders with the time, series and hostname of `backup`."""
+        """Back up the folders with the time, series and hostname of `backup`.
+
+        A file may be left out only if it has vanished, because tasks may be using the folders.
+        """
         total_bytes = sum(size.size_bytes for size in size_by_volume.values())
         ids: list[str] = []
+        failures: list[dict[str, Any]] = []
 
         def read_status(line: bytes) -> None:
             status = _parse_object(line)
@@ -135,6 +141,10 @@ class Restic:
                 ids.append(status["snapshot_id"])
             elif status.get("message_type") == "status":
                 progress("uploading", min(status.get("bytes_done", 0), total_bytes), total_bytes)
+
+        def read_failure(line: bytes) -> None:
+            if "item" in (failure := _parse_object(line)):
+                failures.append(failure)
 
         tags = [f"series={backup.series}", _time_tag(backup)]
         tags += (f"bytes.{name}={size}/{used}" for name, (size, used) in size_by_volume.items())
@@ -145,15 +155,16 @@ class Restic:
         ended = await self._run(
             "backup", "--json", "--force", f"--host={backup.hostname}", f"--tag={','.join(tags)}",
             f"--time={taken_at:%Y-%m-%d %H:%M:%S.%f}", *folders,
-            sandbox=Sandbox(read_only=folders), on_output=read_status, allowed=_EXIT_INCOMPLETE,
+            sandbox=Sandbox(read_only=folders), on_output=read_status, on_error=read_failure,
+            allowed=_EXIT_INCOMPLETE,
         )  # fmt: skip
-        if ended.exit_code or not ids:
-            raise await self._discard_incomplete(ids, ended)
+        lacking = (one["item"] for one in failures if not _has_vanished(one, folder_by_volume))
+        unread = await asyncio.to_thread(next, lacking, "")
+        if not ids or (ended.exit_code and (unread or not failures)):
+            raise await self._discard_incomplete(ids, unread or "some files")
         return (await self.find_backup(ids[0])).backup
 
-    async def _discard_incomplete(self, ids: Sequence[str], ended: Ended) -> StepFailed:
-        items = (_parse_object(line.encode()).get("item") for line in ended.errors)
-        unread = next(filter(None, items), "some files")
+    async def _discard_incomplete(self, ids: Sequence[str], unread: str) -> StepFailed:
         text = (
             f"The backup is incomplete, because restic couldn't read {printable(unread.encode())}."
         )
@@ -162,7 +173,7 @@ class Restic:
                 await self._run("forget", backup_id)
         except StepFailed:
             text += f" Don't restore backup {ids[0][:8]}, which couldn't be deleted."
-        return StepFailed(f"{text} If tasks delete files, don't set swarm.snapshot.max-pause to 0.")
+        return StepFailed(text)
 
     async def expire(self, newest: api.VolumeBackup, keep: Mapping[str, int]) -> None:
         """Delete the backups of the series of `newest` that no rule keeps, and their data."""
@@ -213,14 +224,16 @@ class Restic:
         password: str = "",
         stdin: bytes = b"",
         on_output: OnLine = lambda _: None,
+        on_error: OnLine = lambda _: None,
         allowed: int = 0,
     ) -> Ended:
         """Run a command. Raise StepFailed unless its exit code is 0 or `allowed`."""
         sandbox = self._complete_sandbox(sandbox or Sandbox(), password)
-        ended = await self._run_once(sandbox, [*_AS_PID_3, *arguments], stdin, on_output)
+        run = partial(self._run_once, sandbox, stdin, on_output, on_error)
+        ended = await run([*_AS_PID_3, *arguments])
         if ended.exit_code not in (0, allowed) and any(map(_LOCKED.search, ended.errors)):
-            await self._run_once(sandbox, [*_AFTER_PID_3, "unlock"], b"", lambda _: None)
-            ended = await self._run_once(sandbox, [*_AS_PID_3, *arguments], stdin, on_output)
+            await run([*_AFTER_PID_3, "unlock"])
+            ended = await run([*_AS_PID_3, *arguments])
         if ended.exit_code not in (0, allowed):
             raise self._explain(ended.errors or [f"its exit code is {ended.exit_code}"])
         return ended
@@ -254,12 +267,13 @@ class Restic:
         )
 
     async def _run_once(
-        self, sandbox: Sandbox, argv: list[str], stdin: bytes, on_output: OnLine
+        self, sandbox: Sandbox, stdin: bytes, on_output: OnLine, on_error: OnLine, argv: list[str]
     ) -> Ended:
         first_failure_by_request: dict[str, float] = {}
 
         def limit_retries(line: bytes) -> None:
             """Give up on a request that restic would repeat for a quarter of an hour."""
+            on_error(line)
             if retry := _RETRY.search(printable(line)):
                 request, reason = retry.groups()
                 now = time.monotonic()
@@ -327,6 +341,21 @@ def _quote_command(argv: Sequence[str]) -> str:
     """
     words = " ".join(f'""{word}""' for word in argv)
     return f'"sftp.command={words}"'
+
+
+def _has_vanished(failure: Mapping[str, Any], folder_by_volume: Mapping[str, Path]) -> bool:
+    """Return True if restic couldn't read a file only because it was deleted."""
+    error: dict[str, Any] = failure.get("error") or {}
+    if error:
+        message = error.get("message", "")
+        return error.get("Err") == errno.ENOENT or message.endswith("no such file or directory")
+    # restic 0.14 gives no reason for some errors. It also garbles names that aren't UTF-8.
+    volume, _, path = failure["item"].removeprefix(f"{VOLUMES}/").partition("/")
+    try:
+        (folder_by_volume[volume] / path).lstat()
+    except (OSError, KeyError) as reason:
+        return isinstance(reason, FileNotFoundError) and "\ufffd" not in path
+    return False
 
 
 def _time_tag(backup: api.VolumeBackup) -> str:

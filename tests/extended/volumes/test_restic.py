@@ -1,6 +1,6 @@
 """The agent's steps for backups when things go wrong, with real restic and without a cluster."""
 
-# ruff: noqa: ASYNC110, ASYNC221 - nothing else needs the event loop meanwhile
+# ruff: noqa: ASYNC110, ASYNC220, ASYNC221 - nothing else needs the event loop meanwhile
 
 from __future__ import annotations
 
@@ -118,6 +118,17 @@ async def test_incomplete_backup_fails_and_is_deleted(steps: Steps, volumes: dic
     with pytest.raises(StepFailed, match="backup is incomplete"):
         await steps.open_restic().upload(volumes, {"data": VolumeSize()}, backup, lambda *_: None)
     assert await list_ids(steps) == []
+
+
+async def test_live_read_succeeds_while_files_vanish(steps: Steps, volumes: dict[str, Path]):
+    script = "for i in $(seq 99999); do mkdir $i; touch $i/{1..200}; rm -r $i; done"
+    with subprocess.Popen(["bash", "-c", script], cwd=volumes["data"]) as writer:
+        try:
+            for _ in range(3):
+                await steps.back_up(volumes, max_pause_ns=0)
+        finally:
+            writer.kill()
+    assert len(await list_ids(steps)) == 3
 
 
 async def test_own_stale_lock_is_removed_and_no_other(steps: Steps, volumes: dict[str, Path]):
