@@ -241,7 +241,8 @@ def _format_list(volumes: Sequence[api.Volume]) -> str:
 
 def _describe_kept(folder: api.KeptFolder) -> str:
     when = time_ago(folder.kept_at_ns).lower()
-    return f"the data that {name_volumes(folder.volumes)} had on {folder.hostname} until {when}"
+    names = name_volumes(folder.volumes)
+    return f"the data that volume{'s' * (len(folder.volumes) > 1)} {names} had on {folder.hostname} until {when}"
 
 
 def _print_removals(descriptions: Sequence[str]) -> int:

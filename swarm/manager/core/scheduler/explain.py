@@ -161,11 +161,10 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
             f"{where}. If node {successor} is the same machine and has the same data, run "
             f"`swarmctl volume choose --node {successor} {names}`."
         )
-    if all(node is not None and _is_drained(node) for node in holders):
-        return (
-            f"{where}. It can run there when the node is active again, or elsewhere after "
-            f"`swarmctl volume move {first}`."
-        )
+    if all(node is not None and _is_closed(node) for node in holders):
+        move = f", or elsewhere after `swarmctl volume move {first}`"
+        move = "" if any(map(is_down, holders)) else move
+        return f"{where}. It can run there when the node is active again{move}."
     if _has_backup(view, next(iter(affinity.node_ids_by_volume))):
         return (
             f"{where}. Bring the node back. To start elsewhere from the last backup instead, run "
@@ -179,6 +178,12 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
 
 def _has_backup(view: View, name: str) -> bool:
     return any(row.backup.HasField("last") for row in records.records_named(view, name))
+
+
+def _is_closed(node: api.Node) -> bool:
+    """Return True if only the user keeps new tasks off the node."""
+    is_paused = node.spec.availability == api.NODE_AVAILABILITY_PAUSE
+    return _is_drained(node) or (is_paused and not is_down(node))
 
 
 def _is_drained(node: api.Node) -> bool:

@@ -177,6 +177,11 @@ def new_restore(
         transfer.warning = (
             f"Tasks also mount {name_volumes(lacking)}, which this restore leaves as it is."
         )
+    elif unowned := [name for name in names if _is_unowned(view, name)]:
+        transfer.warning = (
+            f"No service will mount the {describe_volume(unowned[0])}. Deploy the service, and "
+            "then restore its own anonymous volume from this backup."
+        )
     node = view.node(transfer.node_id)
     to_node_id = node.id if node is not None and not is_down(node) else ""
     if request.to_node:
@@ -285,6 +290,10 @@ def _match_others(subject: Subject, backup: api.VolumeBackup, source: str) -> di
     unknown = [name for name in backup.volumes if not _is_known(view, name)]
     matched |= {name: name for name in unknown if name not in matched.values()}
     return {name: one for name, one in matched.items() if one not in ("", source)}
+
+
+def _is_unowned(view: View, name: str) -> bool:
+    return is_anonymous_name(name) and not records.records_named(view, name)
 
 
 def _is_known(view: View, name: str) -> bool:

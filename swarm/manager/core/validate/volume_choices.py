@@ -32,7 +32,7 @@ def choose(view: View, request: api.ChooseVolumesRequest, who: str) -> api.Trans
     if request.action == api.VOLUME_ACTION_CHOOSE and not request.nodes:
         raise InvalidRequest("Say which node has the right data, with --node.")
     names = dict.fromkeys(full_name(view, reference) for reference in request.names)
-    check_untouched(view, names)
+    _check_untouched(view, names)
     rows = [row for name in names for row in _changed_records(view, name, request)]
     if not rows:
         state = "abandoned" if request.action == api.VOLUME_ACTION_ABANDON else "in use"
@@ -48,7 +48,7 @@ def choose(view: View, request: api.ChooseVolumesRequest, who: str) -> api.Trans
     return api.Transaction(who=who, changes=changes)
 
 
-def check_untouched(view: View, names: Iterable[str]) -> None:
+def _check_untouched(view: View, names: Iterable[str]) -> None:
     """Raise InvalidRequest if a restore or a move of one of these volumes is under way."""
     for transfer in (row for name in names for row in transfers_of(view, name)):
         if transfer.kind != api.TRANSFER_KIND_BACKUP and not has_ended(transfer):

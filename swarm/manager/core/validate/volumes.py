@@ -15,7 +15,6 @@ from swarm.manager.core.store.objects import deletion_of, replacement_of
 from swarm.manager.core.validate import objects
 from swarm.manager.core.validate.annotations import check_labels
 from swarm.manager.core.validate.errors import ErrorCode, FailedPrecondition, InvalidRequest
-from swarm.manager.core.validate.volume_choices import check_untouched
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import has_data_to_copy
 from swarm.manager.core.volumes.holds import find_transfers
@@ -23,7 +22,7 @@ from swarm.model.limits import VOLUME_DEFINITIONS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.rejections import volume_in_use_message
 from swarm.model.tasks import is_desired_running, is_terminal, slot_key_of
-from swarm.model.transfers import has_ended, kind_name
+from swarm.model.transfers import describe_conflict, has_ended, kind_name
 from swarm.model.volumes import is_folder, is_named_volume
 
 # An unclosed placeholder extends to the end. Otherwise the search would restart at every "{{".
@@ -269,7 +268,10 @@ def check_free(view: View, places: Iterable[api.VolumePlace]) -> None:
     nodes_by_name: defaultdict[str, dict[str, None]] = defaultdict(dict)
     for place in places:
         nodes_by_name[place.name][place.node_id] = None
-    check_untouched(view, nodes_by_name)
+        # A backup would store a half-deleted volume as the latest one.
+        for transfer in find_transfers(view, [place.name], place.node_id):
+            if not has_ended(transfer):
+                raise FailedPrecondition(describe_conflict(transfer))
     all_node_ids = dict.fromkeys(chain(*nodes_by_name.values()))
     users_by_name = _users_by_name(view, nodes_by_name, all_node_ids)
     anonymous_volumes_of = cache(partial(_anonymous_volumes, view))

@@ -8,7 +8,7 @@ from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.recovery import new_cluster
 from swarm.manager.core.store import Store
 from swarm.manager.core.transfers import steps
-from swarm.manager.core.validate import InvalidRequest, backup_targets, objects, transfers
+from swarm.manager.core.validate import InvalidRequest, backup_targets, objects, transfers, volumes
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
 from tests.support.small_cluster import SmallCluster
 from tests.unit.manager.core.orchestrator.test_data_placement import (
@@ -447,6 +447,26 @@ def test_kept_volumes_come_back_together_and_from_one_node(cluster) -> None:
     request.as_name = "old"
     row = transfers.new_restore_of_kept(cluster.store, request, "id", kept[:1])
     assert (row.volumes, row.sources) == (["old"], ["data"])
+
+
+def test_volume_cant_be_removed_during_its_backup(cluster) -> None:
+    remove(cluster, "db")
+    begin(cluster, "backup")
+    with pytest.raises(InvalidRequest, match="volume backup --cancel data"):
+        volumes.check_free(cluster.store, [api.VolumePlace(name="data", node_id="a")])
+
+
+def test_restore_warns_of_an_anonymous_volume_without_a_service(cluster) -> None:
+    found = [api.VolumeBackup(id="b", volumes=[ANONYMOUS])]
+    key = begin(cluster, "restore", ANONYMOUS, found, origin="offsite/pg")
+    assert "No service will mount" in row_of(cluster, key).warning
+
+
+def test_task_of_a_paused_node_isnt_told_to_give_up_its_data(cluster) -> None:
+    back_up(cluster)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
+    stop_and_start(cluster, "db")
+    assert "volume move data" in cluster.pending("db")
 
 
 def test_drill_names_the_volumes_without_a_backup(cluster) -> None:
