@@ -241,8 +241,10 @@ def _format_list(volumes: Sequence[api.Volume]) -> str:
 
 def _describe_kept(folder: api.KeptFolder) -> str:
     when = time_ago(folder.kept_at_ns).lower()
-    names = name_volumes(folder.volumes)
-    return f"the data that volume{'s' * (len(folder.volumes) > 1)} {names} had on {folder.hostname} until {when}"
+    noun = "volume" if len(folder.volumes) == 1 else "volumes"
+    return (
+        f"the data that {noun} {name_volumes(folder.volumes)} had on {folder.hostname} until {when}"
+    )
 
 
 def _print_removals(descriptions: Sequence[str]) -> int:

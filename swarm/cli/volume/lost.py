@@ -7,7 +7,7 @@ import time
 import click
 
 from swarm import api
-from swarm.cli.framework.errors import CliError
+from swarm.cli.framework.errors import CliError, print_warnings
 from swarm.cli.framework.pruning import require_consent
 from swarm.cli.service.plan import EXIT_NOTHING_TO_DO
 from swarm.cli.service.wait import new_display
@@ -77,6 +77,7 @@ def _restore_group(client: Client, volume: api.Volume, *, quiet: bool) -> api.Tr
     )
     view, display = client.transfers.create(request), new_display(quiet=quiet)
     click.echo(transfers.describe_restore(view))
+    print_warnings(filter(None, [view.transfer.warning]))
     return wait_for_transfer(
         client, view.transfer.id, lambda now: transfers.show_transfer(display, now)
     )

@@ -93,4 +93,4 @@ def _list_effects(view: api.TransferView) -> list[str]:
             f"{view.hostname}."
         )
         lines += transfers.describe_services(view, "stop while the data is replaced")
-    return lines
+    return [*lines, *filter(None, [view.transfer.warning])]
