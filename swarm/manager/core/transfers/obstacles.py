@@ -133,8 +133,6 @@ def _check_movable(view: View, transfer: api.Transfer, group: Group) -> Iterator
         if not replica.slot:
             yield f"The global service {name} writes to this data, and its task can't move."
         for volume, mount in mounted_by(view, replica, node).items():
-            if ".Node" in mount.source:
-                yield f"Service {name} would look for {volume} under another name on another node."
             if mount.volume_options:
                 yield f"Volume {volume} has driver options, which don't move with it."
         paths = writable_sources(replica.spec.task.container.mounts, api.MOUNT_TYPE_BIND)
@@ -193,6 +191,11 @@ def _why_unfit(view: View, nodes: NodeSet, group: Group, info: NodeInfo) -> str:
             return f"{name} has its own {describe_volume(volume)}."
     if reason := explain_rejection(info, "", NO_DEMAND):
         return f"{name} {reason}."
+    for replica in group.replicas:
+        there = mounted_by(view, replica, info.node)
+        for volume, mount in mounted_by(view, replica, group.node).items():
+            if mount.source and volume not in there:
+                return f"{replica.service.name} would look for {volume} by another name on {name}."
     claimed: list[str] = []
     try:
         for replica in group.replicas:

@@ -43,6 +43,7 @@ class Replica(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Group:
+    node: api.Node
     volumes: list[str]
     # They are sorted by their services' names.
     replicas: list[Replica]
@@ -71,7 +72,9 @@ def backup_target_of(spec: api.ServiceSpec) -> str:
 def group_of(view: View, names: Iterable[str], node_id: str) -> Group:
     """Return the group of these volumes on a node. The node may be removed, or its id empty."""
     volumes, replicas = list(dict.fromkeys(names)), dict[tuple[str, int], Replica]()
-    node = view.node(node_id) or api.Node(id=node_id)
+    # Templates in volumes' names may need the hostname of a node that was removed.
+    former = api.NodeDescription(hostname=records.node_name(view, next(iter(volumes), ""), node_id))
+    node = view.node(node_id) or api.Node(id=node_id, description=former)
     for name in volumes:
         for replica in _find_replicas(view, name, node):
             key = (replica.service.name, replica.slot)
@@ -80,7 +83,7 @@ def group_of(view: View, names: Iterable[str], node_id: str) -> Group:
                 replicas[key] = replica
                 used = _used_by(view, replica, node)
                 volumes += [one for one in used if one not in volumes and _exists(view, one, node)]
-    return Group(sorted(volumes), [replicas[key] for key in sorted(replicas)])
+    return Group(node, sorted(volumes), [replicas[key] for key in sorted(replicas)])
 
 
 def mounted_by(view: View, replica: Replica, node: api.Node) -> dict[str, api.Mount]:

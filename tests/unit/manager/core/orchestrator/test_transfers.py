@@ -469,6 +469,15 @@ def test_task_of_a_paused_node_isnt_told_to_give_up_its_data(cluster) -> None:
     assert "volume move data" in cluster.pending("db")
 
 
+@pytest.mark.parametrize("source", ["d-{{.Node.ID}}", "d-{{.Node.Hostname}}"])
+def test_volume_isnt_restored_where_it_has_another_name(cluster, source: str) -> None:
+    assert start(cluster, "files", with_volume(cluster, source)) == "b"
+    backup = back_up(cluster, "d-b")
+    cluster.remove_node("b")
+    with pytest.raises(InvalidRequest, match="d-b by another name"):
+        begin(cluster, "restore", "d-b", [backup])
+
+
 def test_drill_names_the_volumes_without_a_backup(cluster) -> None:
     start(cluster, "files", with_volume(cluster, "files", placement=on("b")))
     back_up(cluster)
