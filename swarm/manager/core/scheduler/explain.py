@@ -150,7 +150,6 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
         # The volume's node is busy rather than down, so don't suggest abandoning the volume.
         return where
     names = " ".join(map(short_volume_name, affinity.node_ids_by_volume))
-    first = names.partition(" ")[0]
     holders = [view.node(i) for ids in affinity.node_ids_by_volume.values() for i in ids]
     if all(map(_takes_tasks, holders)):
         return f"{where}. One node must have them all, so move a volume or split the service."
@@ -161,18 +160,25 @@ def _volume_advice(view: View, affinity: volume_affinity.VolumeAffinity) -> str:
             f"{where}. If node {successor} is the same machine and has the same data, run "
             f"`swarmctl volume choose --node {successor} {names}`."
         )
+    # The user must neither replace nor abandon a volume that is within reach.
+    stuck = [
+        name
+        for name, node_ids in affinity.node_ids_by_volume.items()
+        if not all(_takes_tasks(view.node(node_id)) for node_id in node_ids)
+    ]
+    first = short_volume_name(stuck[0])
     if all(node is not None and _is_closed(node) for node in holders):
         move = f", or elsewhere after `swarmctl volume move {first}`"
         move = "" if any(map(is_down, holders)) else move
         return f"{where}. It can run there when the node is active again{move}."
-    if _has_backup(view, next(iter(affinity.node_ids_by_volume))):
+    if _has_backup(view, stuck[0]):
         return (
             f"{where}. Bring the node back. To start elsewhere from the last backup instead, run "
             f"`swarmctl volume restore {first}`."
         )
     return (
         f"{where}. Bring the node back. To start elsewhere without this data instead, run "
-        f"`swarmctl volume abandon {names}`."
+        f"`swarmctl volume abandon {' '.join(map(short_volume_name, stuck))}`."
     )
 
 

@@ -67,8 +67,18 @@ class Subject:
         return rows[0] if rows else None
 
     @cached_property
+    def node_id(self) -> str:
+        """The node of the volume, or else of those that tasks mount with it. It may be empty."""
+        if self.record is not None:
+            return self.record.node_id
+        names = records.find_group(self.view, self.name)
+        rows = (row for name in names for row in records.records_named(self.view, name))
+        found = {row.node_id for row in rows if records.holds_data(row) and not row.abandoned}
+        return found.pop() if len(found) == 1 else ""
+
+    @cached_property
     def group(self) -> Group:
-        return group_of(self.view, [self.name], self.record.node_id if self.record else "")
+        return group_of(self.view, [self.name], self.node_id)
 
     @property
     def has_siblings(self) -> bool:
@@ -166,7 +176,7 @@ def new_restore(
         kind=request.kind,
         volumes=names,
         sources=[source_by_name[name] for name in names],
-        node_id=replaced.record.node_id if replaced.record else "",
+        node_id=replaced.node_id,
         target_id=target.id,
         target_node_id=target.node_id,
         repository=repository,
@@ -210,7 +220,7 @@ def new_restore_of_kept(
         kind=request.kind,
         volumes=[replaced.name] if request.as_name else sources,
         sources=named if request.as_name else sources,
-        node_id=replaced.record.node_id if replaced.record else "",
+        node_id=replaced.node_id,
         kept_id=kept.id,
     )
     _check_names(transfer.volumes)
@@ -284,7 +294,7 @@ def _match_others(subject: Subject, backup: api.VolumeBackup, source: str) -> di
 
     A repository may name any volume. So only those are replaced that belong to the group now.
     """
-    view, node_id = subject.view, subject.record.node_id if subject.record else ""
+    view, node_id = subject.view, subject.node_id
     others = (name for name in subject.group.volumes if name != subject.name)
     matched = {name: Subject(view, name, node_id).source_in(backup) for name in others}
     unknown = [name for name in backup.volumes if not _is_known(view, name)]

@@ -478,6 +478,25 @@ def test_volume_isnt_restored_where_it_has_another_name(cluster, source: str) ->
         begin(cluster, "restore", "d-b", [backup])
 
 
+@pytest.mark.parametrize("is_node_lost", [True, False])
+def test_volume_that_is_gone_is_restored_with_its_group(cluster, is_node_lost: bool) -> None:
+    backup = back_up(cluster)
+    if is_node_lost:
+        lose(cluster, "a")
+    choose(cluster, ABANDON)
+    assert row_of(cluster, begin(cluster, "restore", found=[backup])).volumes == ["data", "wal"]
+    work(cluster)
+    assert all(volume.must_exist for volume in cluster.running("db")[0].volumes)
+
+
+def test_advice_after_a_restore_names_only_what_is_still_lost(cluster) -> None:
+    found = [api.VolumeBackup(id="b", volumes=["data"])]
+    lose(cluster, "a")
+    begin(cluster, "restore", found=found)
+    work(cluster)
+    assert cluster.pending("db").endswith("`swarmctl volume abandon wal`.")
+
+
 def test_drill_names_the_volumes_without_a_backup(cluster) -> None:
     start(cluster, "files", with_volume(cluster, "files", placement=on("b")))
     back_up(cluster)
