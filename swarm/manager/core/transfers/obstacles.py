@@ -14,7 +14,14 @@ from swarm.manager.core.scheduler.nodes import Claim, NodeInfo, NodeSet
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.objects import hostname_of
 from swarm.manager.core.volumes import records
-from swarm.manager.core.volumes.groups import Group, backup_target_of, group_of, mounted_by
+from swarm.manager.core.volumes.groups import (
+    Group,
+    backup_target_of,
+    find_users,
+    group_of,
+    mounted_by,
+)
+from swarm.manager.core.volumes.holds import awaits_move
 from swarm.model.settings import SHARED_VOLUMES
 from swarm.model.transfers import is_in_place
 from swarm.model.volumes import describe_volume, writable_sources
@@ -124,10 +131,8 @@ def _check_movable(view: View, transfer: api.Transfer, group: Group) -> Iterator
     for replica in group.replicas:
         name = replica.service.name
         if not replica.slot:
-            yield f"The global service {name} mounts this data, and its task can't move."
+            yield f"The global service {name} writes to this data, and its task can't move."
         for volume, mount in mounted_by(view, replica, node).items():
-            if ".Node" in mount.source:
-                yield f"Service {name} would look for {volume} under another name on another node."
             if mount.volume_options:
                 yield f"Volume {volume} has driver options, which don't move with it."
         paths = writable_sources(replica.spec.task.container.mounts, api.MOUNT_TYPE_BIND)
@@ -153,6 +158,7 @@ def _check_destination(
         return
     yield from _check_node(view, transfer.to_node_id, "gets the data")
     if is_in_place(transfer):
+        yield from _check_restartable(view, transfer)
         return
     info = nodes.get(transfer.to_node_id)
     if info is None:
@@ -161,15 +167,35 @@ def _check_destination(
         yield f"The data can't go there. {reason}"
 
 
+def _check_restartable(view: View, restore: api.Transfer) -> Iterator[str]:
+    """Don't stop tasks on a node that keeps them running, but would start no new ones."""
+    node = view.node(restore.node_id) or api.Node()
+    is_closed = node.spec.availability in (api.NODE_AVAILABILITY_PAUSE, api.NODE_AVAILABILITY_DRAIN)
+    has_stopped = restore.phase >= api.TRANSFER_PHASE_STOPPING
+    if is_closed and not (has_stopped or awaits_move(view, restore.volumes, node)):
+        name = records.unique_name(view, node)
+        for task in find_users(view, restore.volumes, node.id):
+            yield (
+                f"Service {task.service_name} would not start again, because {name} takes no new "
+                f"tasks. Run `swarmctl node update --availability active {name}`, or restore to "
+                "another node with --to."
+            )
+
+
 def _why_unfit(view: View, nodes: NodeSet, group: Group, info: NodeInfo) -> str:
     """Return a sentence that says why the node can't take the group and its tasks, or ""."""
     name = hostname_of(info.node)
     for volume in group.volumes:
-        record = records.get_record(view, volume, info.node.id)
-        if record is not None and (_is_in_use(record) or records.users_of(view, record)):
+        record = records.get_record(view, volume, info.node.id) or api.VolumeRecord()
+        if _is_in_use(record) or any(task.slot for task in records.users_of(view, record)):
             return f"{name} has its own {describe_volume(volume)}."
     if reason := explain_rejection(info, "", NO_DEMAND):
         return f"{name} {reason}."
+    for replica in group.replicas:
+        there = mounted_by(view, replica, info.node)
+        for volume, mount in mounted_by(view, replica, group.node).items():
+            if mount.source and volume not in there:
+                return f"{replica.service.name} would look for {volume} by another name on {name}."
     claimed: list[str] = []
     try:
         for replica in group.replicas:
