@@ -112,6 +112,7 @@ class Transfer(_message.Message):
     PAUSED_NS_FIELD_NUMBER: _builtins.int
     CANCELLED_FIELD_NUMBER: _builtins.int
     TARGET_NODE_ID_FIELD_NUMBER: _builtins.int
+    STOPS_TASKS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     kind: Global___TransferKind.ValueType
     phase: Global___TransferPhase.ValueType
@@ -140,6 +141,8 @@ class Transfer(_message.Message):
     """True if a user has cancelled the transfer, which is then no problem to report."""
     target_node_id: _builtins.str
     """The node that stores the repository, if the target is a node."""
+    stops_tasks: _builtins.bool
+    """True from the phase STOPPING on, and after a transfer that got so far has ended."""
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -177,10 +180,11 @@ class Transfer(_message.Message):
         paused_ns: _builtins.int = ...,
         cancelled: _builtins.bool = ...,
         target_node_id: _builtins.str = ...,
+        stops_tasks: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "meta", b"meta"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "by_drain", b"by_drain", "cancelled", b"cancelled", "ended_at_ns", b"ended_at_ns", "error", b"error", "id", b"id", "kept_id", b"kept_id", "kind", b"kind", "manager_node_id", b"manager_node_id", "meta", b"meta", "node_id", b"node_id", "paused_ns", b"paused_ns", "phase", b"phase", "repository", b"repository", "sources", b"sources", "target_id", b"target_id", "target_node_id", b"target_node_id", "to_node_id", b"to_node_id", "volumes", b"volumes", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "by_drain", b"by_drain", "cancelled", b"cancelled", "ended_at_ns", b"ended_at_ns", "error", b"error", "id", b"id", "kept_id", b"kept_id", "kind", b"kind", "manager_node_id", b"manager_node_id", "meta", b"meta", "node_id", b"node_id", "paused_ns", b"paused_ns", "phase", b"phase", "repository", b"repository", "sources", b"sources", "stops_tasks", b"stops_tasks", "target_id", b"target_id", "target_node_id", b"target_node_id", "to_node_id", b"to_node_id", "volumes", b"volumes", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -76,11 +76,11 @@ class PlacementInvariants:
                 "a task goes only to a node that allows its host access",
                 f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}",
             )
-        # A task may return to its volumes while a drain has yet to move them.
-        awaits_move = task.volumes and any(
-            row.spec.drain.move_volumes and demand.allows_node(row) for row in rows
+        # A task may return to its volumes during a rolling drain, if a transfer has stopped it.
+        returns = task.volumes and any(
+            row.spec.HasField("drain") and demand.allows_node(row) for row in rows
         )
-        if not (awaits_move or any(keeps_tasks(row, demand) for row in rows)):
+        if not (returns or any(keeps_tasks(row, demand) for row in rows)):
             raise Violation(
                 "constraints hold, and no task goes to a drained node",
                 f"task {short_id(task.id)} of {task.service_name} went to {task.node_id}",

@@ -91,7 +91,7 @@ def must_move(
     live = [task for task in tasks if is_desired_running(task)]
     if len(live) != 1 or not slots.may_await_drain(ctx, live[0]) or is_down(ctx.node_of(live[0])):
         return False
-    if slots.awaits_move(ctx, live[0]):
+    if slots.stays_with_volumes(ctx, live[0]):
         return False
     outdated = live[0].revision != service.task_revision and not is_withheld(service, live[0].slot)
     return spec.HasField("replicated") and not (outdated and in_progress(service))

@@ -515,7 +515,7 @@ def may_await_drain(ctx: PassContext, task: api.Task) -> bool:
     if node is None or not node_rules.is_rolling_drain(node):
         return False
     demand = ctx.demand(task.service_id, task.revision)
-    if awaits_move(ctx, task):
+    if stays_with_volumes(ctx, task):
         return demand.allows_node(node)
     return (
         task.status.state == api.TASK_STATE_RUNNING
@@ -526,10 +526,10 @@ def may_await_drain(ctx: PassContext, task: api.Task) -> bool:
     )
 
 
-def awaits_move(ctx: PassContext, task: api.Task) -> bool:
-    """Return True if the task stays on its draining node until its volumes are moved."""
+def stays_with_volumes(ctx: PassContext, task: api.Task) -> bool:
+    """Return True if the task stays on its draining node for as long as its volumes do."""
     node = ctx.node_of(task)
-    return node is not None and holds.awaits_move(ctx.draft, data_of(task), node)
+    return node is not None and holds.may_return(ctx.draft, data_of(task), node)
 
 
 def _is_rollback_target(

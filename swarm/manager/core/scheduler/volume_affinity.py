@@ -276,7 +276,7 @@ def rejection_on(view: View, nodes: NodeSet, task: api.Task, node_id: str) -> Re
     if holds.find_hold(view, names, node_id) is not None:
         return Reason.TRANSFER
     is_ready = info.node.status.state == api.NODE_STATE_READY
-    if task.slot and is_ready and holds.awaits_move(view, names, info.node):
+    if task.slot and is_ready and holds.may_return(view, names, info.node):
         info = replace(info, available=True)
     reason = first_rejection(info, task.service_id, demand)
     if reason is None and find_stopping_writer(view, task, node_id, names):

@@ -14,6 +14,8 @@ from swarm.model.transfers import has_ended
 from swarm.model.units import NS_PER_MINUTE
 
 _RETRY_NS = NS_PER_MINUTE
+# A move that always fails late must not stop a database every minute.
+_RETRY_AFTER_STOP_NS = 15 * NS_PER_MINUTE
 
 
 def move_next_group(ctx: PassContext, node_id: str) -> int | None:
@@ -25,13 +27,13 @@ def move_next_group(ctx: PassContext, node_id: str) -> int | None:
     for row in view.find(api.Transfer, by_involved_node, node_id):
         if row.kind != api.TRANSFER_KIND_BACKUP and row.node_id == node_id and not has_ended(row):
             return None
-    failed_ns_by_name = {row.name: _failed_at_ns(view, row) for row in find_unmoved(view, node)}
-    if not failed_ns_by_name:
+    retry_ns_by_name = {row.name: _retry_at_ns(view, row) for row in find_unmoved(view, node)}
+    if not retry_ns_by_name:
         return None
-    name = min(sorted(failed_ns_by_name), key=failed_ns_by_name.__getitem__)
-    retry_ns = max(failed_ns_by_name.values()) + _RETRY_NS
-    if failed_ns_by_name[name] and retry_ns - _RETRY_NS <= ctx.now_ns < retry_ns:
-        return retry_ns
+    name = min(sorted(retry_ns_by_name), key=retry_ns_by_name.__getitem__)
+    # A time that is further ahead comes from a leader whose clock was wrong.
+    if 0 < retry_ns_by_name[name] - ctx.now_ns <= _RETRY_AFTER_STOP_NS:
+        return retry_ns_by_name[name]
     transfer = api.Transfer(
         id=ctx.ids.new(),
         kind=api.TRANSFER_KIND_MOVE,
@@ -51,7 +53,11 @@ def find_unmoved(view: View, node: api.Node) -> list[api.VolumeRecord]:
     return [row for row in rows if records.holds_data(row) and has_data_to_copy(view, row)]
 
 
-def _failed_at_ns(view: View, record: api.VolumeRecord) -> int:
-    """Return when a drain last failed to move the volume, or 0."""
-    moves = (row for row in transfers_of(view, record.name) if row.by_drain and row.error)
-    return max((row.ended_at_ns for row in moves if row.node_id == record.node_id), default=0)
+def _retry_at_ns(view: View, record: api.VolumeRecord) -> int:
+    """Return when the drain may try to move the volume again, or 0 if it hasn't failed to."""
+    times_ns = (
+        row.ended_at_ns + (_RETRY_AFTER_STOP_NS if row.stops_tasks else _RETRY_NS)
+        for row in transfers_of(view, record.name)
+        if row.by_drain and row.error and row.node_id == record.node_id
+    )
+    return max(times_ns, default=0)

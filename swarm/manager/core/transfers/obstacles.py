@@ -17,11 +17,9 @@ from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import (
     Group,
     backup_target_of,
-    find_users,
     group_of,
     mounted_by,
 )
-from swarm.manager.core.volumes.holds import awaits_move
 from swarm.model.settings import SHARED_VOLUMES
 from swarm.model.transfers import is_in_place
 from swarm.model.volumes import describe_volume, writable_sources
@@ -158,28 +156,12 @@ def _check_destination(
         return
     yield from _check_node(view, transfer.to_node_id, "gets the data")
     if is_in_place(transfer):
-        yield from _check_restartable(view, transfer)
         return
     info = nodes.get(transfer.to_node_id)
     if info is None:
         yield f"Node {view.node_name(transfer.to_node_id)} is in quarantine."
     elif reason := _why_unfit(view, nodes, group, info):
         yield f"The data can't go there. {reason}"
-
-
-def _check_restartable(view: View, restore: api.Transfer) -> Iterator[str]:
-    """Don't stop tasks on a node that keeps them running, but would start no new ones."""
-    node = view.node(restore.node_id) or api.Node()
-    is_closed = node.spec.availability in (api.NODE_AVAILABILITY_PAUSE, api.NODE_AVAILABILITY_DRAIN)
-    has_stopped = restore.phase >= api.TRANSFER_PHASE_STOPPING
-    if is_closed and not (has_stopped or awaits_move(view, restore.volumes, node)):
-        name = records.unique_name(view, node)
-        for task in find_users(view, restore.volumes, node.id):
-            yield (
-                f"Service {task.service_name} would not start again, because {name} takes no new "
-                f"tasks. Run `swarmctl node update --availability active {name}`, or restore to "
-                "another node with --to."
-            )
 
 
 def _why_unfit(view: View, nodes: NodeSet, group: Group, info: NodeInfo) -> str:

@@ -93,6 +93,7 @@ def _finish_phase(ctx: PassContext, transfer: api.Transfer) -> None:
     later = [phase for phase in _PHASES_BY_KIND[transfer.kind] if phase > transfer.phase]
     if later:
         changed = copy_with(transfer, phase=later[0])
+        changed.stops_tasks = changed.phase >= api.TRANSFER_PHASE_STOPPING
         if changed.phase == api.TRANSFER_PHASE_PREPARING and transfer.target_id:
             changed.manager_node_id = choose_manager(draft)
         draft.replace(changed)

@@ -19,6 +19,7 @@ from swarm.manager.core.validate.volumes import check_volume_name
 from swarm.manager.core.volumes import records
 from swarm.manager.core.volumes.groups import Group, backup_target_of, group_of, has_data_to_copy
 from swarm.manager.core.volumes.holds import find_transfers
+from swarm.model.containers import is_container
 from swarm.model.limits import TRANSFERS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.transfers import (
@@ -151,6 +152,10 @@ def new_move(view: View, request: api.CreateTransferRequest, key: str) -> api.Tr
     transfer = api.Transfer(
         id=key, kind=request.kind, volumes=subject.group.volumes, node_id=node_id
     )
+    for replica in subject.group.replicas:
+        if is_container(replica.spec):
+            name = replica.service.name
+            transfer.warning = f"The container {name} takes along only the files in its volumes."
     to_node_id = resolve.node(view, request.to_node).id if request.to_node else ""
     if to_node_id == node_id:
         raise FailedPrecondition(f"The {describe_volume(subject.name)} is on that node already.")

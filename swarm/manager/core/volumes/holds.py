@@ -13,7 +13,7 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_transferred_volume
 from swarm.manager.core.volumes import records
 from swarm.model.tasks import data_of
-from swarm.model.transfers import held_node_ids, used_node_ids
+from swarm.model.transfers import held_node_ids, is_in_place, used_node_ids
 from swarm.model.volumes import is_folder
 
 
@@ -39,12 +39,20 @@ def hold_on(view: View, task: api.Task) -> api.Transfer | None:
     return find_hold(view, data_of(task), task.node_id)
 
 
-def awaits_move(view: View, names: Iterable[str], node: api.Node) -> bool:
-    """Return True if the node's drain will take one of the volumes along.
+def may_return(view: View, names: Collection[str], node: api.Node) -> bool:
+    """Return True if tasks on these volumes may start on the node, though it takes no new ones.
 
-    Until then their tasks stay on the node. They also start there, as after a move that has failed.
+    A drain with `--move-volumes` has yet to take them along. Or a transfer has stopped them on a
+    node that would have kept them running. Without this, a failed move would leave them down.
     """
-    if not node.spec.drain.move_volumes:
-        return False
-    rows = (records.get_record(view, name, node.id) for name in names if not is_folder(name))
-    return any(row is not None and records.holds_data(row) and not row.abandoned for row in rows)
+    spec = node.spec
+    if spec.drain.move_volumes:
+        rows = (records.get_record(view, name, node.id) for name in names if not is_folder(name))
+        return any(row and records.holds_data(row) and not row.abandoned for row in rows)
+    is_paused = spec.availability == api.NODE_AVAILABILITY_PAUSE
+    keeps_running = is_paused or (spec.HasField("drain") and not spec.drain.stop_stateful)
+    return keeps_running and any(
+        row.stops_tasks and row.node_id == node.id and (row.error or is_in_place(row))
+        for name in names
+        for row in transfers_of(view, name)
+    )

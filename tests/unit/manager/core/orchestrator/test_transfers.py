@@ -9,6 +9,7 @@ from swarm.manager.core.recovery import new_cluster
 from swarm.manager.core.store import Store
 from swarm.manager.core.transfers import steps
 from swarm.manager.core.validate import InvalidRequest, backup_targets, objects, transfers, volumes
+from swarm.manager.core.validate import node as nodes
 from swarm.model.settings import BACKUP, BACKUP_SCHEDULE
 from tests.support.small_cluster import SmallCluster
 from tests.unit.manager.core.orchestrator.test_data_placement import (
@@ -250,6 +251,8 @@ def test_drain_moves_one_group_at_a_time_and_retries(cluster) -> None:
     assert (node_of(cluster, "db"), node_of(cluster, "files")) == ("a", "b")
 
     cluster.pass_time(61)
+    assert not work(cluster), "the database isn't stopped again so soon"
+    skip_hours(cluster, 0.25)
     work(cluster)
     assert node_of(cluster, "db") != "a"
     assert not list_problems(cluster)
@@ -405,14 +408,17 @@ def test_few_of_many_due_backups_wait_in_the_store(cluster) -> None:
     assert sum(row.backup.HasField("last") for row in cluster.store.rows(api.VolumeRecord)) == 30
 
 
-def test_restore_stops_no_task_that_couldnt_start_again(cluster) -> None:
+@pytest.mark.parametrize("availability", [api.NODE_AVAILABILITY_PAUSE, DRAIN])
+@pytest.mark.parametrize("kind", ["restore", "move"])
+def test_stopped_tasks_return_to_a_node_that_takes_no_new_ones(cluster, availability, kind) -> None:
     backup = back_up(cluster)
-    cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
-    with pytest.raises(InvalidRequest, match="db would not start again"):
-        begin(cluster, "restore", found=[backup])
-    begin(cluster, "restore", found=[backup], to_node="b")
-    work(cluster)
-    assert node_of(cluster, "db") == "b"
+    spec = api.NodeSpec(availability=availability)
+    spec.drain.max_unavailable = 1
+    cluster.request(nodes.update(cluster.store, "a", 0, spec, frozenset(), "user"))
+    begin(cluster, kind, found=[backup])
+    work(cluster, until="install")
+    answer(cluster, *list_steps(cluster)["install"], error="it failed" if kind == "move" else "")
+    assert node_of(cluster, "db") == "a"
 
 
 def test_restore_replaces_a_volume_whose_task_has_yet_to_start(cluster) -> None:
